@@ -20,9 +20,9 @@ use crate::Server;
 use crate::server::SHARED_APIS;
 
 pub use quorate_api_eventstore::server::{
-    Certificates, GossipError, Network, Seeds, Settings, StartError, port,
+    Certificates, GossipError, NetworkAddress, GossipSeeds, Settings, StartError, port,
 };
-pub use quorate_api_eventstore::{FirstAccounts, Node, Projections, VERSION};
+pub use quorate_api_eventstore::{InitialAccounts, NodeAddress, ProjectionsConfig, VERSION};
 
 /// Starts a node: finds its cluster where it has no data, opens its data, binds its ports. Returns before a leader is known. Whoever
 /// does not want to wait for the other nodes any more drops the future.

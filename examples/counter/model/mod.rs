@@ -17,7 +17,7 @@ pub struct Counter;
 
 /// Takes the next number of the counter with this name.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Next(Bytes);
+pub struct BootstrapStep(Bytes);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a counter is counted up by its name, which has from 1 to {NAME_BYTES_MAX} bytes")]
@@ -40,7 +40,7 @@ impl Model for Counter {
     const TABLES: &'static [Table] = &[Table::compared(COUNTERS, Self::ID).filled_by(NEXT)];
     const KINDS: &'static [Kind] =
         &[Kind { model: Self::ID, first: NEXT, last: NEXT, version: VERSION, since: Level(2) }];
-    type Command = Next;
+    type Command = BootstrapStep;
     type Reply = u64;
     type DecodeError = Malformed;
     type Feed = ();
@@ -54,20 +54,20 @@ impl Model for Counter {
 
     fn restart(&self, (): &()) {}
 
-    fn decode(command: &Bytes) -> Result<Next, Malformed> {
+    fn decode(command: &Bytes) -> Result<BootstrapStep, Malformed> {
         match &command[..] {
             [NEXT, VERSION, name @ ..] if (1..=NAME_BYTES_MAX).contains(&name.len()) => {
-                Ok(Next(command.slice(2..)))
+                Ok(BootstrapStep(command.slice(2..)))
             }
             _ => Err(Malformed),
         }
     }
 
-    fn takes_space(_: &Next) -> bool {
+    fn takes_space(_: &BootstrapStep) -> bool {
         true
     }
 
-    fn apply(&mut self, tables: &mut Tables, Next(name): &Next, _: &EntryTimestamps, _: &mut Cursor) -> Step<u64> {
+    fn apply(&mut self, tables: &mut Tables, BootstrapStep(name): &BootstrapStep, _: &EntryTimestamps, _: &mut Cursor) -> Step<u64> {
         let number = last(tables, name) + 1;
         tables.put(COUNTERS, name, &number.to_be_bytes(), None);
         Step::Done(number)

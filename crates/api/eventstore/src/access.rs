@@ -1,11 +1,16 @@
-//! Who a client is, and what it may do with which streams.
+//! Authenticates clients and authorizes their access to streams.
 //!
-//! Users are those that all APIs share. Their roles are the groups of this protocol; who has the role that may do everything is in
-//! `$admins`. What may be done with a stream is said in its metadata (`$acl`), or in the stream `$settings` for all that say nothing;
-//! without either, anybody who said who he is uses ordinary streams, and administrators alone those that begin with a dollar sign.
+//! The users are those shared by all APIs. Their roles are this protocol's groups, and the `root` role is the
+//! group `$admins`. A stream's permissions come from its metadata (`$acl`), or by default from the stream
+//! `$settings`. Without either, any authenticated user may use ordinary streams, and only administrators may
+//! use streams that start with a dollar sign.
 //!
-//! Invariants: while nobody is asked, one load from memory is all that it costs; a command names the accounts that allowed it, and
-//! the log refuses one that older ones did; nobody is turned away for what this node has not caught up with.
+//! Invariants:
+//!
+//! - While authentication is disabled, the check costs a single atomic load.
+//! - A command includes the auth revision at which it was authorized, and `apply` rejects it if that is
+//!   stale.
+//! - A request is never denied merely because this node is lagging.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,51 +25,51 @@ use quorate_net::listener::ClientNames;
 use quorate_net::passwords::basic;
 use quorate_store::Tables;
 
-use super::metadata::governed;
-use super::refused::{NOT_READY, Refused, TOO_BUSY, UNAUTHENTICATED};
-use super::{Call, Shared};
+use super::metadata::metadata_target;
+use super::error::{NOT_READY, EventStoreError, TOO_BUSY, UNAUTHENTICATED};
+use super::{CallContext, EventStoreState};
 
-/// The role that may do everything, as the accounts call it, and as this protocol does.
+/// The name of the administrator role in the shared accounts. `ADMINS` is its name in this protocol.
 const ROOT: &str = "root";
 pub(super) const ADMINS: &str = "$admins";
 pub(super) const OPERATORS: &str = "$ops";
-const EVERYBODY: &str = "$all";
+const ALL_USERS: &str = "$all";
 
-/// How often accounts that change while they are looked at are looked at again.
-const TRIES: usize = 16;
-/// What is said of streams is remembered up to so many bytes of text; each stream counts as a tenth of a KiB at least.
-const SAID_BYTES_MAX: usize = 2 << 20;
-const SAID_BYTES_MIN: usize = 100;
+/// The maximum number of attempts when users or roles change during a check.
+const ATTEMPTS_MAX: usize = 16;
+/// The ACL cache's size limit in bytes of metadata, and the minimum size that one stream counts for.
+const ACL_CACHE_BYTES_MAX: usize = 2 << 20;
+const ACL_ENTRY_BYTES_MIN: usize = 100;
 
-/// What stands between a caller and everything that can be done.
+/// How a caller's requests are authorized.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Judged {
-    /// Nobody is asked who he is.
+enum AuthMode {
+    /// Authentication is disabled, so everything is allowed.
     #[default]
-    Nobody,
-    /// It is the node itself.
+    Disabled,
+    /// The caller is the node itself, so everything is allowed.
     Node,
-    ByAccounts,
+    Enforced,
 }
 
-/// A client, by the accounts of one revision.
+/// A client's identity and groups at one auth revision.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Caller {
     revision: AuthRevision,
-    /// `None`: nobody is asked, or it did not say.
+    /// `None` if authentication is disabled or the client is anonymous.
     pub name: Option<String>,
     pub groups: Vec<String>,
-    /// What is kept of the password that it has shown, if it did.
-    shown: Option<String>,
-    judged: Judged,
+    /// The hash that the client's password matched, if it presented one.
+    password_hash: Option<String>,
+    auth_mode: AuthMode,
 }
 
-/// The groups that a user's roles are.
+/// Converts a user's roles to group names.
 pub(super) fn groups_of(roles: &[String]) -> Vec<String> {
     roles.iter().map(|role| if role == ROOT { ADMINS.to_owned() } else { role.clone() }).collect()
 }
 
-/// The roles that groups are, sorted.
+/// Converts group names to roles, sorted.
 pub(super) fn roles_of(groups: &[String]) -> Vec<String> {
     let mut roles: Vec<String> =
         groups.iter().map(|group| if group == ADMINS { ROOT.to_owned() } else { group.clone() }).collect();
@@ -80,15 +85,15 @@ impl Caller {
             revision: accounts::users_state(tables).revision,
             groups: groups_of(&user.roles),
             name: Some(user.name),
-            shown: None,
-            judged: Judged::ByAccounts,
+            password_hash: None,
+            auth_mode: AuthMode::Enforced,
         };
         Some((caller, user.password))
     }
 
-    /// The node itself.
+    /// Returns the caller that represents the node itself.
     pub fn node(revision: AuthRevision) -> Self {
-        Self { revision, judged: Judged::Node, ..Self::default() }
+        Self { revision, auth_mode: AuthMode::Node, ..Self::default() }
     }
 
     pub fn revision(&self) -> AuthRevision {
@@ -96,21 +101,21 @@ impl Caller {
     }
 
     pub fn is_in(&self, group: &str) -> bool {
-        self.judged != Judged::ByAccounts || self.groups.iter().any(|own| own == group || own == ADMINS)
+        self.auth_mode != AuthMode::Enforced || self.groups.iter().any(|member_of| member_of == group || member_of == ADMINS)
     }
 
-    /// Whether one of these names of users and groups stands for it.
-    fn is_among(&self, names: &[String], takes_anonymous: bool) -> bool {
-        let is_known = self.name.is_some() || takes_anonymous;
+    /// Returns whether any of these user or group names matches the caller.
+    fn is_among(&self, names: &[String], allows_anonymous: bool) -> bool {
+        let is_known = self.name.is_some() || allows_anonymous;
         names.iter().any(|name| {
-            (name == EVERYBODY && is_known) || self.name.as_ref() == Some(name) || self.groups.contains(name)
+            (name == ALL_USERS && is_known) || self.name.as_ref() == Some(name) || self.groups.contains(name)
         })
     }
 }
 
-/// What somebody may be allowed to do with a stream.
+/// A permission on a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Right {
+pub(super) enum StreamPermission {
     Read,
     Write,
     Delete,
@@ -118,7 +123,7 @@ pub(super) enum Right {
     WriteMetadata,
 }
 
-impl Right {
+impl StreamPermission {
     const ALL: [(Self, &'static str); 5] = [
         (Self::Read, "$r"),
         (Self::Write, "$w"),
@@ -127,8 +132,8 @@ impl Right {
         (Self::WriteMetadata, "$mw"),
     ];
 
-    /// The same for the metadata of a stream, which are a stream.
-    fn of_metadata(self) -> Self {
+    /// Returns the corresponding permission for access to a stream's metadata stream.
+    fn for_metadata(self) -> Self {
         match self {
             Self::Read | Self::ReadMetadata => Self::ReadMetadata,
             Self::Write | Self::Delete | Self::WriteMetadata => Self::WriteMetadata,
@@ -136,141 +141,142 @@ impl Right {
     }
 }
 
-/// What a request needs.
+/// A permission or group membership that a request requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Need {
-    Stream(Right, String),
-    /// To be in this group.
+pub(super) enum Requirement {
+    Stream(StreamPermission, String),
+    /// Membership in this group.
     Group(&'static str),
 }
 
-/// Who may do what, as far as it is said.
+/// The users and groups that have each permission. `None` means unspecified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Acl([Option<Vec<String>>; 5]);
 
 impl Acl {
-    /// What is said under each of `names`. What is there and can't be understood lets nobody in but administrators.
+    /// Parses the ACL under each of the keys in `names`. An ACL that is present but malformed admits only
+    /// administrators.
     fn read<const N: usize>(data: &[u8], names: [&str; N]) -> [Self; N] {
         let fields = json::fields(data);
         names.map(|name| match &fields {
-            Some(fields) => fields.get(name).map(|said| Self::of_field(said.get())).unwrap_or_default(),
-            None if data.windows(name.len()).any(|part| part == name.as_bytes()) => Self::closed(),
+            Some(fields) => fields.get(name).map(|json| Self::from_field(json.get())).unwrap_or_default(),
+            None if data.windows(name.len()).any(|part| part == name.as_bytes()) => Self::deny_all(),
             None => Self::default(),
         })
     }
 
-    fn closed() -> Self {
-        Self(Right::ALL.map(|_| Some(Vec::new())))
+    fn deny_all() -> Self {
+        Self(StreamPermission::ALL.map(|_| Some(Vec::new())))
     }
 
-    fn of_field(said: &str) -> Self {
-        if said == "null" {
+    fn from_field(json: &str) -> Self {
+        if json == "null" {
             return Self::default();
         }
-        let Some(rights) = json::fields(said.as_bytes()) else { return Self::closed() };
-        Self(Right::ALL.map(|(_, key)| {
-            let names = rights.get(key)?.get();
-            let one = serde_json::from_str(names).map(|name| Some(vec![name]));
-            one.or_else(|_| serde_json::from_str(names)).unwrap_or(Some(Vec::new()))
+        let Some(permissions) = json::fields(json.as_bytes()) else { return Self::deny_all() };
+        Self(StreamPermission::ALL.map(|(_, key)| {
+            let names = permissions.get(key)?.get();
+            let single = serde_json::from_str(names).map(|name| Some(vec![name]));
+            single.or_else(|_| serde_json::from_str(names)).unwrap_or(Some(Vec::new()))
         }))
     }
 
-    fn of(&self, right: Right) -> Option<&[String]> {
-        self.0[right as usize].as_deref()
+    fn principals(&self, permission: StreamPermission) -> Option<&[String]> {
+        self.0[permission as usize].as_deref()
     }
 }
 
-/// Whether the metadata of a stream say who may do what, or seem to.
+/// Returns whether stream metadata contains an ACL, including a malformed one.
 pub(super) fn has_acl(data: &[u8]) -> bool {
     Acl::read(data, ["$acl"]) != [Acl::default()]
 }
 
-/// What the last event of a stream says of rights.
+/// The ACLs in the last event of a metadata or settings stream.
 #[derive(Clone, Debug, Default)]
-struct Said {
-    own: Acl,
-    of_users: Acl,
-    of_system: Acl,
+struct StreamAcls {
+    stream_acl: Acl,
+    user_streams: Acl,
+    system_streams: Acl,
 }
 
-impl Said {
+impl StreamAcls {
     fn read(data: &[u8]) -> Self {
-        let [own, of_users, of_system] = Acl::read(data, ["$acl", "$userStreamAcl", "$systemStreamAcl"]);
-        Self { own, of_users, of_system }
+        let [stream_acl, user_streams, system_streams] = Acl::read(data, ["$acl", "$userStreamAcl", "$systemStreamAcl"]);
+        Self { stream_acl, user_streams, system_streams }
     }
 }
 
-/// What is said of streams, by their names, each with the number of events that it was read at.
+/// A cache of ACLs by stream name. Each entry records the stream's event count when it was read.
 #[derive(Default)]
-pub(super) struct KnownAcls(Mutex<Known>);
+pub(super) struct AclCache(Mutex<AclCacheState>);
 
 #[derive(Default)]
-struct Known {
-    by_name: HashMap<String, (u64, Arc<Said>)>,
+struct AclCacheState {
+    by_name: HashMap<String, (u64, Arc<StreamAcls>)>,
     bytes: usize,
 }
 
-/// What a client says of itself.
-pub(super) enum Claim {
-    Nothing,
+/// The credentials that a client presents.
+pub(super) enum Credentials {
+    Anonymous,
     Password(String, Vec<u8>),
-    /// The names in its certificate, which was checked when it connected.
+    /// The names in the client's certificate, which was verified when it connected.
     Certificate(ClientNames),
-    /// What it says makes no sense.
-    Unreadable,
+    /// The credentials are malformed.
+    Malformed,
 }
 
-impl Claim {
-    pub fn of(head: &Parts) -> Self {
+impl Credentials {
+    pub fn from_request(head: &Parts) -> Self {
         if head.headers.contains_key(AUTHORIZATION) {
             return basic(&head.headers)
-                .map_or(Self::Unreadable, |(name, password)| Self::Password(name, password));
+                .map_or(Self::Malformed, |(name, password)| Self::Password(name, password));
         }
-        head.extensions.get::<ClientNames>().cloned().map_or(Self::Nothing, Self::Certificate)
+        head.extensions.get::<ClientNames>().cloned().map_or(Self::Anonymous, Self::Certificate)
     }
 }
 
-impl Shared {
-    /// Who made a request.
-    pub(super) async fn caller(&self, claim: &Claim) -> Result<Caller, Refused> {
-        for _ in 0..TRIES {
+impl EventStoreState {
+    /// Authenticates the sender of a request.
+    pub(super) async fn caller(&self, credentials: &Credentials) -> Result<Caller, EventStoreError> {
+        for _ in 0..ATTEMPTS_MAX {
             let feed = self.handle.feed();
             let AuthCheck { revision, enabled } = feed.auth_check();
             if !enabled {
-                if self.config.asks {
+                if self.config.requires_auth {
                     return Err(NOT_READY.into());
                 }
                 return Ok(Caller { revision, ..Caller::default() });
             }
-            let refusal = match self.identify(claim, revision).await {
+            let error = match self.identify(credentials, revision).await {
                 Ok(caller) => return Ok(caller),
-                Err(refusal) => refusal,
+                Err(error) => error,
             };
-            // Others may know of a user that this node has not heard of yet.
+            // This node may not have applied the user's creation yet, so catch up and retry.
             if self.handle.read_index().await.is_err() || feed.auth_check().revision == revision {
-                return Err(refusal);
+                return Err(error);
             }
         }
         Err(TOO_BUSY.into())
     }
 
-    async fn identify(&self, claim: &Claim, at: AuthRevision) -> Result<Caller, Refused> {
+    async fn identify(&self, credentials: &Credentials, auth_revision: AuthRevision) -> Result<Caller, EventStoreError> {
         let find = |name: &str| Caller::user(&self.handle.store().read(), name);
-        let nobody = Caller { revision: at, judged: Judged::ByAccounts, ..Caller::default() };
-        match claim {
-            Claim::Nothing => Ok(nobody),
-            Claim::Unreadable => Err(UNAUTHENTICATED.into()),
-            // Who shows one says who he is, as by a password.
-            Claim::Certificate(names) => {
+        let anonymous = Caller { revision: auth_revision, auth_mode: AuthMode::Enforced, ..Caller::default() };
+        match credentials {
+            Credentials::Anonymous => Ok(anonymous),
+            Credentials::Malformed => Err(UNAUTHENTICATED.into()),
+            // A certificate identifies the user just as a password does.
+            Credentials::Certificate(names) => {
                 Ok(names.0.iter().find_map(|name| find(name)).ok_or(UNAUTHENTICATED)?.0)
             }
-            Claim::Password(name, password) => {
+            Credentials::Password(name, password) => {
                 let Some((caller, Some(hash))) = find(name) else {
                     self.passwords.check_in_vain(name).await.map_err(|_| TOO_BUSY)?;
                     return Err(UNAUTHENTICATED.into());
                 };
                 match self.passwords.check(caller.revision, name, password, &hash).await {
-                    Ok(true) => Ok(Caller { shown: Some(hash), ..caller }),
+                    Ok(true) => Ok(Caller { password_hash: Some(hash), ..caller }),
                     Ok(false) => Err(UNAUTHENTICATED.into()),
                     Err(_) => Err(TOO_BUSY.into()),
                 }
@@ -278,75 +284,75 @@ impl Shared {
         }
     }
 
-    /// The same client by the accounts of now.
-    pub(super) fn renewed(&self, caller: &Caller) -> Result<Caller, Refused> {
-        let AuthCheck { revision, enabled: is_asked } = self.handle.feed().auth_check();
-        match (&caller.name, caller.judged) {
-            (_, Judged::Node) => Ok(Caller::node(revision)),
-            (Some(name), _) if is_asked => {
-                let known = Caller::user(&self.handle.store().read(), name);
-                // A password that was good may have been changed because somebody else had it.
-                let known = known.filter(|(_, hash)| caller.shown.is_none() || caller.shown == *hash);
-                let (known, _) = known.ok_or_else(Refused::access_denied)?;
-                Ok(Caller { shown: caller.shown.clone(), ..known })
+    /// Returns the caller updated to the current auth revision.
+    pub(super) fn refresh_caller(&self, caller: &Caller) -> Result<Caller, EventStoreError> {
+        let AuthCheck { revision, enabled: is_enabled } = self.handle.feed().auth_check();
+        match (&caller.name, caller.auth_mode) {
+            (_, AuthMode::Node) => Ok(Caller::node(revision)),
+            (Some(name), _) if is_enabled => {
+                let current = Caller::user(&self.handle.store().read(), name);
+                // The password may have been changed because it was compromised, so it must still match.
+                let current = current.filter(|(_, hash)| caller.password_hash.is_none() || caller.password_hash == *hash);
+                let (current, _) = current.ok_or_else(EventStoreError::access_denied)?;
+                Ok(Caller { password_hash: caller.password_hash.clone(), ..current })
             }
             _ => {
-                // Who he said he is counts again once clients are asked again.
-                let judged = if is_asked { Judged::ByAccounts } else { Judged::Nobody };
-                let (name, shown) = (caller.name.clone(), caller.shown.clone());
-                Ok(Caller { revision, judged, name, shown, ..Caller::default() })
+                // Keep the identity, which applies again if authentication is reenabled.
+                let auth_mode = if is_enabled { AuthMode::Enforced } else { AuthMode::Disabled };
+                let (name, password_hash) = (caller.name.clone(), caller.password_hash.clone());
+                Ok(Caller { revision, auth_mode, name, password_hash, ..Caller::default() })
             }
         }
     }
 
-    /// What the last event of a stream says of rights.
-    async fn said(&self, name: &str) -> Result<Arc<Said>, Refused> {
+    /// Returns the ACLs in the last event of a stream.
+    async fn stream_acls(&self, name: &str) -> Result<Arc<StreamAcls>, EventStoreError> {
         let Some(row) = stream(&self.handle.store().read(), name.as_bytes()).filter(|row| row.count > 0)
         else {
             return Ok(Arc::default());
         };
-        let known = || self.acls.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, said)) = known().by_name.get(name).filter(|(count, _)| *count == row.count) {
-            return Ok(Arc::clone(said));
+        let cache = || self.acls.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, acls)) = cache().by_name.get(name).filter(|(count, _)| *count == row.count) {
+            return Ok(Arc::clone(acls));
         }
         let data = self.last_content(&row).await?.map(|content| content.data).unwrap_or_default();
-        let (said, bytes) = (Arc::new(Said::read(&data)), data.len().max(SAID_BYTES_MIN));
-        let mut known = known();
-        if known.bytes + bytes > SAID_BYTES_MAX {
-            *known = Known::default();
+        let (acls, bytes) = (Arc::new(StreamAcls::read(&data)), data.len().max(ACL_ENTRY_BYTES_MIN));
+        let mut cache = cache();
+        if cache.bytes + bytes > ACL_CACHE_BYTES_MAX {
+            *cache = AclCacheState::default();
         }
-        known.bytes += bytes;
-        known.by_name.insert(name.to_owned(), (row.count, Arc::clone(&said)));
-        Ok(said)
+        cache.bytes += bytes;
+        cache.by_name.insert(name.to_owned(), (row.count, Arc::clone(&acls)));
+        Ok(acls)
     }
 
-    async fn may(&self, caller: &Caller, right: Right, name: &str) -> Result<bool, Refused> {
-        let (right, name) = match governed(name) {
-            Some(about) => (right.of_metadata(), about),
-            None => (right, name),
+    async fn is_permitted(&self, caller: &Caller, permission: StreamPermission, name: &str) -> Result<bool, EventStoreError> {
+        let (permission, name) = match metadata_target(name) {
+            Some(target) => (permission.for_metadata(), target),
+            None => (permission, name),
         };
-        let takes_anonymous = self.config.anonymous_streams;
-        let own = self.said(&format!("$${name}")).await?;
-        if let Some(names) = own.own.of(right) {
-            return Ok(caller.is_among(names, takes_anonymous));
+        let allows_anonymous = self.config.anonymous_streams;
+        let own = self.stream_acls(&format!("$${name}")).await?;
+        if let Some(names) = own.stream_acl.principals(permission) {
+            return Ok(caller.is_among(names, allows_anonymous));
         }
-        let settings = self.said("$settings").await?;
+        let settings = self.stream_acls("$settings").await?;
         let is_system = name.starts_with('$');
-        let said = if is_system { &settings.of_system } else { &settings.of_users };
-        Ok(match said.of(right) {
-            Some(names) => caller.is_among(names, takes_anonymous),
-            None => !is_system && (caller.name.is_some() || takes_anonymous),
+        let default_acl = if is_system { &settings.system_streams } else { &settings.user_streams };
+        Ok(match default_acl.principals(permission) {
+            Some(names) => caller.is_among(names, allows_anonymous),
+            None => !is_system && (caller.name.is_some() || allows_anonymous),
         })
     }
 
-    async fn judge(&self, caller: &Caller, needs: &[Need]) -> Result<bool, Refused> {
+    async fn meets_requirements(&self, caller: &Caller, requirements: &[Requirement]) -> Result<bool, EventStoreError> {
         if caller.is_in(ADMINS) {
             return Ok(true);
         }
-        for need in needs {
-            let is_met = match need {
-                Need::Stream(right, name) => self.may(caller, *right, name).await?,
-                Need::Group(group) => caller.is_in(group),
+        for requirement in requirements {
+            let is_met = match requirement {
+                Requirement::Stream(permission, name) => self.is_permitted(caller, *permission, name).await?,
+                Requirement::Group(group) => caller.is_in(group),
             };
             if !is_met {
                 return Ok(false);
@@ -356,63 +362,64 @@ impl Shared {
     }
 }
 
-impl Call {
-    /// It does not say who it is, where all have to: whatever it asks is refused, and is not worth decoding.
-    pub(super) fn may_do_nothing(&self) -> bool {
-        self.caller.judged == Judged::ByAccounts
+impl CallContext {
+    /// Returns whether the caller is anonymous although authentication is required. All its requests are
+    /// denied without being decoded.
+    pub(super) fn is_denied_everything(&self) -> bool {
+        self.caller.auth_mode == AuthMode::Enforced
             && self.caller.name.is_none()
             && !self.config.anonymous_streams
     }
 
-    /// Whether the caller may do all this.
-    pub(super) async fn allow(&self, needs: &[Need]) -> Result<(), Refused> {
-        // This node may have heard of newer accounts since it was told who calls, as it caught up for a read.
-        let is_outdated = self.handle.feed().auth_check().revision != self.caller.revision;
-        let renewed = is_outdated.then(|| self.renewed(&self.caller)).transpose()?;
-        if self.judge(renewed.as_ref().unwrap_or(&self.caller), needs).await? {
+    /// Checks that the caller meets all the requirements.
+    pub(super) async fn authorize(&self, requirements: &[Requirement]) -> Result<(), EventStoreError> {
+        // The auth revision may have advanced since authentication, for example during a read index.
+        let is_stale = self.handle.feed().auth_check().revision != self.caller.revision;
+        let refreshed = is_stale.then(|| self.refresh_caller(&self.caller)).transpose()?;
+        if self.meets_requirements(refreshed.as_ref().unwrap_or(&self.caller), requirements).await? {
             return Ok(());
         }
-        // More may have been allowed by now than this node knows.
-        self.fresh().await?;
-        let caller = self.renewed(&self.caller)?;
-        if self.judge(&caller, needs).await? { Ok(()) } else { Err(Refused::access_denied()) }
+        // A permission may have been granted that this node has not applied yet.
+        self.read_index().await?;
+        let caller = self.refresh_caller(&self.caller)?;
+        if self.meets_requirements(&caller, requirements).await? { Ok(()) } else { Err(EventStoreError::access_denied()) }
     }
 
-    pub(super) async fn may_read(&self, name: &str) -> Result<bool, Refused> {
-        self.has_right(Right::Read, name).await
+    pub(super) async fn may_read(&self, name: &str) -> Result<bool, EventStoreError> {
+        self.has_permission(StreamPermission::Read, name).await
     }
 
-    pub(super) async fn has_right(&self, right: Right, name: &str) -> Result<bool, Refused> {
-        self.judge(&self.caller, &[Need::Stream(right, name.to_owned())]).await
+    pub(super) async fn has_permission(&self, permission: StreamPermission, name: &str) -> Result<bool, EventStoreError> {
+        self.meets_requirements(&self.caller, &[Requirement::Stream(permission, name.to_owned())]).await
     }
 
-    /// What the node does for a user who is not there, with his rights of now.
-    pub(super) fn of_user(&self, name: &str) -> Result<Self, Refused> {
-        let caller = self.renewed(&Caller { name: Some(name.to_owned()), ..Caller::default() })?;
+    /// Returns a context in which the node acts on behalf of a user, with that user's current permissions.
+    pub(super) fn as_user(&self, name: &str) -> Result<Self, EventStoreError> {
+        let caller = self.refresh_caller(&Caller { name: Some(name.to_owned()), ..Caller::default() })?;
         Ok(Self { shared: Arc::clone(&self.shared), caller: Arc::new(caller) })
     }
 
-    /// The same for a call that goes on for long, as it goes on: rights may have changed since it began.
-    pub(super) async fn still(mut self, needs: &[Need]) -> Result<Self, Refused> {
+    /// Rechecks the permissions of a long-running call, since they may have changed after it started.
+    pub(super) async fn reauthorize(mut self, requirements: &[Requirement]) -> Result<Self, EventStoreError> {
         if self.handle.feed().auth_check().revision != self.caller.revision {
-            self.caller = Arc::new(self.renewed(&self.caller)?);
+            self.caller = Arc::new(self.refresh_caller(&self.caller)?);
         }
-        if self.judge(&self.caller, needs).await? { Ok(self) } else { Err(Refused::access_denied()) }
+        if self.meets_requirements(&self.caller, requirements).await? { Ok(self) } else { Err(EventStoreError::access_denied()) }
     }
 
-    /// Has the log take a command that needs these rights.
-    pub(super) async fn propose(&self, needs: &[Need], command: &Command) -> Result<StreamsResult, Refused> {
-        self.allow(needs).await?;
+    /// Authorizes and proposes a command, retrying if users or roles change in the meantime.
+    pub(super) async fn propose(&self, requirements: &[Requirement], command: &Command) -> Result<StreamsResult, EventStoreError> {
+        self.authorize(requirements).await?;
         let mut caller = Arc::clone(&self.caller);
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let authority = Authorization { revision: caller.revision, user: caller.name.clone() };
-            match self.send(&authority, command).await? {
+            match self.propose_authorized(&authority, command).await? {
                 StreamsResult::StaleAuth { .. } => {}
-                reply => return Ok(reply),
+                result => return Ok(result),
             }
-            caller = Arc::new(self.renewed(&caller)?);
-            if !self.judge(&caller, needs).await? {
-                return Err(Refused::access_denied());
+            caller = Arc::new(self.refresh_caller(&caller)?);
+            if !self.meets_requirements(&caller, requirements).await? {
+                return Err(EventStoreError::access_denied());
             }
         }
         Err(TOO_BUSY.into())
@@ -425,32 +432,32 @@ mod tests {
 
     fn caller(name: Option<&str>, groups: &[&str]) -> Caller {
         let groups = groups.iter().map(|&group| group.to_owned()).collect();
-        Caller { name: name.map(str::to_owned), groups, judged: Judged::ByAccounts, ..Caller::default() }
+        Caller { name: name.map(str::to_owned), groups, auth_mode: AuthMode::Enforced, ..Caller::default() }
     }
 
     #[test]
-    fn a_list_names_users_groups_or_everybody() {
-        let said = Said::read(br#"{"$acl": {"$r": "$all", "$w": ["ann", "writers"], "$d": []}}"#);
-        let allows = |right, caller: &Caller| said.own.of(right).map(|names| caller.is_among(names, false));
+    fn acl_matches_users_groups_and_all() {
+        let acls = StreamAcls::read(br#"{"$acl": {"$r": "$all", "$w": ["ann", "writers"], "$d": []}}"#);
+        let allows = |permission, caller: &Caller| acls.stream_acl.principals(permission).map(|names| caller.is_among(names, false));
         let (ann, bob) = (caller(Some("ann"), &[]), caller(Some("bob"), &["writers"]));
-        let (carl, nobody) = (caller(Some("carl"), &["readers"]), caller(None, &[]));
-        for (right, caller, expected) in [
-            (Right::Read, &carl, Some(true)),
-            (Right::Read, &nobody, Some(false)),
-            (Right::Write, &ann, Some(true)),
-            (Right::Write, &bob, Some(true)),
-            (Right::Write, &carl, Some(false)),
-            (Right::Delete, &ann, Some(false)),
-            (Right::ReadMetadata, &ann, None),
+        let (carl, anonymous) = (caller(Some("carl"), &["readers"]), caller(None, &[]));
+        for (permission, caller, expected) in [
+            (StreamPermission::Read, &carl, Some(true)),
+            (StreamPermission::Read, &anonymous, Some(false)),
+            (StreamPermission::Write, &ann, Some(true)),
+            (StreamPermission::Write, &bob, Some(true)),
+            (StreamPermission::Write, &carl, Some(false)),
+            (StreamPermission::Delete, &ann, Some(false)),
+            (StreamPermission::ReadMetadata, &ann, None),
         ] {
-            assert_eq!(allows(right, caller), expected, "{right:?} {caller:?}");
+            assert_eq!(allows(permission, caller), expected, "{permission:?} {caller:?}");
         }
-        assert!(said.own.of(Right::Read).is_some_and(|names| nobody.is_among(names, true)));
+        assert!(acls.stream_acl.principals(StreamPermission::Read).is_some_and(|names| anonymous.is_among(names, true)));
     }
 
     #[test]
-    fn a_list_that_is_not_understood_lets_nobody_in() {
-        let readers = |data: &str| Said::read(data.as_bytes()).own.of(Right::Read).map(<[String]>::to_vec);
+    fn malformed_acl_denies_access() {
+        let readers = |data: &str| StreamAcls::read(data.as_bytes()).stream_acl.principals(StreamPermission::Read).map(<[String]>::to_vec);
         assert_eq!(readers(r#"{"odd": 1e999, "$acl": {"$r": "ann"}}"#), Some(vec!["ann".to_owned()]));
         for closed in [r#"{"$acl": {"$r": 5}}"#, r#"{"$acl": "ann"}"#, r#"{"$acl": {"$r": "ann"},"#] {
             assert_eq!(readers(closed), Some(Vec::new()), "{closed}");
@@ -461,13 +468,13 @@ mod tests {
     }
 
     #[test]
-    fn administrators_are_who_may_do_everything_in_all_apis() {
+    fn root_role_maps_to_admins_group() {
         let roles = ["root", "writers"].map(str::to_owned);
         assert_eq!(groups_of(&roles), ["$admins", "writers"]);
         assert_eq!(roles_of(&groups_of(&roles)), roles);
         assert!(
             caller(Some("a"), &["$admins"]).is_in(OPERATORS) && !caller(Some("a"), &["x"]).is_in(OPERATORS)
         );
-        assert!(Caller::default().is_in(ADMINS), "nobody is asked");
+        assert!(Caller::default().is_in(ADMINS), "authentication is disabled");
     }
 }

@@ -1,4 +1,4 @@
-//! Appending to one stream, or to several at once.
+//! Appends to one stream, or atomically to several.
 
 use std::collections::BTreeMap;
 
@@ -12,55 +12,58 @@ use quorate_models::streams::{
 use quorate_net::grpc::{self, Status};
 use quorate_net::listener::Share;
 
-use super::access::{ADMINS, Need, Right};
-use super::metadata::{governed, limits};
-use super::record::{Content, Proposed, is_made, linked_stream, lists_when_new};
-use super::refused::Refused;
+use super::access::{ADMINS, Requirement, StreamPermission};
+use super::metadata::{metadata_target, limits};
+use super::record::{EventContent, ProposedEvent, is_server_generated, linked_stream, virtual_streams_if_new};
+use super::error::EventStoreError;
 use super::write_result::{CommittedWrite, WriteError};
-use super::{Call, Incoming, Shared};
+use super::{CallContext, RequestMessages, EventStoreState};
 
-/// How often a deleted stream is tried that others write to, too.
-const TRIES: usize = 8;
+/// The maximum number of attempts to append to a soft-deleted stream that other clients are changing
+/// concurrently.
+const ATTEMPTS_MAX: usize = 8;
 
-/// What became of an append.
-pub(super) enum Appended {
+/// The outcome of an append to one stream.
+pub(super) enum AppendOutcome {
     Done {
         revision: Option<u64>,
         position: u64,
     },
-    /// The stream is another than the client takes it to be: its last revision.
-    Unexpected(Option<u64>),
+    /// The stream is not in the expected state. Contains its last revision.
+    WrongExpectedVersion(Option<u64>),
 }
 
 /// The extra work that an append needs in order to recreate a soft-deleted stream.
 struct StreamRecreation {
     /// The metadata write that makes the stream readable again, starting after `last_revision`.
     metadata: StreamWrite,
-    /// The revision at which the stream was deleted. The append expects it, so that a concurrent write is detected.
+    /// The revision at which the stream was deleted. The append expects it, so that a concurrent write is
+    /// detected.
     last_revision: Option<u64>,
 }
 
-/// A stream's name, as text.
-pub(super) fn name_of(identifier: Option<StreamIdentifier>) -> Result<String, Refused> {
+/// Extracts and validates a stream name.
+pub(super) fn stream_name_of(identifier: Option<StreamIdentifier>) -> Result<String, EventStoreError> {
     let name = identifier.map(|identifier| identifier.stream_name).unwrap_or_default();
     let name =
-        String::from_utf8(name.to_vec()).map_err(|_| Refused::invalid("a stream's name is not UTF-8"))?;
+        String::from_utf8(name.to_vec()).map_err(|_| EventStoreError::invalid("the stream name is not valid UTF-8"))?;
     check_name(&name)?;
     Ok(name)
 }
 
-pub(super) fn check_name(name: &str) -> Result<(), Refused> {
+pub(super) fn check_name(name: &str) -> Result<(), EventStoreError> {
     let len = name.len();
     if len == 0 || len > quorate_models::streams::NAME_BYTES_MAX {
-        return Err(Refused::invalid(format!(
-            "a stream's name has {len} bytes; from 1 to 1024 are possible"
+        return Err(EventStoreError::invalid(format!(
+            "the stream name is {len} bytes long; it must be between 1 and 1024"
         )));
     }
     Ok(())
 }
 
-/// The numbers that errors have for what is not a revision.
-pub(super) fn number_of(expected: ExpectedState) -> i64 {
+/// Returns the protocol's numeric form of an expected state, in which negative values stand for the special
+/// states.
+pub(super) fn expected_version_number(expected: ExpectedState) -> i64 {
     match expected {
         ExpectedState::Any | ExpectedState::EverExisted => -2,
         ExpectedState::NoStream => -1,
@@ -69,8 +72,8 @@ pub(super) fn number_of(expected: ExpectedState) -> i64 {
     }
 }
 
-/// What a stream is taken to be, by that number; `None`: it says nothing that an append can expect.
-pub(super) fn expected_of(number: i64) -> Option<ExpectedState> {
+/// Converts a numeric expected version to an expected state. Returns `None` if it is not valid for an append.
+pub(super) fn expected_from_number(number: i64) -> Option<ExpectedState> {
     Some(match number {
         -1 => ExpectedState::NoStream,
         -2 => ExpectedState::Any,
@@ -83,34 +86,35 @@ pub(super) fn number_of_revision(revision: Option<u64>) -> i64 {
     revision.map_or(-1, u64::cast_signed)
 }
 
-/// The events of one append, on their way in.
+/// The events of one append, collected as they arrive.
 #[derive(Default)]
-pub(super) struct Batch {
+pub(super) struct AppendBatch {
     events: Vec<NewEvent>,
-    last: Content,
+    last: EventContent,
     bytes: usize,
-    /// The memory that all clients share for what has not come whole.
+    /// The reservation in the shared memory budget for incomplete requests.
     share: Option<Share>,
 }
 
-impl Batch {
-    /// Refuses what is more than one append may be.
-    pub fn add(&mut self, shared: &Shared, stream: &str, proposed: Proposed) -> Result<(), Refused> {
-        let (event, content) = proposed.event(stream, shared.config.event_bytes_max)?;
+impl AppendBatch {
+    /// Adds an event, or fails if the append would exceed its limits.
+    pub fn add(&mut self, shared: &EventStoreState, stream: &str, proposed: ProposedEvent) -> Result<(), EventStoreError> {
+        let (event, content) = proposed.into_event(stream, shared.config.event_bytes_max)?;
         self.bytes += event.record.len();
         if self.bytes > shared.config.append_bytes_max {
-            return Err(Refused::append_too_large(shared.config.append_bytes_max));
+            return Err(EventStoreError::append_too_large(shared.config.append_bytes_max));
         }
         if self.events.len() == quorate_models::streams::EVENTS_PER_APPEND_MAX {
-            return Err(Refused::too_many_events(shared.config.append_bytes_max));
+            return Err(EventStoreError::too_many_events(shared.config.append_bytes_max));
         }
         self.events.push(event);
         self.last = content;
         Ok(())
     }
 
-    /// Waits for room for what it holds. To be asked after each message that brought more.
-    pub async fn find_room(&mut self, shared: &Shared) -> Result<(), Refused> {
+    /// Waits until the memory for the collected events is reserved. Call this after each message that added
+    /// events.
+    pub async fn reserve_memory(&mut self, shared: &EventStoreState) -> Result<(), EventStoreError> {
         let share = self.share.get_or_insert_with(|| shared.config.bodies.share());
         Ok(share.grow_to(self.bytes).await.map_err(Status::from)?)
     }
@@ -123,128 +127,133 @@ impl Batch {
         self.events.len()
     }
 
-    /// What its stream gets.
-    pub fn write(self, stream: &str, expected: ExpectedState) -> Result<StreamWrite, Refused> {
-        if is_made(stream) {
-            return Err(Refused::reserved(stream));
+    /// Converts the batch to a write to `stream`.
+    pub fn into_write(self, stream: &str, expected: ExpectedState) -> Result<StreamWrite, EventStoreError> {
+        if is_server_generated(stream) {
+            return Err(EventStoreError::reserved(stream));
         }
-        let governs = governed(stream).filter(|_| !self.events.is_empty());
+        let governs = metadata_target(stream).filter(|_| !self.events.is_empty());
         Ok(StreamWrite {
             stream: Bytes::copy_from_slice(stream.as_bytes()),
             expected,
             events: self.events,
-            virtual_streams_if_new: lists_when_new(stream),
-            metadata_for: governs.map(|governed| LimitsUpdate {
-                stream: Bytes::copy_from_slice(governed.as_bytes()),
+            virtual_streams_if_new: virtual_streams_if_new(stream),
+            metadata_for: governs.map(|target| LimitsUpdate {
+                stream: Bytes::copy_from_slice(target.as_bytes()),
                 limits: limits(&self.last),
             }),
         })
     }
 }
 
-impl Call {
-    /// New metadata bring a deleted stream back, but not the events that it had.
-    pub(super) fn keep_deleted_events_away(&self, write: &mut StreamWrite) {
-        if let Some(LimitsUpdate { stream: governed, limits }) = &mut write.metadata_for
-            && let Some(row) = stream(&self.handle.store().read(), governed).filter(StreamRow::is_deleted)
+impl CallContext {
+    /// Adjusts a metadata write to a soft-deleted stream, so that it restores the stream but not its old
+    /// events.
+    pub(super) fn keep_deleted_events_truncated(&self, write: &mut StreamWrite) {
+        if let Some(LimitsUpdate { stream: target, limits }) = &mut write.metadata_for
+            && let Some(row) = stream(&self.handle.store().read(), target).filter(StreamRow::is_deleted)
         {
             limits.truncate_before = limits.truncate_before.max(row.count);
         }
     }
 
     /// Returns the rights that the caller needs for an append.
-    fn required_rights(&self, writes: &[StreamWrite], checks: &[StreamCheck]) -> Vec<Need> {
-        let needs = |right, streams: &mut dyn Iterator<Item = &Bytes>| -> Vec<Need> {
-            streams.map(|name| Need::Stream(right, String::from_utf8_lossy(name).into_owned())).collect()
+    fn required_rights(&self, writes: &[StreamWrite], checks: &[StreamCheck]) -> Vec<Requirement> {
+        let requirements_for = |permission, streams: &mut dyn Iterator<Item = &Bytes>| -> Vec<Requirement> {
+            streams.map(|name| Requirement::Stream(permission, String::from_utf8_lossy(name).into_owned())).collect()
         };
-        let mut needed = needs(Right::Write, &mut writes.iter().map(|write| &write.stream));
-        needed.extend(needs(Right::Read, &mut checks.iter().map(|check| &check.stream)));
-        // A projection follows links with its owner's rights: nobody has it fetch what he may not read himself.
+        let mut requirements = requirements_for(StreamPermission::Write, &mut writes.iter().map(|write| &write.stream));
+        requirements.extend(requirements_for(StreamPermission::Read, &mut checks.iter().map(|check| &check.stream)));
+        // A projection follows links with its owner's permissions, so a client must not link to streams that
+        // it cannot read itself.
         if !self.caller.is_in(ADMINS) {
             let events = writes.iter().flat_map(|write| &write.events);
-            let contents = events.filter_map(|event| Content::read(event.record.clone()));
+            let contents = events.filter_map(|event| EventContent::decode(event.record.clone()));
             let linked = contents
                 .filter_map(|content| linked_stream(content.kind(), &content.data).map(str::to_owned));
-            needed.extend(linked.map(|name| Need::Stream(Right::Read, name)));
+            requirements.extend(linked.map(|name| Requirement::Stream(StreamPermission::Read, name)));
         }
-        needed
+        requirements
     }
 
-    /// Appends to streams, and brings back those that were deleted. Places in the answer count these writes alone.
+    /// Appends to streams, restoring any that are soft-deleted. Indexes in the result refer only to the given
+    /// writes.
     pub(super) async fn append_all(
         &self,
         mut writes: Vec<StreamWrite>,
         checks: Vec<StreamCheck>,
     ) -> Result<CommittedWrite, WriteError> {
-        let needed = self.required_rights(&writes, &checks);
+        let requirements = self.required_rights(&writes, &checks);
         if writes.iter().any(|write| write.metadata_for.is_some()) {
-            self.fresh().await?;
-            writes.iter_mut().for_each(|write| self.keep_deleted_events_away(write));
+            self.read_index().await?;
+            writes.iter_mut().for_each(|write| self.keep_deleted_events_truncated(write));
         }
-        // What has to be said of deleted streams first, and which revision that is about.
-        let mut back: BTreeMap<usize, StreamRecreation> = BTreeMap::new();
-        for _ in 0..TRIES {
-            let before = back.values().map(|recreation| recreation.metadata.clone());
-            let own = writes.iter().enumerate().map(|(at, write)| match back.get(&at) {
+        // For each soft-deleted stream, the metadata write that must come first and the revision that it
+        // assumes.
+        let mut undeletes: BTreeMap<usize, StreamRecreation> = BTreeMap::new();
+        for _ in 0..ATTEMPTS_MAX {
+            let metadata_writes = undeletes.values().map(|recreation| recreation.metadata.clone());
+            let client_writes = writes.iter().enumerate().map(|(index, write)| match undeletes.get(&index) {
                 Some(StreamRecreation { last_revision, .. }) => StreamWrite {
                     expected: last_revision.map_or(ExpectedState::NoStream, ExpectedState::Revision),
                     ..write.clone()
                 },
                 None => write.clone(),
             });
-            let append = AppendCommand { writes: before.chain(own).collect(), checks: checks.clone() };
-            let (place, refusal) = match self.write(&needed, &Command::Append(append)).await {
+            let append = AppendCommand { writes: metadata_writes.chain(client_writes).collect(), checks: checks.clone() };
+            let (part, rejection) = match self.write(&requirements, &Command::Append(append)).await {
                 Ok(mut committed) => {
-                    committed.revisions.drain(..back.len());
+                    committed.revisions.drain(..undeletes.len());
                     return Ok(committed);
                 }
-                Err(WriteError::Conflict { place, refusal }) => (place, refusal),
+                Err(WriteError::Conflict { place: part, refusal: rejection }) => (part, rejection),
                 Err(error) => return Err(error),
             };
-            let at = match place {
-                AppendPart::Check(_) => return Err(WriteError::Conflict { place, refusal }),
-                AppendPart::Write(at) => at.checked_sub(back.len()),
+            let index = match part {
+                AppendPart::Check(_) => return Err(WriteError::Conflict { place: part, refusal: rejection }),
+                AppendPart::Write(index) => index.checked_sub(undeletes.len()),
             };
-            match (at, refusal) {
-                (Some(at), AppendRejection::NeedsUndelete(last)) => {
-                    let name = String::from_utf8_lossy(&writes[at].stream).into_owned();
-                    let write = self.cut_off(&name, last.map_or(0, |last| last + 1)).await?;
-                    back.insert(at, StreamRecreation { metadata: write, last_revision: last });
+            match (index, rejection) {
+                (Some(index), AppendRejection::NeedsUndelete(last)) => {
+                    let name = String::from_utf8_lossy(&writes[index].stream).into_owned();
+                    let write = self.truncation_write(&name, last.map_or(0, |last| last + 1)).await?;
+                    undeletes.insert(index, StreamRecreation { metadata: write, last_revision: last });
                 }
-                (Some(at), refusal) if !back.contains_key(&at) => {
-                    return Err(WriteError::Conflict { place: AppendPart::Write(at), refusal });
+                (Some(index), rejection) if !undeletes.contains_key(&index) => {
+                    return Err(WriteError::Conflict { place: AppendPart::Write(index), refusal: rejection });
                 }
-                // Others were quicker with one of the deleted streams: looked at anew, as if nothing was known.
-                _ => back.clear(),
+                // Another client changed one of the deleted streams first. Start over.
+                _ => undeletes.clear(),
             }
         }
-        Err(Refused::invalid("others delete the stream and write to it all the time").into())
+        Err(EventStoreError::invalid("the append failed after several attempts because the stream is being deleted and written \
+             concurrently; retry later").into())
     }
 
     pub(super) async fn append_to(
         &self,
         stream: &str,
         expected: ExpectedState,
-        mut batch: Batch,
-    ) -> Result<Appended, Refused> {
-        // Its memory is in use until it is in the log.
+        mut batch: AppendBatch,
+    ) -> Result<AppendOutcome, EventStoreError> {
+        // Hold the memory reservation until the append is in the log.
         let _share = batch.share.take();
-        let write = batch.write(stream, expected)?;
+        let write = batch.into_write(stream, expected)?;
         match self.append_all(vec![write], Vec::new()).await {
             Ok(CommittedWrite { position, revisions }) => {
-                Ok(Appended::Done { revision: revisions[0], position })
+                Ok(AppendOutcome::Done { revision: revisions[0], position })
             }
             Err(WriteError::Conflict { refusal: AppendRejection::WrongExpectedState(actual), .. }) => {
-                Ok(Appended::Unexpected(actual))
+                Ok(AppendOutcome::WrongExpectedVersion(actual))
             }
-            Err(WriteError::Conflict { .. }) => Err(Refused::deleted(stream)),
-            Err(WriteError::Request(refused)) => Err(refused),
+            Err(WriteError::Conflict { .. }) => Err(EventStoreError::deleted(stream)),
+            Err(WriteError::Request(rejected)) => Err(rejected),
         }
     }
 
-    pub(super) async fn append(&self, messages: &mut Incoming) -> Result<Bytes, Refused> {
+    pub(super) async fn append(&self, messages: &mut RequestMessages) -> Result<Bytes, EventStoreError> {
         let mut target = None;
-        let mut batch = Batch::default();
+        let mut batch = AppendBatch::default();
         while let Some(message) = messages.next().await? {
             match (grpc::decode::<AppendReq>(message)?.content, &target) {
                 (Some(append_req::Content::Options(options)), None) => {
@@ -254,30 +263,30 @@ impl Call {
                         Some(ExpectedStreamRevision::Any(_)) => ExpectedState::Any,
                         Some(ExpectedStreamRevision::StreamExists(_)) => ExpectedState::StreamExists,
                         None => {
-                            return Err(Refused::invalid(
-                                "the request does not say what it expects of the stream",
+                            return Err(EventStoreError::invalid(
+                                "the request has no expected stream revision",
                             ));
                         }
                     };
-                    let stream = name_of(options.stream_identifier)?;
-                    // Before it may send more.
-                    self.allow(&[Need::Stream(Right::Write, stream.clone())]).await?;
+                    let stream = stream_name_of(options.stream_identifier)?;
+                    // Authorize before accepting any events.
+                    self.authorize(&[Requirement::Stream(StreamPermission::Write, stream.clone())]).await?;
                     target = Some((stream, expected));
                 }
                 (Some(append_req::Content::ProposedMessage(event)), Some((stream, _))) => {
                     let append_req::ProposedMessage { id, metadata, custom_metadata, data } = event;
-                    batch.add(self, stream, Proposed { id, metadata, custom: custom_metadata, data })?;
-                    batch.find_room(self).await?;
+                    batch.add(self, stream, ProposedEvent { id, metadata, custom: custom_metadata, data })?;
+                    batch.reserve_memory(self).await?;
                 }
-                _ => return Err(Refused::invalid("the request begins with its options, and has them once")),
+                _ => return Err(EventStoreError::invalid("the options must be sent exactly once, as the first message of the request")),
             }
         }
-        let (stream, expected) = target.ok_or_else(|| Refused::invalid("the request has no options"))?;
+        let (stream, expected) = target.ok_or_else(|| EventStoreError::invalid("the request has no options"))?;
         let result = match self.append_to(&stream, expected, batch).await? {
-            Appended::Done { revision, position } => {
+            AppendOutcome::Done { revision, position } => {
                 append_resp::Result::Success(success(revision, position))
             }
-            Appended::Unexpected(actual) => {
+            AppendOutcome::WrongExpectedVersion(actual) => {
                 append_resp::Result::WrongExpectedVersion(conflict(expected, actual))
             }
         };
@@ -287,17 +296,17 @@ impl Call {
 
 fn success(revision: Option<u64>, position: u64) -> append_resp::Success {
     use append_resp::success::{CurrentRevisionOption, PositionOption};
-    let at = append_resp::Position { commit_position: position, prepare_position: position };
+    let log_position = append_resp::Position { commit_position: position, prepare_position: position };
     append_resp::Success {
         current_revision_option: Some(match revision {
             Some(revision) => CurrentRevisionOption::CurrentRevision(revision),
             None => CurrentRevisionOption::NoStream(Empty {}),
         }),
-        position_option: Some(PositionOption::Position(at)),
+        position_option: Some(PositionOption::Position(log_position)),
     }
 }
 
-/// A conflict, as clients of any version read it.
+/// Builds a wrong-expected-version response that clients of all versions can read.
 fn conflict(expected: ExpectedState, actual: Option<u64>) -> append_resp::WrongExpectedVersion {
     use append_resp::wrong_expected_version::{
         CurrentRevisionOption, CurrentRevisionOption2060, ExpectedRevisionOption, ExpectedRevisionOption2060,

@@ -1,4 +1,4 @@
-//! Many appends in one call, each answered by its own id.
+//! The `BatchAppend` call: many appends on one gRPC stream, each with its own correlation ID.
 
 use std::collections::{HashMap, HashSet};
 
@@ -7,7 +7,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quorate_eventstore_wire::eventstore::streams::batch_append_req::{self, options};
 use quorate_eventstore_wire::eventstore::streams::{BatchAppendReq, BatchAppendResp, batch_append_resp};
 use quorate_eventstore_wire::eventstore::{
-    AllStreamPosition, Any, Empty, Status as Told, StreamIdentifier, Uuid, WrongExpectedVersion,
+    AllStreamPosition, Any, Empty, Status as RpcStatus, StreamIdentifier, Uuid, WrongExpectedVersion,
     wrong_expected_version as wrong,
 };
 use quorate_models::streams::ExpectedState;
@@ -15,34 +15,34 @@ use quorate_net::grpc::{self, Code};
 use quorate_net::listener::{Body, Outgoing, outgoing};
 use tokio::sync::mpsc;
 
-use super::access::{Need, Right};
-use super::appending::{Appended, Batch, name_of};
-use super::metadata::governed;
-use super::record::{Proposed, event_id};
-use super::refused::Refused;
-use super::{Call, Incoming};
+use super::access::{Requirement, StreamPermission};
+use super::appending::{AppendOutcome, AppendBatch, stream_name_of};
+use super::metadata::metadata_target;
+use super::record::{ProposedEvent, event_id};
+use super::error::EventStoreError;
+use super::{CallContext, RequestMessages};
 
-/// Appends of one call that have begun and not ended.
+/// The maximum number of partially received appends per call.
 const OPEN_MAX: usize = 64;
-/// Appends of one call that are on their way through the log.
+/// The maximum number of appends per call that are in flight through the log.
 const RUNNING_MAX: usize = 256;
-/// Answers that wait for a slow client.
+/// The maximum size of the responses queued for a slow client.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
 
-/// An append that has not come whole.
-struct Open {
+/// An append whose messages are still arriving.
+struct PendingAppend {
     stream: String,
     identifier: Option<StreamIdentifier>,
     expected: ExpectedState,
-    batch: Batch,
-    /// What was wrong with a part of it; told once it is whole.
-    refused: Option<Refused>,
+    batch: AppendBatch,
+    /// The error in an earlier message. It is reported after the final message.
+    error: Option<EventStoreError>,
 }
 
-impl Open {
-    /// The stream that it changes, by events or by metadata.
+impl PendingAppend {
+    /// Returns the stream that the append changes, either directly or through its metadata.
     fn subject(&self) -> &str {
-        governed(&self.stream).unwrap_or(&self.stream)
+        metadata_target(&self.stream).unwrap_or(&self.stream)
     }
 }
 
@@ -50,35 +50,36 @@ impl Open {
 struct CompleteAppend {
     /// The ID that the response must carry.
     correlation: Option<Uuid>,
-    open: Open,
+    open: PendingAppend,
 }
 
-impl Call {
+impl CallContext {
     pub(super) fn append_batches(
         self,
-        mut messages: Incoming,
+        mut messages: RequestMessages,
         stopping: quorate_net::listener::Stopping,
     ) -> Response<Body> {
         let (outgoing, body) = outgoing();
         tokio::spawn(async move {
             let ended = tokio::select! {
-                ended = self.each_batch(&mut messages, &outgoing) => ended,
-                () = stopping.begun() => Err(super::refused::STOPPED.into()),
+                ended = self.process_batches(&mut messages, &outgoing) => ended,
+                () = stopping.begun() => Err(super::error::STOPPED.into()),
                 () = outgoing.gone() => return,
             };
-            outgoing.finish(ended.map_or_else(|refused| refused.trailers(), |()| grpc::trailers_ok()));
+            outgoing.finish(ended.map_or_else(|error| error.trailers(), |()| grpc::trailers_ok()));
         });
         grpc::response(body)
     }
 
-    /// Appends to different streams are in the log together; those to one stream are carried out in their order.
-    async fn each_batch(&self, messages: &mut Incoming, outgoing: &Outgoing) -> Result<(), Refused> {
-        let (whole, mut waiting) = mpsc::channel(1);
+    /// Processes the appends of a call. Those to different streams run concurrently, and those to the same
+    /// stream run in order.
+    async fn process_batches(&self, messages: &mut RequestMessages, outgoing: &Outgoing) -> Result<(), EventStoreError> {
+        let (complete, mut waiting) = mpsc::channel(1);
         let reading = async move {
             let mut open = HashMap::new();
             while let Some(message) = messages.next().await? {
-                if let Some(append) = self.take_part(grpc::decode(message)?, &mut open).await? {
-                    drop(whole.send(append).await);
+                if let Some(append) = self.accept_message(grpc::decode(message)?, &mut open).await? {
+                    drop(complete.send(append).await);
                 }
                 outgoing.below(QUEUED_BYTES_MAX).await;
             }
@@ -95,56 +96,56 @@ impl Call {
                 }
                 tokio::select! {
                     Some(append) = waiting.recv(), if next.is_none() && running.len() < RUNNING_MAX => next = Some(append),
-                    Some((answer, stream)) = running.next() => {
+                    Some((response, stream)) = running.next() => {
                         streams.remove(&stream);
-                        outgoing.push(grpc::framed(&answer?));
+                        outgoing.push(grpc::framed(&response?));
                     }
-                    else => return Ok::<_, Refused>(()),
+                    else => return Ok::<_, EventStoreError>(()),
                 }
             }
         };
-        // What came before a wrong message is still answered.
+        // Appends received before an invalid message still get their responses.
         tokio::try_join!(async { Ok(reading.await) }, appending)?.0
     }
 
-    /// Takes one message in; the append and its id, if it is whole with it.
-    async fn take_part(
+    /// Processes one message. Returns the append and its correlation ID if this was its final message.
+    async fn accept_message(
         &self,
         request: BatchAppendReq,
-        open: &mut HashMap<[u8; 16], Open>,
-    ) -> Result<Option<CompleteAppend>, Refused> {
-        /// After so much is copied the other calls of this thread have their turn.
-        const TURN_BYTES: usize = 256 << 10;
+        open: &mut HashMap<[u8; 16], PendingAppend>,
+    ) -> Result<Option<CompleteAppend>, EventStoreError> {
+        /// The task yields to the thread's other calls after copying this many bytes.
+        const YIELD_BYTES: usize = 256 << 10;
         let correlation = request.correlation_id.clone();
         let id = event_id(correlation.clone())
-            .ok_or_else(|| Refused::invalid("an append has no id that is a UUID"))?;
+            .ok_or_else(|| EventStoreError::invalid("the append's correlation ID is not a UUID"))?;
         if let Some(options) = request.options {
             if open.len() == OPEN_MAX {
-                return Err(Refused::invalid("too many appends have begun and not ended"));
+                return Err(EventStoreError::invalid("too many incomplete appends in one call"));
             }
-            let mut begun = begin(options)?;
-            // Before it may send more.
-            let needs = [Need::Stream(Right::Write, begun.stream.clone())];
-            begun.refused = begun.refused.or(self.allow(&needs).await.err());
-            open.insert(id, begun);
+            let mut started = begin(options)?;
+            // Authorize before accepting any events.
+            let requirements = [Requirement::Stream(StreamPermission::Write, started.stream.clone())];
+            started.error = started.error.or(self.authorize(&requirements).await.err());
+            open.insert(id, started);
         }
-        let one = open.get_mut(&id).ok_or_else(|| Refused::invalid("an append begins with its options"))?;
+        let pending = open.get_mut(&id).ok_or_else(|| EventStoreError::invalid("the first message of an append must contain its options"))?;
         for event in request.proposed_messages {
             let batch_append_req::ProposedMessage { id, metadata, custom_metadata, data } = event;
-            let proposed = Proposed { id, metadata, custom: custom_metadata, data };
-            let turns = one.batch.bytes() / TURN_BYTES;
-            if one.refused.is_none() {
-                one.refused = one.batch.add(self, &one.stream, proposed).err();
+            let proposed = ProposedEvent { id, metadata, custom: custom_metadata, data };
+            let yields = pending.batch.bytes() / YIELD_BYTES;
+            if pending.error.is_none() {
+                pending.error = pending.batch.add(self, &pending.stream, proposed).err();
             }
-            if one.batch.bytes() / TURN_BYTES > turns {
+            if pending.batch.bytes() / YIELD_BYTES > yields {
                 tokio::task::yield_now().await;
             }
         }
-        if one.refused.is_none() {
-            one.refused = one.batch.find_room(self).await.err();
+        if pending.error.is_none() {
+            pending.error = pending.batch.reserve_memory(self).await.err();
         }
-        if one.refused.is_some() {
-            one.batch = Batch::default();
+        if pending.error.is_some() {
+            pending.batch = AppendBatch::default();
         }
         Ok(if request.is_final {
             open.remove(&id).map(|open| CompleteAppend { correlation, open })
@@ -153,22 +154,23 @@ impl Call {
         })
     }
 
-    /// An error ends the call: the answer to one append has no way to send a client to another node.
-    async fn finish_batch(&self, append: CompleteAppend) -> Result<BatchAppendResp, Refused> {
+    /// Runs a complete append. An `Err` ends the whole call, because the response to a single append cannot
+    /// tell a client to try another node.
+    async fn finish_batch(&self, append: CompleteAppend) -> Result<BatchAppendResp, EventStoreError> {
         use batch_append_resp::ExpectedStreamPosition as Position;
         let CompleteAppend { correlation, open } = append;
-        let Open { stream, identifier, expected, batch, refused } = open;
-        let outcome = match refused {
-            Some(refused) => Err(refused),
+        let PendingAppend { stream, identifier, expected, batch, error } = open;
+        let outcome = match error {
+            Some(error) => Err(error),
             None => self.append_to(&stream, expected, batch).await,
         };
         let result = match outcome {
-            Ok(Appended::Done { revision, position }) => {
+            Ok(AppendOutcome::Done { revision, position }) => {
                 batch_append_resp::Result::Success(success(revision, position))
             }
-            Ok(Appended::Unexpected(actual)) => batch_append_resp::Result::Error(conflict(expected, actual)),
-            Err(refused) if refused.status.code == Code::Unavailable => return Err(refused),
-            Err(refused) => batch_append_resp::Result::Error(told(&refused, identifier.clone())),
+            Ok(AppendOutcome::WrongExpectedVersion(actual)) => batch_append_resp::Result::Error(conflict(expected, actual)),
+            Err(error) if error.status.code == Code::Unavailable => return Err(error),
+            Err(error) => batch_append_resp::Result::Error(error_status(&error, identifier.clone())),
         };
         Ok(BatchAppendResp {
             correlation_id: correlation,
@@ -184,36 +186,36 @@ impl Call {
     }
 }
 
-fn begin(options: batch_append_req::Options) -> Result<Open, Refused> {
+fn begin(options: batch_append_req::Options) -> Result<PendingAppend, EventStoreError> {
     let expected = match options.expected_stream_position {
         Some(options::ExpectedStreamPosition::StreamPosition(revision)) => ExpectedState::Revision(revision),
         Some(options::ExpectedStreamPosition::NoStream(_)) => ExpectedState::NoStream,
         Some(options::ExpectedStreamPosition::Any(_)) => ExpectedState::Any,
         Some(options::ExpectedStreamPosition::StreamExists(_)) => ExpectedState::StreamExists,
-        None => return Err(Refused::invalid("an append does not say what it expects of the stream")),
+        None => return Err(EventStoreError::invalid("the append has no expected stream position")),
     };
-    let stream = name_of(options.stream_identifier.clone())?;
-    // Some clients give a point in time where a length of time belongs: only what is over at once counts.
-    let is_over = matches!(&options.deadline_option, Some(options::DeadlineOption::Deadline(left)) if left.seconds == 0 && left.nanos == 0);
-    let late = grpc::Status::new(Code::DeadlineExceeded, "the append's deadline was over when it came");
-    Ok(Open {
+    let stream = stream_name_of(options.stream_identifier.clone())?;
+    // Some clients send a point in time where a duration belongs, so only a zero deadline is honored.
+    let is_expired = matches!(&options.deadline_option, Some(options::DeadlineOption::Deadline(remaining)) if remaining.seconds == 0 && remaining.nanos == 0);
+    let late = grpc::Status::new(Code::DeadlineExceeded, "the append's deadline had already passed when it arrived");
+    Ok(PendingAppend {
         stream,
         identifier: options.stream_identifier,
         expected,
-        batch: Batch::default(),
-        refused: is_over.then(|| late.into()),
+        batch: AppendBatch::default(),
+        error: is_expired.then(|| late.into()),
     })
 }
 
 fn success(revision: Option<u64>, position: u64) -> batch_append_resp::Success {
     use batch_append_resp::success::{CurrentRevisionOption, PositionOption};
-    let at = AllStreamPosition { commit_position: position, prepare_position: position };
+    let log_position = AllStreamPosition { commit_position: position, prepare_position: position };
     batch_append_resp::Success {
         current_revision_option: Some(match revision {
             Some(revision) => CurrentRevisionOption::CurrentRevision(revision),
             None => CurrentRevisionOption::NoStream(Empty {}),
         }),
-        position_option: Some(PositionOption::Position(at)),
+        position_option: Some(PositionOption::Position(log_position)),
     }
 }
 
@@ -222,7 +224,7 @@ fn details(name: &str, message: &impl prost::Message) -> Option<Any> {
     Some(Any { type_url, value: message.encode_to_vec().into() })
 }
 
-fn conflict(expected: ExpectedState, actual: Option<u64>) -> Told {
+fn conflict(expected: ExpectedState, actual: Option<u64>) -> RpcStatus {
     let version = WrongExpectedVersion {
         current_stream_revision_option: Some(match actual {
             Some(revision) => wrong::CurrentStreamRevisionOption::CurrentStreamRevision(revision),
@@ -237,31 +239,31 @@ fn conflict(expected: ExpectedState, actual: Option<u64>) -> Told {
             ExpectedState::Any | ExpectedState::EverExisted => wrong::ExpectedStreamPositionOption::ExpectedAny(Empty {}),
         }),
     };
-    Told {
+    RpcStatus {
         code: Code::AlreadyExists as i32,
         message: "WrongExpectedVersion".to_owned(),
         details: details("WrongExpectedVersion", &version),
     }
 }
 
-/// An error of one append: clients look for the kind of its details.
-fn told(refused: &Refused, stream: Option<StreamIdentifier>) -> Told {
+/// Converts the error of one append to a status. Clients dispatch on the type of its details.
+fn error_status(error: &EventStoreError, stream: Option<StreamIdentifier>) -> RpcStatus {
     use quorate_eventstore_wire::eventstore::{
         AccessDenied, BadRequest, MaximumAppendSizeExceeded, StreamDeleted, Timeout, Unknown,
     };
-    let message = refused.status.message.to_string();
-    let (code, details) = match refused.exception() {
+    let message = error.status.message.to_string();
+    let (code, details) = match error.exception() {
         Some("stream-deleted") => {
             (Code::NotFound, details("StreamDeleted", &StreamDeleted { stream_identifier: stream }))
         }
         Some("access-denied") => (Code::PermissionDenied, details("AccessDenied", &AccessDenied {})),
         Some("maximum-append-size-exceeded" | "maximum-append-event-size-exceeded") => {
-            let bytes_max = refused.text("maximum-append-size").or(refused.text("maximum-append-event-size"));
+            let bytes_max = error.trailer("maximum-append-size").or(error.trailer("maximum-append-event-size"));
             let bytes_max = bytes_max.and_then(|text| text.parse().ok());
             let exceeded = MaximumAppendSizeExceeded { max_append_size: bytes_max.unwrap_or(0) };
             (Code::InvalidArgument, details("MaximumAppendSizeExceeded", &exceeded))
         }
-        _ => match refused.status.code {
+        _ => match error.status.code {
             Code::InvalidArgument => {
                 (Code::InvalidArgument, details("BadRequest", &BadRequest { message: message.clone() }))
             }
@@ -271,7 +273,7 @@ fn told(refused: &Refused, stream: Option<StreamIdentifier>) -> Told {
             code => (code, details("Unknown", &Unknown {})),
         },
     };
-    Told { code: code as i32, message, details }
+    RpcStatus { code: code as i32, message, details }
 }
 
 #[cfg(test)]
@@ -282,15 +284,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_of_one_append_have_details_that_clients_know() {
-        let url = |refused: &Refused| told(refused, None).details.expect("there are some").type_url;
-        assert!(url(&Refused::deleted("a")).ends_with(".StreamDeleted"));
-        assert!(url(&Refused::invalid("x")).ends_with(".BadRequest"));
-        assert!(url(&Refused::event_too_large("", 2, 1)).ends_with(".MaximumAppendSizeExceeded"));
-        let told = told(&Refused::append_too_large(77), None);
-        let exceeded: Bytes = told.details.expect("there are some").value;
+    fn append_errors_have_the_details_that_clients_expect() {
+        let url = |error: &EventStoreError| error_status(error, None).details.expect("the status has details").type_url;
+        assert!(url(&EventStoreError::deleted("a")).ends_with(".StreamDeleted"));
+        assert!(url(&EventStoreError::invalid("x")).ends_with(".BadRequest"));
+        assert!(url(&EventStoreError::event_too_large("", 2, 1)).ends_with(".MaximumAppendSizeExceeded"));
+        let status = error_status(&EventStoreError::append_too_large(77), None);
+        let exceeded: Bytes = status.details.expect("the status has details").value;
         let exceeded = quorate_eventstore_wire::eventstore::MaximumAppendSizeExceeded::decode(exceeded)
-            .expect("it is that");
+            .expect("the details have the expected type");
         assert_eq!(exceeded.max_append_size, 77);
     }
 }

@@ -1,4 +1,4 @@
-//! Deleting streams: so that they can be written to again, or for good.
+//! Soft deletion of streams, after which they can be written again, and permanent deletion (tombstones).
 
 use bytes::Bytes;
 use quorate_eventstore_wire::eventstore::streams::delete_req::options::ExpectedStreamRevision;
@@ -6,96 +6,97 @@ use quorate_eventstore_wire::eventstore::streams::{DeleteReq, DeleteResp, delete
 use quorate_models::streams::{AppendCommand, StreamCheck, Command, DELETED, NewEvent, ExpectedState, AppendPart, AppendRejection};
 use quorate_net::grpc;
 
-use super::access::{Need, Right};
-use super::appending::{name_of, number_of, number_of_revision};
-use super::record::{Content, is_made};
-use super::refused::Refused;
+use super::access::{Requirement, StreamPermission};
+use super::appending::{stream_name_of, expected_version_number, number_of_revision};
+use super::record::{EventContent, is_server_generated};
+use super::error::EventStoreError;
 use super::write_result::WriteError;
-use super::{Call, Incoming, only};
+use super::{CallContext, RequestMessages, read_unary};
 
-/// How often it is tried where others say something of the stream at the same time.
-const TRIES: usize = 8;
-/// The type of the event at the end of a stream that is gone for good.
-pub(super) const ENDED: &str = "$streamDeleted";
+/// The maximum number of attempts when other clients change the stream's metadata concurrently.
+const ATTEMPTS_MAX: usize = 8;
+/// The type of the event that ends a permanently deleted stream.
+pub(super) const TOMBSTONE_EVENT_TYPE: &str = "$streamDeleted";
 
-fn refused(what: &str, stream: &str, expected: ExpectedState, refusal: AppendRejection) -> Refused {
-    match refusal {
-        AppendRejection::Tombstoned | AppendRejection::Deleted | AppendRejection::NeedsUndelete(_) => Refused::deleted(stream),
+fn deletion_error(operation: &str, stream: &str, expected: ExpectedState, rejection: AppendRejection) -> EventStoreError {
+    match rejection {
+        AppendRejection::Tombstoned | AppendRejection::Deleted | AppendRejection::NeedsUndelete(_) => EventStoreError::deleted(stream),
         AppendRejection::WrongExpectedState(actual) => {
-            Refused::unexpected(what, stream, number_of(expected), number_of_revision(actual))
+            EventStoreError::wrong_expected_version(operation, stream, expected_version_number(expected), number_of_revision(actual))
         }
     }
 }
 
-fn check_own(stream: &str) -> Result<(), Refused> {
-    if is_made(stream) { Err(Refused::reserved(stream)) } else { Ok(()) }
+fn check_not_reserved(stream: &str) -> Result<(), EventStoreError> {
+    if is_server_generated(stream) { Err(EventStoreError::reserved(stream)) } else { Ok(()) }
 }
 
-/// The stream and what is expected of it. A request to tombstone has the fields of one to delete.
-async fn wanted(messages: &mut Incoming) -> Result<(String, ExpectedState), Refused> {
-    let request: DeleteReq = only(messages).await?;
-    let options = request.options.ok_or_else(|| Refused::invalid("the request has no options"))?;
+/// Reads the stream name and expected state. A tombstone request has the same fields as a delete request.
+async fn read_request(messages: &mut RequestMessages) -> Result<(String, ExpectedState), EventStoreError> {
+    let request: DeleteReq = read_unary(messages).await?;
+    let options = request.options.ok_or_else(|| EventStoreError::invalid("the request has no options"))?;
     let expected = match options.expected_stream_revision {
         Some(ExpectedStreamRevision::Revision(revision)) => ExpectedState::Revision(revision),
         Some(ExpectedStreamRevision::NoStream(_)) => ExpectedState::NoStream,
         Some(ExpectedStreamRevision::StreamExists(_)) => ExpectedState::StreamExists,
         Some(ExpectedStreamRevision::Any(_)) | None => ExpectedState::Any,
     };
-    Ok((name_of(options.stream_identifier)?, expected))
+    Ok((stream_name_of(options.stream_identifier)?, expected))
 }
 
-/// The answer to either request.
-fn removed(position: u64) -> Bytes {
-    let at = delete_resp::Position { commit_position: position, prepare_position: position };
-    grpc::framed(&DeleteResp { position_option: Some(delete_resp::PositionOption::Position(at)) })
+/// Builds the response to a delete or tombstone request.
+fn deleted_response(position: u64) -> Bytes {
+    let log_position = delete_resp::Position { commit_position: position, prepare_position: position };
+    grpc::framed(&DeleteResp { position_option: Some(delete_resp::PositionOption::Position(log_position)) })
 }
 
-impl Call {
-    pub(super) async fn delete(&self, messages: &mut Incoming) -> Result<Bytes, Refused> {
-        let (stream, expected) = wanted(messages).await?;
-        self.remove(&stream, expected).await.map(removed)
+impl CallContext {
+    pub(super) async fn delete(&self, messages: &mut RequestMessages) -> Result<Bytes, EventStoreError> {
+        let (stream, expected) = read_request(messages).await?;
+        self.soft_delete(&stream, expected).await.map(deleted_response)
     }
 
-    pub(super) async fn tombstone(&self, messages: &mut Incoming) -> Result<Bytes, Refused> {
-        let (stream, expected) = wanted(messages).await?;
-        self.end(&stream, expected).await.map(removed)
+    pub(super) async fn tombstone(&self, messages: &mut RequestMessages) -> Result<Bytes, EventStoreError> {
+        let (stream, expected) = read_request(messages).await?;
+        self.hard_delete(&stream, expected).await.map(deleted_response)
     }
 
-    /// Deletes a stream, which can be written to again. The position of the event that says so.
-    pub(super) async fn remove(&self, stream: &str, expected: ExpectedState) -> Result<u64, Refused> {
-        check_own(stream)?;
-        let needs = [Need::Stream(Right::Delete, stream.to_owned())];
-        for _ in 0..TRIES {
-            // Whatever is expected: what never was can't be deleted.
+    /// Soft-deletes a stream, and returns the position of the metadata event that records the deletion.
+    pub(super) async fn soft_delete(&self, stream: &str, expected: ExpectedState) -> Result<u64, EventStoreError> {
+        check_not_reserved(stream)?;
+        let requirements = [Requirement::Stream(StreamPermission::Delete, stream.to_owned())];
+        for _ in 0..ATTEMPTS_MAX {
+            // Whatever the expected state, a stream that never existed cannot be deleted.
             let checks = [ExpectedState::EverExisted, expected]
                 .map(|expected| StreamCheck { stream: Bytes::copy_from_slice(stream.as_bytes()), expected });
             let checks = checks.to_vec();
-            let append = AppendCommand { writes: vec![self.cut_off(stream, DELETED).await?], checks };
-            match self.write(&needs, &Command::Append(append)).await {
+            let append = AppendCommand { writes: vec![self.truncation_write(stream, DELETED).await?], checks };
+            match self.write(&requirements, &Command::Append(append)).await {
                 Ok(committed) => return Ok(committed.position),
-                Err(WriteError::Conflict { place: AppendPart::Check(_), refusal }) => {
-                    return Err(refused("Delete", stream, expected, refusal));
+                Err(WriteError::Conflict { place: AppendPart::Check(_), refusal: rejection }) => {
+                    return Err(deletion_error("Delete", stream, expected, rejection));
                 }
                 // The stream's metadata changed concurrently.
                 Err(WriteError::Conflict { place: AppendPart::Write(_), .. }) => {}
                 Err(WriteError::Request(error)) => return Err(error),
             }
         }
-        Err(Refused::invalid("others change what is known of the stream all the time"))
+        Err(EventStoreError::invalid("the deletion failed after several attempts because the stream's metadata is being changed \
+             concurrently; retry later"))
     }
 
-    /// Ends a stream for good. The position of the event that says so.
-    pub(super) async fn end(&self, stream: &str, expected: ExpectedState) -> Result<u64, Refused> {
-        check_own(stream)?;
-        let ended = Content { kind: ENDED.into(), ..Content::default() };
+    /// Permanently deletes a stream, and returns the position of its tombstone.
+    pub(super) async fn hard_delete(&self, stream: &str, expected: ExpectedState) -> Result<u64, EventStoreError> {
+        check_not_reserved(stream)?;
+        let content = EventContent { kind: TOMBSTONE_EVENT_TYPE.into(), ..EventContent::default() };
         let id = quorate_tls::random().to_be_bytes();
-        let event = NewEvent { id, virtual_streams: Vec::new(), record: ended.written() };
+        let event = NewEvent { id, virtual_streams: Vec::new(), record: content.encode() };
         let command =
             Command::Tombstone { stream: Bytes::copy_from_slice(stream.as_bytes()), expected, event };
-        let needs = [Need::Stream(Right::Delete, stream.to_owned())];
-        match self.write(&needs, &command).await {
+        let requirements = [Requirement::Stream(StreamPermission::Delete, stream.to_owned())];
+        match self.write(&requirements, &command).await {
             Ok(committed) => Ok(committed.position),
-            Err(WriteError::Conflict { refusal, .. }) => Err(refused("Tombstone", stream, expected, refusal)),
+            Err(WriteError::Conflict { refusal: rejection, .. }) => Err(deletion_error("Tombstone", stream, expected, rejection)),
             Err(WriteError::Request(error)) => Err(error),
         }
     }

@@ -1,4 +1,4 @@
-//! Which events of all a client wants.
+//! Server-side filters for reads and subscriptions of `$all`.
 
 use percent_encoding::percent_decode_str;
 use quorate_eventstore_wire::eventstore::streams::read_req::options::FilterOptions;
@@ -7,111 +7,113 @@ use quorate_eventstore_wire::eventstore::streams::read_req::options::filter_opti
 };
 use regex::{Regex, RegexBuilder};
 
-use super::http::of_query;
-use super::refused::Refused;
+use super::http::query_parameter;
+use super::error::EventStoreError;
 
-/// Events that are looked at between two checkpoints, where a client does not say.
+/// The default number of events examined between two checkpoints.
 const WINDOW_DEFAULT: u32 = 32;
-/// Memory that one expression may take.
+/// The maximum memory for one compiled regular expression.
 const REGEX_BYTES_MAX: usize = 1 << 20;
-/// Its text: reading it may take thousands of times as much, before that bound is looked at.
+/// The maximum length of a regular expression. Parsing can take thousands of times as much memory before the
+/// compiled size limit applies.
 const REGEX_TEXT_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Debug)]
-enum Text {
+enum TextMatcher {
     Any,
     Prefixes(Vec<String>),
     Matches(Regex),
-    /// What .NET writes as `^(?!...)`: everything that does not begin so.
+    /// Matches everything that does not start with the expression, which .NET writes as `^(?!...)`.
     Excludes(Regex),
 }
 
 #[derive(Debug)]
-pub(super) struct Filter {
+pub(super) struct EventFilter {
     by_type: bool,
-    text: Text,
-    /// So many events are looked at from one checkpoint to the next.
+    text: TextMatcher,
+    /// The number of events examined between two checkpoints.
     pub checkpoint_every: u64,
 }
 
-impl Filter {
-    /// Takes everything.
+impl EventFilter {
+    /// Returns a filter that matches every event.
     pub fn none() -> Self {
-        Self { by_type: false, text: Text::Any, checkpoint_every: u64::MAX }
+        Self { by_type: false, text: TextMatcher::Any, checkpoint_every: u64::MAX }
     }
 
-    pub fn read(options: FilterOptions) -> Result<Self, Refused> {
+    pub fn from_options(options: FilterOptions) -> Result<Self, EventStoreError> {
         let (by_type, expression) = match options.filter {
             Some(By::StreamIdentifier(expression)) => (false, expression),
             Some(By::EventType(expression)) => (true, expression),
             None => {
-                return Err(Refused::invalid(
-                    "a filter says whether it is for streams or for types of events",
+                return Err(EventStoreError::invalid(
+                    "the filter must apply to either stream names or event types",
                 ));
             }
         };
         let window = match options.window {
-            Some(Window::Max(0)) => return Err(Refused::invalid("a filter's window has to hold an event")),
+            Some(Window::Max(0)) => return Err(EventStoreError::invalid("the filter's window must be at least 1")),
             Some(Window::Max(max)) => max,
             Some(Window::Count(_)) | None => WINDOW_DEFAULT,
         };
         let multiplier = options.checkpoint_interval_multiplier;
         Ok(Self {
             by_type,
-            text: Text::read(expression)?,
+            text: TextMatcher::from_expression(expression)?,
             checkpoint_every: u64::from(window) * u64::from(multiplier),
         })
     }
 
-    /// As the query of `/streams/$all/filtered` says it.
-    pub fn of_query(query: &str) -> Result<Self, Refused> {
-        let said = |name| percent_decode_str(of_query(query, name).unwrap_or_default()).decode_utf8_lossy();
-        let is = |name, value| said(name).eq_ignore_ascii_case(value);
+    /// Parses the filter in the query string of `/streams/$all/filtered`.
+    pub fn from_query(query: &str) -> Result<Self, EventStoreError> {
+        let parameter = |name| percent_decode_str(query_parameter(query, name).unwrap_or_default()).decode_utf8_lossy();
+        let is = |name, value| parameter(name).eq_ignore_ascii_case(value);
         let regex = |regex: &str| Expression { regex: regex.to_owned(), prefix: Vec::new() };
-        let (by_type, data) = (is("context", "eventtype"), said("data"));
-        let is_whole = (by_type || is("context", "streamid")) && !data.is_empty();
+        let (by_type, data) = (is("context", "eventtype"), parameter("data"));
+        let is_complete = (by_type || is("context", "streamid")) && !data.is_empty();
         let (by_type, expression) = match () {
             () if is("exclude-system-events", "true") => (true, regex("^[^$]")),
-            () if is_whole && is("type", "regex") => (by_type, regex(&data)),
-            () if is_whole && is("type", "prefix") => {
+            () if is_complete && is("type", "regex") => (by_type, regex(&data)),
+            () if is_complete && is("type", "prefix") => {
                 (by_type, Expression { prefix: data.split(',').map(str::to_owned).collect(), ..regex("") })
             }
             () => {
-                return Err(Refused::invalid(
-                    "a filter has context=streamid|eventtype, type=regex|prefix and data",
+                return Err(EventStoreError::invalid(
+                    "a filter requires context=streamid|eventtype, type=regex|prefix and data",
                 ));
             }
         };
-        Ok(Self { by_type, text: Text::read(expression)?, ..Self::none() })
+        Ok(Self { by_type, text: TextMatcher::from_expression(expression)?, ..Self::none() })
     }
 
-    pub fn takes(&self, stream: &[u8], kind: &str) -> bool {
+    pub fn matches(&self, stream: &[u8], kind: &str) -> bool {
         let stream = std::str::from_utf8(stream).unwrap_or_default();
         let text = if self.by_type { kind } else { stream };
         match &self.text {
-            Text::Any => true,
-            Text::Prefixes(prefixes) => prefixes.iter().any(|prefix| text.starts_with(prefix)),
-            Text::Matches(regex) => regex.is_match(text),
-            Text::Excludes(regex) => !regex.is_match(text),
+            TextMatcher::Any => true,
+            TextMatcher::Prefixes(prefixes) => prefixes.iter().any(|prefix| text.starts_with(prefix)),
+            TextMatcher::Matches(regex) => regex.is_match(text),
+            TextMatcher::Excludes(regex) => !regex.is_match(text),
         }
     }
 }
 
-impl Text {
-    fn read(expression: Expression) -> Result<Self, Refused> {
+impl TextMatcher {
+    fn from_expression(expression: Expression) -> Result<Self, EventStoreError> {
         if !expression.prefix.is_empty() {
             return Ok(Self::Prefixes(expression.prefix));
         }
         if expression.regex.len() > REGEX_TEXT_BYTES_MAX {
-            let why = format!(
-                "a filter's expression has {REGEX_TEXT_BYTES_MAX} bytes at most; a list of prefixes may be longer"
+            let message = format!(
+                "the filter's regular expression exceeds {REGEX_TEXT_BYTES_MAX} bytes; a list of \
+                 prefixes may be longer"
             );
-            return Err(Refused::invalid(why));
+            return Err(EventStoreError::invalid(message));
         }
         let compiled = |text: &str| {
             let regex = RegexBuilder::new(text).size_limit(REGEX_BYTES_MAX).build();
             regex.map_err(|error| {
-                Refused::invalid(format!("the filter {:?} can't be used: {error}", expression.regex))
+                EventStoreError::invalid(format!("invalid filter expression {:?}: {error}", expression.regex))
             })
         };
         match excluded(&expression.regex) {
@@ -121,12 +123,12 @@ impl Text {
     }
 }
 
-/// What an expression excludes that is a negative look-ahead and nothing else.
+/// Returns the excluded pattern if the expression consists of a single negative lookahead.
 fn excluded(regex: &str) -> Option<&str> {
     let inner = regex.strip_prefix("^(?!")?;
     let inner =
         inner.strip_suffix(".*$").or_else(|| inner.strip_suffix(".*")).unwrap_or(inner).strip_suffix(')')?;
-    // The bracket at the end has to be the one that was opened first.
+    // The final parenthesis must close the one that opened the lookahead.
     let (mut depth, mut escaped) = (0_i32, false);
     for char in inner.chars() {
         match char {
@@ -147,9 +149,9 @@ fn excluded(regex: &str) -> Option<&str> {
 mod tests {
     use super::*;
 
-    fn filter(regex: &str) -> Result<Filter, Refused> {
+    fn filter(regex: &str) -> Result<EventFilter, EventStoreError> {
         let expression = Expression { regex: regex.to_owned(), prefix: Vec::new() };
-        Filter::read(FilterOptions {
+        EventFilter::from_options(FilterOptions {
             filter: Some(By::EventType(expression)),
             window: Some(Window::Max(10)),
             checkpoint_interval_multiplier: 5,
@@ -157,24 +159,24 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_exclude_by_default_is_excluded() {
-        let filter = filter(r"^(?!(\$.+$|PersistentConfig\d+$|Result$))").expect("it is understood");
+    fn default_client_exclusion_filter_works() {
+        let filter = filter(r"^(?!(\$.+$|PersistentConfig\d+$|Result$))").expect("the filter is valid");
         assert_eq!(filter.checkpoint_every, 50);
-        for (kind, taken) in [
+        for (kind, is_match) in [
             ("OrderPlaced", true),
             ("$metadata", false),
             ("PersistentConfig1", false),
             ("Results", true),
             ("Result", false),
         ] {
-            assert_eq!(filter.takes(b"any", kind), taken, "{kind}");
+            assert_eq!(filter.matches(b"any", kind), is_match, "{kind}");
         }
     }
 
     #[test]
-    fn other_expressions_are_as_they_are_and_absurd_ones_refused() {
-        let plain = filter(r"^[^\$].*").expect("it is understood");
-        assert!(plain.takes(b"", "a") && !plain.takes(b"", "$a"));
+    fn plain_expressions_work_and_invalid_ones_are_rejected() {
+        let plain = filter(r"^[^\$].*").expect("the filter is valid");
+        assert!(plain.matches(b"", "a") && !plain.matches(b"", "$a"));
         for bad in ["(", "a(?!b)", r"(\w{1000}){1000}", &"()".repeat(REGEX_TEXT_BYTES_MAX)] {
             assert!(filter(bad).is_err(), "{bad}");
         }

@@ -1,4 +1,4 @@
-//! What clients and people ask of a node by HTTP: whether it lives, what it is, and who else there is.
+//! The HTTP endpoints of a node: routing, liveness, node information and gossip.
 
 use std::sync::Arc;
 
@@ -11,11 +11,11 @@ use quorate_net::grpc::Code;
 use quorate_net::listener::{Body, RequestBody, Stopping, TEXT, head_of, not_allowed, reply};
 use serde_json::{Value, json};
 
-use super::access::Claim;
-use super::nodes::Seen;
+use super::access::Credentials;
+use super::nodes::NodeInfo;
 use super::record::id_text;
-use super::refused::Refused;
-use super::{Call, Shared, VERSION, founding};
+use super::error::EventStoreError;
+use super::{CallContext, EventStoreState, VERSION, bootstrap};
 
 pub(super) const JSON: &str = "application/json; charset=utf-8";
 
@@ -23,38 +23,39 @@ pub(super) fn json_page(value: &Value) -> Response<Body> {
     reply(StatusCode::OK, JSON, format!("{value:#}\n"))
 }
 
-pub(super) fn of_query<'a>(query: &'a str, name: &str) -> Option<&'a str> {
+pub(super) fn query_parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
     query.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
 }
 
-/// What a path names below its first part.
-pub(super) fn below(path: &str) -> Vec<String> {
+/// Returns the percent-decoded path segments after the first one.
+pub(super) fn segments_after_first(path: &str) -> Vec<String> {
     let parts = path.split('/').filter(|part| !part.is_empty()).skip(1);
     parts.map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned()).collect()
 }
 
-/// A browser adds the password that it remembers to the requests of any page.
-fn is_of_foreign_page(head: &Parts) -> bool {
+/// Returns whether the request comes from a page on another origin. Browsers attach saved credentials to such
+/// requests too.
+fn is_cross_origin(head: &Parts) -> bool {
     let text = |name| head.headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let own = text(HOST).or(head.uri.authority().map(|authority| authority.as_str()));
     text(ORIGIN).is_some_and(|origin| origin.split_once("://").is_none_or(|(_, site)| Some(site) != own))
 }
 
-/// Asks for a name and a password.
-fn unauthorised() -> Response<Body> {
+/// Returns a 401 response with a Basic authentication challenge.
+fn unauthorized() -> Response<Body> {
     let mut response = reply(StatusCode::UNAUTHORIZED, TEXT, "Unauthorized\n");
     let challenge = HeaderValue::from_static("Basic realm=\"Event Store\"");
     response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
     response
 }
 
-/// A refusal as people and scripts read it.
-pub(super) fn refused_page(refused: &Refused) -> Response<Body> {
-    let status = match (refused.exception(), refused.status.code) {
+/// Converts an error to a plain-text HTTP response.
+pub(super) fn error_page(error: &EventStoreError) -> Response<Body> {
+    let status = match (error.exception(), error.status.code) {
         (Some("stream-deleted"), _) => StatusCode::GONE,
         (Some("user-conflict"), _) | (_, Code::AlreadyExists) => StatusCode::CONFLICT,
         (Some("persistent-subscription-failed"), _) => StatusCode::BAD_REQUEST,
-        (_, Code::PermissionDenied | Code::Unauthenticated) => return unauthorised(),
+        (_, Code::PermissionDenied | Code::Unauthenticated) => return unauthorized(),
         (_, Code::NotFound) => StatusCode::NOT_FOUND,
         (_, Code::InvalidArgument | Code::FailedPrecondition) => StatusCode::BAD_REQUEST,
         (_, Code::Unimplemented) => StatusCode::NOT_IMPLEMENTED,
@@ -62,17 +63,17 @@ pub(super) fn refused_page(refused: &Refused) -> Response<Body> {
         (_, Code::Aborted | Code::DeadlineExceeded) => StatusCode::REQUEST_TIMEOUT,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
-    reply(status, TEXT, format!("{}\n", refused.status.message))
+    reply(status, TEXT, format!("{}\n", error.status.message))
 }
 
-impl Shared {
-    pub(super) async fn web(
+impl EventStoreState {
+    pub(super) async fn handle_http(
         self: Arc<Self>,
         request: Request<RequestBody>,
         stopping: Stopping,
     ) -> Response<Body> {
         let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
-        if let Some(page) = self.open_page(path, query) {
+        if let Some(page) = self.public_page(path, query) {
             return match *request.method() {
                 Method::GET => page,
                 Method::HEAD => head_of(page),
@@ -80,29 +81,30 @@ impl Shared {
             };
         }
         let (head, body) = request.into_parts();
-        let caller = match self.caller(&Claim::of(&head)).await {
+        let caller = match self.caller(&Credentials::from_request(&head)).await {
             Ok(caller) => Arc::new(caller),
-            Err(refused) => return refused_page(&refused),
+            Err(error) => return error_page(&error),
         };
-        // Also where nobody is asked who he is: a page could start scripts, or stop the node.
-        if !head.method.is_safe() && is_of_foreign_page(&head) {
-            return reply(StatusCode::FORBIDDEN, TEXT, "pages of other sites may change nothing here\n");
+        // This applies even without authentication, because a web page could otherwise start projection
+        // scripts or stop the node.
+        if !head.method.is_safe() && is_cross_origin(&head) {
+            return reply(StatusCode::FORBIDDEN, TEXT, "cross-origin requests may not change anything\n");
         }
         let request = Request::from_parts(head, body);
-        let call = Call { shared: self, caller };
-        if call.may_do_nothing() {
-            return unauthorised();
+        let call = CallContext { shared: self, caller };
+        if call.is_denied_everything() {
+            return unauthorized();
         }
         let first = request.uri().path().split('/').nth(1).unwrap_or_default().to_owned();
-        let answer = match (first.as_str(), request.method()) {
+        let response = match (first.as_str(), request.method()) {
             ("streams", _) => Ok(call.atom(request).await),
             ("users", _) => call.users_page(request).await,
             ("admin", _) => call.admin_page(&request).await,
             ("stats", &Method::GET) => call.stats_page(request.uri().path()).await,
             ("metrics", &Method::GET) => call.metrics_page().await,
-            ("projections", _) => Box::pin(call.projections_page(request)).await,
-            ("projection", _) => Box::pin(call.projection_page(request)).await,
-            ("subscriptions", _) => call.groups_page(request, &stopping).await,
+            ("projections", _) => Box::pin(call.handle_projections_request(request)).await,
+            ("projection", _) => Box::pin(call.handle_projection_request(request)).await,
+            ("subscriptions", _) => call.handle_subscriptions_request(request, &stopping).await,
             ("stats" | "metrics", _) => Ok(not_allowed("GET")),
             _ => Ok(reply(
                 StatusCode::NOT_FOUND,
@@ -110,25 +112,25 @@ impl Shared {
                 "Pages: /admin, /gossip, /health/live, /info, /metrics, /ping, /projections, /stats, /streams/NAME, /subscriptions, /users\n",
             )),
         };
-        answer.unwrap_or_else(|refused| refused_page(&refused))
+        response.unwrap_or_else(|error| error_page(&error))
     }
 
-    /// What is shown to anybody. `None`: the page is not among it.
-    fn open_page(&self, path: &str, query: &str) -> Option<Response<Body>> {
+    /// Serves the pages that need no authentication. Returns `None` for any other path.
+    fn public_page(&self, path: &str, query: &str) -> Option<Response<Body>> {
         Some(match path {
             "/health/live" if self.handle.status().failed.is_some() => {
                 reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "")
             }
             "/health/live" => {
-                let wanted = of_query(query, "liveCode");
-                let status = wanted.and_then(|code| StatusCode::from_bytes(code.as_bytes()).ok());
+                let live_code = query_parameter(query, "liveCode");
+                let status = live_code.and_then(|code| StatusCode::from_bytes(code.as_bytes()).ok());
                 reply(status.unwrap_or(StatusCode::NO_CONTENT), TEXT, "")
             }
             "/ping" => json_page(&json!({ "msgTypeId": 0, "text": "Ping request successfully handled" })),
             "/info" => json_page(&self.info()),
-            "/gossip" => json_page(&self.gossip_page(of_query(query, "format") == Some("json"))),
-            founding::PATH => {
-                reply(StatusCode::OK, JSON, serde_json::to_vec(&self.known()).unwrap_or_default())
+            "/gossip" => json_page(&self.gossip_page(query_parameter(query, "format") == Some("json"))),
+            bootstrap::PATH => {
+                reply(StatusCode::OK, JSON, serde_json::to_vec(&self.bootstrap_state()).unwrap_or_default())
             }
             _ => return None,
         })
@@ -137,30 +139,30 @@ impl Shared {
     fn info(&self) -> Value {
         let own = self.nodes().into_iter().find(|node| node.id == self.handle.identity().member);
         let state = state_name(own.map_or(VNodeState::Unknown, |own| own.state), false).to_ascii_lowercase();
-        let is_asked = self.config.asks || self.handle.feed().auth_check().enabled;
+        let requires_auth = self.config.requires_auth || self.handle.feed().auth_check().enabled;
         json!({
             "dbVersion": VERSION,
             "esVersion": VERSION,
             "state": state,
             "features": { "projections": self.config.projections.is_some(), "userManagement": true, "atomPub": true },
-            "authentication": { "type": if is_asked { "internal" } else { "insecure" }, "properties": {} },
+            "authentication": { "type": if requires_auth { "internal" } else { "insecure" }, "properties": {} },
         })
     }
 
-    /// `for_older`: as clients of the TCP protocol read it.
-    fn gossip_page(&self, for_older: bool) -> Value {
+    /// Builds the gossip page. `is_legacy` selects the format that legacy TCP clients expect.
+    fn gossip_page(&self, is_legacy: bool) -> Value {
         let (nodes, status) = (self.nodes(), self.handle.status());
         let time = jiff::Timestamp::now().to_string();
         let position = quorate_models::streams::last_position(&self.handle.store().read());
 
-        let member = |node: &Seen| {
-            let Seen { clients, inner, peers, .. } = node;
-            let tcp = node.tcp.as_ref().map_or(0, |place| place.port);
+        let member = |node: &NodeInfo| {
+            let NodeInfo { clients, internal: inner, peers, .. } = node;
+            let tcp = node.tcp.as_ref().map_or(0, |address| address.port);
             let (plain, secure) = if node.has_tls { (0, tcp) } else { (tcp, 0) };
             let mut page = json!({
                 "instanceId": id_text(&node.instance()),
                 "timeStamp": time,
-                "state": state_name(node.state, for_older),
+                "state": state_name(node.state, is_legacy),
                 "isAlive": node.is_alive,
                 "internalTcpIp": peers.host, "internalTcpPort": peers.port, "internalSecureTcpPort": 0,
                 "externalTcpIp": clients.host, "externalTcpPort": plain, "externalSecureTcpPort": secure,
@@ -170,10 +172,10 @@ impl Shared {
                 "epochPosition": 0, "epochNumber": status.term.0, "epochId": id_text(&[0; 16]),
                 "nodePriority": node.priority, "isReadOnlyReplica": node.state == VNodeState::ReadOnlyReplica,
             });
-            if for_older {
-                for (name, place) in [("internalHttp", inner), ("externalHttp", clients)] {
-                    page[format!("{name}Ip")] = place.host.clone().into();
-                    page[format!("{name}Port")] = place.port.into();
+            if is_legacy {
+                for (name, address) in [("internalHttp", inner), ("externalHttp", clients)] {
+                    page[format!("{name}Ip")] = address.host.clone().into();
+                    page[format!("{name}Port")] = address.port.into();
                 }
             }
             page
@@ -188,11 +190,11 @@ impl Shared {
     }
 }
 
-fn state_name(state: VNodeState, for_older: bool) -> &'static str {
+fn state_name(state: VNodeState, is_legacy: bool) -> &'static str {
     match state {
-        VNodeState::Leader if for_older => "Master",
-        VNodeState::Follower if for_older => "Slave",
-        VNodeState::ReadOnlyReplica if for_older => "Clone",
+        VNodeState::Leader if is_legacy => "Master",
+        VNodeState::Follower if is_legacy => "Slave",
+        VNodeState::ReadOnlyReplica if is_legacy => "Clone",
         VNodeState::Leader => "Leader",
         VNodeState::Follower => "Follower",
         VNodeState::ReadOnlyReplica => "ReadOnlyReplica",

@@ -1,4 +1,5 @@
-//! Service Imports: events of another server come in with their revisions and times, for `quorate migrate eventstore`.
+//! The `Imports` service, through which `quorate migrate eventstore` imports another server's events with
+//! their revisions and times.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -10,19 +11,19 @@ use quorate_models::streams::{
 };
 use quorate_net::grpc::{self, Code, Status};
 
-use super::access::{ADMINS, Need};
-use super::appending::name_of;
-use super::deleting::ENDED;
-use super::metadata::{governed, limits};
-use super::record::{Proposed, is_list, is_made, lists_when_new};
-use super::refused::Refused;
-use super::shown::NANOS_PER_TICK;
+use super::access::{ADMINS, Requirement};
+use super::appending::stream_name_of;
+use super::deleting::TOMBSTONE_EVENT_TYPE;
+use super::metadata::{metadata_target, limits};
+use super::record::{ProposedEvent, is_virtual_stream, is_server_generated, virtual_streams_if_new};
+use super::error::EventStoreError;
+use super::render::NANOS_PER_TICK;
 use super::write_result::WriteError;
-use super::{Call, Incoming, only};
+use super::{CallContext, RequestMessages, read_unary};
 
-const IMPORTS: [Need; 1] = [Need::Group(ADMINS)];
-/// Streams in which servers keep their own affairs: by these names, or with a dash and more behind.
-const SERVERS_OWN: &[&str] = &[
+const IMPORT_REQUIREMENTS: [Requirement; 1] = [Requirement::Group(ADMINS)];
+/// The names of a server's internal streams. Each also matches as a prefix followed by a dash.
+const INTERNAL_STREAMS: &[&str] = &[
     "$authorization",
     "$autoscavenge",
     "$bc",
@@ -43,77 +44,79 @@ const SERVERS_OWN: &[&str] = &[
     "$users",
 ];
 
-/// Whether the events of another server's stream belong here: not what that one keeps for itself, nor the links of lists.
+/// Returns whether a stream of another server should be imported. That server's internal streams and the
+/// links of its system projections are not.
 #[must_use]
-pub fn is_imported(stream: &str) -> bool {
-    let about = governed(stream).unwrap_or(stream);
-    let first = about.split(['-', '/']).next().unwrap_or_default();
-    let is_parked = first == "$persistentsubscription" && about.ends_with("-parked");
-    is_parked || !(is_made(stream) || is_list(about) || SERVERS_OWN.contains(&first))
+pub fn is_importable(stream: &str) -> bool {
+    let target = metadata_target(stream).unwrap_or(stream);
+    let first = target.split(['-', '/']).next().unwrap_or_default();
+    let is_parked = first == "$persistentsubscription" && target.ends_with("-parked");
+    is_parked || !(is_server_generated(stream) || is_virtual_stream(target) || INTERNAL_STREAMS.contains(&first))
 }
 
-fn imported(recorded: RecordedEvent, bytes_max: usize) -> Result<ImportedEvent, Refused> {
+fn to_imported_event(recorded: RecordedEvent, bytes_max: usize) -> Result<ImportedEvent, EventStoreError> {
     let RecordedEvent { id, stream_identifier, stream_revision, metadata, custom_metadata, data, .. } =
         recorded;
-    let name = name_of(stream_identifier)?;
-    if !is_imported(&name) {
-        return Err(Refused::reserved(&name));
+    let name = stream_name_of(stream_identifier)?;
+    if !is_importable(&name) {
+        return Err(EventStoreError::reserved(&name));
     }
     let ticks = metadata.get("created").and_then(|ticks| ticks.parse::<i64>().ok());
-    let ticks = ticks.ok_or_else(|| Refused::lacks_metadata("created"))?;
+    let ticks = ticks.ok_or_else(|| EventStoreError::missing_metadata("created"))?;
     let (event, content) =
-        Proposed { id, metadata, custom: custom_metadata, data }.event(&name, bytes_max)?;
-    // The first generations counted in 32 bits.
-    let ends = content.kind() == ENDED && stream_revision >= i32::MAX as u64;
+        ProposedEvent { id, metadata, custom: custom_metadata, data }.into_event(&name, bytes_max)?;
+    // Early versions used 32-bit revisions.
+    let is_tombstone = content.kind() == TOMBSTONE_EVENT_TYPE && stream_revision >= i32::MAX as u64;
     Ok(ImportedEvent {
-        revision: if ends { TOMBSTONE } else { stream_revision },
+        revision: if is_tombstone { TOMBSTONE } else { stream_revision },
         created: ticks.max(0).saturating_mul(NANOS_PER_TICK.cast_signed()).cast_unsigned(),
         event,
-        virtual_streams_if_new: lists_when_new(&name),
-        metadata_for: governed(&name)
-            .map(|about| LimitsUpdate { stream: about.to_owned().into(), limits: limits(&content) }),
+        virtual_streams_if_new: virtual_streams_if_new(&name),
+        metadata_for: metadata_target(&name)
+            .map(|target| LimitsUpdate { stream: target.to_owned().into(), limits: limits(&content) }),
         stream: name.into(),
     })
 }
 
-impl Call {
-    pub(super) async fn import_progress(&self) -> Result<Bytes, Refused> {
-        self.allow(&IMPORTS).await?;
-        self.fresh().await?;
+impl CallContext {
+    pub(super) async fn import_progress(&self) -> Result<Bytes, EventStoreError> {
+        self.authorize(&IMPORT_REQUIREMENTS).await?;
+        self.read_index().await?;
         let tables = self.handle.store().read();
         let progress = import_progress(&tables);
         if progress.number == 0 && stream(&tables, b"$streams").is_some() {
-            let message = "the cluster has streams of its own: events are brought into a new one";
+            let message = "the cluster already has streams; events can be imported only into a new cluster";
             return Err(Status::new(Code::FailedPrecondition, message).into());
         }
         let bookmark = Bookmark::decode(&progress.bookmark[..]).ok();
         Ok(grpc::framed(&Progress { number: progress.number, bookmark }))
     }
 
-    pub(super) async fn import(&self, messages: &mut Incoming) -> Result<Bytes, Refused> {
-        self.allow(&IMPORTS).await?;
-        let ImportReq { number, bookmark, is_last, events } = only(messages).await?;
-        let events = events.into_iter().map(|event| imported(event, self.config.event_bytes_max));
+    pub(super) async fn import(&self, messages: &mut RequestMessages) -> Result<Bytes, EventStoreError> {
+        self.authorize(&IMPORT_REQUIREMENTS).await?;
+        let ImportReq { number, bookmark, is_last, events } = read_unary(messages).await?;
+        let events = events.into_iter().map(|event| to_imported_event(event, self.config.event_bytes_max));
         let events = events.collect::<Result<Vec<_>, _>>()?;
-        let places: Vec<(Bytes, u64)> =
+        let event_ids: Vec<(Bytes, u64)> =
             events.iter().map(|event| (event.stream.clone(), event.revision)).collect();
         let bookmark = bookmark.unwrap_or_default().encode_to_vec().into();
         let import = Command::Import(StreamsImport { number, bookmark, is_last, events });
-        let (at, why) = match self.write(&IMPORTS, &import).await {
+        let (index, state) = match self.write(&IMPORT_REQUIREMENTS, &import).await {
             Ok(_) => return Ok(grpc::framed(&Empty {})),
-            Err(WriteError::Request(refused)) => return Err(refused),
+            Err(WriteError::Request(reject)) => return Err(reject),
             Err(WriteError::Conflict { place: AppendPart::Check(_), .. }) => {
-                return Err(Status::new(Code::Aborted, "the import has come further meanwhile").into());
+                return Err(Status::new(Code::Aborted, "the import has advanced concurrently").into());
             }
             Err(WriteError::Conflict {
-                place: AppendPart::Write(at),
+                place: AppendPart::Write(index),
                 refusal: AppendRejection::WrongExpectedState(Some(last)),
-            }) => (at, format!("is at revision {last}")),
-            Err(WriteError::Conflict { place: AppendPart::Write(at), .. }) => (at, "is tombstoned".to_owned()),
+            }) => (index, format!("is at revision {last}")),
+            Err(WriteError::Conflict { place: AppendPart::Write(index), .. }) => (index, "is tombstoned".to_owned()),
         };
-        let (name, revision) = (String::from_utf8_lossy(&places[at].0), places[at].1);
+        let (name, revision) = (String::from_utf8_lossy(&event_ids[index].0), event_ids[index].1);
         let message = format!(
-            "event {revision}@{name} can't be brought: its stream {why} here. Do clients write to both?"
+            "cannot import event {revision}@{name}: its stream {state} in this cluster. Check whether \
+             clients are writing to both clusters"
         );
         Err(Status::with(Code::FailedPrecondition, message).into())
     }
@@ -124,16 +127,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_server_keeps_for_itself_stays_there() {
+    fn internal_streams_are_not_imported() {
         let parked = "$persistentsubscription-a::g-parked";
         for stream in ["a-1", "$$a-1", "$settings", "$$$all", "$mine", "$userdata", "stats-1", parked] {
-            assert!(is_imported(stream), "{stream}");
+            assert!(is_importable(stream), "{stream}");
         }
         let checkpoint = "$persistentsubscription-a::g-checkpoint";
         for stream in
             ["$all", "$ce-a", "$$$ce-a", "$et", "$stats-h:1", "$$$stats-h:1", "$user-ann", checkpoint]
         {
-            assert!(!is_imported(stream), "{stream}");
+            assert!(!is_importable(stream), "{stream}");
         }
     }
 }

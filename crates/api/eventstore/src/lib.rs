@@ -1,13 +1,17 @@
-//! The face for clients of Event Store and KurrentDB: streams by gRPC, and what they ask by HTTP of a node and its cluster.
+//! The face for clients of Event Store and KurrentDB: streams by gRPC, and what they ask by HTTP of a node
+//! and its cluster.
 //!
-//! Any node takes any call: writes reach the leader through the log, reads are answered here once everything that was acknowledged
-//! anywhere before can be seen. So no client is sent to another node, whichever it would like best.
+//! Any node takes any call: writes reach the leader through the log, reads are answered here once everything
+//! that was acknowledged anywhere before can be seen. So no client is sent to another node, whichever it
+//! would like best.
 //!
-//! Invariants: an event is answered for after it was committed; a subscription shows each event once, in order, whoever leads; what
-//! a slow client has yet to read is bounded; whoever may not is told so before anything happens.
+//! Invariants: an event is answered for after it was committed; a subscription shows each event once, in
+//! order, whoever leads; what a slow client has yet to read is bounded; whoever may not is told so before
+//! anything happens.
 //!
-//! [`server`] configures and starts a node, including gossip discovery, and `settings` reads Event Store's options. The nested crates
-//! are `quorate-eventstore-wire` for the protobuf messages and `quorate-projection-runtime` for the JavaScript of projections.
+//! [`server`] configures and starts a node, including gossip discovery, and `settings` reads Event Store's
+//! options. The nested crates are `quorate-eventstore-wire` for the protobuf messages and
+//! `quorate-projection-runtime` for the JavaScript of projections.
 
 #![forbid(unsafe_code)]
 
@@ -17,11 +21,11 @@ mod atom;
 mod batches;
 mod deleting;
 mod filter;
-pub mod founding;
-mod groups;
+pub mod bootstrap;
+mod subscriptions;
 mod http;
 mod importing;
-mod leading;
+mod leadership;
 mod metadata;
 mod metrics;
 mod nodes;
@@ -30,12 +34,12 @@ mod projections;
 mod proposing;
 mod reading;
 mod record;
-mod refused;
+mod error;
 pub mod server;
 mod sessions;
 #[cfg(feature = "settings")]
 pub mod settings;
-mod shown;
+mod render;
 mod subscribing;
 mod tcp;
 mod users;
@@ -59,53 +63,57 @@ use quorate_replica::RequestError;
 use quorate_store::{BodyError, MissingLeaf, Tables};
 use tokio::sync::Notify;
 
-use self::access::{Caller, Claim, KnownAcls};
-use self::operations::Operations;
-use self::refused::{Refused, UNIMPLEMENTED};
+use self::access::{Caller, Credentials, AclCache};
+use self::operations::OperationsState;
+use self::error::{EventStoreError, UNIMPLEMENTED};
 
-pub use self::importing::is_imported;
-pub use self::leading::priority_url;
+pub use self::importing::is_importable;
+pub use self::leadership::priority_url;
 pub use self::nodes::TCP_URL;
-pub use self::projections::Projections;
-pub use self::users::{FirstAccounts, found_accounts};
+pub use self::projections::ProjectionsConfig;
+pub use self::users::{InitialAccounts, bootstrap_accounts};
 
-/// The version of KurrentDB whose interface this is.
+/// The KurrentDB version whose API is implemented.
 pub const VERSION: &str = "26.1.0";
 
-/// What a command has besides its events: ids and lists of as many as there may be.
-const BESIDE_EVENTS_BYTES: usize = 512 << 10;
+/// The space reserved in a command for everything but event content: the IDs and virtual streams of the
+/// maximum number of events.
+const COMMAND_OVERHEAD_BYTES: usize = 512 << 10;
 
-/// A message may have so much, however small appends have to be: a client learns what was too large, and imports have many.
+/// The lower bound of the message size limit, however small the append limit is. This lets a client learn
+/// what was too large, and leaves space for imports.
 const MESSAGE_BYTES_MIN: usize = 4 << 20;
 
-/// What may be set.
+/// The configuration of the Event Store API.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// One event is at most this long, and what the member takes.
+    /// The maximum size of one event. It is further capped by the member's request limit.
     pub event_bytes_max: usize,
-    /// The events of one append are together at most this long, and what the member takes.
+    /// The maximum total size of the events in one append. It is further capped by the member's request
+    /// limit.
     pub append_bytes_max: usize,
-    /// Where clients reach the nodes, by the members' names; who is not among them is where its client URL says.
-    pub nodes: Vec<Node>,
-    /// The memory for what clients send.
+    /// The client addresses of the nodes, by member name. A member that is not listed is advertised at its
+    /// client URL.
+    pub nodes: Vec<NodeAddress>,
+    /// The memory budget for request bodies.
     pub bodies: BodyBudget,
-    /// Nobody is served before the accounts say that clients are asked who they are.
-    pub asks: bool,
-    /// Its ports have TLS: what leads there begins with `https://`.
+    /// Whether to serve no requests until authentication is enabled in the cluster.
+    pub requires_auth: bool,
+    /// Whether the ports use TLS, so that generated URLs start with `https://`.
     pub has_tls: bool,
-    /// Clients that do not say who they are may do with streams what everybody may.
+    /// Whether unauthenticated clients get the stream permissions that all users have.
     pub anonymous_streams: bool,
-    /// `None`: this node neither runs nor shows any.
-    pub projections: Option<Projections>,
-    /// Told where an operator asks the node to stop.
+    /// `None` if this node neither runs nor serves projections.
+    pub projections: Option<ProjectionsConfig>,
+    /// Notified when an operator requests that the node shut down.
     pub stop: Arc<Notify>,
-    /// Where traces of calls by TCP go; the listener traces the others.
+    /// The destination for traces of TCP requests. The listener traces the other requests.
     pub traces: Option<quorate_net::traces::Traces>,
 }
 
-/// Where clients reach a node.
+/// The address at which clients reach a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
+pub struct NodeAddress {
     pub name: String,
     pub host: String,
     pub port: u16,
@@ -118,7 +126,7 @@ impl Default for Config {
             append_bytes_max: COMMAND_BYTES_MAX,
             nodes: Vec::new(),
             bodies: BodyBudget::default(),
-            asks: false,
+            requires_auth: false,
             has_tls: false,
             anonymous_streams: false,
             projections: None,
@@ -128,38 +136,40 @@ impl Default for Config {
     }
 }
 
-/// The face.
+/// The Event Store API.
 pub struct EventStore {
-    shared: Arc<Shared>,
+    shared: Arc<EventStoreState>,
 }
 
-struct Shared {
+/// The state shared by all threads that serve the Event Store API.
+struct EventStoreState {
     handle: MemberHandle,
     config: Config,
-    renewal: groups::Renewal,
-    by_http: groups::ByHttp,
-    rates: groups::Rates,
+    renewal: subscriptions::SessionRenewal,
+    http_consumers: subscriptions::HttpConsumers,
+    rates: subscriptions::SettlementRates,
     passwords: Passwords,
-    acls: KnownAcls,
-    operations: Operations,
-    leading: leading::Leading,
-    /// Held while a projection is changed: each change may start a process, and all write to one stream.
-    managing: tokio::sync::Mutex<()>,
-    /// Held while a state is turned into a message.
-    converting: tokio::sync::Mutex<()>,
+    acls: AclCache,
+    operations: OperationsState,
+    leading: leadership::LeadershipState,
+    /// Held while a projection is changed, because each change may start a process and all changes write to
+    /// the same stream.
+    projection_change_lock: tokio::sync::Mutex<()>,
+    /// Held while a projection's state is converted to a message.
+    state_conversion_lock: tokio::sync::Mutex<()>,
 }
 
-/// One request, and who made it.
+/// The context of one request: the shared state and the authenticated caller.
 #[derive(Clone)]
-struct Call {
-    shared: Arc<Shared>,
+struct CallContext {
+    shared: Arc<EventStoreState>,
     caller: Arc<Caller>,
 }
 
-impl Deref for Call {
-    type Target = Shared;
+impl Deref for CallContext {
+    type Target = EventStoreState;
 
-    fn deref(&self) -> &Shared {
+    fn deref(&self) -> &EventStoreState {
         &self.shared
     }
 }
@@ -167,31 +177,31 @@ impl Deref for Call {
 impl EventStore {
     #[must_use]
     pub fn new(handle: MemberHandle, mut config: Config) -> Self {
-        let append_bytes_max = handle.request_bytes_max().saturating_sub(BESIDE_EVENTS_BYTES);
+        let append_bytes_max = handle.request_bytes_max().saturating_sub(COMMAND_OVERHEAD_BYTES);
         config.append_bytes_max = config.append_bytes_max.min(append_bytes_max);
         config.event_bytes_max = config.event_bytes_max.min(config.append_bytes_max);
-        let shared = Shared {
+        let shared = EventStoreState {
             handle,
             config,
-            renewal: groups::Renewal::default(),
-            by_http: groups::ByHttp::default(),
-            rates: groups::Rates::default(),
+            renewal: subscriptions::SessionRenewal::default(),
+            http_consumers: subscriptions::HttpConsumers::default(),
+            rates: subscriptions::SettlementRates::default(),
             passwords: Passwords::new(COST_DEFAULT),
-            acls: KnownAcls::default(),
-            operations: Operations::default(),
-            leading: leading::Leading::default(),
-            managing: tokio::sync::Mutex::default(),
-            converting: tokio::sync::Mutex::default(),
+            acls: AclCache::default(),
+            operations: OperationsState::default(),
+            leading: leadership::LeadershipState::default(),
+            projection_change_lock: tokio::sync::Mutex::default(),
+            state_conversion_lock: tokio::sync::Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
     }
 }
 
 impl EventStore {
-    /// What clients of the first generations speak, for a port of its own.
+    /// Returns the legacy TCP protocol of older clients, to be served on its own port.
     #[must_use]
     pub fn tcp(&self) -> Arc<dyn Protocol> {
-        Arc::new(tcp::Tcp(Arc::clone(&self.shared)))
+        Arc::new(tcp::TcpProtocol(Arc::clone(&self.shared)))
     }
 }
 
@@ -201,21 +211,21 @@ impl Face for EventStore {
     }
 
     fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
-        self.shared.leading.begun.call_once(|| {
+        self.shared.leading.tasks_started.call_once(|| {
             tokio::spawn(Arc::clone(&self.shared).lead_by_priority(stopping.clone()));
             tokio::spawn(Arc::clone(&self.shared).measure_rates(stopping.clone()));
             Arc::clone(&self.shared).run_projections(stopping.clone());
         });
-        Arc::new(OnThread { shared: Arc::clone(&self.shared), stopping: stopping.clone() })
+        Arc::new(EventStoreThreadApi { shared: Arc::clone(&self.shared), stopping: stopping.clone() })
     }
 }
 
-struct OnThread {
-    shared: Arc<Shared>,
+struct EventStoreThreadApi {
+    shared: Arc<EventStoreState>,
     stopping: Stopping,
 }
 
-impl ThreadFace for OnThread {
+impl ThreadFace for EventStoreThreadApi {
     fn traced_as(&self) -> Option<&'static str> {
         Some("eventstore")
     }
@@ -228,26 +238,26 @@ impl ThreadFace for OnThread {
         let (shared, stopping) = (Arc::clone(&self.shared), self.stopping.clone());
         Box::pin(async move {
             if is_grpc(request.headers()) {
-                shared.answer(request, stopping).await
+                shared.handle_grpc(request, stopping).await
             } else {
-                shared.web(request, stopping).await
+                shared.handle_http(request, stopping).await
             }
         })
     }
 }
 
-/// The messages of one call.
-type Incoming = Messages<RequestBody>;
+/// The request messages of one call.
+type RequestMessages = Messages<RequestBody>;
 
-/// How long the only message of a call may take.
+/// How long to wait for the request message of a unary call.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long the rest of a call is waited for that is refused.
+/// How long to keep reading the remaining messages of a rejected call.
 const DISCARD_TIME_MAX: Duration = Duration::from_secs(5);
 
-impl Shared {
-    /// What is answered to anybody: who looks for a node has not found one yet that knows him.
-    fn open_call(&self, path: &str) -> Option<Bytes> {
+impl EventStoreState {
+    /// Serves the calls that need no authentication, because clients make them during discovery.
+    fn unauthenticated_call(&self, path: &str) -> Option<Bytes> {
         match path {
             "/event_store.client.gossip.Gossip/Read" => Some(grpc::framed(&self.gossip())),
             "/event_store.client.server_features.ServerFeatures/GetSupportedMethods" => {
@@ -257,66 +267,66 @@ impl Shared {
         }
     }
 
-    async fn answer(self: Arc<Self>, request: Request<RequestBody>, stopping: Stopping) -> Response<Body> {
+    async fn handle_grpc(self: Arc<Self>, request: Request<RequestBody>, stopping: Stopping) -> Response<Body> {
         if let Err(status) = grpc::check_encoding(request.headers()) {
             return grpc::response_status(&status);
         }
-        if let Some(answer) = self.open_call(request.uri().path()) {
-            return grpc::response_whole(answer);
+        if let Some(response) = self.unauthenticated_call(request.uri().path()) {
+            return grpc::response_whole(response);
         }
         let (head, body) = request.into_parts();
-        let caller = match self.caller(&Claim::of(&head)).await {
+        let caller = match self.caller(&Credentials::from_request(&head)).await {
             Ok(caller) => Arc::new(caller),
-            Err(refused) => return refused.response(),
+            Err(error) => return error.response(),
         };
         let has_events = ["Append", "Import"].iter().any(|word| head.uri.path().contains(word));
-        let of_events = if has_events { self.config.append_bytes_max.saturating_mul(2) } else { 0 };
-        let bytes_max = of_events.max(MESSAGE_BYTES_MIN);
+        let events_bytes_max = if has_events { self.config.append_bytes_max.saturating_mul(2) } else { 0 };
+        let bytes_max = events_bytes_max.max(MESSAGE_BYTES_MIN);
         let messages = Messages::new(body, bytes_max, self.config.bodies.share());
-        Call { shared: self, caller }.answer(&head, messages, stopping).await
+        CallContext { shared: self, caller }.dispatch(&head, messages, stopping).await
     }
 
-    /// From here on everything can be seen that was acknowledged anywhere before.
-    async fn fresh(&self) -> Result<(), Refused> {
+    /// Waits until everything acknowledged by any member is visible on this one.
+    async fn read_index(&self) -> Result<(), EventStoreError> {
         match self.handle.read_index().await {
             Ok(_) => Ok(()),
-            // Nothing was done that could be in doubt: the client looks for another node.
-            Err(RequestError::TimedOut | RequestError::LeaderChanged) => Err(refused::NOT_READY.into()),
+            // A read has no uncertain outcome, so the client can safely retry on another node.
+            Err(RequestError::TimedOut | RequestError::LeaderChanged) => Err(error::NOT_READY.into()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Asks the tables, and loads what they lack for the answer.
-    async fn ask<T>(&self, question: impl Fn(&Tables) -> Result<T, MissingLeaf>) -> Result<T, Refused> {
+    /// Runs a query against the tables, loading missing leaves and retrying until it succeeds.
+    async fn query_tables<T>(&self, query: impl Fn(&Tables) -> Result<T, MissingLeaf>) -> Result<T, EventStoreError> {
         loop {
-            let asked = question(&self.handle.store().read());
-            let MissingLeaf(at) = match asked {
-                Ok(answer) => return Ok(answer),
+            let attempt = query(&self.handle.store().read());
+            let MissingLeaf(location) = match attempt {
+                Ok(value) => return Ok(value),
                 Err(cold) => cold,
             };
-            match self.handle.blocking(move |store| store.load(at)).await {
-                // A leaf that was written anew meanwhile is asked for at its new place.
+            match self.handle.blocking(move |store| store.load(location)).await {
+                // If the leaf has been rewritten in the meantime, the retry requests its new location.
                 Some(Ok(_) | Err(BodyError::SegmentDeleted { .. })) => {}
-                // The other members have it.
-                Some(Err(_)) => drop(self.handle.load(at).await?),
-                None => return Err(refused::STOPPED.into()),
+                // The local copy is unreadable, so fetch it from the other members.
+                Some(Err(_)) => drop(self.handle.load(location).await?),
+                None => return Err(error::STOPPED.into()),
             }
         }
     }
 }
 
-impl Call {
-    /// The same request where the node itself does something for it.
-    fn of_node(&self) -> Self {
+impl CallContext {
+    /// Returns a context in which the node itself acts, for internal work on behalf of this request.
+    fn as_node(&self) -> Self {
         let caller = Arc::new(Caller::node(self.handle.feed().auth_check().revision));
         Self { shared: Arc::clone(&self.shared), caller }
     }
 
-    async fn answer(self, head: &Parts, mut messages: Incoming, stopping: Stopping) -> Response<Body> {
+    async fn dispatch(self, head: &Parts, mut messages: RequestMessages, stopping: Stopping) -> Response<Body> {
         let path = head.uri.path();
-        let of = |service: &str| path.strip_prefix(service);
+        let method_of = |service: &str| path.strip_prefix(service);
         let unary = match path {
-            _ if self.may_do_nothing() => Err(Refused::access_denied()),
+            _ if self.is_denied_everything() => Err(EventStoreError::access_denied()),
             "/event_store.client.streams.Streams/Read" => return self.read(messages, stopping).await,
             "/event_store.client.streams.Streams/BatchAppend" => {
                 return self.append_batches(messages, stopping);
@@ -328,37 +338,38 @@ impl Call {
             "/event_store.client.quorate.Imports/GetProgress" => self.import_progress().await,
             "/event_store.client.quorate.Imports/Import" => self.import(&mut messages).await,
             _ => match (
-                of(groups::SERVICE),
-                of(sessions::SERVICE),
-                of(users::SERVICE),
-                of(operations::SERVICE),
+                method_of(subscriptions::SERVICE),
+                method_of(sessions::SERVICE),
+                method_of(users::SERVICE),
+                method_of(operations::SERVICE),
             ) {
                 (Some("Read"), ..) => {
                     let name = head.headers.get("connection-name").and_then(|name| name.to_str().ok());
                     return self.consume(messages, name.unwrap_or_default(), stopping).await;
                 }
-                (Some(method), ..) => self.group_call(method, &mut messages).await,
+                (Some(method), ..) => self.handle_subscription_call(method, &mut messages).await,
                 (_, Some(method), ..) => self.session_call(method, &mut messages).await,
                 (_, _, Some(method), _) => self.users_call(method, &mut messages).await,
                 (.., Some(method)) => self.operations_call(method, &mut messages).await,
-                _ => match of(projections::SERVICE) {
-                    Some(method) => Box::pin(self.projections_call(method, &mut messages)).await,
+                _ => match method_of(projections::SERVICE) {
+                    Some(method) => Box::pin(self.handle_projections_call(method, &mut messages)).await,
                     None => Err(UNIMPLEMENTED.into()),
                 },
             },
         };
         match unary {
             Ok(framed) => grpc::response_whole(framed),
-            Err(refused) => {
-                // A client that is cut off while it sends tells its user no more than that.
+            Err(error) => {
+                // Drain the request first. A client that is cut off while sending reports only the
+                // disconnect, not the error.
                 messages.discard(DISCARD_TIME_MAX).await;
-                refused.response()
+                error.response()
             }
         }
     }
 }
 
-/// The message of a call that has one alone.
-async fn only<M: prost::Message + Default>(messages: &mut Incoming) -> Result<M, Status> {
+/// Reads and decodes the single request message of a unary call.
+async fn read_unary<M: prost::Message + Default>(messages: &mut RequestMessages) -> Result<M, Status> {
     grpc::decode(messages.only_within(MESSAGE_TIMEOUT).await?)
 }

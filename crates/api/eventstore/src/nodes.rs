@@ -1,4 +1,4 @@
-//! Who is in the cluster, and what its nodes can do.
+//! The nodes of the cluster as reported by gossip, and the features that they support.
 
 use quorate_eventstore_wire::eventstore::gossip::member_info::VNodeState;
 use quorate_eventstore_wire::eventstore::gossip::{ClusterInfo, EndPoint, MemberInfo};
@@ -6,45 +6,46 @@ use quorate_eventstore_wire::eventstore::server_features::{SupportedMethod, Supp
 use quorate_ids::{LogIndex, MemberId};
 use quorate_replica::Member;
 
-use super::founding::Known;
-use super::leading::priority_of;
-use super::reading::now;
-use super::record::shown_id;
-use super::shown::NANOS_PER_TICK;
-use super::{Shared, VERSION};
+use super::bootstrap::BootstrapState;
+use super::leadership::priority_of;
+use super::reading::now_nanos;
+use super::record::id_to_wire;
+use super::render::NANOS_PER_TICK;
+use super::{EventStoreState, VERSION};
 
-/// The entry that every cluster begins with.
-const FOUNDING: LogIndex = LogIndex(1);
+/// The index of the first log entry of every cluster.
+const BOOTSTRAP_INDEX: LogIndex = LogIndex(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct HostPort {
     pub host: String,
     pub port: u16,
 }
 
-/// A node, as clients choose among them.
-pub(super) struct Seen {
+/// The information about a node that clients use to choose one.
+pub(super) struct NodeInfo {
     pub id: MemberId,
     pub state: VNodeState,
-    /// This node has a connection to it, or is it.
+    /// Whether it is this node, or this node is connected to it.
     pub is_alive: bool,
-    /// Where clients reach it.
-    pub clients: Place,
-    /// The same on the network of the nodes, where that is another.
-    pub inner: Place,
-    /// Where the other nodes reach it.
-    pub peers: Place,
-    /// Where clients of the first generations do.
-    pub tcp: Option<Place>,
+    /// The address for clients.
+    pub clients: HostPort,
+    /// The HTTP address on the internal network, if that is different.
+    pub internal: HostPort,
+    /// The address for peers.
+    pub peers: HostPort,
+    /// The address for legacy TCP clients.
+    pub tcp: Option<HostPort>,
     pub has_tls: bool,
     pub priority: i32,
 }
 
-/// How a node that serves the older protocol says where, among the URLs for its clients: others leave such a URL alone.
+/// The prefix of the pseudo-URL with which a node advertises its legacy TCP address among its client URLs.
+/// Other APIs ignore such URLs.
 pub const TCP_URL: &str = "unix://tcp/";
 
-impl Seen {
-    /// Always the same for a member.
+impl NodeInfo {
+    /// Returns the node's instance ID, which is constant for a member.
     pub fn instance(&self) -> [u8; 16] {
         let mut id = [0; 16];
         id[..8].copy_from_slice(&self.id.0.to_be_bytes());
@@ -53,28 +54,28 @@ impl Seen {
     }
 }
 
-/// Host and port of a URL.
-fn place(url: &str) -> Option<Place> {
+/// Extracts the host and port from a URL.
+fn parse_host_port(url: &str) -> Option<HostPort> {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let (host, port) = rest.trim_end_matches('/').rsplit_once(':')?;
-    Some(Place { host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()? })
+    Some(HostPort { host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()? })
 }
 
-impl Shared {
-    pub(super) fn nodes(&self) -> Vec<Seen> {
+impl EventStoreState {
+    pub(super) fn nodes(&self) -> Vec<NodeInfo> {
         let status = self.handle.status();
-        let seen = |member: &Member| {
-            let given = self.config.nodes.iter().find(|node| node.name == member.name);
-            let clients = match given {
-                Some(node) => Place { host: node.host.clone(), port: node.port },
-                None => place(member.client_urls.first()?)?,
+        let info_of = |member: &Member| {
+            let configured = self.config.nodes.iter().find(|node| node.name == member.name);
+            let clients = match configured {
+                Some(node) => HostPort { host: node.host.clone(), port: node.port },
+                None => parse_host_port(member.client_urls.first()?)?,
             };
-            let tcp = member.client_urls.iter().find_map(|url| place(url.strip_prefix(TCP_URL)?));
+            let tcp = member.client_urls.iter().find_map(|url| parse_host_port(url.strip_prefix(TCP_URL)?));
             let has_tls = member.client_urls.first().is_some_and(|url| url.starts_with("https://"));
-            let further =
-                member.client_urls.get(1).filter(|url| given.is_none() && !url.starts_with(TCP_URL));
-            let inner = further.and_then(|url| place(url)).unwrap_or_else(|| clients.clone());
-            let peers = member.peer_urls.first().and_then(|url| place(url)).unwrap_or_default();
+            let second_url =
+                member.client_urls.get(1).filter(|url| configured.is_none() && !url.starts_with(TCP_URL));
+            let internal = second_url.and_then(|url| parse_host_port(url)).unwrap_or_else(|| clients.clone());
+            let peers = member.peer_urls.first().and_then(|url| parse_host_port(url)).unwrap_or_default();
             let state = match () {
                 () if status.leader == Some(member.id) => VNodeState::Leader,
                 () if member.is_learner && member.auto_promote => VNodeState::CatchingUp,
@@ -83,25 +84,25 @@ impl Shared {
                 () => VNodeState::Unknown,
             };
             let is_alive = self.handle.is_connected(member.id);
-            Some(Seen {
+            Some(NodeInfo {
                 id: member.id,
                 state,
                 is_alive,
                 clients,
-                inner,
+                internal,
                 peers,
                 tcp,
                 has_tls,
                 priority: priority_of(member),
             })
         };
-        self.handle.members().iter().filter_map(seen).collect()
+        self.handle.members().iter().filter_map(info_of).collect()
     }
 
     pub(super) fn gossip(&self) -> ClusterInfo {
-        let member = |node: &Seen| MemberInfo {
-            instance_id: Some(shown_id(&node.instance(), true)),
-            time_stamp: (now() / NANOS_PER_TICK).cast_signed(),
+        let member = |node: &NodeInfo| MemberInfo {
+            instance_id: Some(id_to_wire(&node.instance(), true)),
+            time_stamp: (now_nanos() / NANOS_PER_TICK).cast_signed(),
             state: node.state.into(),
             is_alive: node.is_alive,
             http_end_point: Some(EndPoint {
@@ -112,26 +113,26 @@ impl Shared {
         ClusterInfo { members: self.nodes().iter().map(member).collect() }
     }
 
-    /// For nodes that look for their cluster.
-    pub(super) fn known(&self) -> Known {
+    /// Returns this node's bootstrap state, for nodes that are looking for their cluster.
+    pub(super) fn bootstrap_state(&self) -> BootstrapState {
         let (members, status, identity) =
             (self.handle.members(), self.handle.status(), self.handle.identity());
         let url = |member: &Member| member.peer_urls.first().cloned();
-        Known {
+        BootstrapState {
             own: members.iter().find(|member| member.id == identity.member).and_then(url).unwrap_or_default(),
             peers: members.iter().filter_map(url).collect(),
             cluster: Some(identity.cluster.to_string()),
-            serves: status.leader.is_some() || status.committed > FOUNDING,
-            ..Known::default()
+            serves: status.leader.is_some() || status.committed > BOOTSTRAP_INDEX,
+            ..BootstrapState::default()
         }
     }
 }
 
-/// Clients leave alone what is not named here.
+/// Returns the supported methods. Clients do not use features that are not listed here.
 pub(super) fn supported_methods() -> SupportedMethods {
     const STREAMS: &str = "event_store.client.streams.streams";
-    const GROUPS: &str = "event_store.client.persistent_subscriptions.persistentsubscriptions";
-    let of_streams: [(&str, &str, &[&str]); 7] = [
+    const SUBSCRIPTIONS: &str = "event_store.client.persistent_subscriptions.persistentsubscriptions";
+    let stream_methods: [(&str, &str, &[&str]); 7] = [
         ("read", STREAMS, &["position", "events"]),
         ("append", STREAMS, &[]),
         ("batchappend", STREAMS, &["deadline_duration"]),
@@ -145,7 +146,7 @@ pub(super) fn supported_methods() -> SupportedMethods {
         service_name: service.to_owned(),
         features: features.iter().map(|&feature| feature.to_owned()).collect(),
     };
-    let of_groups: [&str; 9] = [
+    let subscription_methods: [&str; 9] = [
         "create",
         "update",
         "delete",
@@ -156,18 +157,18 @@ pub(super) fn supported_methods() -> SupportedMethods {
         "list",
         "restartsubsystem",
     ];
-    let of_groups = of_groups.map(|name| (name, GROUPS, &["stream", "all"][..]));
+    let subscription_methods = subscription_methods.map(|name| (name, SUBSCRIPTIONS, &["stream", "all"][..]));
     const SESSIONS: &str = "kurrentdb.protocol.v2.streams.streamsservice";
-    let of_sessions = ["appendsession", "appendrecords"].map(|name| (name, SESSIONS, &[][..]));
+    let session_methods = ["appendsession", "appendrecords"].map(|name| (name, SESSIONS, &[][..]));
     const PROJECTIONS: &str = "event_store.client.projections.projections";
-    let of_projections = super::projections::METHODS
+    let projection_methods = super::projections::METHODS
         .map(|name| (name, PROJECTIONS, if name == "create" { &["track_emitted_streams"][..] } else { &[] }));
     SupportedMethods {
-        methods: of_streams
+        methods: stream_methods
             .into_iter()
-            .chain(of_groups)
-            .chain(of_sessions)
-            .chain(of_projections)
+            .chain(subscription_methods)
+            .chain(session_methods)
+            .chain(projection_methods)
             .map(method)
             .collect(),
         event_store_server_version: VERSION.to_owned(),
@@ -179,10 +180,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_where_their_urls_say() {
-        let at = |host: &str| Some(Place { host: host.to_owned(), port: 2113 });
-        assert_eq!(place("http://10.0.0.1:2113"), at("10.0.0.1"));
-        assert_eq!(place("https://[::1]:2113/"), at("::1"));
-        assert_eq!(place("unix://here"), None);
+    fn host_and_port_are_parsed_from_urls() {
+        let expected = |host: &str| Some(HostPort { host: host.to_owned(), port: 2113 });
+        assert_eq!(parse_host_port("http://10.0.0.1:2113"), expected("10.0.0.1"));
+        assert_eq!(parse_host_port("https://[::1]:2113/"), expected("::1"));
+        assert_eq!(parse_host_port("unix://here"), None);
     }
 }

@@ -1,6 +1,7 @@
-//! What operators ask of a node: services Operations and Monitoring, and the pages `/admin` and `/stats`.
+//! Operator requests: the `OperationsState` and `Monitoring` services, and the `/admin` and `/stats` pages.
 //!
-//! Space comes back by itself, indexes need no merging and groups no restart: such calls succeed, since what they ask for is so.
+//! Space is reclaimed automatically, indexes need no merging, and persistent subscriptions need no restart.
+//! Requests for these succeed without doing anything, since the state that they ask for already holds.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -19,20 +20,20 @@ use quorate_net::listener::{Body, RequestBody, Stopping, TEXT, not_allowed, outg
 use quorate_replica::membership::MembershipRequest;
 use serde_json::{Value, json};
 
-use super::access::{ADMINS, Need, OPERATORS};
-use super::http::{below, json_page};
-use super::nodes::Seen;
+use super::access::{ADMINS, Requirement, OPERATORS};
+use super::http::{segments_after_first, json_page};
+use super::nodes::NodeInfo;
 use super::reading::QUEUED_BYTES_MAX;
 use super::record::id_text;
-use super::refused::{Refused, STOPPED, UNIMPLEMENTED};
-use super::{Call, Incoming, Shared, only};
+use super::error::{EventStoreError, STOPPED, UNIMPLEMENTED};
+use super::{CallContext, RequestMessages, EventStoreState, read_unary};
 
 pub(super) const SERVICE: &str = "/event_store.client.operations.Operations/";
-/// Figures are told again so often at most.
+/// The minimum interval between statistics updates.
 const REFRESH_MIN: Duration = Duration::from_millis(100);
 const REFRESH_DEFAULT: Duration = Duration::from_secs(30);
-/// What is asked of operators.
-pub(super) const OPERATES: [Need; 1] = [Need::Group(OPERATORS)];
+/// The requirement for operator requests.
+pub(super) const OPERATOR_REQUIREMENTS: [Requirement; 1] = [Requirement::Group(OPERATORS)];
 
 /// One value of `/stats` and of the Monitoring service.
 struct NodeStatistic {
@@ -41,10 +42,10 @@ struct NodeStatistic {
     value: Value,
 }
 
-/// What was asked of this node.
+/// The state of operator requests on this node.
 #[derive(Default)]
-pub(super) struct Operations {
-    /// The scavenge that was asked for last, by the id that it was told.
+pub(super) struct OperationsState {
+    /// The ID that was returned for the most recent scavenge request.
     scavenge: Mutex<Option<String>>,
 }
 
@@ -52,7 +53,7 @@ fn scavenge(id: String, result: ScavengeResult) -> ScavengeResp {
     ScavengeResp { scavenge_id: id, scavenge_result: result.into() }
 }
 
-impl Shared {
+impl EventStoreState {
     fn last_scavenge(&self) -> std::sync::MutexGuard<'_, Option<String>> {
         self.operations.scavenge.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -63,27 +64,28 @@ impl Shared {
         scavenge(id, ScavengeResult::Started)
     }
 
-    fn stop_scavenge(&self, id: &str) -> Result<ScavengeResp, Refused> {
+    fn stop_scavenge(&self, id: &str) -> Result<ScavengeResp, EventStoreError> {
         match self.last_scavenge().take_if(|last| last == id) {
             Some(id) => Ok(scavenge(id, ScavengeResult::Stopped)),
-            None => Err(Refused::told(
+            None => Err(EventStoreError::with_exception(
                 "scavenge-not-found",
                 Code::NotFound,
                 format!("Scavenge '{id}' is not found."),
             )
-            .and("scavenge-id", id)),
+            .with_trailer("scavenge-id", id)),
         }
     }
 
-    /// Takes a node out of the cluster for good. It is named by its `instanceId`, or by where clients reach it.
-    async fn remove_node(&self, named: &str) -> Result<(), Refused> {
-        self.fresh().await?;
-        let is_named = |node: &Seen| {
-            named == id_text(&node.instance())
-                || named == format!("{}:{}", node.clients.host, node.clients.port)
+    /// Permanently removes a node from the cluster. It is identified by its `instanceId` or its client
+    /// address.
+    async fn remove_node(&self, node_name: &str) -> Result<(), EventStoreError> {
+        self.read_index().await?;
+        let is_named = |node: &NodeInfo| {
+            node_name == id_text(&node.instance())
+                || node_name == format!("{}:{}", node.clients.host, node.clients.port)
         };
-        let Some(Seen { id, .. }) = self.nodes().into_iter().find(is_named) else {
-            let message = format!("there is no node {named:?}: /gossip has the instanceId of each");
+        let Some(NodeInfo { id, .. }) = self.nodes().into_iter().find(is_named) else {
+            let message = format!("node {node_name:?} does not exist; /gossip lists the instanceId of each node");
             return Err(grpc::Status::with(Code::NotFound, message).into());
         };
         self.handle.change_membership(MembershipRequest::Remove { id }).await?;
@@ -91,12 +93,12 @@ impl Shared {
     }
 
     fn shut_down(&self) {
-        tracing::info!("an operator asks the node to stop");
+        tracing::info!("shutdown requested by an operator");
         self.config.stop.notify_one();
     }
 
-    /// By the names that clients know.
-    fn figures(&self) -> Vec<NodeStatistic> {
+    /// Returns the node's statistics, under the names that clients expect.
+    fn statistics(&self) -> Vec<NodeStatistic> {
         let status = self.handle.status();
         let position = last_position(&self.handle.store().read());
         let memory = process::memory();
@@ -120,22 +122,22 @@ impl Shared {
     }
 }
 
-impl Call {
+impl CallContext {
     pub(super) async fn operations_call(
         &self,
         method: &str,
-        messages: &mut Incoming,
-    ) -> Result<Bytes, Refused> {
-        self.allow(&OPERATES).await?;
+        messages: &mut RequestMessages,
+    ) -> Result<Bytes, EventStoreError> {
+        self.authorize(&OPERATOR_REQUIREMENTS).await?;
         match method {
             "StartScavenge" => return Ok(grpc::framed(&self.start_scavenge())),
             "StopScavenge" => {
-                let wanted = only::<StopScavengeReq>(messages).await?.options.unwrap_or_default();
-                return Ok(grpc::framed(&self.stop_scavenge(&wanted.scavenge_id)?));
+                let options = read_unary::<StopScavengeReq>(messages).await?.options.unwrap_or_default();
+                return Ok(grpc::framed(&self.stop_scavenge(&options.scavenge_id)?));
             }
             "ResignNode" => self.resign().await?,
             "SetNodePriority" => {
-                self.set_priority(only::<SetNodePriorityReq>(messages).await?.priority).await?
+                self.set_priority(read_unary::<SetNodePriorityReq>(messages).await?.priority).await?
             }
             "Shutdown" => self.shut_down(),
             "MergeIndexes" | "RestartPersistentSubscriptions" => {}
@@ -144,9 +146,9 @@ impl Call {
         Ok(grpc::framed(&Empty {}))
     }
 
-    /// Figures, again and again until the client leaves.
-    pub(super) async fn stats(self, mut messages: Incoming, stopping: Stopping) -> Response<Body> {
-        let request = match only::<StatsReq>(&mut messages).await {
+    /// Streams statistics periodically until the client disconnects.
+    pub(super) async fn stats(self, mut messages: RequestMessages, stopping: Stopping) -> Response<Body> {
+        let request = match read_unary::<StatsReq>(&mut messages).await {
             Ok(request) => request,
             Err(status) => return grpc::response_status(&status),
         };
@@ -154,25 +156,25 @@ impl Call {
             0 => REFRESH_DEFAULT,
             millis => Duration::from_millis(millis).max(REFRESH_MIN),
         };
-        if let Err(refused) = self.allow(&OPERATES).await {
-            return refused.response();
+        if let Err(error) = self.authorize(&OPERATOR_REQUIREMENTS).await {
+            return error.response();
         }
         let (outgoing, body) = outgoing();
         tokio::spawn(async move {
-            let telling = async {
+            let reporting = async {
                 loop {
-                    let figures = self.figures().into_iter().map(|NodeStatistic { group, name, value }| {
+                    let entries = self.statistics().into_iter().map(|NodeStatistic { group, name, value }| {
                         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
                         (format!("{group}-{name}"), text)
                     });
-                    let stats: HashMap<String, String> = figures.collect();
+                    let stats: HashMap<String, String> = entries.collect();
                     outgoing.push(grpc::framed(&StatsResp { stats }));
                     outgoing.below(QUEUED_BYTES_MAX).await;
                     tokio::time::sleep(refresh).await;
                 }
             };
             tokio::select! {
-                () = telling => {}
+                () = reporting => {}
                 () = stopping.begun() => outgoing.finish(grpc::trailers(&STOPPED)),
                 () = outgoing.gone() => {}
             }
@@ -180,21 +182,21 @@ impl Call {
         grpc::response(body)
     }
 
-    /// `/stats`, or a part of it by the names that lead there.
-    pub(super) async fn stats_page(&self, path: &str) -> Result<Response<Body>, Refused> {
-        self.allow(&OPERATES).await?;
+    /// Serves `/stats`, or the part of it that the rest of the path selects.
+    pub(super) async fn stats_page(&self, path: &str) -> Result<Response<Body>, EventStoreError> {
+        self.authorize(&OPERATOR_REQUIREMENTS).await?;
         let mut page = json!({});
-        for NodeStatistic { group, name, value } in self.figures() {
+        for NodeStatistic { group, name, value } in self.statistics() {
             page[group][name] = value;
         }
-        let part = below(path).iter().try_fold(&page, |page, name| page.get(name));
-        Ok(part.map_or_else(|| reply(StatusCode::NOT_FOUND, TEXT, "/stats has no such part\n"), json_page))
+        let part = segments_after_first(path).iter().try_fold(&page, |page, name| page.get(name));
+        Ok(part.map_or_else(|| reply(StatusCode::NOT_FOUND, TEXT, "no such section in /stats\n"), json_page))
     }
 
-    /// `/admin` and what is below it.
-    pub(super) async fn admin_page(&self, request: &Request<RequestBody>) -> Result<Response<Body>, Refused> {
-        self.allow(&OPERATES).await?;
-        let parts = below(request.uri().path());
+    /// Serves `/admin` and its subpaths.
+    pub(super) async fn admin_page(&self, request: &Request<RequestBody>) -> Result<Response<Body>, EventStoreError> {
+        self.authorize(&OPERATOR_REQUIREMENTS).await?;
+        let parts = segments_after_first(request.uri().path());
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         match (request.method(), &parts[..]) {
             (&Method::POST, ["scavenge"]) => {
@@ -207,15 +209,15 @@ impl Call {
             }
             (&Method::POST, ["node", "priority", priority]) => match priority.parse() {
                 Ok(priority) => self.set_priority(priority).await?,
-                Err(_) => return Err(Refused::invalid(format!("the priority {priority:?} is no number"))),
+                Err(_) => return Err(EventStoreError::invalid(format!("the priority {priority:?} is not a number"))),
             },
             (&Method::POST, ["node", "resign"]) => self.resign().await?,
-            (&Method::DELETE, ["node", named]) => {
-                self.allow(&[Need::Group(ADMINS)]).await?;
-                self.remove_node(named).await?;
+            (&Method::DELETE, ["node", node_name]) => {
+                self.authorize(&[Requirement::Group(ADMINS)]).await?;
+                self.remove_node(node_name).await?;
             }
             (&Method::POST, ["shutdown"]) => self.shut_down(),
-            // Certificates are read again as they change.
+            // Nothing needs reloading, because certificates are reread automatically when they change.
             (&Method::POST, ["mergeindexes" | "reloadconfig"]) => {}
             (&Method::POST, _) => return Ok(reply(StatusCode::NOT_FOUND, TEXT, "Not Found\n")),
             _ => return Ok(not_allowed("POST, DELETE")),

@@ -1,4 +1,4 @@
-//! Reading: a number of events, of one stream or of all.
+//! Reads a number of events from one stream or from `$all`.
 
 use ::http::Response;
 use quorate_eventstore_wire::eventstore::StreamIdentifier;
@@ -11,112 +11,112 @@ use quorate_models::streams::{StoredEvent, StreamRow, TOMBSTONE, read_all, read_
 use quorate_net::grpc;
 use quorate_net::listener::{Body, Outgoing, Stopping, outgoing};
 
-use super::access::{Need, Right};
-use super::appending::name_of;
-use super::filter::Filter;
-use super::metadata::governed;
-use super::refused::Refused;
-use super::shown::Form;
-use super::{Call, Incoming, only};
+use super::access::{Requirement, StreamPermission};
+use super::appending::stream_name_of;
+use super::filter::EventFilter;
+use super::metadata::metadata_target;
+use super::error::EventStoreError;
+use super::render::EventFormat;
+use super::{CallContext, RequestMessages, read_unary};
 
-/// Events that are looked up at a time.
-pub(super) const PAGE: usize = 128;
-/// What all events together are called.
+/// The number of events looked up at a time.
+pub(super) const PAGE_EVENTS: usize = 128;
+/// The name of the stream of all events.
 pub(super) const ALL: &str = "$all";
-/// Bytes that wait for a client before more is read.
+/// Reading pauses while more than this many bytes are queued for the client.
 pub(super) const QUEUED_BYTES_MAX: usize = 256 << 10;
 
-/// Where to begin.
+/// The position at which a read starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Begin {
+pub(super) enum ReadStart {
     Start,
     End,
     At(u64),
 }
 
-impl Begin {
-    /// The greatest number stands for the end.
-    fn at(number: u64) -> Self {
+impl ReadStart {
+    /// Converts a position, treating `u64::MAX` as the end.
+    fn from_number(number: u64) -> Self {
         if number == u64::MAX { Self::End } else { Self::At(number) }
     }
 }
 
-pub(super) enum Source {
+pub(super) enum ReadSource {
     Stream(String),
-    All(Filter),
+    All(EventFilter),
 }
 
-/// Events of all streams, and where those that follow begin.
-pub(super) struct PageOfAll {
+/// A page of events from `$all`, and the position at which the next page starts.
+pub(super) struct AllStreamPage {
     pub events: Vec<StoredEvent>,
     pub next: u64,
 }
 
-/// What a client asks for.
-pub(super) struct Reading {
-    pub source: Source,
-    pub from: Begin,
-    pub form: Form,
-    /// `None`: it subscribes.
+/// A parsed read or subscribe request.
+pub(super) struct ReadRequest {
+    pub source: ReadSource,
+    pub from: ReadStart,
+    pub form: EventFormat,
+    /// The maximum number of events, or `None` for a subscription.
     count: Option<u64>,
     backwards: bool,
-    /// It wants to hear where the stream begins and ends.
-    tells_ends: bool,
+    /// Whether the client wants to be sent the stream's first and last positions.
+    reports_bounds: bool,
 }
 
-impl Reading {
-    fn new(request: ReadReq) -> Result<Self, Refused> {
-        let impossible = || Refused::invalid("The combination of options is invalid");
-        let options: read_req::Options = request.options.ok_or_else(impossible)?;
+impl ReadRequest {
+    fn new(request: ReadReq) -> Result<Self, EventStoreError> {
+        let invalid_options = || EventStoreError::invalid("The combination of options is invalid");
+        let options: read_req::Options = request.options.ok_or_else(invalid_options)?;
         let backwards = options.read_direction == ReadDirection::Backwards as i32;
         let filter = match options.filter_option {
-            Some(FilterOption::Filter(filter)) => Some(Filter::read(filter)?),
+            Some(FilterOption::Filter(filter)) => Some(EventFilter::from_options(filter)?),
             Some(FilterOption::NoFilter(_)) | None => None,
         };
         let count = match options.count_option {
             Some(CountOption::Count(count)) => Some(count),
             Some(CountOption::Subscription(_)) if !backwards => None,
-            _ => return Err(impossible()),
+            _ => return Err(invalid_options()),
         };
         let (source, from) = match options.stream_option {
             Some(StreamOption::Stream(options)) if filter.is_none() => {
                 let from = match options.revision_option {
-                    Some(stream_options::RevisionOption::Revision(revision)) => Begin::at(revision),
-                    Some(stream_options::RevisionOption::End(_)) => Begin::End,
-                    Some(stream_options::RevisionOption::Start(_)) | None => Begin::Start,
+                    Some(stream_options::RevisionOption::Revision(revision)) => ReadStart::from_number(revision),
+                    Some(stream_options::RevisionOption::End(_)) => ReadStart::End,
+                    Some(stream_options::RevisionOption::Start(_)) | None => ReadStart::Start,
                 };
-                (Source::Stream(name_of(options.stream_identifier)?), from)
+                (ReadSource::Stream(stream_name_of(options.stream_identifier)?), from)
             }
             Some(StreamOption::All(AllOptions { all_option })) => {
                 let from = match all_option {
-                    Some(all_options::AllOption::Position(at)) => Begin::at(at.commit_position),
-                    Some(all_options::AllOption::End(_)) => Begin::End,
-                    Some(all_options::AllOption::Start(_)) | None => Begin::Start,
+                    Some(all_options::AllOption::Position(position)) => ReadStart::from_number(position.commit_position),
+                    Some(all_options::AllOption::End(_)) => ReadStart::End,
+                    Some(all_options::AllOption::Start(_)) | None => ReadStart::Start,
                 };
                 if count.is_none() && filter.as_ref().is_some_and(|filter| filter.checkpoint_every == 0) {
-                    return Err(Refused::invalid("checkpointIntervalMultiplier must be greater than 0"));
+                    return Err(EventStoreError::invalid("checkpointIntervalMultiplier must be greater than 0"));
                 }
-                (Source::All(filter.unwrap_or_else(Filter::none)), from)
+                (ReadSource::All(filter.unwrap_or_else(EventFilter::none)), from)
             }
-            _ => return Err(impossible()),
+            _ => return Err(invalid_options()),
         };
         let structured_ids = match options.uuid_option.and_then(|option| option.content) {
             Some(uuid_option::Content::Structured(_)) => true,
             Some(uuid_option::Content::String(_)) => false,
-            None => return Err(impossible()),
+            None => return Err(invalid_options()),
         };
-        let form = Form { structured_ids, resolves: options.resolve_links };
-        let tells_ends = options.control_option.is_some_and(|control| control.compatibility >= 1);
-        Ok(Self { source, from, form, count, backwards, tells_ends })
+        let form = EventFormat { structured_ids, resolve_links: options.resolve_links };
+        let reports_bounds = options.control_option.is_some_and(|control| control.compatibility >= 1);
+        Ok(Self { source, from, form, count, backwards, reports_bounds })
     }
 
-    /// What whoever asks for it has to be allowed.
-    pub fn needs(&self) -> [Need; 1] {
+    /// Returns the permission that the request requires.
+    pub fn requirements(&self) -> [Requirement; 1] {
         let stream = match &self.source {
-            Source::Stream(name) => name,
-            Source::All(_) => ALL,
+            ReadSource::Stream(name) => name,
+            ReadSource::All(_) => ALL,
         };
-        [Need::Stream(Right::Read, stream.to_owned())]
+        [Requirement::Stream(StreamPermission::Read, stream.to_owned())]
     }
 }
 
@@ -124,120 +124,122 @@ pub(super) fn message(content: read_resp::Content) -> bytes::Bytes {
     grpc::framed(&ReadResp { content: Some(content) })
 }
 
-/// Whether a page ends here: a slow client is not waited for with a pin, which would keep space from coming back.
+/// Returns whether the current page must end. Waiting for a slow client while holding a pin would prevent
+/// space from being reclaimed.
 pub(super) fn is_full(outgoing: &Outgoing) -> bool {
     outgoing.queued_bytes() > 2 * QUEUED_BYTES_MAX
 }
 
-/// Before each page: waits for a slow client, and lets other calls of the thread have their turn.
-pub(super) async fn next_turn(outgoing: &Outgoing) {
+/// Called before each page. Applies backpressure from a slow client, and yields to the thread's other calls.
+pub(super) async fn pace(outgoing: &Outgoing) {
     outgoing.below(QUEUED_BYTES_MAX).await;
     tokio::task::consume_budget().await;
 }
 
-impl Call {
-    pub(super) async fn read(self, mut messages: Incoming, stopping: Stopping) -> Response<Body> {
-        let reading = match only(&mut messages).await.map_err(Refused::from).and_then(Reading::new) {
-            Ok(reading) => reading,
-            Err(refused) => return refused.response(),
+impl CallContext {
+    pub(super) async fn read(self, mut messages: RequestMessages, stopping: Stopping) -> Response<Body> {
+        let read = match read_unary(&mut messages).await.map_err(EventStoreError::from).and_then(ReadRequest::new) {
+            Ok(read) => read,
+            Err(error) => return error.response(),
         };
-        // Clients expect to be refused before an answer begins, not at its end.
-        let begun = async {
-            self.fresh().await?;
-            self.allow(&reading.needs()).await?;
-            match &reading.source {
-                Source::Stream(name) => self.readable(name).map(drop),
-                Source::All(_) => Ok(()),
+        // Clients expect these errors before the response starts, not in its trailers.
+        let checks = async {
+            self.read_index().await?;
+            self.authorize(&read.requirements()).await?;
+            match &read.source {
+                ReadSource::Stream(name) => self.readable_stream(name).map(drop),
+                ReadSource::All(_) => Ok(()),
             }
         };
-        if let Err(refused) = begun.await {
-            return refused.response();
+        if let Err(error) = checks.await {
+            return error.response();
         }
         let (outgoing, body) = outgoing();
         let mut sending = Box::pin(async move {
-            let answering = async {
-                match reading.count {
-                    Some(count) => self.send(&reading, count, &outgoing).await,
-                    None => self.subscribe(&reading, &outgoing).await,
+            let responding = async {
+                match read.count {
+                    Some(count) => self.send_events(&read, count, &outgoing).await,
+                    None => self.subscribe(&read, &outgoing).await,
                 }
             };
             let ended = tokio::select! {
-                ended = answering => ended,
-                () = stopping.begun() => Err(super::refused::STOPPED.into()),
+                ended = responding => ended,
+                () = stopping.begun() => Err(super::error::STOPPED.into()),
                 () = outgoing.gone() => return,
             };
-            outgoing.finish(ended.map_or_else(|refused| refused.trailers(), |()| grpc::trailers_ok()));
+            outgoing.finish(ended.map_or_else(|error| error.trailers(), |()| grpc::trailers_ok()));
         });
-        // A short answer is whole at once, and goes with its headers.
+        // A short response completes immediately and is sent together with its headers.
         if futures_util::FutureExt::now_or_never(&mut sending).is_none() {
             tokio::spawn(sending);
         }
         grpc::response(body)
     }
 
-    async fn send(&self, reading: &Reading, count: u64, outgoing: &Outgoing) -> Result<(), Refused> {
-        match &reading.source {
-            Source::Stream(name) => self.send_stream(reading, name, count, outgoing).await,
-            Source::All(filter) => self.send_all(reading, filter, count, outgoing).await,
+    async fn send_events(&self, read: &ReadRequest, count: u64, outgoing: &Outgoing) -> Result<(), EventStoreError> {
+        match &read.source {
+            ReadSource::Stream(name) => self.send_stream(read, name, count, outgoing).await,
+            ReadSource::All(filter) => self.send_all(read, filter, count, outgoing).await,
         }
     }
 
-    /// The stream, if it can be read; `None`: there is no such stream, or not any more.
-    pub(super) fn readable(&self, name: &str) -> Result<Option<StreamRow>, Refused> {
+    /// Returns the stream's row, or `None` if it does not exist or is soft-deleted. Fails if it is
+    /// permanently deleted.
+    pub(super) fn readable_stream(&self, name: &str) -> Result<Option<StreamRow>, EventStoreError> {
         let row = stream(&self.handle.store().read(), name.as_bytes());
-        let about = governed(name).and_then(|about| stream(&self.handle.store().read(), about.as_bytes()));
-        if about.is_some_and(|about| about.is_tombstoned) {
-            return Err(Refused::deleted(name));
+        let target = metadata_target(name).and_then(|target| stream(&self.handle.store().read(), target.as_bytes()));
+        if target.is_some_and(|target| target.is_tombstoned) {
+            return Err(EventStoreError::deleted(name));
         }
         match row {
-            Some(row) if row.is_tombstoned => Err(Refused::deleted(name)),
+            Some(row) if row.is_tombstoned => Err(EventStoreError::deleted(name)),
             row => Ok(row.filter(|row| row.count > 0 && !row.is_deleted())),
         }
     }
 
     async fn send_stream(
         &self,
-        reading: &Reading,
+        read: &ReadRequest,
         name: &str,
         count: u64,
         outgoing: &Outgoing,
-    ) -> Result<(), Refused> {
-        let Some(row) = self.readable(name)? else {
+    ) -> Result<(), EventStoreError> {
+        let Some(row) = self.readable_stream(name)? else {
             let stream_identifier = Some(StreamIdentifier { stream_name: name.to_owned().into() });
             let missing = read_resp::StreamNotFound { stream_identifier };
             outgoing.push(message(read_resp::Content::StreamNotFound(missing)));
             return Ok(());
         };
         let visible = row.visible();
-        let list = row.is_virtual.then_some(name);
-        let (mut next, mut left, mut sent) = (first_of(reading, &visible), count, 0_u64);
-        while let Some(at) = next.filter(|at| left > 0 && visible.contains(at)) {
-            // Some of these revisions may have been given up since the stream was looked at.
-            let there = if reading.backwards { at - visible.start + 1 } else { visible.end - at };
-            let page = left.min(PAGE as u64).min(there);
-            next = if reading.backwards { at.checked_sub(page) } else { Some(at + page) };
-            next_turn(outgoing).await;
+        let virtual_stream = row.is_virtual.then_some(name);
+        let (mut next, mut remaining, mut sent) = (first_revision(read, &visible), count, 0_u64);
+        while let Some(revision) = next.filter(|revision| remaining > 0 && visible.contains(revision)) {
+            // Some of these revisions may have been reclaimed since the stream's row was read.
+            let available = if read.backwards { revision - visible.start + 1 } else { visible.end - revision };
+            let page = remaining.min(PAGE_EVENTS as u64).min(available);
+            next = if read.backwards { revision.checked_sub(page) } else { Some(revision + page) };
+            pace(outgoing).await;
             let _pin = self.handle.store().pin();
-            let found = self.ask(|tables| read_stream(tables, &row, at, page, reading.backwards)).await?;
-            for found in &found {
-                if is_too_old(&row, found.row.created) {
+            let stored = self.query_tables(|tables| read_stream(tables, &row, revision, page, read.backwards)).await?;
+            for stored in &stored {
+                if is_too_old(&row, stored.row.created) {
                     continue;
                 }
-                let event = self.show(found, list, reading.form).await?;
+                let event = self.render_event(stored, virtual_stream, read.form).await?;
                 outgoing.push(message(read_resp::Content::Event(event)));
-                (left, sent) = (left - 1, sent + 1);
+                (remaining, sent) = (remaining - 1, sent + 1);
                 if is_full(outgoing) {
-                    next = if reading.backwards {
-                        found.revision.checked_sub(1)
+                    next = if read.backwards {
+                        stored.revision.checked_sub(1)
                     } else {
-                        Some(found.revision + 1)
+                        Some(stored.revision + 1)
                     };
                     break;
                 }
             }
         }
-        if reading.tells_ends {
-            if sent == 0 && reading.from != Begin::Start {
+        if read.reports_bounds {
+            if sent == 0 && read.from != ReadStart::Start {
                 outgoing.push(message(read_resp::Content::FirstStreamPosition(visible.start)));
             }
             outgoing.push(message(read_resp::Content::LastStreamPosition(row.count - 1)));
@@ -245,23 +247,23 @@ impl Call {
         Ok(())
     }
 
-    /// Events of all streams; none where there are no more in this direction.
+    /// Returns the next events of `$all`. The page is empty if there are no more in this direction.
     pub(super) async fn page_of_all(
         &self,
         from: u64,
         max: usize,
         backwards: bool,
-    ) -> Result<PageOfAll, Refused> {
+    ) -> Result<AllStreamPage, EventStoreError> {
         let mut next = from;
         loop {
-            let page = self.ask(|tables| read_all(tables, next, max, backwards)).await?;
+            let page = self.query_tables(|tables| read_all(tables, next, max, backwards)).await?;
             match (page.events.last(), page.next) {
-                // All of it was given up.
+                // All events on this page were reclaimed.
                 (None, Some(further)) => next = further,
-                (None, None) => return Ok(PageOfAll { events: Vec::new(), next }),
+                (None, None) => return Ok(AllStreamPage { events: Vec::new(), next }),
                 (Some(last), further) => {
-                    let behind = if backwards { last.position } else { last.position + 1 };
-                    return Ok(PageOfAll { next: further.unwrap_or(behind), events: page.events });
+                    let after_last = if backwards { last.position } else { last.position + 1 };
+                    return Ok(AllStreamPage { next: further.unwrap_or(after_last), events: page.events });
                 }
             }
         }
@@ -269,36 +271,36 @@ impl Call {
 
     async fn send_all(
         &self,
-        reading: &Reading,
-        filter: &Filter,
+        read: &ReadRequest,
+        filter: &EventFilter,
         count: u64,
         outgoing: &Outgoing,
-    ) -> Result<(), Refused> {
-        let mut next = match (reading.from, reading.backwards) {
-            (Begin::Start, false) => 0,
-            (Begin::At(position), _) => position,
-            (Begin::End, true) => u64::MAX,
-            (Begin::Start, true) | (Begin::End, false) => return Ok(()),
+    ) -> Result<(), EventStoreError> {
+        let mut next = match (read.from, read.backwards) {
+            (ReadStart::Start, false) => 0,
+            (ReadStart::At(position), _) => position,
+            (ReadStart::End, true) => u64::MAX,
+            (ReadStart::Start, true) | (ReadStart::End, false) => return Ok(()),
         };
-        let mut left = count;
-        while left > 0 {
-            next_turn(outgoing).await;
+        let mut remaining = count;
+        while remaining > 0 {
+            pace(outgoing).await;
             let _pin = self.handle.store().pin();
-            let page = self.page_of_all(next, PAGE, reading.backwards).await?;
+            let page = self.page_of_all(next, PAGE_EVENTS, read.backwards).await?;
             if page.events.is_empty() {
                 break;
             }
             next = page.next;
-            for found in page.events {
-                let (own, content) = self.content(&found).await?;
-                if !filter.takes(&own, content.kind()) {
+            for stored in page.events {
+                let (stream_name, content) = self.content(&stored).await?;
+                if !filter.matches(&stream_name, content.kind()) {
                     continue;
                 }
-                let event = self.show_content(&found, own, content, None, reading.form).await?;
+                let event = self.render_content(&stored, stream_name, content, None, read.form).await?;
                 outgoing.push(message(read_resp::Content::Event(event)));
-                left -= 1;
-                if left == 0 || is_full(outgoing) {
-                    next = found.position + u64::from(!reading.backwards);
+                remaining -= 1;
+                if remaining == 0 || is_full(outgoing) {
+                    next = stored.position + u64::from(!read.backwards);
                     break;
                 }
             }
@@ -307,28 +309,28 @@ impl Call {
     }
 }
 
-/// The revision to begin with; `None`: there is nothing to read in that direction.
-fn first_of(reading: &Reading, visible: &std::ops::Range<u64>) -> Option<u64> {
-    match (reading.from, reading.backwards) {
-        (Begin::Start, false) => Some(visible.start),
-        (Begin::At(revision), false) => Some(revision.max(visible.start)),
-        (Begin::At(revision), true) => Some(revision.min(visible.end.checked_sub(1)?)),
-        (Begin::End, true) => visible.end.checked_sub(1),
-        (Begin::Start, true) => Some(visible.start),
-        (Begin::End, false) => None,
+/// Returns the first revision to read, or `None` if there is nothing in that direction.
+fn first_revision(read: &ReadRequest, visible: &std::ops::Range<u64>) -> Option<u64> {
+    match (read.from, read.backwards) {
+        (ReadStart::Start, false) => Some(visible.start),
+        (ReadStart::At(revision), false) => Some(revision.max(visible.start)),
+        (ReadStart::At(revision), true) => Some(revision.min(visible.end.checked_sub(1)?)),
+        (ReadStart::End, true) => visible.end.checked_sub(1),
+        (ReadStart::Start, true) => Some(visible.start),
+        (ReadStart::End, false) => None,
     }
 }
 
-/// Whether an event is older than its stream lets it be.
+/// Returns whether an event exceeds its stream's maximum age.
 pub(super) fn is_too_old(row: &StreamRow, created: u64) -> bool {
     const NANOS_PER_SECOND: u64 = 1_000_000_000;
     let age = row.limits.max_age_secs.saturating_mul(NANOS_PER_SECOND);
-    age > 0 && created.saturating_add(age) < now()
+    age > 0 && created.saturating_add(age) < now_nanos()
 }
 
-pub(super) fn now() -> u64 {
+pub(super) fn now_nanos() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
-const _: () = assert!(TOMBSTONE < u64::MAX, "a revision is never the number that stands for the end");
+const _: () = assert!(TOMBSTONE < u64::MAX, "a revision must never equal the value that means the end");

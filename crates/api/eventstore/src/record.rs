@@ -1,4 +1,4 @@
-//! Events: as clients propose and see them, and as they lie in the log.
+//! Converts events between their client representation and the record stored in the log.
 
 use std::collections::HashMap;
 
@@ -7,41 +7,41 @@ use quorate_eventstore_wire::eventstore::{Uuid, uuid};
 use quorate_models::streams::{NewEvent, EventId, NAME_BYTES_MAX};
 
 use super::reading::ALL;
-use super::refused::Refused;
+use super::error::EventStoreError;
 
 const JSON: &str = "application/json";
 const BINARY: &str = "application/octet-stream";
-/// Says which events belong together.
+/// The custom metadata key that groups related events.
 const CORRELATION: &str = "$correlationId";
-/// The type of an event that stands for another.
+/// The type of a link event, which refers to another event.
 pub(super) const LINK: &str = "$>";
 
 const IS_JSON: u8 = 1;
 
-/// What an event says.
+/// The type, custom metadata and data of an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Content {
+pub(super) struct EventContent {
     pub is_json: bool,
     pub kind: Bytes,
     pub custom: Bytes,
     pub data: Bytes,
 }
 
-impl Content {
-    /// As the log has it; see `docs/formats/streams.md`.
-    pub fn written(&self) -> Bytes {
+impl EventContent {
+    /// Encodes the content as stored in the log; see `docs/formats/streams.md`.
+    pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(9 + self.kind.len() + self.custom.len() + self.data.len());
         out.put_u8(if self.is_json { IS_JSON } else { 0 });
         for part in [&self.kind, &self.custom] {
-            out.put_u32_le(u32::try_from(part.len()).expect("requests are bounded"));
+            out.put_u32_le(u32::try_from(part.len()).expect("request sizes are limited"));
             out.extend_from_slice(part);
         }
         out.extend_from_slice(&self.data);
         out.freeze()
     }
 
-    /// `None`: it was not written by this face.
-    pub fn read(mut record: Bytes) -> Option<Self> {
+    /// Decodes a record. Returns `None` if it was not written by this API.
+    pub fn decode(mut record: Bytes) -> Option<Self> {
         let part = |record: &mut Bytes| {
             let len = if record.len() < 4 { return None } else { record.get_u32_le() as usize };
             (len <= record.len()).then(|| record.split_to(len))
@@ -63,7 +63,7 @@ impl Content {
     }
 }
 
-/// One of the two forms in which clients send an id.
+/// Parses an event ID from either of the two forms that clients send.
 pub(super) fn event_id(id: Option<Uuid>) -> Option<EventId> {
     match id?.value? {
         uuid::Value::Structured(parts) => {
@@ -76,7 +76,7 @@ pub(super) fn event_id(id: Option<Uuid>) -> Option<EventId> {
     }
 }
 
-/// `None`: it is no UUID.
+/// Parses a UUID. Returns `None` if it is invalid.
 pub(super) fn id_from_text(text: &str) -> Option<EventId> {
     let digits: String = text.chars().filter(|char| *char != '-').collect();
     let id = if digits.len() == 32 { u128::from_str_radix(&digits, 16).ok()? } else { return None };
@@ -89,9 +89,9 @@ pub(super) fn id_text(id: &EventId) -> String {
     parts.join("-")
 }
 
-/// An id in the form that the client asked for.
-pub(super) fn shown_id(id: &EventId, structured: bool) -> Uuid {
-    let half = |at: usize| i64::from_be_bytes(id[at..at + 8].try_into().expect("an id has two halves"));
+/// Converts an ID to the form that the client requested.
+pub(super) fn id_to_wire(id: &EventId, structured: bool) -> Uuid {
+    let half = |offset: usize| i64::from_be_bytes(id[offset..offset + 8].try_into().expect("an ID has 16 bytes"));
     let value = if structured {
         uuid::Value::Structured(uuid::Structured {
             most_significant_bits: half(0),
@@ -103,87 +103,87 @@ pub(super) fn shown_id(id: &EventId, structured: bool) -> Uuid {
     Uuid { value: Some(value) }
 }
 
-/// An event as a client proposes it.
-pub(super) struct Proposed {
+/// An event as a client submits it.
+pub(super) struct ProposedEvent {
     pub id: Option<Uuid>,
     pub metadata: HashMap<String, String>,
     pub custom: Bytes,
     pub data: Bytes,
 }
 
-impl Proposed {
+impl ProposedEvent {
     pub fn new(id: Uuid, kind: &str, is_json: bool, custom: Bytes, data: Bytes) -> Self {
         let metadata = [("type", kind), ("content-type", if is_json { JSON } else { BINARY })];
         let metadata = metadata.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         Self { id: Some(id), metadata, custom, data }
     }
 
-    /// The event for a stream, in all lists that it belongs to.
-    pub fn event(self, stream: &str, bytes_max: usize) -> Result<(NewEvent, Content), Refused> {
+    /// Converts this to an event for `stream`, with all the virtual streams to which it belongs.
+    pub fn into_event(self, stream: &str, bytes_max: usize) -> Result<(NewEvent, EventContent), EventStoreError> {
         let Self { id, mut metadata, custom, data } = self;
-        let id = event_id(id).ok_or_else(|| Refused::invalid("an event has no id that is a UUID"))?;
-        let mut taken = |name: &str| metadata.remove(name).ok_or_else(|| Refused::lacks_metadata(name));
-        let (kind, content_type) = (taken("type")?, taken("content-type")?);
+        let id = event_id(id).ok_or_else(|| EventStoreError::invalid("the event's ID is not a UUID"))?;
+        let mut take_required = |name: &str| metadata.remove(name).ok_or_else(|| EventStoreError::missing_metadata(name));
+        let (kind, content_type) = (take_required("type")?, take_required("content-type")?);
         let is_json = content_type == JSON;
-        let content = Content { is_json, kind: kind.into(), custom, data };
-        // What a type of an ordinary length takes does not count.
+        let content = EventContent { is_json, kind: kind.into(), custom, data };
+        // An event type of ordinary length does not count toward the limit.
         let bytes =
             content.data.len() + content.custom.len() + content.kind.len().saturating_sub(NAME_BYTES_MAX);
         if bytes > bytes_max {
-            return Err(Refused::event_too_large(&id_text(&id), bytes, bytes_max));
+            return Err(EventStoreError::event_too_large(&id_text(&id), bytes, bytes_max));
         }
-        let record = content.written();
-        Ok((NewEvent { id, virtual_streams: lists_of(stream, &content), record }, content))
+        let record = content.encode();
+        Ok((NewEvent { id, virtual_streams: virtual_streams_of(stream, &content), record }, content))
     }
 }
 
-/// The stream that an event leads to, if it is a link.
+/// Returns the stream that a link event refers to, or `None` if the event is not a link.
 pub(super) fn linked_stream<'a>(kind: &str, data: &'a [u8]) -> Option<&'a str> {
     if kind == LINK { Some(std::str::from_utf8(data).ok()?.split_once('@')?.1) } else { None }
 }
 
-/// The part of a stream's name before the first dash.
+/// Returns a stream's category: the part of its name before the first dash.
 pub(super) fn category(stream: &str) -> Option<&str> {
     if stream.starts_with('$') { None } else { stream.split_once('-').map(|(category, _)| category) }
 }
 
-fn lists_of(stream: &str, content: &Content) -> Vec<Bytes> {
+fn virtual_streams_of(stream: &str, content: &EventContent) -> Vec<Bytes> {
     if stream.starts_with('$') {
         return Vec::new();
     }
-    let mut lists = Vec::new();
-    lists.extend(category(stream).map(|category| format!("$ce-{category}")));
+    let mut virtual_streams = Vec::new();
+    virtual_streams.extend(category(stream).map(|category| format!("$ce-{category}")));
     if content.kind() != LINK {
-        lists.push(format!("$et-{}", content.kind()));
+        virtual_streams.push(format!("$et-{}", content.kind()));
     }
     if !content.custom.is_empty()
         && let Some(correlation) = quorate_net::json::field::<String>(&content.custom, CORRELATION)
     {
-        lists.push(format!("$bc-{correlation}"));
+        virtual_streams.push(format!("$bc-{correlation}"));
     }
-    lists.retain(|list| list.len() <= NAME_BYTES_MAX);
-    lists.into_iter().map(Bytes::from).collect()
+    virtual_streams.retain(|name| name.len() <= NAME_BYTES_MAX);
+    virtual_streams.into_iter().map(Bytes::from).collect()
 }
 
-/// Lists that have the first event of each stream.
-pub(super) fn lists_when_new(stream: &str) -> Vec<Bytes> {
+/// Returns the virtual streams that contain the first event of this stream.
+pub(super) fn virtual_streams_if_new(stream: &str) -> Vec<Bytes> {
     if stream.starts_with('$') {
         return Vec::new();
     }
-    let of_category = category(stream).map(|category| format!("$category-{category}"));
-    let of_category = of_category.filter(|list| list.len() <= NAME_BYTES_MAX);
-    std::iter::once("$streams".to_owned()).chain(of_category).map(Bytes::from).collect()
+    let category_stream = category(stream).map(|category| format!("$category-{category}"));
+    let category_stream = category_stream.filter(|name| name.len() <= NAME_BYTES_MAX);
+    std::iter::once("$streams".to_owned()).chain(category_stream).map(Bytes::from).collect()
 }
 
-/// Nobody writes to these: they follow from others.
-pub(super) fn is_made(stream: &str) -> bool {
+/// Returns whether the server generates this stream, so that clients may not write to it.
+pub(super) fn is_server_generated(stream: &str) -> bool {
     stream == ALL
-        || is_list(stream)
-        || super::metadata::governed(stream).unwrap_or(stream).starts_with(super::projections::PREFIX)
+        || is_virtual_stream(stream)
+        || super::metadata::metadata_target(stream).unwrap_or(stream).starts_with(super::projections::PREFIX)
 }
 
-/// Streams that have events of others, each by its place.
-pub(super) fn is_list(stream: &str) -> bool {
+/// Returns whether this is a virtual stream, which consists of events of other streams.
+pub(super) fn is_virtual_stream(stream: &str) -> bool {
     stream == "$streams"
         || ["$ce-", "$et-", "$bc-", "$category-"].iter().any(|prefix| stream.starts_with(prefix))
 }
@@ -193,31 +193,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_what_is_cut_is_not() {
-        let content = Content {
+    fn content_round_trips_and_truncated_records_are_rejected() {
+        let content = EventContent {
             is_json: true,
             kind: Bytes::from_static(b"Ordered"),
             custom: Bytes::from_static(b"{\"$correlationId\": \"7\"}"),
             data: Bytes::from_static(b"{}"),
         };
-        let written = content.written();
-        assert_eq!(Content::read(written.clone()), Some(content.clone()));
-        for len in 0..written.len() - 2 {
-            assert_eq!(Content::read(written.slice(..len)), None, "{len}");
+        let encoded = content.encode();
+        assert_eq!(EventContent::decode(encoded.clone()), Some(content.clone()));
+        for len in 0..encoded.len() - 2 {
+            assert_eq!(EventContent::decode(encoded.slice(..len)), None, "{len}");
         }
-        let lists = lists_of("order-5-a", &content);
-        assert_eq!(lists, ["$ce-order", "$et-Ordered", "$bc-7"].map(Bytes::from));
-        assert_eq!(lists_when_new("order-5"), ["$streams", "$category-order"].map(Bytes::from));
-        assert!(lists_of("$settings", &content).is_empty());
+        let virtual_streams = virtual_streams_of("order-5-a", &content);
+        assert_eq!(virtual_streams, ["$ce-order", "$et-Ordered", "$bc-7"].map(Bytes::from));
+        assert_eq!(virtual_streams_if_new("order-5"), ["$streams", "$category-order"].map(Bytes::from));
+        assert!(virtual_streams_of("$settings", &content).is_empty());
     }
 
     #[test]
     fn ids_come_in_two_forms() {
         let text = "01234567-89ab-cdef-0123-456789abcdef";
-        let id = event_id(Some(Uuid { value: Some(uuid::Value::String(text.to_owned())) })).expect("a UUID");
+        let id = event_id(Some(Uuid { value: Some(uuid::Value::String(text.to_owned())) })).expect("the UUID is valid");
         assert_eq!(id_text(&id), text);
         for structured in [true, false] {
-            assert_eq!(event_id(Some(shown_id(&id, structured))), Some(id));
+            assert_eq!(event_id(Some(id_to_wire(&id, structured))), Some(id));
         }
         let bad = Uuid { value: Some(uuid::Value::String("é".repeat(16))) };
         assert_eq!(event_id(Some(bad)), None);

@@ -1,4 +1,4 @@
-//! Appending to several streams at once, all of it or nothing: the calls of KurrentDB 25.1 and later.
+//! Atomic appends to several streams: the v2 calls of KurrentDB 25.1 and later.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -26,44 +26,44 @@ use quorate_net::grpc::{self, Code};
 use quorate_net::listener::Share;
 use serde_json::Value;
 
-use super::access::{Need, Right};
-use super::appending::{Batch, check_name, expected_of, number_of, number_of_revision};
-use super::record::{Proposed, id_text};
-use super::refused::Refused;
+use super::access::{Requirement, StreamPermission};
+use super::appending::{AppendBatch, check_name, expected_from_number, expected_version_number, number_of_revision};
+use super::record::{ProposedEvent, id_text};
+use super::error::EventStoreError;
 use super::write_result::{CommittedWrite, WriteError};
-use super::{Call, Incoming, Shared, only};
+use super::{CallContext, RequestMessages, EventStoreState, read_unary};
 
 pub(super) const SERVICE: &str = "/kurrentdb.protocol.v2.streams.StreamsService/";
 
 const DELETED: i64 = -5;
 const TOMBSTONED: i64 = -6;
 
-/// How often an append is tried whose checks did not hold, and do a moment later.
-const TRIES: usize = 8;
-/// Clients take 8 KiB of trailers.
+/// The maximum number of attempts for an append whose checks failed but hold again a moment later.
+const ATTEMPTS_MAX: usize = 8;
+/// The maximum size of the reported violations. Clients accept only 8 KiB of trailers.
 const VIOLATIONS_BYTES_MAX: usize = 3500;
 
-/// What a check takes a stream to be.
-struct Wanted {
+/// A consistency check: the state that a stream is expected to be in.
+struct StreamStateCheck {
     stream: String,
     state: i64,
 }
 
-impl Wanted {
-    fn read(check: ConsistencyCheck) -> Result<Self, Refused> {
+impl StreamStateCheck {
+    fn from_wire(check: ConsistencyCheck) -> Result<Self, EventStoreError> {
         let Some(consistency_check::Type::StreamState(check)) = check.r#type else {
-            return Err(Refused::invalid("a check says nothing"));
+            return Err(EventStoreError::invalid("a consistency check is empty"));
         };
         check_name(&check.stream)?;
         let state = check.expected_state;
-        if expected_of(state).is_none() && !matches!(state, DELETED | TOMBSTONED) {
-            return Err(Refused::invalid(format!("a check expects the state {state}, which is none")));
+        if expected_from_number(state).is_none() && !matches!(state, DELETED | TOMBSTONED) {
+            return Err(EventStoreError::invalid(format!("a consistency check has the invalid expected state {state}")));
         }
         Ok(Self { stream: check.stream, state })
     }
 }
 
-/// A stream's state, as these calls number them.
+/// Returns a stream's state in the numeric form that these calls use.
 fn state_of(row: Option<&StreamRow>) -> i64 {
     match row {
         Some(row) if row.is_tombstoned => TOMBSTONED,
@@ -76,9 +76,9 @@ fn json(property: Property) -> Value {
     match property.kind {
         None | Some(Kind::NullValue(_)) => Value::Null,
         Some(Kind::NumberValue(number)) => {
-            // What has no fraction was written without one.
-            let whole = number as i64;
-            if whole as f64 == number { whole.into() } else { number.into() }
+            // Write whole numbers without a fraction, as the client did.
+            let integer = number as i64;
+            if integer as f64 == number { integer.into() } else { number.into() }
         }
         Some(Kind::StringValue(text)) => text.into(),
         Some(Kind::BoolValue(value)) => value.into(),
@@ -89,10 +89,10 @@ fn json(property: Property) -> Value {
     }
 }
 
-fn proposed(record: AppendRecord) -> Result<Proposed, Refused> {
+fn to_proposed_event(record: AppendRecord) -> Result<ProposedEvent, EventStoreError> {
     let schema = record.schema.unwrap_or_default();
     if schema.name.is_empty() {
-        return Err(Refused::invalid("a record has no schema name, which is the type of the event"));
+        return Err(EventStoreError::invalid("a record has no schema name, which is required as the event type"));
     }
     let format = schema.format();
     let is_json = format == SchemaFormat::Json;
@@ -104,7 +104,7 @@ fn proposed(record: AppendRecord) -> Result<Proposed, Refused> {
         SchemaFormat::Avro => "Avro",
         SchemaFormat::Bytes => "Bytes",
         SchemaFormat::Unspecified => {
-            return Err(Refused::invalid("a record does not say the format of its data"));
+            return Err(EventStoreError::invalid("a record has no schema format"));
         }
     };
     properties.insert("$schema.name".to_owned(), schema.name.clone().into());
@@ -113,28 +113,28 @@ fn proposed(record: AppendRecord) -> Result<Proposed, Refused> {
     let custom = serde_json::to_vec(&properties).unwrap_or_default().into();
     let id = record.record_id.unwrap_or_else(|| id_text(&quorate_tls::random().to_be_bytes()));
     let id = Uuid { value: Some(uuid::Value::String(id)) };
-    Ok(Proposed::new(id, &schema.name, is_json, custom, record.data))
+    Ok(ProposedEvent::new(id, &schema.name, is_json, custom, record.data))
 }
 
-/// An error that says more than its code, where these clients look for it.
-fn detailed(code: Code, message: String, name: &str, details: &impl prost::Message) -> Refused {
+/// Returns an error with rich details, in the trailer where v2 clients expect them.
+fn detailed_error(code: Code, message: String, name: &str, details: &impl prost::Message) -> EventStoreError {
     let details = Any {
         type_url: format!("type.googleapis.com/kurrentdb.protocol.v2.streams.errors.{name}"),
         value: details.encode_to_vec().into(),
     };
     let rich = Rich { code: code as i32, message: message.clone(), details: Some(details) };
-    Refused::from(grpc::Status::with(code, message))
-        .and("grpc-status-details-bin", STANDARD_NO_PAD.encode(rich.encode_to_vec()))
+    EventStoreError::from(grpc::Status::with(code, message))
+        .with_trailer("grpc-status-details-bin", STANDARD_NO_PAD.encode(rich.encode_to_vec()))
 }
 
-fn tombstoned(stream: &str) -> Refused {
+fn tombstoned(stream: &str) -> EventStoreError {
     let details = StreamTombstonedErrorDetails { stream: stream.to_owned() };
     let message = format!("Stream '{stream}' has been tombstoned.");
-    detailed(Code::FailedPrecondition, message, "StreamTombstonedErrorDetails", &details)
+    detailed_error(Code::FailedPrecondition, message, "StreamTombstonedErrorDetails", &details)
 }
 
-fn conflict(stream: &str, expected: ExpectedState, actual: i64) -> Refused {
-    let expected = number_of(expected);
+fn conflict(stream: &str, expected: ExpectedState, actual: i64) -> EventStoreError {
+    let expected = expected_version_number(expected);
     let details = StreamRevisionConflictErrorDetails {
         stream: stream.to_owned(),
         expected_revision: expected,
@@ -143,90 +143,90 @@ fn conflict(stream: &str, expected: ExpectedState, actual: i64) -> Refused {
     let message = format!(
         "Append failed due to a revision conflict on stream '{stream}'. Expected revision: {expected}. Actual revision: {actual}."
     );
-    detailed(Code::FailedPrecondition, message, "StreamRevisionConflictErrorDetails", &details)
+    detailed_error(Code::FailedPrecondition, message, "StreamRevisionConflictErrorDetails", &details)
 }
 
 fn clamped(text: Option<&str>) -> i32 {
     text.and_then(|text| text.parse::<u64>().ok()).map_or(0, |size| i32::try_from(size).unwrap_or(i32::MAX))
 }
 
-/// What the calls of one stream say of sizes, as these calls say it.
-fn about_sizes(refused: Refused, stream: &str) -> Refused {
-    let message = refused.status.message.to_string();
-    match refused.exception() {
+/// Converts the size errors of single-stream appends to their v2 form.
+fn to_v2_size_error(error: EventStoreError, stream: &str) -> EventStoreError {
+    let message = error.status.message.to_string();
+    match error.exception() {
         Some("maximum-append-event-size-exceeded") => {
             let details = AppendRecordSizeExceededErrorDetails {
                 stream: stream.to_owned(),
-                record_id: refused.text("event-id").unwrap_or_default().to_owned(),
-                size: clamped(refused.text("proposed-append-event-size")),
-                max_size: clamped(refused.text("maximum-append-event-size")),
+                record_id: error.trailer("event-id").unwrap_or_default().to_owned(),
+                size: clamped(error.trailer("proposed-append-event-size")),
+                max_size: clamped(error.trailer("maximum-append-event-size")),
             };
-            detailed(Code::InvalidArgument, message, "AppendRecordSizeExceededErrorDetails", &details)
+            detailed_error(Code::InvalidArgument, message, "AppendRecordSizeExceededErrorDetails", &details)
         }
         Some("maximum-append-size-exceeded") => {
-            let max_size = clamped(refused.text("maximum-append-size"));
+            let max_size = clamped(error.trailer("maximum-append-size"));
             let details = AppendTransactionSizeExceededErrorDetails { size: max_size, max_size };
-            detailed(Code::Aborted, message, "AppendTransactionSizeExceededErrorDetails", &details)
+            detailed_error(Code::Aborted, message, "AppendTransactionSizeExceededErrorDetails", &details)
         }
-        _ => refused,
+        _ => error,
     }
 }
 
-/// Events on their way into several streams.
+/// The writes collected for a multi-stream append.
 #[derive(Default)]
-struct Session {
+struct AppendSession {
     writes: Vec<StreamWrite>,
     bytes: usize,
     events: usize,
-    /// The memory that all clients share for what has not come whole.
+    /// The reservation in the shared memory budget for incomplete requests.
     share: Option<Share>,
 }
 
-impl Session {
-    /// The events of one stream.
+impl AppendSession {
+    /// Adds the events for one stream.
     fn add(
         &mut self,
-        shared: &Shared,
+        shared: &EventStoreState,
         stream: &str,
         expected: ExpectedState,
         records: Vec<AppendRecord>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), EventStoreError> {
         check_name(stream)?;
-        let mut batch = Batch::default();
+        let mut batch = AppendBatch::default();
         for record in records {
-            batch.add(shared, stream, proposed(record)?).map_err(|refused| about_sizes(refused, stream))?;
+            batch.add(shared, stream, to_proposed_event(record)?).map_err(|error| to_v2_size_error(error, stream))?;
         }
         self.bytes += batch.bytes();
         self.events += batch.len();
         if self.bytes > shared.config.append_bytes_max {
-            return Err(about_sizes(Refused::append_too_large(shared.config.append_bytes_max), stream));
+            return Err(to_v2_size_error(EventStoreError::append_too_large(shared.config.append_bytes_max), stream));
         }
         if self.events > EVENTS_PER_APPEND_MAX || self.writes.len() == EVENTS_PER_APPEND_MAX {
-            return Err(about_sizes(Refused::too_many_events(shared.config.append_bytes_max), stream));
+            return Err(to_v2_size_error(EventStoreError::too_many_events(shared.config.append_bytes_max), stream));
         }
-        self.writes.push(batch.write(stream, expected)?);
+        self.writes.push(batch.into_write(stream, expected)?);
         Ok(())
     }
 }
 
-impl Call {
-    pub(super) async fn session_call(&self, method: &str, messages: &mut Incoming) -> Result<Bytes, Refused> {
+impl CallContext {
+    pub(super) async fn session_call(&self, method: &str, messages: &mut RequestMessages) -> Result<Bytes, EventStoreError> {
         match method {
             "AppendSession" => self.append_session(messages).await,
-            "AppendRecords" => self.append_records(only(messages).await?).await,
-            _ => Err(super::refused::UNIMPLEMENTED.into()),
+            "AppendRecords" => self.append_records(read_unary(messages).await?).await,
+            _ => Err(super::error::UNIMPLEMENTED.into()),
         }
     }
 
-    async fn append_session(&self, messages: &mut Incoming) -> Result<Bytes, Refused> {
-        let (mut session, mut names) = (Session::default(), Vec::<String>::new());
+    async fn append_session(&self, messages: &mut RequestMessages) -> Result<Bytes, EventStoreError> {
+        let (mut session, mut names) = (AppendSession::default(), Vec::<String>::new());
         let mut seen = HashSet::new();
         while let Some(message) = messages.next().await? {
             let AppendRequest { stream, records, expected_revision } = grpc::decode(message)?;
             if !seen.insert(stream.to_ascii_lowercase()) {
                 let details = StreamAlreadyInAppendSessionErrorDetails { stream: stream.clone() };
-                let message = format!("Stream '{stream}' is in this append session already.");
-                return Err(detailed(
+                let message = format!("Stream '{stream}' is already in this append session.");
+                return Err(detailed_error(
                     Code::Aborted,
                     message,
                     "StreamAlreadyInAppendSessionErrorDetails",
@@ -234,19 +234,19 @@ impl Call {
                 ));
             }
             let number = expected_revision.unwrap_or(-2);
-            let expected = expected_of(number)
-                .ok_or_else(|| Refused::invalid(format!("the expected revision {number} is none")))?;
-            // Before it may send more.
-            self.allow(&[Need::Stream(Right::Write, stream.clone())]).await?;
+            let expected = expected_from_number(number)
+                .ok_or_else(|| EventStoreError::invalid(format!("invalid expected revision {number}")))?;
+            // Authorize before accepting more events.
+            self.authorize(&[Requirement::Stream(StreamPermission::Write, stream.clone())]).await?;
             session.add(self, &stream, expected, records)?;
             let share = session.share.get_or_insert_with(|| self.config.bodies.share());
             share.grow_to(session.bytes).await.map_err(grpc::Status::from)?;
             names.push(stream);
         }
         if session.writes.is_empty() {
-            return Err(Refused::invalid("the append session has no requests"));
+            return Err(EventStoreError::invalid("the append session has no requests"));
         }
-        let CommittedWrite { position, revisions } = self.append_session_of(session).await?;
+        let CommittedWrite { position, revisions } = self.commit_session(session).await?;
         let output = names.into_iter().zip(revisions).map(|(stream, revision)| AppendResponse {
             stream,
             stream_revision: number_of_revision(revision),
@@ -258,14 +258,14 @@ impl Call {
         }))
     }
 
-    async fn append_records(&self, request: AppendRecordsRequest) -> Result<Bytes, Refused> {
+    async fn append_records(&self, request: AppendRecordsRequest) -> Result<Bytes, EventStoreError> {
         if request.checks.len() > EVENTS_PER_APPEND_MAX {
-            return Err(Refused::invalid(format!(
+            return Err(EventStoreError::invalid(format!(
                 "the request has more than {EVENTS_PER_APPEND_MAX} checks"
             )));
         }
-        let checks = request.checks.into_iter().map(Wanted::read).collect::<Result<Vec<_>, _>>()?;
-        // In their order; records of one stream that follow each other go together.
+        let checks = request.checks.into_iter().map(StreamStateCheck::from_wire).collect::<Result<Vec<_>, _>>()?;
+        // Preserve the order, grouping consecutive records of the same stream.
         let mut runs: Vec<(String, Vec<AppendRecord>)> = Vec::new();
         for record in request.records {
             match runs.last_mut() {
@@ -274,104 +274,107 @@ impl Call {
             }
         }
         if runs.is_empty() {
-            return Err(Refused::invalid("the request has no records"));
+            return Err(EventStoreError::invalid("the request has no records"));
         }
-        let mut session = Session::default();
+        let mut session = AppendSession::default();
         let names: Vec<String> = runs.iter().map(|(stream, _)| stream.clone()).collect();
         for (stream, records) in runs {
             session.add(self, &stream, ExpectedState::Any, records)?;
         }
         let CommittedWrite { position, revisions } = self.append_checked(session.writes, &checks).await?;
-        // The last one of each stream.
-        let mut told: Vec<StreamRevision> = Vec::new();
+        // Report only the last revision of each stream.
+        let mut last_revisions: Vec<StreamRevision> = Vec::new();
         for (stream, revision) in names.into_iter().zip(revisions) {
             let revision = number_of_revision(revision);
-            match told.iter_mut().find(|told| told.stream == stream) {
-                Some(told) => told.revision = revision,
-                None => told.push(StreamRevision { stream, revision }),
+            match last_revisions.iter_mut().find(|last_revisions| last_revisions.stream == stream) {
+                Some(last_revisions) => last_revisions.revision = revision,
+                None => last_revisions.push(StreamRevision { stream, revision }),
             }
         }
-        Ok(grpc::framed(&AppendRecordsResponse { revisions: told, position: position.cast_signed() }))
+        Ok(grpc::framed(&AppendRecordsResponse { revisions: last_revisions, position: position.cast_signed() }))
     }
 
-    async fn append_session_of(&self, session: Session) -> Result<CommittedWrite, Refused> {
-        let wanted: Vec<(Bytes, ExpectedState)> =
+    async fn commit_session(&self, session: AppendSession) -> Result<CommittedWrite, EventStoreError> {
+        let expectations: Vec<(Bytes, ExpectedState)> =
             session.writes.iter().map(|write| (write.stream.clone(), write.expected)).collect();
         self.append_all(session.writes, Vec::new()).await.map_err(|error| match error {
-            WriteError::Conflict { place: AppendPart::Write(at) | AppendPart::Check(at), refusal } => {
-                let (stream, expected) = &wanted[at];
-                self.conflict_error(stream, *expected, refusal)
+            WriteError::Conflict { place: AppendPart::Write(index) | AppendPart::Check(index), refusal: rejection } => {
+                let (stream, expected) = &expectations[index];
+                self.conflict_error(stream, *expected, rejection)
             }
             WriteError::Request(refused) => refused,
         })
     }
 
     /// Builds the error for a write whose stream was not in the expected state.
-    fn conflict_error(&self, stream: &[u8], expected: ExpectedState, refusal: AppendRejection) -> Refused {
+    fn conflict_error(&self, stream: &[u8], expected: ExpectedState, rejection: AppendRejection) -> EventStoreError {
         let name = String::from_utf8_lossy(stream);
-        match refusal {
+        match rejection {
             AppendRejection::Tombstoned => tombstoned(&name),
-            _ => conflict(&name, expected, state_of(self.row(&name).as_ref())),
+            _ => conflict(&name, expected, state_of(self.stream_row(&name).as_ref())),
         }
     }
 
-    fn row(&self, name: &str) -> Option<StreamRow> {
+    fn stream_row(&self, name: &str) -> Option<StreamRow> {
         stream(&self.handle.store().read(), name.as_bytes())
     }
 
-    /// Appends where all checks hold; else tells all that do not.
+    /// Appends if all checks hold. Otherwise returns an error that lists every violation.
     async fn append_checked(
         &self,
         mut writes: Vec<StreamWrite>,
-        wanted: &[Wanted],
-    ) -> Result<CommittedWrite, Refused> {
-        let mut firsts = BTreeMap::new();
-        for (at, write) in writes.iter().enumerate().rev() {
-            firsts.insert(write.stream.clone(), at);
+        expectations: &[StreamStateCheck],
+    ) -> Result<CommittedWrite, EventStoreError> {
+        let mut first_writes = BTreeMap::new();
+        for (index, write) in writes.iter().enumerate().rev() {
+            first_writes.insert(write.stream.clone(), index);
         }
-        let mut apart = Vec::new();
-        for one in wanted {
-            // Judged with its write, events that are sent again are found again.
-            match expected_of(one.state).zip(firsts.remove(one.stream.as_bytes())) {
-                Some((expected, at)) => writes[at].expected = expected,
-                None => apart.push(one),
+        let mut standalone = Vec::new();
+        for check in expectations {
+            // Attach the check to the stream's first write, so that a retried append is recognized as a
+            // duplicate.
+            match expected_from_number(check.state).zip(first_writes.remove(check.stream.as_bytes())) {
+                Some((expected, index)) => writes[index].expected = expected,
+                None => standalone.push(check),
             }
         }
-        let needs: Vec<Need> =
-            wanted.iter().map(|one| Need::Stream(Right::Read, one.stream.clone())).collect();
-        self.allow(&needs).await?;
-        if apart.iter().any(|one| expected_of(one.state).is_none()) {
-            self.fresh().await?;
+        let requirements: Vec<Requirement> =
+            expectations.iter().map(|check| Requirement::Stream(StreamPermission::Read, check.stream.clone())).collect();
+        self.authorize(&requirements).await?;
+        if standalone.iter().any(|check| expected_from_number(check.state).is_none()) {
+            self.read_index().await?;
         }
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let mut refused = None;
-            if let Some(checks) = self.checks_of(&apart) {
+            if let Some(checks) = self.log_checks(&standalone) {
                 match self.append_all(writes.clone(), checks).await {
                     Ok(written) => return Ok(written),
-                    Err(WriteError::Conflict { place, refusal }) => refused = Some((place, refusal)),
+                    Err(WriteError::Conflict { place, refusal: rejection }) => refused = Some((place, rejection)),
                     Err(WriteError::Request(error)) => return Err(error),
                 }
             }
-            self.hold(wanted)?;
-            if let Some((AppendPart::Write(at), refusal)) = refused {
-                return Err(self.conflict_error(&writes[at].stream, writes[at].expected, refusal));
+            self.verify_checks(expectations)?;
+            if let Some((AppendPart::Write(index), rejection)) = refused {
+                return Err(self.conflict_error(&writes[index].stream, writes[index].expected, rejection));
             }
         }
-        Err(super::refused::TOO_BUSY.into())
+        Err(super::error::TOO_BUSY.into())
     }
 
-    /// What the log has to check; `None`: a stream is not deleted as it is taken to be.
-    fn checks_of(&self, wanted: &[&Wanted]) -> Option<Vec<StreamCheck>> {
+    /// Converts the checks to those that the log evaluates. Returns `None` if a stream is expected to be
+    /// deleted or tombstoned but is not.
+    fn log_checks(&self, expectations: &[&StreamStateCheck]) -> Option<Vec<StreamCheck>> {
         let mut checks = Vec::new();
-        for Wanted { stream, state } in wanted {
-            if let Some(expected) = expected_of(*state) {
+        for StreamStateCheck { stream, state } in expectations {
+            if let Some(expected) = expected_from_number(*state) {
                 checks.push(StreamCheck { stream: stream.clone().into(), expected });
                 continue;
             }
-            // Tombstoned is for ever; deleted, until a tombstone or the next metadata.
+            // A tombstone is permanent. A soft deletion lasts only until a tombstone or the next metadata
+            // write, so the log must check those.
             let metadata = format!("$${stream}");
-            let last = self.row(&metadata).and_then(|row| row.count.checked_sub(1));
-            if state_of(self.row(stream).as_ref()) != *state {
+            let last = self.stream_row(&metadata).and_then(|row| row.count.checked_sub(1));
+            if state_of(self.stream_row(stream).as_ref()) != *state {
                 return None;
             }
             if *state == DELETED {
@@ -382,13 +385,13 @@ impl Call {
         Some(checks)
     }
 
-    /// Refuses with all checks that do not hold now.
-    fn hold(&self, wanted: &[Wanted]) -> Result<(), Refused> {
+    /// Returns an error that lists all checks that do not currently hold.
+    fn verify_checks(&self, expectations: &[StreamStateCheck]) -> Result<(), EventStoreError> {
         let (mut violations, mut bytes) = (Vec::new(), 0);
-        for (check_index, Wanted { stream, state }) in (0..).zip(wanted) {
-            let row = self.row(stream);
+        for (check_index, StreamStateCheck { stream, state }) in (0..).zip(expectations) {
+            let row = self.stream_row(stream);
             let actual_state = state_of(row.as_ref());
-            let holds = expected_of(*state)
+            let holds = expected_from_number(*state)
                 .map_or(actual_state == *state, |expected| check_expected_state(row.as_ref(), expected).is_none());
             if !holds && bytes < VIOLATIONS_BYTES_MAX {
                 let violation = consistency_violation::StreamStateViolation {
@@ -410,7 +413,7 @@ impl Call {
             violations.len()
         );
         let details = AppendConsistencyViolationErrorDetails { violations };
-        Err(detailed(Code::FailedPrecondition, message, "AppendConsistencyViolationErrorDetails", &details))
+        Err(detailed_error(Code::FailedPrecondition, message, "AppendConsistencyViolationErrorDetails", &details))
     }
 }
 
@@ -421,7 +424,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn properties_are_metadata_in_json() {
+    fn properties_become_json_metadata() {
         let property = |kind| Property { kind: Some(kind) };
         let record = AppendRecord {
             schema: Some(quorate_eventstore_wire::kurrentdb::SchemaInfo {
@@ -435,9 +438,9 @@ mod tests {
             ]),
             ..AppendRecord::default()
         };
-        let proposed = proposed(record).expect("it has a type");
+        let event = to_proposed_event(record).expect("the record has a schema name");
         let expected = br#"{"$schema.format":"Protobuf","$schema.id":"7","$schema.name":"T","n":3,"s":"x"}"#;
-        assert_eq!(proposed.custom, expected[..]);
-        assert_eq!(proposed.metadata["content-type"], "application/octet-stream");
+        assert_eq!(event.custom, expected[..]);
+        assert_eq!(event.metadata["content-type"], "application/octet-stream");
     }
 }

@@ -1,7 +1,11 @@
-//! Users, by gRPC and by HTTP: those that all APIs of the cluster share. Groups of this protocol are their roles.
+//! User management over gRPC and HTTP. The users are shared by all of the cluster's APIs, and this protocol's
+//! groups are their roles.
 //!
-//! Invariants: only administrators change others, and see them; passwords are hashed before they go into the log, and none comes back;
-//! while clients are asked who they are, one administrator is left who can come in.
+//! Invariants:
+//!
+//! - Only administrators can view or change other users.
+//! - Passwords are hashed before they enter the log, and are never returned.
+//! - While authentication is enabled, at least one enabled administrator remains.
 
 use std::time::Duration;
 
@@ -23,52 +27,52 @@ use quorate_store::Tables;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::access::{ADMINS, Caller, Claim, OPERATORS, groups_of, roles_of};
-use super::appending::Batch;
-use super::http::{below, json_page};
-use super::record::{Proposed, shown_id};
-use super::refused::{Refused, TOO_BUSY};
-use super::{Call, Config, EventStore, Incoming, Shared, only};
+use super::access::{ADMINS, Caller, Credentials, OPERATORS, groups_of, roles_of};
+use super::appending::AppendBatch;
+use super::http::{segments_after_first, json_page};
+use super::record::{ProposedEvent, id_to_wire};
+use super::error::{EventStoreError, TOO_BUSY};
+use super::{CallContext, Config, EventStore, RequestMessages, EventStoreState, read_unary};
 
 pub(super) const SERVICE: &str = "/event_store.client.users.Users/";
-/// The stream that lists users, as clients know it.
+/// The stream in which clients expect users to be listed.
 const USERS: &str = "$users";
-const TRIES: usize = 16;
-/// A user in a request is at most this long.
+const ATTEMPTS_MAX: usize = 16;
+/// The maximum size of an HTTP request body that describes a user.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-fn not_found(login: &str) -> Refused {
-    Refused::told("user-not-found", Code::NotFound, format!("User '{login}' is not found."))
-        .and("login-name", login)
+fn not_found(login: &str) -> EventStoreError {
+    EventStoreError::with_exception("user-not-found", Code::NotFound, format!("User '{login}' is not found."))
+        .with_trailer("login-name", login)
 }
 
-fn conflict(login: &str) -> Refused {
-    Refused::told("user-conflict", Code::FailedPrecondition, format!("User '{login}' already exists."))
-        .and("login-name", login)
+fn conflict(login: &str) -> EventStoreError {
+    EventStoreError::with_exception("user-conflict", Code::FailedPrecondition, format!("User '{login}' already exists."))
+        .with_trailer("login-name", login)
 }
 
-fn find(tables: &Tables, login: &str) -> Result<User, Refused> {
+fn find(tables: &Tables, login: &str) -> Result<User, EventStoreError> {
     accounts::user(tables, login).ok_or_else(|| not_found(login))
 }
 
-/// What a client says of a user.
-struct Wanted {
+/// The user details in a create or update request.
+struct UserDetails {
     login: String,
     full_name: String,
     groups: Vec<String>,
 }
 
-impl Wanted {
-    fn check(&self) -> Result<(), Refused> {
+impl UserDetails {
+    fn check(&self) -> Result<(), EventStoreError> {
         let names = || self.groups.iter().chain([&self.login]);
         if names().any(|name| name.is_empty() || name.len() > AUTH_NAME_BYTES_MAX) {
-            return Err(Refused::invalid(format!(
-                "a login name, and that of a group, has from 1 to {AUTH_NAME_BYTES_MAX} bytes"
+            return Err(EventStoreError::invalid(format!(
+                "login names and group names must be between 1 and {AUTH_NAME_BYTES_MAX} bytes long"
             )));
         }
         if self.full_name.len() > accounts::FULL_NAME_BYTES_MAX || self.groups.len() > AUTH_LIST_MAX {
-            return Err(Refused::invalid(format!(
-                "a full name has at most {} bytes, and a user at most {AUTH_LIST_MAX} groups",
+            return Err(EventStoreError::invalid(format!(
+                "a full name may have at most {} bytes, and a user at most {AUTH_LIST_MAX} groups",
                 accounts::FULL_NAME_BYTES_MAX
             )));
         }
@@ -76,83 +80,84 @@ impl Wanted {
     }
 }
 
-/// Whether somebody else can do everything if this user can't.
-fn leaves_an_administrator(tables: &Tables, state: &UsersState, login: &str) -> Result<(), Refused> {
+/// Checks that an enabled administrator other than `login` exists, if authentication is enabled.
+fn check_other_admin_exists(tables: &Tables, state: &UsersState, login: &str) -> Result<(), EventStoreError> {
     let others = accounts::user_names(tables).into_iter().filter(|name| name != login);
     let mut others = others.filter_map(|name| accounts::user(tables, &name));
-    let is_one = |user: User| !user.is_disabled && groups_of(&user.roles).iter().any(|group| group == ADMINS);
-    if !state.enabled || others.any(is_one) {
+    let is_enabled_admin = |user: User| !user.is_disabled && groups_of(&user.roles).iter().any(|group| group == ADMINS);
+    if !state.enabled || others.any(is_enabled_admin) {
         return Ok(());
     }
-    let message = format!("'{login}' is the only administrator who can come in: make another one first");
+    let message = format!("'{login}' is the only enabled administrator; create another one first");
     Err(grpc::Status::with(Code::FailedPrecondition, message).into())
 }
 
-/// Has the log take a change of the accounts. False: they are others by now.
-async fn tell(handle: &MemberHandle, at: AuthRevision, change: UsersChange) -> Result<bool, Refused> {
+/// Proposes a change to users. Returns false if the auth revision is no longer `auth_revision`.
+async fn propose_users_change(handle: &MemberHandle, auth_revision: AuthRevision, change: UsersChange) -> Result<bool, EventStoreError> {
     let command = keys::encode(&keys::Command::ChangeUsers { auth_revision, change });
     match handle.propose::<Keys>(command).await?.reply {
         keys::KeysResult::UsersChanged { .. } => Ok(true),
-        keys::KeysResult::Rejected { error, .. } => Err(Refused::invalid(error.to_string())),
+        keys::KeysResult::Rejected { error, .. } => Err(EventStoreError::invalid(error.to_string())),
         _ => Ok(false),
     }
 }
 
-fn has_a_length(password: &str) -> bool {
+fn has_valid_length(password: &str) -> bool {
     (1..=PASSWORD_BYTES_MAX).contains(&password.len())
 }
 
-impl Shared {
-    async fn hashed(&self, password: &str) -> Result<String, Refused> {
-        if !has_a_length(password) {
-            return Err(Refused::invalid(format!("a password has from 1 to {PASSWORD_BYTES_MAX} bytes")));
+impl EventStoreState {
+    async fn hash_password(&self, password: &str) -> Result<String, EventStoreError> {
+        if !has_valid_length(password) {
+            return Err(EventStoreError::invalid(format!("a password must be between 1 and {PASSWORD_BYTES_MAX} bytes long")));
         }
         let hash = self.passwords.hash(password.to_owned()).await.map_err(|_| TOO_BUSY)?;
-        hash.ok_or_else(|| Refused::invalid("the password can't be hashed: take one without zero bytes"))
+        hash.ok_or_else(|| EventStoreError::invalid("cannot hash the password; it must not contain zero bytes"))
     }
 }
 
-impl Call {
-    fn require(&self, may: bool) -> Result<(), Refused> {
-        if may { Ok(()) } else { Err(Refused::access_denied()) }
+impl CallContext {
+    fn require(&self, is_allowed: bool) -> Result<(), EventStoreError> {
+        if is_allowed { Ok(()) } else { Err(EventStoreError::access_denied()) }
     }
 
     fn is_self(&self, login: &str) -> bool {
         self.caller.name.as_deref() == Some(login)
     }
 
-    /// Has accounts changed by who may do so, as they are then.
-    async fn change(
+    /// Authorizes, builds and proposes a change against the current users, retrying if they change
+    /// concurrently.
+    async fn change_users(
         &self,
-        may: impl Fn(&Caller) -> bool,
-        wish: impl Fn(&Tables, &UsersState) -> Result<UsersChange, Refused>,
-    ) -> Result<(), Refused> {
-        for _ in 0..TRIES {
-            self.fresh().await?;
-            let caller = self.renewed(&self.caller)?;
-            self.require(may(&caller))?;
-            let (at, change) = {
+        is_allowed: impl Fn(&Caller) -> bool,
+        build_change: impl Fn(&Tables, &UsersState) -> Result<UsersChange, EventStoreError>,
+    ) -> Result<(), EventStoreError> {
+        for _ in 0..ATTEMPTS_MAX {
+            self.read_index().await?;
+            let caller = self.refresh_caller(&self.caller)?;
+            self.require(is_allowed(&caller))?;
+            let (auth_revision, change) = {
                 let tables = self.handle.store().read();
                 let state = users_state(&tables);
                 if caller.revision() != state.revision {
                     continue;
                 }
-                (state.revision, wish(&tables, &state)?)
+                (state.revision, build_change(&tables, &state)?)
             };
-            if tell(&self.handle, at, change).await? {
+            if propose_users_change(&self.handle, auth_revision, change).await? {
                 return Ok(());
             }
         }
         Err(TOO_BUSY.into())
     }
 
-    async fn create_user(&self, wanted: Wanted, password: &str) -> Result<(), Refused> {
+    async fn create_user(&self, requested: UserDetails, password: &str) -> Result<(), EventStoreError> {
         self.require(self.caller.is_in(ADMINS))?;
-        wanted.check()?;
-        let password = Some(self.hashed(password).await?);
-        let Wanted { login, full_name, groups } = wanted;
+        requested.check()?;
+        let password = Some(self.hash_password(password).await?);
+        let UserDetails { login, full_name, groups } = requested;
         let user = User { name: login, password, roles: roles_of(&groups), full_name, is_disabled: false };
-        self.change(is_admin, |tables, _| match accounts::user(tables, &user.name) {
+        self.change_users(is_admin, |tables, _| match accounts::user(tables, &user.name) {
             Some(_) => Err(conflict(&user.name)),
             None => Ok(UsersChange::PutUser(user.clone())),
         })
@@ -160,65 +165,65 @@ impl Call {
         self.list_user(&user.name).await
     }
 
-    /// Programs look for users in the stream of that name.
-    async fn list_user(&self, login: &str) -> Result<(), Refused> {
+    /// Appends the user to the `$users` stream, where client programs look for users.
+    async fn list_user(&self, login: &str) -> Result<(), EventStoreError> {
         let id = quorate_tls::random().to_be_bytes();
         let data = Bytes::copy_from_slice(login.as_bytes());
-        let proposed = Proposed::new(shown_id(&id, true), "$User", false, Bytes::new(), data);
-        let mut batch = Batch::default();
+        let proposed = ProposedEvent::new(id_to_wire(&id, true), "$User", false, Bytes::new(), data);
+        let mut batch = AppendBatch::default();
         batch.add(self, USERS, proposed)?;
-        self.of_node().append_to(USERS, ExpectedState::Any, batch).await.map(drop)
+        self.as_node().append_to(USERS, ExpectedState::Any, batch).await.map(drop)
     }
 
-    async fn update_user(&self, wanted: Wanted, password: &str) -> Result<(), Refused> {
+    async fn update_user(&self, requested: UserDetails, password: &str) -> Result<(), EventStoreError> {
         self.require(self.caller.is_in(ADMINS))?;
-        wanted.check()?;
-        let password = if password.is_empty() { None } else { Some(self.hashed(password).await?) };
-        let roles = roles_of(&wanted.groups);
-        self.change(is_admin, |tables, state| {
-            let user = find(tables, &wanted.login)?;
-            if !wanted.groups.iter().any(|group| group == ADMINS) {
-                leaves_an_administrator(tables, state, &wanted.login)?;
+        requested.check()?;
+        let password = if password.is_empty() { None } else { Some(self.hash_password(password).await?) };
+        let roles = roles_of(&requested.groups);
+        self.change_users(is_admin, |tables, state| {
+            let user = find(tables, &requested.login)?;
+            if !requested.groups.iter().any(|group| group == ADMINS) {
+                check_other_admin_exists(tables, state, &requested.login)?;
             }
             let password = password.clone().or(user.password.clone());
-            let full_name = wanted.full_name.clone();
+            let full_name = requested.full_name.clone();
             Ok(UsersChange::PutUser(User { password, full_name, roles: roles.clone(), ..user }))
         })
         .await
     }
 
-    async fn remove_user(&self, login: &str) -> Result<(), Refused> {
-        self.change(is_admin, |tables, state| {
+    async fn remove_user(&self, login: &str) -> Result<(), EventStoreError> {
+        self.change_users(is_admin, |tables, state| {
             find(tables, login)?;
-            leaves_an_administrator(tables, state, login)?;
+            check_other_admin_exists(tables, state, login)?;
             Ok(UsersChange::RemoveUser(login.to_owned()))
         })
         .await
     }
 
-    async fn let_in(&self, login: &str, may_come: bool) -> Result<(), Refused> {
-        self.change(is_admin, |tables, state| {
+    async fn set_enabled(&self, login: &str, enabled: bool) -> Result<(), EventStoreError> {
+        self.change_users(is_admin, |tables, state| {
             let user = find(tables, login)?;
-            if !may_come {
-                leaves_an_administrator(tables, state, login)?;
+            if !enabled {
+                check_other_admin_exists(tables, state, login)?;
             }
-            Ok(UsersChange::PutUser(User { is_disabled: !may_come, ..user }))
+            Ok(UsersChange::PutUser(User { is_disabled: !enabled, ..user }))
         })
         .await
     }
 
-    /// `current`: whoever changes its own password shows the old one.
-    async fn set_password(&self, login: &str, current: Option<&str>, new: &str) -> Result<(), Refused> {
+    /// Sets a user's password. Users who change their own must supply the old one in `current`.
+    async fn set_password(&self, login: &str, current: Option<&str>, new: &str) -> Result<(), EventStoreError> {
         let is_own = self.is_self(login) && current.is_some();
         self.require(self.caller.is_in(ADMINS) || is_own)?;
         if let Some(current) = current {
-            let kept = find(&self.handle.store().read(), login)?.password.unwrap_or_default();
-            let at = self.handle.feed().auth_check().revision;
-            let is_right = self.passwords.check(at, login, current.as_bytes(), &kept).await;
-            self.require(is_right.map_err(|_| TOO_BUSY)?)?;
+            let stored_hash = find(&self.handle.store().read(), login)?.password.unwrap_or_default();
+            let auth_revision = self.handle.feed().auth_check().revision;
+            let is_correct = self.passwords.check(auth_revision, login, current.as_bytes(), &stored_hash).await;
+            self.require(is_correct.map_err(|_| TOO_BUSY)?)?;
         }
-        let hash = self.hashed(new).await?;
-        self.change(
+        let hash = self.hash_password(new).await?;
+        self.change_users(
             |caller| caller.is_in(ADMINS) || is_own,
             |tables, _| {
                 Ok(UsersChange::PutUser(User { password: Some(hash.clone()), ..find(tables, login)? }))
@@ -227,9 +232,9 @@ impl Call {
         .await
     }
 
-    /// One user, or all.
-    async fn users(&self, login: &str) -> Result<Vec<User>, Refused> {
-        self.fresh().await?;
+    /// Returns one user, or all users if `login` is empty.
+    async fn users(&self, login: &str) -> Result<Vec<User>, EventStoreError> {
+        self.read_index().await?;
         self.require(self.caller.is_in(ADMINS) || self.is_self(login))?;
         let tables = self.handle.store().read();
         if !login.is_empty() {
@@ -239,93 +244,93 @@ impl Call {
         Ok(names.filter_map(|name| accounts::user(&tables, &name)).collect())
     }
 
-    pub(super) async fn users_call(&self, method: &str, messages: &mut Incoming) -> Result<Bytes, Refused> {
-        let lacks_options = || Refused::invalid("the request has no options");
+    pub(super) async fn users_call(&self, method: &str, messages: &mut RequestMessages) -> Result<Bytes, EventStoreError> {
+        let lacks_options = || EventStoreError::invalid("the request has no options");
         match method {
             "Create" => {
-                let wanted = only::<CreateReq>(messages).await?.options.ok_or_else(lacks_options)?;
-                let (login, full_name, groups) = (wanted.login_name, wanted.full_name, wanted.groups);
-                self.create_user(Wanted { login, full_name, groups }, &wanted.password).await?;
+                let requested = read_unary::<CreateReq>(messages).await?.options.ok_or_else(lacks_options)?;
+                let (login, full_name, groups) = (requested.login_name, requested.full_name, requested.groups);
+                self.create_user(UserDetails { login, full_name, groups }, &requested.password).await?;
             }
             "Update" => {
-                let wanted = only::<UpdateReq>(messages).await?.options.ok_or_else(lacks_options)?;
-                let (login, full_name, groups) = (wanted.login_name, wanted.full_name, wanted.groups);
-                self.update_user(Wanted { login, full_name, groups }, &wanted.password).await?;
+                let requested = read_unary::<UpdateReq>(messages).await?.options.ok_or_else(lacks_options)?;
+                let (login, full_name, groups) = (requested.login_name, requested.full_name, requested.groups);
+                self.update_user(UserDetails { login, full_name, groups }, &requested.password).await?;
             }
             "ChangePassword" => {
-                let wanted = only::<ChangePasswordReq>(messages).await?.options.ok_or_else(lacks_options)?;
-                let current = Some(wanted.current_password.as_str());
-                self.set_password(&wanted.login_name, current, &wanted.new_password).await?;
+                let requested = read_unary::<ChangePasswordReq>(messages).await?.options.ok_or_else(lacks_options)?;
+                let current = Some(requested.current_password.as_str());
+                self.set_password(&requested.login_name, current, &requested.new_password).await?;
             }
             "ResetPassword" => {
-                let wanted = only::<ResetPasswordReq>(messages).await?.options.ok_or_else(lacks_options)?;
-                self.set_password(&wanted.login_name, None, &wanted.new_password).await?;
+                let requested = read_unary::<ResetPasswordReq>(messages).await?.options.ok_or_else(lacks_options)?;
+                self.set_password(&requested.login_name, None, &requested.new_password).await?;
             }
             "Delete" | "Disable" | "Enable" | "Details" => {
-                let wanted = only::<LoginReq>(messages).await?.options.unwrap_or_default();
-                let login = wanted.login_name.as_str();
+                let requested = read_unary::<LoginReq>(messages).await?.options.unwrap_or_default();
+                let login = requested.login_name.as_str();
                 match method {
                     "Delete" => self.remove_user(login).await?,
                     "Details" => return Ok(details(self.users(login).await?)),
-                    _ => self.let_in(login, method == "Enable").await?,
+                    _ => self.set_enabled(login, method == "Enable").await?,
                 }
             }
-            _ => return Err(super::refused::UNIMPLEMENTED.into()),
+            _ => return Err(super::error::UNIMPLEMENTED.into()),
         }
         Ok(grpc::framed(&Empty {}))
     }
 
-    /// `/users` and what is below it.
-    pub(super) async fn users_page(&self, request: Request<RequestBody>) -> Result<Response<Body>, Refused> {
+    /// Serves `/users` and its subpaths.
+    pub(super) async fn users_page(&self, request: Request<RequestBody>) -> Result<Response<Body>, EventStoreError> {
         let (head, body) = request.into_parts();
-        let parts = below(head.uri.path());
+        let parts = segments_after_first(head.uri.path());
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
-        let asked = async || -> Result<Asked, Refused> {
+        let parsed_body = async || -> Result<UserRequestBody, EventStoreError> {
             let body = whole(body, REQUEST_BYTES_MAX, &self.config.bodies.share()).await;
-            let body = body.map_err(|fault| Refused::invalid(fault.to_string()))?;
+            let body = body.map_err(|body_error| EventStoreError::invalid(body_error.to_string()))?;
             if body.is_empty() {
-                return Ok(Asked::default());
+                return Ok(UserRequestBody::default());
             }
             quorate_net::json::in_any_case(&body)
-                .map_err(|error| Refused::invalid(format!("the body is no user in JSON: {error}")))
+                .map_err(|error| EventStoreError::invalid(format!("the body is not a valid JSON user: {error}")))
         };
-        let wanted = |login: String, asked: &Asked| Wanted {
+        let requested = |login: String, parsed_body: &UserRequestBody| UserDetails {
             login,
-            full_name: asked.full_name.clone(),
-            groups: asked.groups.clone(),
+            full_name: parsed_body.full_name.clone(),
+            groups: parsed_body.groups.clone(),
         };
         match (&head.method, &parts[..]) {
             (&Method::GET, []) => {
-                let users: Vec<Value> = self.users("").await?.iter().map(shown).collect();
+                let users: Vec<Value> = self.users("").await?.iter().map(user_json).collect();
                 return Ok(json_page(&json!({ "success": true, "error": "Success", "data": users })));
             }
             (&Method::GET, [login]) => {
                 let own = self.caller.name.as_deref();
                 let login = if *login == "$current" { own.ok_or_else(|| not_found(login))? } else { login };
                 let user = self.users(login).await?.pop().ok_or_else(|| not_found(login))?;
-                return Ok(json_page(&json!({ "success": true, "error": "Success", "data": shown(&user) })));
+                return Ok(json_page(&json!({ "success": true, "error": "Success", "data": user_json(&user) })));
             }
             (&Method::POST, []) => {
-                let asked = asked().await?;
-                self.create_user(wanted(asked.login_name.clone(), &asked), &asked.password).await?;
+                let parsed_body = parsed_body().await?;
+                self.create_user(requested(parsed_body.login_name.clone(), &parsed_body), &parsed_body.password).await?;
                 return Ok(reply(StatusCode::CREATED, TEXT, ""));
             }
             (&Method::PUT, [login]) => {
-                let asked = asked().await?;
-                self.update_user(wanted((*login).to_owned(), &asked), &asked.password).await?;
+                let parsed_body = parsed_body().await?;
+                self.update_user(requested((*login).to_owned(), &parsed_body), &parsed_body.password).await?;
             }
             (&Method::DELETE, [login]) => {
                 self.remove_user(login).await?;
                 return Ok(reply(StatusCode::NO_CONTENT, TEXT, ""));
             }
-            (&Method::POST, [login, "command", "enable"]) => self.let_in(login, true).await?,
-            (&Method::POST, [login, "command", "disable"]) => self.let_in(login, false).await?,
+            (&Method::POST, [login, "command", "enable"]) => self.set_enabled(login, true).await?,
+            (&Method::POST, [login, "command", "disable"]) => self.set_enabled(login, false).await?,
             (&Method::POST, [login, "command", "reset-password"]) => {
-                self.set_password(login, None, &asked().await?.new_password).await?;
+                self.set_password(login, None, &parsed_body().await?.new_password).await?;
             }
             (&Method::POST, [login, "command", "change-password"]) => {
-                let asked = asked().await?;
-                self.set_password(login, Some(&asked.current_password), &asked.new_password).await?;
+                let parsed_body = parsed_body().await?;
+                self.set_password(login, Some(&parsed_body.current_password), &parsed_body.new_password).await?;
             }
             _ => return Ok(not_allowed("GET, POST, PUT, DELETE")),
         }
@@ -337,10 +342,10 @@ fn is_admin(caller: &Caller) -> bool {
     caller.is_in(ADMINS)
 }
 
-/// What a request of HTTP says of a user.
+/// The body of an HTTP request about a user.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Asked {
+struct UserRequestBody {
     #[serde(rename = "loginname")]
     login_name: String,
     #[serde(rename = "fullname")]
@@ -353,7 +358,7 @@ struct Asked {
     new_password: String,
 }
 
-fn shown(user: &User) -> Value {
+fn user_json(user: &User) -> Value {
     json!({
         "loginName": user.name,
         "fullName": user.full_name,
@@ -376,66 +381,67 @@ fn details(users: Vec<User>) -> Bytes {
     users.into_iter().map(message).collect::<Vec<_>>().concat().into()
 }
 
-/// The passwords of the accounts that a new cluster begins with.
+/// The passwords of the initial accounts of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FirstAccounts {
+pub struct InitialAccounts {
     pub admin: String,
-    /// Of `ops`.
+    /// The password of `ops`.
     pub operator: String,
 }
 
-impl FirstAccounts {
-    /// Whether users may have these passwords.
+impl InitialAccounts {
+    /// Returns whether both passwords are valid.
     #[must_use]
-    pub fn are_possible(&self) -> bool {
+    pub fn are_valid(&self) -> bool {
         [&self.admin, &self.operator]
             .iter()
-            .all(|password| has_a_length(password) && !password.contains('\0'))
+            .all(|password| has_valid_length(password) && !password.contains('\0'))
     }
 }
 
-/// Makes the accounts `admin` and `ops` where a cluster has no accounts in force yet, and has clients asked who they are. All nodes may
-/// do so at once. Returns once it is so, or the node has stopped.
-pub async fn found_accounts(handle: MemberHandle, passwords: FirstAccounts) {
+/// Creates the accounts `admin` and `ops` and enables authentication, unless it is already enabled. All nodes
+/// may run this concurrently. Returns when authentication is enabled or the node has stopped.
+pub async fn bootstrap_accounts(handle: MemberHandle, passwords: InitialAccounts) {
     const PAUSE: Duration = Duration::from_millis(200);
     let shared = EventStore::new(handle, Config::default()).shared;
-    let call = Call { caller: Caller::default().into(), shared }.of_node();
+    let call = CallContext { caller: Caller::default().into(), shared }.as_node();
     while call.handle.status().failed.is_none() {
-        match call.found_next(&passwords).await {
-            Ok(true) => return call.warn_of_known_passwords().await,
+        match call.bootstrap_step(&passwords).await {
+            Ok(true) => return call.warn_about_default_passwords().await,
             Ok(false) => {}
             Err(refused) => {
-                tracing::debug!(why = %refused.status.message, "the first accounts can't be made yet");
+                tracing::debug!(error = %refused.status.message, "cannot create the initial accounts yet");
                 tokio::time::sleep(PAUSE).await;
             }
         }
     }
 }
 
-impl Call {
-    /// Says so for as long as it is true, whatever the node was started with.
-    async fn warn_of_known_passwords(&self) {
+impl CallContext {
+    /// Warns if an account still has the default password, regardless of this node's configuration.
+    async fn warn_about_default_passwords(&self) {
         for name in ["admin", "ops"] {
-            if self.caller(&Claim::Password(name.to_owned(), b"changeit".to_vec())).await.is_ok() {
+            if self.caller(&Credentials::Password(name.to_owned(), b"changeit".to_vec())).await.is_ok() {
                 tracing::warn!(
-                    "{name} has the password that everybody knows: POST /users/{name}/command/reset-password changes it"
+                    "{name} still has the default password; change it with POST \
+                     /users/{name}/command/reset-password"
                 );
             }
         }
     }
 
-    /// True: clients are asked who they are.
-    async fn found_next(&self, passwords: &FirstAccounts) -> Result<bool, Refused> {
-        self.fresh().await?;
-        let (state, has) = {
+    /// Performs the next step of creating the initial accounts. Returns true once authentication is enabled.
+    async fn bootstrap_step(&self, passwords: &InitialAccounts) -> Result<bool, EventStoreError> {
+        self.read_index().await?;
+        let (state, exists) = {
             let tables = self.handle.store().read();
             (users_state(&tables), ["ops", "admin"].map(|name| accounts::user(&tables, name).is_some()))
         };
         if state.enabled {
             return Ok(true);
         }
-        // The one who may do everything comes last: where he is, the other one was made.
-        let missing = match has {
+        // `admin` is created last, so if it exists, `ops` has already been created.
+        let missing = match exists {
             [_, true] => None,
             [false, false] => Some(("ops", OPERATORS, &passwords.operator)),
             [true, false] => Some(("admin", ADMINS, &passwords.admin)),
@@ -443,7 +449,7 @@ impl Call {
         let change = match missing {
             Some((name, group, password)) => UsersChange::PutUser(User {
                 name: name.to_owned(),
-                password: Some(self.hashed(password).await?),
+                password: Some(self.hash_password(password).await?),
                 roles: roles_of(&[group.to_owned()]),
                 ..User::default()
             }),
@@ -452,11 +458,11 @@ impl Call {
                 UsersChange::Enable { secret: Bytes::copy_from_slice(secret.as_flattened()) }
             }
         };
-        if tell(&self.handle, state.revision, change).await? {
+        if propose_users_change(&self.handle, state.revision, change).await? {
             match missing {
                 Some((name, ..)) => self.list_user(name).await?,
                 None => {
-                    tracing::info!("clients are asked who they are from now on; admin and ops can come in")
+                    tracing::info!("authentication is enabled; the initial users are admin and ops")
                 }
             }
         }

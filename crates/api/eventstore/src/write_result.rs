@@ -3,59 +3,61 @@
 //! An append takes this path, whichever protocol it arrives by:
 //!
 //! 1. The protocol handler collects the events in a `Batch`, which enforces the size limits.
-//! 2. `Call::append_to` (one stream) or `Call::append_all` (several) builds the command, and retries it if it has to recreate a
-//!    soft-deleted stream.
-//! 3. [`Call::write`] authorizes and proposes the command, and converts the state machine's reply to the types in this module.
+//! 2. `CallContext::append_to` (one stream) or `CallContext::append_all` (several) builds the command, and
+//!    retries it if it has to recreate a soft-deleted stream.
+//! 3. [`CallContext::write`] authorizes and proposes the command, and converts the state machine's reply to
+//!    the types in this module.
 //! 4. The handler translates a [`WriteError::Conflict`] into the error that its protocol defines.
 
 use quorate_models::streams::{Command, AppendPart, AppendRejection, StreamsResult};
 
-use super::Call;
-use super::access::Need;
-use super::refused::Refused;
+use super::CallContext;
+use super::access::Requirement;
+use super::error::EventStoreError;
 
 /// A write that has been committed, by this request or by an earlier attempt with the same events.
 #[derive(Debug)]
 pub(super) struct CommittedWrite {
     /// The global position of the last event.
     pub position: u64,
-    /// The last revision of each stream that was written, in the order of the command's writes. `None` means that the stream has
-    /// no events.
+    /// The last revision of each stream that was written, in the order of the command's writes. `None` means
+    /// that the stream has no events.
     pub revisions: Vec<Option<u64>>,
 }
 
 /// The reason why a write did not succeed.
 #[derive(Debug)]
 pub(super) enum WriteError {
-    /// The state machine rejected the command and changed nothing, because a stream was not in the expected state.
+    /// The state machine rejected the command and changed nothing, because a stream was not in the expected
+    /// state.
     Conflict {
         /// The first write or check of the command that failed.
         place: AppendPart,
         refusal: AppendRejection,
     },
-    /// The request was invalid or not authorized, or the cluster could not process it. After a timeout, the write may still have
-    /// been committed.
-    Request(Refused),
+    /// The request was invalid or not authorized, or the cluster could not process it. After a timeout, the
+    /// write may still have been committed.
+    Request(EventStoreError),
 }
 
-impl From<Refused> for WriteError {
-    fn from(refused: Refused) -> Self {
-        Self::Request(refused)
+impl From<EventStoreError> for WriteError {
+    fn from(error: EventStoreError) -> Self {
+        Self::Request(error)
     }
 }
 
-impl Call {
-    /// Has the log take a command about events.
+impl CallContext {
+    /// Proposes an append, deletion or import, and returns its outcome.
     pub(super) async fn write(
         &self,
-        needs: &[Need],
+        needs: &[Requirement],
         command: &Command,
     ) -> Result<CommittedWrite, WriteError> {
         match self.propose(needs, command).await? {
             StreamsResult::Done { position, revisions } => Ok(CommittedWrite { position, revisions }),
-            StreamsResult::Rejected { part, rejection } => Err(WriteError::Conflict { place, refusal }),
+            StreamsResult::Rejected { part, rejection } => Err(WriteError::Conflict { place: part, refusal: rejection }),
             StreamsResult::Subscription(_) | StreamsResult::Upload(_) | StreamsResult::Reclaimed { .. } | StreamsResult::StaleAuth { .. } => {
-                unreachable!("a command about events has an answer about events")
+                unreachable!("a command on events returns a result for events")
             }
         }
     }

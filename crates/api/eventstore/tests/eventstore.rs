@@ -1,13 +1,14 @@
-//! Who may do what on a node for Event Store's clients.
+//! Tests for authentication and authorization on an Event Store node.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate::eventstore::{self, FirstAccounts, Settings};
+use quorate::eventstore::{self, InitialAccounts, Settings};
 use quorate_interop::wait_until;
 
-/// The status and the body of an answer. `user`: a name and a password; empty: it does not say who it is. A body with an `@` is a link.
-fn ask(addr: SocketAddr, request: &str, user: &str, body: &str) -> (u16, String) {
+/// Sends a request and returns the response's status and body. `user` is `name:password`, or empty for an
+/// anonymous request. A body that contains `@` is sent as a link event.
+fn send(addr: SocketAddr, request: &str, user: &str, body: &str) -> (u16, String) {
     use base64::Engine as _;
     let (method, path) = request.split_once(' ').expect("a method and a path");
     let kind = if body.contains('@') { "$>" } else { "T" };
@@ -23,22 +24,22 @@ fn ask(addr: SocketAddr, request: &str, user: &str, body: &str) -> (u16, String)
         request = request.header("Authorization", format!("Basic {encoded}"));
     }
     let request = request.body(body.into()).expect("a valid request");
-    quorate_interop::http_exchange(&addr.to_string(), request, Duration::from_secs(60)).expect("an answer")
+    quorate_interop::http_exchange(&addr.to_string(), request, Duration::from_secs(60)).expect("the response is readable")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_and_lists_of_rights_decide_who_reads_and_writes() {
-    let accounts = FirstAccounts { admin: "secret".to_owned(), operator: "other".to_owned() };
+async fn users_and_acls_control_reads_and_writes() {
+    let accounts = InitialAccounts { admin: "secret".to_owned(), operator: "other".to_owned() };
     let settings = Settings { http_port: 0, peer_port: 0, accounts: Some(accounts), ..Settings::in_memory() };
     let node = eventstore::start(&settings).await.expect("started");
     node.ready().await.expect("ready");
     let addr = node.client_addrs()[0];
     const ADMIN: &str = "admin:secret";
-    let ask = |request: &str, user: &str, body: &str| ask(addr, request, user, body);
-    let status = |request: &str, user: &str, body: &str| ask(request, user, body).0;
-    // Who looks for a node is answered before there are accounts.
+    let send = |request: &str, user: &str, body: &str| send(addr, request, user, body);
+    let status = |request: &str, user: &str, body: &str| send(request, user, body).0;
+    // Gossip needs no authentication and works before the accounts exist.
     assert_eq!(status("GET /gossip", "", ""), 200);
-    wait_until("accounts", || status("GET /users", ADMIN, "") == 200).expect("they are made");
+    wait_until("accounts", || status("GET /users", ADMIN, "") == 200).expect("the accounts are created");
 
     for (request, user, expected) in [
         ("GET /users", "", 401),
@@ -55,22 +56,22 @@ async fn users_and_lists_of_rights_decide_who_reads_and_writes() {
     let ann = r#"{"loginName": "ann", "fullName": "Ann A.", "password": "a", "groups": ["writers"]}"#;
     assert_eq!((status("POST /users", ADMIN, ann), status("POST /users", ADMIN, ann)), (201, 409));
     assert_eq!(status("POST /users", ADMIN, &ann.replace("ann", "bob").replace("writers", "others")), 201);
-    let own = ask("GET /users/$current", "ann:a", "").1;
-    assert!(own.contains("\"fullName\": \"Ann A.\"") && own.contains("writers"), "{own}");
-    assert_eq!(status("GET /users/bob", "ann:a", ""), 401, "others are nobody's business");
+    let current_user = send("GET /users/$current", "ann:a", "").1;
+    assert!(current_user.contains("\"fullName\": \"Ann A.\"") && current_user.contains("writers"), "{current_user}");
+    assert_eq!(status("GET /users/bob", "ann:a", ""), 401, "a user cannot read another user's account");
 
     assert_eq!(status("PUT /users/ann", ADMIN, r#"{"FullName": "Ann B.", "Groups": ["writers"]}"#), 200);
-    assert!(ask("GET /users/ann", ADMIN, "").1.contains("Ann B."), "names of fields are known in any case");
+    assert!(send("GET /users/ann", ADMIN, "").1.contains("Ann B."), "field names are case-insensitive");
 
-    // Ordinary streams are open to all users, unless their metadata say otherwise.
+    // Ordinary streams are open to all users unless their metadata restricts them.
     assert_eq!(
         (status("POST /streams/a", "ann:a", "1"), status("POST /streams/a", "bob:a", "2")),
         (201, 201)
     );
     let acl = r#"{"$acl": {"$w": "writers", "$d": []}, "odd": 1e999}"#;
     assert_eq!(status("POST /streams/a/metadata", "bob:a", acl), 201);
-    let tried = ["ann:a", "bob:a", ADMIN].map(|user| status("POST /streams/a", user, "3"));
-    assert_eq!(tried, [201, 401, 201]);
+    let statuses = ["ann:a", "bob:a", ADMIN].map(|user| status("POST /streams/a", user, "3"));
+    assert_eq!(statuses, [201, 401, 201]);
     assert_eq!((status("GET /streams/a", "bob:a", ""), status("DELETE /streams/a", "ann:a", "")), (200, 401));
     assert_eq!(status("GET /streams/$all", "ann:a", ""), 401);
     let settings = r#"{"$userStreamAcl": {"$r": "others"}, "$systemStreamAcl": {"$r": "writers"}}"#;
@@ -79,22 +80,22 @@ async fn users_and_lists_of_rights_decide_who_reads_and_writes() {
         .map(|request| ["ann:a", "bob:a"].map(|user| status(request, user, "")));
     assert_eq!(read, [[401, 200], [200, 401]]);
 
-    // Neither a link into a list nor a wait that began earlier leads to what a stream's own rights keep.
+    // Neither a link into a virtual stream nor a long poll that started earlier bypasses a stream's ACL.
     assert_eq!(status("POST /streams/$ce-order/metadata", ADMIN, r#"{"$acl": {"$r": "others"}}"#), 201);
     assert_eq!(status("POST /streams/order-1", ADMIN, r#""secret""#), 201);
     assert_eq!(status("POST /streams/links", "bob:a", "0@$ce-order"), 201);
-    let linked = || ask("GET /streams/links?embed=body", "bob:a", "").1.contains("secret");
+    let linked = || send("GET /streams/links?embed=body", "bob:a", "").1.contains("secret");
     assert!(linked());
     std::thread::scope(|scope| {
-        let waiting = scope.spawn(|| status("GET /streams/order-1/1/forward/1", "bob:a", ""));
+        let long_poll = scope.spawn(|| status("GET /streams/order-1/1/forward/1", "bob:a", ""));
         assert!(linked());
         assert_eq!(status("POST /streams/order-1/metadata", ADMIN, r#"{"$acl": {"$r": []}}"#), 201);
         assert_eq!(status("POST /streams/order-1", ADMIN, "2"), 201);
-        assert_eq!(waiting.join().expect("no panic"), 401);
+        assert_eq!(long_poll.join().expect("the thread does not panic"), 401);
     });
     assert!(!linked());
 
-    // Passwords change, users are kept out, and one administrator is always left.
+    // Passwords can be changed and users disabled, but the last administrator cannot be deleted.
     let change = r#"{"currentPassword": "a", "newPassword": "b"}"#;
     assert_eq!(status("POST /users/ann/command/change-password", "ann:a", change), 200);
     assert_eq!((status("GET /users/ann", "ann:a", ""), status("GET /users/ann", "ann:b", "")), (401, 200));
@@ -102,8 +103,8 @@ async fn users_and_lists_of_rights_decide_who_reads_and_writes() {
     assert_eq!(status("GET /users/ann", "ann:b", ""), 401);
     assert_eq!(status("DELETE /users/admin", ADMIN, ""), 400);
     assert_eq!(status("DELETE /users/ann", ADMIN, ""), 204);
-    // They are the users of all APIs.
+    // The same users apply to all APIs.
     let users = node.client().user_list().await;
-    assert!(users.is_err(), "etcd's API asks, too");
+    assert!(users.is_err(), "the etcd API also requires authentication");
     node.shutdown().await;
 }

@@ -57,7 +57,7 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(bad) => return misused(&format!("the argument {bad:?} is not valid UTF-8")),
     };
-    if arguments == [quorate::eventstore::Projections::ARGUMENT] {
+    if arguments == [quorate::eventstore::ProjectionsConfig::ARGUMENT] {
         return quorate_projection_runtime::serve();
     }
     // Called by another program's name, as a link or a copy.

@@ -219,13 +219,13 @@ fn colonies_port(table: &[Ports], own: &Ports) -> FacePort {
 }
 
 fn eventstore_port(table: &[Ports], own: &Ports) -> FacePort {
-    let node = |(number, ports): (usize, &Ports)| eventstore::Node {
+    let node = |(number, ports): (usize, &Ports)| eventstore::NodeAddress {
         name: name(number),
         host: "127.0.0.1".to_owned(),
         port: ports.eventstore,
     };
     let nodes = table.iter().enumerate().map(node).collect();
-    eventstore::port([url(own.eventstore)], nodes, Some(eventstore::Projections::by_this_program()))
+    eventstore::port([url(own.eventstore)], nodes, Some(eventstore::ProjectionsConfig::with_current_exe()))
 }
 
 /// Says at once which port is taken and which flag helps, instead of failing halfway.

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use quorate::Server;
 use quorate::eventstore::{self, Settings};
-use quorate_api_eventstore::settings::{Command, Start, page, read};
+use quorate_api_eventstore::settings::{Command, EventStoreStartup, page, read};
 use quorate_command::logging::{self, Format};
 use quorate_command::process::{self, StopSignals};
 use quorate_command::{memory, print};
@@ -45,9 +45,9 @@ pub fn main(arguments: &[String]) -> ExitCode {
     }
 }
 
-fn install_log(start: &Start) -> anyhow::Result<()> {
+fn install_log(start: &EventStoreStartup) -> anyhow::Result<()> {
     let mut outputs = vec!["stdout".to_owned()];
-    if let Some(folder) = &start.log_folder {
+    if let Some(folder) = &start.log_dir {
         std::fs::create_dir_all(folder)
             .with_context(|| format!("--log: cannot create the folder {}", folder.display()))?;
         outputs.push(Path::new(folder).join(LOG_FILE).display().to_string());
@@ -60,7 +60,7 @@ fn install_log(start: &Start) -> anyhow::Result<()> {
     })
 }
 
-fn run(start: &mut Start) -> anyhow::Result<ExitCode> {
+fn run(start: &mut EventStoreStartup) -> anyhow::Result<ExitCode> {
     if let Err(error) = install_log(start) {
         eprintln!("quorate eventstore: {}", print::causes(&error));
         return Ok(ExitCode::FAILURE);

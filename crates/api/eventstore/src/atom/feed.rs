@@ -1,4 +1,4 @@
-//! Feeds and events as AtomPub shows them, in JSON and in XML.
+//! Renders AtomPub feeds and events in JSON and XML.
 
 use std::fmt::Write as _;
 
@@ -7,7 +7,7 @@ use ::http::{Request, Response, StatusCode};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::read_resp::{
-    ReadEvent as GivenEvent, read_event,
+    ReadEvent as DeliveredEvent, read_event,
 };
 use quorate_eventstore_wire::eventstore::streams::read_resp::ReadEvent;
 use quorate_eventstore_wire::eventstore::streams::read_resp::read_event::RecordedEvent;
@@ -16,32 +16,32 @@ use quorate_net::listener::{Body, RequestBody, reply};
 use serde_json::{Value, json};
 
 use super::json_or_text;
-use super::markup::{self, XML, escaped};
+use super::markup::{self, XML_DECLARATION, escape};
 use crate::record::LINK;
 
 const AUTHOR: &str = "EventStore";
-/// What a part of a path may hold as it is.
+/// The characters that must be percent-encoded in a path segment.
 const PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-/// The form of an answer.
+/// The representation that a client requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum Representation {
     AtomJson,
     AtomXml,
-    /// An event with what is known of it.
+    /// An event with its metadata, in JSON.
     EventJson,
-    /// What the event says, and nothing else.
+    /// Only the event's data.
     Data,
-    /// The same in XML.
+    /// Only the event's data, in XML.
     DataXml,
     EventXml,
-    /// Where a stream's feed is, and in which types.
+    /// A description document with the URLs and content types of a stream's feeds.
     Description,
 }
 
-impl Shape {
-    /// By the parameter `format`, or by the first type of `Accept` that there is.
-    pub fn asked(request: &Request<RequestBody>) -> Self {
+impl Representation {
+    /// Chooses the representation from the `format` parameter, or from the first supported type in `Accept`.
+    pub fn from_request(request: &Request<RequestBody>) -> Self {
         let format = request.uri().query().unwrap_or_default().split('&');
         match format.filter_map(|part| part.strip_prefix("format=")).next() {
             Some("atomxml") => return Self::AtomXml,
@@ -52,8 +52,8 @@ impl Shape {
         }
         let accept = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
         let types = accept.unwrap_or_default().split(',');
-        let types = types.map(|one| one.split(';').next().unwrap_or_default().trim().to_ascii_lowercase());
-        let known = |one: String| match one.replace("vnd.kurrent.", "vnd.eventstore.").as_str() {
+        let types = types.map(|media_type| media_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase());
+        let parse_type = |media_type: String| match media_type.replace("vnd.kurrent.", "vnd.eventstore.").as_str() {
             "application/vnd.eventstore.atom+json" | "application/vnd.eventstore.competingatom+json" => {
                 Some(Self::AtomJson)
             }
@@ -69,23 +69,23 @@ impl Shape {
             "application/json" | "text/json" | "application/octet-stream" => Some(Self::Data),
             _ => None,
         };
-        types.filter_map(known).next().unwrap_or(Self::Data)
+        types.filter_map(parse_type).next().unwrap_or(Self::Data)
     }
 }
 
-/// How much of its events a feed has in it.
+/// How much of each event a feed embeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Embed {
-    Nothing,
+    None,
     Content,
     Rich,
     Body,
-    /// JSON with line breaks, for people.
+    /// Pretty-printed JSON.
     Pretty,
 }
 
 impl Embed {
-    pub fn asked(request: &Request<RequestBody>) -> Self {
+    pub fn from_request(request: &Request<RequestBody>) -> Self {
         let query = request.uri().query().unwrap_or_default();
         let embed = query.split('&').find_map(|part| part.strip_prefix("embed="));
         match embed.unwrap_or_default().to_ascii_lowercase().as_str() {
@@ -93,27 +93,27 @@ impl Embed {
             "rich" => Self::Rich,
             "body" => Self::Body,
             "pretty" | "prettybody" | "tryharder" => Self::Pretty,
-            _ => Self::Nothing,
+            _ => Self::None,
         }
     }
 }
 
-/// One page of a stream, the newest event first.
-pub(super) struct Feed {
+/// One page of a stream, newest event first.
+pub(super) struct FeedPage {
     pub entries: Vec<ReadEvent>,
-    /// The newest event of the stream.
+    /// The revision or position of the stream's newest event.
     pub last: u64,
-    /// The page has it.
+    /// Whether the page reaches the newest event.
     pub is_head: bool,
-    /// Where the page of what is newer begins.
+    /// The start of the next newer page.
     pub newer: String,
-    /// Where that of what is older does.
+    /// The start of the next older page, if there is one.
     pub older: Option<String>,
-    /// The query of a page of `$all/filtered`: its neighbours have the same.
+    /// The query string of a `$all/filtered` page, which links to neighboring pages repeat.
     pub filtered: Option<String>,
 }
 
-pub(crate) fn encoded(stream: &str) -> String {
+pub(crate) fn percent_encode(stream: &str) -> String {
     utf8_percent_encode(stream, PATH).to_string()
 }
 
@@ -142,7 +142,7 @@ fn kind(event: &RecordedEvent) -> &str {
     event.metadata.get("type").map_or("", String::as_str)
 }
 
-/// Lets go of the memory of an event that is only listed: its parts share it.
+/// Frees the data of an event that is only listed. The other fields are copied because they share its buffer.
 pub(super) fn drop_data(event: &mut RecordedEvent) {
     if kind(event) != LINK {
         event.data = Bytes::new();
@@ -153,7 +153,7 @@ pub(super) fn drop_data(event: &mut RecordedEvent) {
     }
 }
 
-/// An event as its own document.
+/// Returns an event as a standalone JSON document.
 fn content(event: &RecordedEvent) -> Value {
     json!({
         "eventStreamId": stream(event),
@@ -165,24 +165,24 @@ fn content(event: &RecordedEvent) -> Value {
     })
 }
 
-/// What a feed lists, the event or the link to one that is gone.
-fn main(read: &ReadEvent) -> Option<&RecordedEvent> {
+/// Returns the event that a feed lists: the event itself, or the link if its target no longer exists.
+fn listed_event(read: &ReadEvent) -> Option<&RecordedEvent> {
     read.event.as_ref().or(read.link.as_ref())
 }
 
-/// Stream and revision of an event, or of the one that a link leads to.
-fn place(event: &RecordedEvent) -> (String, u64) {
-    let led_to = || {
+/// Returns the stream and revision of an event, or of its target if it is a link.
+fn stream_and_revision(event: &RecordedEvent) -> (String, u64) {
+    let link_target = || {
         let (revision, name) = std::str::from_utf8(&event.data).ok()?.split_once('@')?;
         Some((name.to_owned(), revision.parse().ok()?))
     };
-    let led_to = if kind(event) == LINK { led_to() } else { None };
-    led_to.unwrap_or_else(|| (stream(event), event.stream_revision))
+    let link_target = if kind(event) == LINK { link_target() } else { None };
+    link_target.unwrap_or_else(|| (stream(event), event.stream_revision))
 }
 
 fn entry(base: &str, event: &RecordedEvent) -> Value {
-    let (name, revision) = place(event);
-    let uri = format!("{base}/streams/{}/{revision}", encoded(&name));
+    let (name, revision) = stream_and_revision(event);
+    let uri = format!("{base}/streams/{}/{revision}", percent_encode(&name));
     json!({
         "title": format!("{revision}@{name}"),
         "id": uri,
@@ -193,22 +193,22 @@ fn entry(base: &str, event: &RecordedEvent) -> Value {
     })
 }
 
-/// A text of JSON, for people.
+/// Pretty-prints JSON.
 fn pretty(data: &[u8]) -> String {
-    let text = super::tree(data).and_then(|value| serde_json::to_string_pretty(&value).ok());
+    let text = super::parse_json(data).and_then(|value| serde_json::to_string_pretty(&value).ok());
     text.unwrap_or_else(|| String::from_utf8_lossy(data).into_owned())
 }
 
 fn embedded(base: &str, read: &ReadEvent, embed: Embed) -> Option<Value> {
-    let event = main(read)?;
+    let event = listed_event(read)?;
     let mut entry = entry(base, event);
     if embed == Embed::Content {
         entry["content"] = content(event);
     }
     if matches!(embed, Embed::Rich | Embed::Body | Embed::Pretty) {
-        let at = read.link.as_ref().unwrap_or(event);
+        let positioned = read.link.as_ref().unwrap_or(event);
         let name = stream(event);
-        let further = json!({
+        let extra = json!({
             "eventId": id(event),
             "eventType": kind(event),
             "eventNumber": event.stream_revision,
@@ -216,17 +216,17 @@ fn embedded(base: &str, read: &ReadEvent, embed: Embed) -> Option<Value> {
             "isJson": is_json(event),
             "isMetaData": !event.custom_metadata.is_empty(),
             "isLinkMetaData": read.link.as_ref().is_some_and(|link| !link.custom_metadata.is_empty()),
-            "positionEventNumber": at.stream_revision,
-            "positionStreamId": stream(at),
+            "positionEventNumber": positioned.stream_revision,
+            "positionStreamId": stream(positioned),
         });
-        merge(&mut entry, further);
+        merge(&mut entry, extra);
     }
     if matches!(embed, Embed::Body | Embed::Pretty) {
         let text = |data: &[u8]| match embed {
             Embed::Pretty => pretty(data),
             _ => String::from_utf8_lossy(data).into_owned(),
         };
-        // What is no JSON would have to be guessed.
+        // Non-JSON data is omitted, because its encoding is unknown.
         if is_json(event) || kind(event) == LINK {
             merge(&mut entry, json!({ "data": text(&event.data) }));
         }
@@ -237,40 +237,40 @@ fn embedded(base: &str, read: &ReadEvent, embed: Embed) -> Option<Value> {
     Some(entry)
 }
 
-fn merge(into: &mut Value, further: Value) {
-    if let (Value::Object(into), Value::Object(further)) = (into, further) {
-        into.extend(further);
+fn merge(into: &mut Value, extra: Value) {
+    if let (Value::Object(into), Value::Object(extra)) = (into, extra) {
+        into.extend(extra);
     }
 }
 
-impl Feed {
-    pub fn tag(&self, shape: Shape) -> String {
-        format!("\"{};{}\"", self.last, shape as u8)
+impl FeedPage {
+    pub fn tag(&self, representation: Representation) -> String {
+        format!("\"{};{}\"", self.last, representation as u8)
     }
 
-    pub fn response(&self, base: &str, name: &str, count: u64, shape: Shape, embed: Embed) -> Response<Body> {
-        let page = self.json(base, name, count, shape, embed);
-        match shape {
-            Shape::AtomXml | Shape::DataXml | Shape::EventXml => {
+    pub fn response(&self, base: &str, name: &str, count: u64, representation: Representation, embed: Embed) -> Response<Body> {
+        let page = self.json(base, name, count, representation, embed);
+        match representation {
+            Representation::AtomXml | Representation::DataXml | Representation::EventXml => {
                 reply(StatusCode::OK, "application/atom+xml; charset=utf-8", xml_feed(&page))
             }
-            Shape::AtomJson => reply(
+            Representation::AtomJson => reply(
                 StatusCode::OK,
                 "application/vnd.eventstore.atom+json; charset=utf-8",
                 format!("{page:#}\n"),
             ),
-            Shape::EventJson | Shape::Data | Shape::Description => {
+            Representation::EventJson | Representation::Data | Representation::Description => {
                 reply(StatusCode::OK, "application/json; charset=utf-8", format!("{page:#}\n"))
             }
         }
     }
 
-    fn json(&self, base: &str, name: &str, count: u64, shape: Shape, embed: Embed) -> Value {
-        let own = format!("{base}/streams/{}", encoded(name));
+    fn json(&self, base: &str, name: &str, count: u64, representation: Representation, embed: Embed) -> Value {
+        let self_url = format!("{base}/streams/{}", percent_encode(name));
         let link = |relation: &str, rest: &str| {
             let uri = match self.filtered.as_ref().filter(|_| relation != "metadata") {
-                Some(query) => format!("{own}/filtered{rest}?{query}"),
-                None => format!("{own}{rest}"),
+                Some(query) => format!("{self_url}/filtered{rest}?{query}"),
+                None => format!("{self_url}{rest}"),
             };
             json!({ "uri": uri, "relation": relation })
         };
@@ -283,84 +283,85 @@ impl Feed {
         links.push(link("metadata", "/metadata"));
         let entries: Vec<Value> =
             self.entries.iter().filter_map(|read| embedded(base, read, embed)).collect();
-        let updated = self.entries.first().and_then(main).map(time).unwrap_or_default();
+        let updated = self.entries.first().and_then(listed_event).map(time).unwrap_or_default();
         json!({
             "title": format!("Event stream '{name}'"),
-            "id": own,
+            "id": self_url,
             "updated": updated,
             "streamId": name,
             "author": { "name": AUTHOR },
             "headOfStream": self.is_head,
-            "selfUrl": own,
-            "eTag": self.tag(shape).trim_matches('"'),
+            "selfUrl": self_url,
+            "eTag": self.tag(representation).trim_matches('"'),
             "links": links,
             "entries": entries,
         })
     }
 }
 
-/// Where a stream is read: as a feed, and by these groups.
-pub(super) fn description(name: &str, groups: &[String]) -> Response<Body> {
+/// Returns the description document, which links to the stream's feed and to its persistent subscriptions.
+pub(super) fn description(name: &str, subscriptions: &[String]) -> Response<Body> {
     let link = |href: String, types: &[&str]| json!({ "href": href, "supportedContentTypes": types });
-    let of_groups =
+    let subscription_types =
         ["application/vnd.eventstore.competingatom+xml", "application/vnd.eventstore.competingatom+json"];
-    let groups = groups
+    let subscriptions = subscriptions
         .iter()
-        .map(|group| link(format!("/subscriptions/{}/{}", encoded(name), encoded(group)), &of_groups));
-    let (own, kind) = (format!("/streams/{}", encoded(name)), "application/vnd.eventstore.streamdesc+json");
+        .map(|subscription| link(format!("/subscriptions/{}/{}", percent_encode(name), percent_encode(subscription)), &subscription_types));
+    let (self_url, kind) = (format!("/streams/{}", percent_encode(name)), "application/vnd.eventstore.streamdesc+json");
     let page = json!({
         "title": format!("Description document for '{name}'"),
         "_links": {
-            "self": link(own.clone(), &[kind]),
-            "stream": link(own, &["application/atom+xml", "application/vnd.eventstore.atom+json"]),
-            "streamSubscription": groups.collect::<Vec<_>>(),
+            "self": link(self_url.clone(), &[kind]),
+            "stream": link(self_url, &["application/atom+xml", "application/vnd.eventstore.atom+json"]),
+            "streamSubscription": subscriptions.collect::<Vec<_>>(),
         },
     });
     reply(StatusCode::OK, kind, format!("{page:#}\n"))
 }
 
-/// What a group gives to who asks by HTTP, the newest event first, and where to say what became of each. `own`: the group's address.
-pub(crate) fn given(
-    (base, own): (&str, &str),
+/// Renders the events that a persistent subscription delivers over HTTP, newest first, with links to ack or
+/// nack each. `self_url` is the subscription's URL.
+pub(crate) fn subscription_feed(
+    (base, self_url): (&str, &str),
     title: String,
     count: usize,
-    events: &[GivenEvent],
-    (shape, embed): (Shape, Embed),
+    events: &[DeliveredEvent],
+    (representation, embed): (Representation, Embed),
 ) -> Response<Body> {
     let link = |uri: String, relation: &str| json!({ "uri": uri, "relation": relation });
     let (mut entries, mut ids) = (Vec::new(), Vec::new());
-    for given in events {
-        let read = ReadEvent { event: given.event.clone(), link: given.link.clone(), position: None };
+    for delivered in events {
+        let read = ReadEvent { event: delivered.event.clone(), link: delivered.link.clone(), position: None };
         let Some(id) = read.link.as_ref().or(read.event.as_ref()).map(id) else { continue };
         let Some(mut entry) = embedded(base, &read, embed) else { continue };
         if let Some(links) = entry["links"].as_array_mut() {
-            links.extend(["ack", "nack"].map(|what| link(format!("{own}/{what}/{id}"), what)));
+            links.extend(["ack", "nack"].map(|action| link(format!("{self_url}/{action}/{id}"), action)));
         }
-        if let Some(read_event::Count::RetryCount(tries)) = given.count {
-            entry["retryCount"] = tries.into();
+        if let Some(read_event::Count::RetryCount(retries)) = delivered.count {
+            entry["retryCount"] = retries.into();
         }
         entries.insert(0, entry);
         ids.push(id);
     }
     let mut links = Vec::new();
     if !ids.is_empty() {
-        let all = |what: &str| link(format!("{own}/{what}?ids={}", ids.join(",")), &format!("{what}All"));
+        let all = |action: &str| link(format!("{self_url}/{action}?ids={}", ids.join(",")), &format!("{action}All"));
         links.extend(["ack", "nack"].map(all));
     }
-    links.extend([link(format!("{own}/{count}"), "previous"), link(own.to_owned(), "self")]);
+    links.extend([link(format!("{self_url}/{count}"), "previous"), link(self_url.to_owned(), "self")]);
     let updated = entries.first().map(|entry| entry["updated"].clone()).unwrap_or_default();
     let page = json!({
         "title": title,
-        "id": own,
+        "id": self_url,
         "updated": updated,
         "author": { "name": AUTHOR },
         "headOfStream": false,
-        "selfUrl": own,
+        "selfUrl": self_url,
         "links": links,
         "entries": entries,
     });
-    match shape {
-        Shape::AtomXml | Shape::DataXml => reply(
+    match representation {
+        Representation::AtomXml | Representation::DataXml => reply(
             StatusCode::OK,
             "application/vnd.eventstore.competingatom+xml; charset=utf-8",
             xml_feed(&page),
@@ -373,34 +374,34 @@ pub(crate) fn given(
     }
 }
 
-/// `None`: the link leads to an event that is gone.
-pub(super) fn event(base: &str, read: &ReadEvent, shape: Shape) -> Option<Response<Body>> {
+/// Renders a single event. Returns `None` if it is a link whose target no longer exists.
+pub(super) fn event(base: &str, read: &ReadEvent, representation: Representation) -> Option<Response<Body>> {
     let event = read.event.as_ref()?;
     let text = |page: &Value| format!("{page:#}\n");
-    Some(match shape {
-        Shape::Data if is_json(event) => reply(StatusCode::OK, "application/json", event.data.clone()),
-        Shape::Data => reply(StatusCode::OK, "application/octet-stream", event.data.clone()),
-        Shape::EventJson => reply(
+    Some(match representation {
+        Representation::Data if is_json(event) => reply(StatusCode::OK, "application/json", event.data.clone()),
+        Representation::Data => reply(StatusCode::OK, "application/octet-stream", event.data.clone()),
+        Representation::EventJson => reply(
             StatusCode::OK,
             "application/vnd.eventstore.event+json; charset=utf-8",
             text(&content(event)),
         ),
-        Shape::DataXml if is_json(event) => {
+        Representation::DataXml if is_json(event) => {
             reply(StatusCode::OK, "application/xml", markup::document("data", &json_or_text(&event.data)))
         }
-        Shape::DataXml => reply(StatusCode::OK, "application/xml", event.data.clone()),
-        Shape::EventXml => reply(
+        Representation::DataXml => reply(StatusCode::OK, "application/xml", event.data.clone()),
+        Representation::EventXml => reply(
             StatusCode::OK,
             "application/vnd.eventstore.event+xml; charset=utf-8",
             markup::document("event", &content(event)),
         ),
-        Shape::AtomJson | Shape::Description => {
+        Representation::AtomJson | Representation::Description => {
             let mut page = entry(base, event);
             page["content"] = content(event);
             reply(StatusCode::OK, "application/vnd.eventstore.atom+json; charset=utf-8", text(&page))
         }
-        Shape::AtomXml => {
-            let mut out = String::from(XML);
+        Representation::AtomXml => {
+            let mut out = String::from(XML_DECLARATION);
             xml_entry(
                 &mut out,
                 &entry(base, event),
@@ -412,16 +413,16 @@ pub(super) fn event(base: &str, read: &ReadEvent, shape: Shape) -> Option<Respon
     })
 }
 
-fn xml_links(out: &mut String, of: &Value) {
-    for link in of["links"].as_array().into_iter().flatten() {
+fn xml_links(out: &mut String, node: &Value) {
+    for link in node["links"].as_array().into_iter().flatten() {
         let _ =
-            write!(out, "<link href=\"{}\" rel=\"{}\" />", escaped(&link["uri"]), escaped(&link["relation"]));
+            write!(out, "<link href=\"{}\" rel=\"{}\" />", escape(&link["uri"]), escape(&link["relation"]));
     }
 }
 
-fn xml_head(out: &mut String, of: &Value) {
+fn xml_head(out: &mut String, node: &Value) {
     for name in ["title", "id", "updated"] {
-        let _ = write!(out, "<{name}>{}</{name}>", escaped(&of[name]));
+        let _ = write!(out, "<{name}>{}</{name}>", escape(&node[name]));
     }
     let _ = write!(out, "<author><name>{AUTHOR}</name></author>");
 }
@@ -429,12 +430,12 @@ fn xml_head(out: &mut String, of: &Value) {
 fn xml_entry(out: &mut String, entry: &Value, content: Option<&Value>, attributes: &str) {
     let _ = write!(out, "<entry{attributes}>");
     xml_head(out, entry);
-    let _ = write!(out, "<summary>{}</summary>", escaped(&entry["summary"]));
+    let _ = write!(out, "<summary>{}</summary>", escape(&entry["summary"]));
     xml_links(out, entry);
     if let Some(content) = content {
         out.push_str("<content type=\"application/xml\">");
         for name in ["eventStreamId", "eventNumber", "eventType", "eventId", "data", "metadata"] {
-            markup::element(out, name, &content[name]);
+            markup::write_element(out, name, &content[name]);
         }
         out.push_str("</content>");
     }
@@ -442,7 +443,7 @@ fn xml_entry(out: &mut String, entry: &Value, content: Option<&Value>, attribute
 }
 
 fn xml_feed(page: &Value) -> String {
-    let mut out = format!("{XML}<feed xmlns=\"http://www.w3.org/2005/Atom\">");
+    let mut out = format!("{XML_DECLARATION}<feed xmlns=\"http://www.w3.org/2005/Atom\">");
     xml_head(&mut out, page);
     xml_links(&mut out, page);
     for entry in page["entries"].as_array().into_iter().flatten() {
@@ -476,8 +477,8 @@ mod tests {
     }
 
     #[test]
-    fn a_feed_leads_on_in_both_directions() {
-        let feed = Feed {
+    fn feed_links_to_both_neighboring_pages() {
+        let feed = FeedPage {
             entries: vec![read()],
             last: 3,
             is_head: true,
@@ -485,16 +486,16 @@ mod tests {
             older: Some("2".to_owned()),
             filtered: None,
         };
-        let page = feed.json("http://h:1", "a&b", 1, Shape::AtomJson, Embed::Body);
+        let page = feed.json("http://h:1", "a&b", 1, Representation::AtomJson, Embed::Body);
         let links: Vec<&str> = page["links"]
             .as_array()
-            .expect("a list")
+            .expect("the links are an array")
             .iter()
             .filter_map(|link| link["uri"].as_str())
             .collect();
-        let own = "http://h:1/streams/a%26b";
+        let self_url = "http://h:1/streams/a%26b";
         let expected = ["", "/head/backward/1", "/0/forward/1", "/2/backward/1", "/4/forward/1", "/metadata"];
-        assert_eq!(links, expected.map(|rest| format!("{own}{rest}")));
+        assert_eq!(links, expected.map(|rest| format!("{self_url}{rest}")));
         let entry = &page["entries"][0];
         assert_eq!((entry["title"].as_str(), entry["data"].as_str()), (Some("3@a&b"), Some("{\"a\":1}")));
         assert_eq!(entry["updated"], "1970-01-01T00:00:01Z");

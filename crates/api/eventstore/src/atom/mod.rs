@@ -1,10 +1,11 @@
-//! AtomPub: streams as feeds, for whoever speaks HTTP and nothing else.
+//! The AtomPub API: streams as feeds, for clients that use only HTTP.
 //!
-//! Facts: the HTTP API of EventStoreDB 5. Headers are known by their later names, too (`Kurrent-…`). Unlike there, an event that was
-//! sent without an id gets one at once, instead of a redirect to where it can be sent again.
+//! This follows the HTTP API of EventStoreDB 5, and also accepts the newer header names (`Kurrent-…`). One
+//! difference is that an event sent without an ID is given one immediately, instead of being redirected to a
+//! URL for idempotent retries.
 
 pub(super) mod feed;
-mod given;
+mod request_body;
 mod markup;
 
 use std::time::Duration;
@@ -19,58 +20,58 @@ use quorate_net::grpc::Status;
 use quorate_net::listener::{Body, BodyFault, RequestBody, TEXT, head_of, not_allowed, reply, whole};
 use serde_json::Value;
 
-use super::Call;
-use super::access::{Need, Right};
-use super::appending::{Appended, expected_of, number_of_revision};
-use super::filter::Filter;
-use super::http::refused_page;
-use super::reading::{ALL, Begin, is_too_old};
-use super::refused::Refused;
-use super::shown::{ANSWER_BYTES_MAX, Form};
-use feed::{Embed, Feed, Shape};
+use super::CallContext;
+use super::access::{Requirement, StreamPermission};
+use super::appending::{AppendOutcome, expected_from_number, number_of_revision};
+use super::filter::EventFilter;
+use super::http::error_page;
+use super::reading::{ALL, ReadStart, is_too_old};
+use super::error::EventStoreError;
+use super::render::{RESPONSE_BYTES_MAX, EventFormat};
+use feed::{Embed, FeedPage, Representation};
 
-/// Entries of a feed, where a request does not say.
+/// The default number of entries in a feed page.
 const PAGE: u64 = 20;
-/// Entries that a request may ask for.
+/// The maximum number of entries in a feed page.
 const PAGE_MAX: u64 = 4096;
-/// How long a request may wait for an event.
+/// The maximum duration of a long poll.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Below `$all`: those of its events that the query names.
+/// The path segment after `$all` that selects the events matching the query string.
 const FILTERED: &str = "filtered";
-/// What never changes may be kept for a year.
-const FOR_EVER: HeaderValue = HeaderValue::from_static("max-age=31536000, public");
-/// The same where not everybody may read it.
-const FOR_EVER_PRIVATE: HeaderValue = HeaderValue::from_static("max-age=31536000, private");
-const FOR_NOW: HeaderValue = HeaderValue::from_static("max-age=0, no-cache, must-revalidate");
+/// Immutable resources may be cached for a year.
+const CACHE_FOREVER: HeaderValue = HeaderValue::from_static("max-age=31536000, public");
+/// The same, for resources that require authentication.
+const CACHE_FOREVER_PRIVATE: HeaderValue = HeaderValue::from_static("max-age=31536000, private");
+const NO_CACHE: HeaderValue = HeaderValue::from_static("max-age=0, no-cache, must-revalidate");
 
-/// What a path names.
+/// The resource that a path refers to.
 #[derive(Debug, PartialEq, Eq)]
-enum Place {
+enum AtomResource {
     Stream,
     Metadata,
     Incoming([u8; 16]),
-    Event(Begin),
-    Page { from: Begin, forward: bool, count: u64 },
+    Event(ReadStart),
+    Page { from: ReadStart, forward: bool, count: u64 },
 }
 
-/// What a request that went wrong is told.
-enum Fault {
-    Refused(Refused),
+/// An error in an AtomPub request.
+enum AtomError {
+    Request(EventStoreError),
     Body(BodyFault),
-    /// The content type is none that events come in.
-    Type,
-    Missing,
+    /// The content type is not supported for events.
+    UnsupportedType,
+    NotFound,
 }
 
-impl From<Refused> for Fault {
-    fn from(refused: Refused) -> Self {
-        Self::Refused(refused)
+impl From<EventStoreError> for AtomError {
+    fn from(error: EventStoreError) -> Self {
+        Self::Request(error)
     }
 }
 
-/// The stream and what follows it; `None`: it is no path of a stream.
-fn place(path: &str) -> Option<(String, Place)> {
+/// Parses a path into a stream name and a resource. Returns `None` if it is not a valid stream path.
+fn parse_path(path: &str) -> Option<(String, AtomResource)> {
     let mut parts = path.strip_prefix("/streams/")?.trim_end_matches('/').split('/');
     let name = percent_decode_str(parts.next()?).decode_utf8().ok()?.into_owned();
     let rest: Vec<&str> = parts.collect();
@@ -81,41 +82,41 @@ fn place(path: &str) -> Option<(String, Place)> {
     };
     let count = |text: &str| text.parse().ok().filter(|count| (1..=PAGE_MAX).contains(count));
     let from = |text: &str| match text {
-        "head" => Some(Begin::End),
-        // Positions among all events are written twice, in hexadecimal digits.
+        "head" => Some(ReadStart::End),
+        // A position in `$all` is written twice (commit and prepare), in hexadecimal.
         text if name == "$all" && text.len() == 32 => {
-            u64::from_str_radix(text.get(..16)?, 16).ok().map(Begin::At)
+            u64::from_str_radix(text.get(..16)?, 16).ok().map(ReadStart::At)
         }
-        text => text.parse().ok().map(Begin::At),
+        text => text.parse().ok().map(ReadStart::At),
     };
-    let place = match rest[..] {
-        [] => Place::Stream,
-        ["metadata"] => Place::Metadata,
-        ["incoming", id] => Place::Incoming(super::record::id_from_text(id)?),
-        [at] => Place::Event(from(at)?),
+    let resource = match rest[..] {
+        [] => AtomResource::Stream,
+        ["metadata"] => AtomResource::Metadata,
+        ["incoming", id] => AtomResource::Incoming(super::record::id_from_text(id)?),
+        [at] => AtomResource::Event(from(at)?),
         [at, many] | [at, "backward", many] => {
-            Place::Page { from: from(at)?, forward: false, count: count(many)? }
+            AtomResource::Page { from: from(at)?, forward: false, count: count(many)? }
         }
-        [at, "forward", many] => Place::Page { from: from(at)?, forward: true, count: count(many)? },
+        [at, "forward", many] => AtomResource::Page { from: from(at)?, forward: true, count: count(many)? },
         _ => return None,
     };
-    (!name.is_empty()).then_some((name, place))
+    (!name.is_empty()).then_some((name, resource))
 }
 
-/// A header by its name without what stands before it.
+/// Returns a header by its name without the `ES-` or `Kurrent-` prefix.
 fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    let value = ["es-", "kurrent-"].iter().find_map(|before| headers.get(format!("{before}{name}")));
+    let value = ["es-", "kurrent-"].iter().find_map(|prefix| headers.get(format!("{prefix}{name}")));
     value.and_then(|value| value.to_str().ok())
 }
 
-/// Links are seen with what they stand for, unless the request says no.
-fn form(request: &Request<RequestBody>) -> Form {
-    let says_no =
+/// Returns the event format for a request. Links are resolved unless the request disables that.
+fn event_format(request: &Request<RequestBody>) -> EventFormat {
+    let is_disabled =
         header(request.headers(), "resolvelinktos").is_some_and(|value| value.eq_ignore_ascii_case("false"));
-    Form { structured_ids: false, resolves: !says_no }
+    EventFormat { structured_ids: false, resolve_links: !is_disabled }
 }
 
-/// An answer has the later name of its type where the request has.
+/// Changes a response's content type to its `vnd.kurrent` name, for requests that use that name.
 fn rename_type(headers: &mut HeaderMap) {
     let kind =
         headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).filter(|kind| kind.contains("+json"));
@@ -124,44 +125,44 @@ fn rename_type(headers: &mut HeaderMap) {
     }
 }
 
-/// Puts a header under both of its names.
-fn tell(headers: &mut HeaderMap, name: &str, value: impl ToString) {
-    for before in ["es-", "kurrent-"] {
-        put(headers, &format!("{before}{name}"), &value.to_string());
+/// Sets a header with both the `ES-` and the `Kurrent-` prefix.
+fn set_prefixed_header(headers: &mut HeaderMap, name: &str, value: impl ToString) {
+    for prefix in ["es-", "kurrent-"] {
+        put(headers, &format!("{prefix}{name}"), &value.to_string());
     }
 }
 
-fn says_yes(headers: &HeaderMap, name: &str) -> bool {
+fn is_header_true(headers: &HeaderMap, name: &str) -> bool {
     header(headers, name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
-fn expected(headers: &HeaderMap) -> Result<ExpectedState, Refused> {
+fn expected(headers: &HeaderMap) -> Result<ExpectedState, EventStoreError> {
     let Some(text) = header(headers, "expectedversion") else { return Ok(ExpectedState::Any) };
-    let expected = text.trim().parse().ok().and_then(expected_of);
-    expected.ok_or_else(|| Refused::invalid(format!("the expected version {text:?} is none")))
+    let expected = text.trim().parse().ok().and_then(expected_from_number);
+    expected.ok_or_else(|| EventStoreError::invalid(format!("invalid expected version {text:?}")))
 }
 
-impl Fault {
+impl AtomError {
     fn response(self) -> Response<Body> {
         match self {
-            Self::Refused(refused) => refused_page(&refused),
+            Self::Request(error) => error_page(&error),
             Self::Body(BodyFault::TooLong { bytes_max }) => {
                 let text = format!("the request is longer than {bytes_max} bytes\n");
                 reply(StatusCode::PAYLOAD_TOO_LARGE, TEXT, text)
             }
-            Self::Body(fault) => reply(StatusCode::BAD_REQUEST, TEXT, format!("{fault}\n")),
-            Self::Type => {
-                let types = "events come as application/vnd.eventstore.events+json or +xml, application/json, \
-                             application/xml or application/octet-stream\n";
+            Self::Body(body_error) => reply(StatusCode::BAD_REQUEST, TEXT, format!("{body_error}\n")),
+            Self::UnsupportedType => {
+                let types = "the content type must be application/vnd.eventstore.events+json or +xml, \
+                     application/json, application/xml or application/octet-stream\n";
                 reply(StatusCode::UNSUPPORTED_MEDIA_TYPE, TEXT, types)
             }
-            Self::Missing => reply(StatusCode::NOT_FOUND, TEXT, "Not Found\n"),
+            Self::NotFound => reply(StatusCode::NOT_FOUND, TEXT, "Not Found\n"),
         }
     }
 }
 
-impl Call {
-    /// The address that the request was sent to.
+impl CallContext {
+    /// Returns the base URL to which the request was sent.
     pub(crate) fn base(&self, headers: &HeaderMap) -> String {
         let host = headers.get(::http::header::HOST).and_then(|host| host.to_str().ok());
         let scheme = if self.config.has_tls { "https" } else { "http" };
@@ -169,71 +170,71 @@ impl Call {
     }
 
     pub(crate) async fn atom(&self, request: Request<RequestBody>) -> Response<Body> {
-        let Some((stream, place)) = place(request.uri().path()) else { return Fault::Missing.response() };
+        let Some((stream, resource)) = parse_path(request.uri().path()) else { return AtomError::NotFound.response() };
         let accept = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
-        let is_later = accept.is_some_and(|accept| accept.contains("vnd.kurrent."));
+        let uses_kurrent_names = accept.is_some_and(|accept| accept.contains("vnd.kurrent."));
         let is_head = request.method() == Method::HEAD;
-        let answer = match (request.method(), place) {
-            (&Method::GET | &Method::HEAD, place) => self.atom_get(&request, stream, place).await,
-            (&Method::POST, place @ (Place::Stream | Place::Metadata | Place::Incoming(_))) => {
-                self.atom_post(request, stream, place).await
+        let response = match (request.method(), resource) {
+            (&Method::GET | &Method::HEAD, resource) => self.atom_get(&request, stream, resource).await,
+            (&Method::POST, resource @ (AtomResource::Stream | AtomResource::Metadata | AtomResource::Incoming(_))) => {
+                self.atom_post(request, stream, resource).await
             }
-            (&Method::DELETE, Place::Stream) => self.atom_delete(&request, &stream).await,
+            (&Method::DELETE, AtomResource::Stream) => self.atom_delete(&request, &stream).await,
             _ => return not_allowed("GET, HEAD, POST, DELETE"),
         };
-        let mut answer = answer.unwrap_or_else(Fault::response);
-        let headers = answer.headers_mut();
-        if is_later {
+        let mut response = response.unwrap_or_else(AtomError::response);
+        let headers = response.headers_mut();
+        if uses_kurrent_names {
             rename_type(headers);
         }
-        if self.caller.name.is_some() && headers.get(CACHE_CONTROL) == Some(&FOR_EVER) {
-            headers.insert(CACHE_CONTROL, FOR_EVER_PRIVATE);
+        if self.caller.name.is_some() && headers.get(CACHE_CONTROL) == Some(&CACHE_FOREVER) {
+            headers.insert(CACHE_CONTROL, CACHE_FOREVER_PRIVATE);
         }
         put(headers, "vary", "Accept");
-        // Browsers ask for XML, and would run the scripts that an event has in it.
+        // Browsers request XML, and would otherwise run scripts contained in an event.
         put(headers, "content-security-policy", "sandbox");
-        if is_head { head_of(answer) } else { answer }
+        if is_head { head_of(response) } else { response }
     }
 
     async fn atom_post(
         &self,
         request: Request<RequestBody>,
         stream: String,
-        place: Place,
-    ) -> Result<Response<Body>, Fault> {
+        resource: AtomResource,
+    ) -> Result<Response<Body>, AtomError> {
         let base = self.base(request.headers());
         let (head, body) = request.into_parts();
         let expected = expected(&head.headers)?;
-        let id = match place {
-            Place::Incoming(id) => Some(id),
+        let id = match resource {
+            AtomResource::Incoming(id) => Some(id),
             _ => {
                 let id = header(&head.headers, "eventid").map(super::record::id_from_text);
-                id.map(|id| id.ok_or_else(|| Refused::invalid("the header ES-EventId is no UUID")))
+                id.map(|id| id.ok_or_else(|| EventStoreError::invalid("the ES-EventId header is not a UUID")))
                     .transpose()?
             }
         };
-        let (stream, kind) = match place {
-            Place::Metadata => (format!("$${stream}"), Some("$metadata")),
+        let (stream, kind) = match resource {
+            AtomResource::Metadata => (format!("$${stream}"), Some("$metadata")),
             _ => (stream, header(&head.headers, "eventtype")),
         };
-        self.allow(&[Need::Stream(Right::Write, stream.clone())]).await?;
+        self.authorize(&[Requirement::Stream(StreamPermission::Write, stream.clone())]).await?;
         let content_type = head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let share = self.config.bodies.share();
-        let body = whole(body, self.config.append_bytes_max, &share).await.map_err(Fault::Body)?;
-        let batch = given::events(self, &stream, content_type.unwrap_or_default(), body, kind, id)?;
+        let body = whole(body, self.config.append_bytes_max, &share).await.map_err(AtomError::Body)?;
+        let batch = request_body::events(self, &stream, content_type.unwrap_or_default(), body, kind, id)?;
         let events = batch.len() as u64;
         match self.append_to(&stream, expected, batch).await? {
-            Appended::Done { revision, position } => {
+            AppendOutcome::Done { revision, position } => {
                 let revision = revision.unwrap_or(0);
                 let mut response = reply(StatusCode::CREATED, TEXT, "");
                 let first = (revision + 1).saturating_sub(events.max(1));
-                let location = format!("{base}/streams/{}/{first}", feed::encoded(&stream));
+                let location = format!("{base}/streams/{}/{first}", feed::percent_encode(&stream));
                 put(response.headers_mut(), LOCATION.as_str(), &location);
-                tell(response.headers_mut(), "position", position);
-                tell(response.headers_mut(), "currentversion", revision);
+                set_prefixed_header(response.headers_mut(), "position", position);
+                set_prefixed_header(response.headers_mut(), "currentversion", revision);
                 Ok(response)
             }
-            Appended::Unexpected(actual) => Ok(unexpected(number_of_revision(actual))),
+            AppendOutcome::WrongExpectedVersion(actual) => Ok(wrong_expected_version(number_of_revision(actual))),
         }
     }
 
@@ -241,20 +242,20 @@ impl Call {
         &self,
         request: &Request<RequestBody>,
         stream: &str,
-    ) -> Result<Response<Body>, Fault> {
+    ) -> Result<Response<Body>, AtomError> {
         let expected = expected(request.headers())?;
-        let deleted = if says_yes(request.headers(), "harddelete") {
-            self.end(stream, expected).await
+        let deleted = if is_header_true(request.headers(), "harddelete") {
+            self.hard_delete(stream, expected).await
         } else {
-            self.remove(stream, expected).await
+            self.soft_delete(stream, expected).await
         };
         match deleted {
             Ok(_) => Ok(reply(StatusCode::NO_CONTENT, TEXT, "")),
-            Err(refused) if refused.exception() == Some("wrong-expected-version") => {
-                let actual = refused.text("actual-version").and_then(|text| text.parse().ok());
-                Ok(unexpected(actual.unwrap_or(-1)))
+            Err(error) if error.exception() == Some("wrong-expected-version") => {
+                let actual = error.trailer("actual-version").and_then(|text| text.parse().ok());
+                Ok(wrong_expected_version(actual.unwrap_or(-1)))
             }
-            Err(refused) => Err(refused.into()),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -262,72 +263,72 @@ impl Call {
         &self,
         request: &Request<RequestBody>,
         stream: String,
-        place: Place,
-    ) -> Result<Response<Body>, Fault> {
-        self.fresh().await?;
-        let right = if place == Place::Metadata { Right::ReadMetadata } else { Right::Read };
-        self.allow(&[Need::Stream(right, stream.clone())]).await?;
-        let shape = Shape::asked(request);
-        match place {
-            Place::Metadata => {
-                let found = self.one_event(&format!("$${stream}"), Begin::End, form(request)).await;
-                if let Ok(event) = &found
-                    && shape != Shape::Data
+        resource: AtomResource,
+    ) -> Result<Response<Body>, AtomError> {
+        self.read_index().await?;
+        let permission = if resource == AtomResource::Metadata { StreamPermission::ReadMetadata } else { StreamPermission::Read };
+        self.authorize(&[Requirement::Stream(permission, stream.clone())]).await?;
+        let representation = Representation::from_request(request);
+        match resource {
+            AtomResource::Metadata => {
+                let stored = self.one_event(&format!("$${stream}"), ReadStart::End, event_format(request)).await;
+                if let Ok(event) = &stored
+                    && representation != Representation::Data
                 {
-                    return feed::event(&self.base(request.headers()), event, shape).ok_or(Fault::Missing);
+                    return feed::event(&self.base(request.headers()), event, representation).ok_or(AtomError::NotFound);
                 }
-                let data = match found {
+                let data = match stored {
                     Ok(event) => event.event.map(|event| event.data).unwrap_or_default(),
-                    Err(Fault::Missing) => Bytes::from_static(b"{}"),
-                    Err(fault) => return Err(fault),
+                    Err(AtomError::NotFound) => Bytes::from_static(b"{}"),
+                    Err(error) => return Err(error),
                 };
                 Ok(reply(StatusCode::OK, "application/json", data))
             }
-            Place::Event(from) => {
-                let event = self.one_event(&stream, from, form(request)).await?;
+            AtomResource::Event(from) => {
+                let event = self.one_event(&stream, from, event_format(request)).await?;
                 let mut response =
-                    feed::event(&self.base(request.headers()), &event, shape).ok_or(Fault::Missing)?;
-                let kept = if from == Begin::End { FOR_NOW } else { FOR_EVER };
-                response.headers_mut().insert(CACHE_CONTROL, kept);
+                    feed::event(&self.base(request.headers()), &event, representation).ok_or(AtomError::NotFound)?;
+                let cache_control = if from == ReadStart::End { NO_CACHE } else { CACHE_FOREVER };
+                response.headers_mut().insert(CACHE_CONTROL, cache_control);
                 Ok(response)
             }
-            Place::Stream if shape == Shape::Description => {
+            AtomResource::Stream if representation == Representation::Description => {
                 let all =
                     subscriptions::list_subscriptions(&self.handle.store().read()).into_iter().map(|(_, group)| group.name);
-                let own: Vec<String> =
+                let names: Vec<String> =
                     all.filter(|group| group.source == stream).map(|group| group.name).collect();
-                Ok(feed::description(&stream, &own))
+                Ok(feed::description(&stream, &names))
             }
-            Place::Stream => self.page_of(request, stream, Begin::End, false, PAGE, shape).await,
-            Place::Page { from, forward, count } => {
-                self.page_of(request, stream, from, forward, count, shape).await
+            AtomResource::Stream => self.page_of(request, stream, ReadStart::End, false, PAGE, representation).await,
+            AtomResource::Page { from, forward, count } => {
+                self.page_of(request, stream, from, forward, count, representation).await
             }
-            Place::Incoming(_) => Err(Fault::Missing),
+            AtomResource::Incoming(_) => Err(AtomError::NotFound),
         }
     }
 
-    async fn one_event(&self, stream: &str, from: Begin, form: Form) -> Result<ReadEvent, Fault> {
-        let row = self.readable(stream)?.ok_or(Fault::Missing)?;
-        let at = if let Begin::At(revision) = from { revision } else { row.count - 1 };
+    async fn one_event(&self, stream: &str, from: ReadStart, format: EventFormat) -> Result<ReadEvent, AtomError> {
+        let row = self.readable_stream(stream)?.ok_or(AtomError::NotFound)?;
+        let at = if let ReadStart::At(revision) = from { revision } else { row.count - 1 };
         if !row.visible().contains(&at) {
-            return Err(Fault::Missing);
+            return Err(AtomError::NotFound);
         }
         let _pin = self.handle.store().pin();
-        let found = self.ask(|tables| read_stream(tables, &row, at, 1, false)).await?;
-        let found = found.first().filter(|found| !is_too_old(&row, found.row.created));
-        let found = found.ok_or(Fault::Missing)?;
-        Ok(self.show(found, row.is_virtual.then_some(stream), form).await?)
+        let stored = self.query_tables(|tables| read_stream(tables, &row, at, 1, false)).await?;
+        let stored = stored.first().filter(|stored| !is_too_old(&row, stored.row.created));
+        let stored = stored.ok_or(AtomError::NotFound)?;
+        Ok(self.render_event(stored, row.is_virtual.then_some(stream), format).await?)
     }
 
     async fn page_of(
         &self,
         request: &Request<RequestBody>,
         stream: String,
-        from: Begin,
+        from: ReadStart,
         forward: bool,
         count: u64,
-        shape: Shape,
-    ) -> Result<Response<Body>, Fault> {
+        representation: Representation,
+    ) -> Result<Response<Body>, AtomError> {
         let wait = header(request.headers(), "longpoll").and_then(|text| text.parse().ok());
         let wait = Duration::from_secs(wait.unwrap_or(0)).min(WAIT_MAX);
         let until = tokio::time::Instant::now() + wait;
@@ -343,25 +344,25 @@ impl Call {
             }
             match tokio::time::timeout_at(until, visible.changed()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(_)) => return Err(Refused::from(super::refused::STOPPED).into()),
+                Ok(Err(_)) => return Err(EventStoreError::from(super::error::STOPPED).into()),
                 Err(_) => break feed,
             }
         };
         if !wait.is_zero() {
-            // Rights may have been taken away while it waited.
-            self.allow(&[Need::Stream(Right::Read, stream.clone())]).await?;
+            // Permissions may have been revoked during the wait.
+            self.authorize(&[Requirement::Stream(StreamPermission::Read, stream.clone())]).await?;
         }
-        let tag = feed.tag(shape);
-        let is_known =
-            request.headers().get(IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes());
-        let mut response = match is_known {
+        let tag = feed.tag(representation);
+        let is_cached =
+            request.headers().get(IF_NONE_MATCH).is_some_and(|client_tag| client_tag.as_bytes() == tag.as_bytes());
+        let mut response = match is_cached {
             true => reply(StatusCode::NOT_MODIFIED, TEXT, ""),
             false => {
-                feed.response(&self.base(request.headers()), &stream, count, shape, Embed::asked(request))
+                feed.response(&self.base(request.headers()), &stream, count, representation, Embed::from_request(request))
             }
         };
-        let is_full = feed.entries.len() as u64 == count && from != Begin::End;
-        response.headers_mut().insert(CACHE_CONTROL, if is_full { FOR_EVER } else { FOR_NOW });
+        let is_full = feed.entries.len() as u64 == count && from != ReadStart::End;
+        response.headers_mut().insert(CACHE_CONTROL, if is_full { CACHE_FOREVER } else { NO_CACHE });
         put(response.headers_mut(), ETAG.as_str(), &tag);
         Ok(response)
     }
@@ -370,31 +371,31 @@ impl Call {
         &self,
         request: &Request<RequestBody>,
         stream: &str,
-        from: Begin,
+        from: ReadStart,
         forward: bool,
         count: u64,
-    ) -> Result<Feed, Fault> {
-        let row = self.readable(stream)?.ok_or(Fault::Missing)?;
+    ) -> Result<FeedPage, AtomError> {
+        let row = self.readable_stream(stream)?.ok_or(AtomError::NotFound)?;
         let visible = row.visible();
         let last = row.count - 1;
         let (at, backwards) = match from {
-            Begin::End | Begin::Start => (last, true),
-            Begin::At(at) => (if forward { at.max(visible.start) } else { at.min(last) }, !forward),
+            ReadStart::End | ReadStart::Start => (last, true),
+            ReadStart::At(at) => (if forward { at.max(visible.start) } else { at.min(last) }, !forward),
         };
         let count = if backwards { count.min((at + 1).saturating_sub(visible.start)) } else { count };
         let _pin = self.handle.store().pin();
-        let mut found = self.ask(|tables| read_stream(tables, &row, at, count, backwards)).await?;
+        let mut stored = self.query_tables(|tables| read_stream(tables, &row, at, count, backwards)).await?;
         if !backwards {
-            found.reverse();
+            stored.reverse();
         }
-        // Where the pages beside this one begin, whatever of it can be seen.
+        // Compute the bounds of the neighboring pages, regardless of which events on this one are visible.
         let (oldest, newest) = match backwards {
             true => ((at + 1).saturating_sub(count), at + 1),
             false => (at, at.saturating_add(count).min(last + 1).max(at)),
         };
-        found.retain(|found| !is_too_old(&row, found.row.created));
-        let entries = self.shown(request, &found, row.is_virtual.then_some(stream)).await?;
-        Ok(Feed {
+        stored.retain(|stored| !is_too_old(&row, stored.row.created));
+        let entries = self.render_entries(request, &stored, row.is_virtual.then_some(stream)).await?;
+        Ok(FeedPage {
             entries,
             last,
             is_head: newest > last,
@@ -407,42 +408,42 @@ impl Call {
     async fn all_events(
         &self,
         request: &Request<RequestBody>,
-        from: Begin,
+        from: ReadStart,
         forward: bool,
         count: u64,
-    ) -> Result<Feed, Fault> {
+    ) -> Result<FeedPage, AtomError> {
         let last = last_position(&self.handle.store().read());
         let (at, backwards) = match from {
-            Begin::End | Begin::Start => (last + 1, true),
-            Begin::At(at) => (at.min(last + 1), !forward),
+            ReadStart::End | ReadStart::Start => (last + 1, true),
+            ReadStart::At(at) => (at.min(last + 1), !forward),
         };
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         let _pin = self.handle.store().pin();
         let is_filtered = request.uri().path().split('/').nth(3) == Some(FILTERED);
         let filtered = is_filtered.then(|| request.uri().query().unwrap_or_default().to_owned());
-        let filter = filtered.as_deref().map(Filter::of_query).transpose()?;
+        let filter = filtered.as_deref().map(EventFilter::from_query).transpose()?;
         let window = if is_filtered { PAGE_MAX as usize } else { count };
-        // Pages beside this one begin beyond what was looked at.
-        let (mut found, mut oldest, mut newest) = (Vec::new(), at, at);
-        for one in self.page_of_all(at, window, backwards).await?.events {
-            if found.len() == count {
+        // The neighboring pages start beyond the events that were examined.
+        let (mut stored, mut oldest, mut newest) = (Vec::new(), at, at);
+        for candidate in self.page_of_all(at, window, backwards).await?.events {
+            if stored.len() == count {
                 break;
             }
-            (oldest, newest) = (oldest.min(one.position), newest.max(one.position + 1));
+            (oldest, newest) = (oldest.min(candidate.position), newest.max(candidate.position + 1));
             if let Some(filter) = &filter {
-                let (own, content) = self.content(&one).await?;
-                if !filter.takes(&own, content.kind()) {
+                let (stream_name, content) = self.content(&candidate).await?;
+                if !filter.matches(&stream_name, content.kind()) {
                     continue;
                 }
             }
-            found.push(one);
+            stored.push(candidate);
         }
         if !backwards {
-            found.reverse();
+            stored.reverse();
         }
         let at = |position: u64| format!("{position:016X}{position:016X}");
-        Ok(Feed {
-            entries: self.shown(request, &found, None).await?,
+        Ok(FeedPage {
+            entries: self.render_entries(request, &stored, None).await?,
             last,
             is_head: newest > last,
             newer: at(newest),
@@ -451,28 +452,28 @@ impl Call {
         })
     }
 
-    async fn shown(
+    async fn render_entries(
         &self,
         request: &Request<RequestBody>,
-        found: &[StoredEvent],
-        list: Option<&str>,
-    ) -> Result<Vec<ReadEvent>, Refused> {
-        let mut shown = Vec::with_capacity(found.len());
-        let (embed, mut bytes) = (Embed::asked(request), 0);
-        for found in found {
-            if bytes > ANSWER_BYTES_MAX {
-                return Err(Refused::invalid(
-                    "the page is too large: ask for fewer events, or without embed",
+        stored: &[StoredEvent],
+        virtual_stream: Option<&str>,
+    ) -> Result<Vec<ReadEvent>, EventStoreError> {
+        let mut entries = Vec::with_capacity(stored.len());
+        let (embed, mut bytes) = (Embed::from_request(request), 0);
+        for stored in stored {
+            if bytes > RESPONSE_BYTES_MAX {
+                return Err(EventStoreError::invalid(
+                    "the page is too large; request fewer events or omit embed",
                 ));
             }
-            let mut read = self.show(found, list, form(request)).await?;
-            if matches!(embed, Embed::Nothing | Embed::Rich) {
+            let mut read = self.render_event(stored, virtual_stream, event_format(request)).await?;
+            if matches!(embed, Embed::None | Embed::Rich) {
                 read.event.iter_mut().for_each(feed::drop_data);
             }
             bytes += prost::Message::encoded_len(&read);
-            shown.push(read);
+            entries.push(read);
         }
-        Ok(shown)
+        Ok(entries)
     }
 }
 
@@ -484,29 +485,29 @@ pub(super) fn put(headers: &mut HeaderMap, name: &str, value: &str) {
     }
 }
 
-/// Clients look for these words.
-fn unexpected(actual: i64) -> Response<Body> {
+/// Returns the wrong-expected-version response. Clients match its exact reason phrase.
+fn wrong_expected_version(actual: i64) -> Response<Body> {
     let mut response = reply(StatusCode::BAD_REQUEST, TEXT, "Wrong expected EventNumber\n");
     let reason = hyper::ext::ReasonPhrase::from_static(b"Wrong expected EventNumber");
     response.extensions_mut().insert(reason);
-    tell(response.headers_mut(), "currentversion", actual);
+    set_prefixed_header(response.headers_mut(), "currentversion", actual);
     response
 }
 
-/// `None`: it is no JSON, or would take too much memory.
-fn tree(data: &[u8]) -> Option<Value> {
+/// Parses JSON. Returns `None` if it is invalid or would use too much memory.
+fn parse_json(data: &[u8]) -> Option<Value> {
     const TREE_BYTES_MAX: usize = 128 << 20;
     (quorate_net::json::tree_bytes(data) <= TREE_BYTES_MAX).then(|| serde_json::from_slice(data).ok())?
 }
 
-/// What a text of JSON says; text that is none stays text.
+/// Parses JSON, or returns the data as a string if that fails.
 fn json_or_text(data: &[u8]) -> Value {
-    tree(data).unwrap_or_else(|| String::from_utf8_lossy(data).into_owned().into())
+    parse_json(data).unwrap_or_else(|| String::from_utf8_lossy(data).into_owned().into())
 }
 
-impl From<Status> for Fault {
+impl From<Status> for AtomError {
     fn from(status: Status) -> Self {
-        Self::Refused(status.into())
+        Self::Request(status.into())
     }
 }
 
@@ -518,31 +519,31 @@ mod tests {
 
     #[test]
     fn paths_name_streams_events_and_pages() {
-        let of = |path: &str| place(path);
-        let named = |place| Some(("a b".to_owned(), place));
-        assert_eq!(of("/streams/a%20b"), named(Place::Stream));
-        assert_eq!(of("/streams/a%20b/"), named(Place::Stream));
-        assert_eq!(of("/streams/a%20b/metadata"), named(Place::Metadata));
-        assert_eq!(of("/streams/a%20b/7"), named(Place::Event(Begin::At(7))));
+        let of = |path: &str| parse_path(path);
+        let named = |resource| Some(("a b".to_owned(), resource));
+        assert_eq!(of("/streams/a%20b"), named(AtomResource::Stream));
+        assert_eq!(of("/streams/a%20b/"), named(AtomResource::Stream));
+        assert_eq!(of("/streams/a%20b/metadata"), named(AtomResource::Metadata));
+        assert_eq!(of("/streams/a%20b/7"), named(AtomResource::Event(ReadStart::At(7))));
         assert_eq!(
             of("/streams/a%20b/head/backward/5"),
-            named(Place::Page { from: Begin::End, forward: false, count: 5 })
+            named(AtomResource::Page { from: ReadStart::End, forward: false, count: 5 })
         );
-        let all = of("/streams/%24all/000000000000000A000000000000000A/forward/1").expect("a page");
-        assert_eq!(all.1, Place::Page { from: Begin::At(10), forward: true, count: 1 });
+        let all = of("/streams/%24all/000000000000000A000000000000000A/forward/1").expect("the path is valid");
+        assert_eq!(all.1, AtomResource::Page { from: ReadStart::At(10), forward: true, count: 1 });
         for none in ["/streams/", "/streams/a/x", "/streams/a/0/sideways/1", "/streams/a/0/forward/0", "/a"] {
             assert_eq!(of(none), None, "{none}");
         }
     }
 
     #[test]
-    fn what_is_expected_is_known_by_both_names() {
+    fn expected_version_header_accepts_both_prefixes() {
         let with = |name: &'static str, value: &'static str| {
             let headers = HeaderMap::from_iter([(
                 ::http::HeaderName::from_static(name),
                 HeaderValue::from_static(value),
             )]);
-            expected(&headers).map_err(|refused| refused.status.code)
+            expected(&headers).map_err(|error| error.status.code)
         };
         assert_eq!(with("es-expectedversion", "-1"), Ok(ExpectedState::NoStream));
         assert_eq!(with("kurrent-expectedversion", "7"), Ok(ExpectedState::Revision(7)));

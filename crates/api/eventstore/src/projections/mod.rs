@@ -1,80 +1,84 @@
-//! Projections: scripts that fold events into states, and emit further events.
+//! Projections: scripts that fold events into state and emit further events.
 //!
-//! All that is known of them is in streams ([`kept`]), so any node manages and shows them. The leader runs them ([`leading`]), each
-//! script in a process of its own ([`engine`]).
+//! All projection state is stored in streams ([`storage`]), so any node can manage and report on projections.
+//! The leader runs them ([`supervisor`]), with each script in a separate process ([`engine`]).
 //!
-//! Invariant: what a batch of events leads to is one append, with the checkpoint behind that batch; the log takes it only if
-//! definition and checkpoint are still those that it began with ([`writing`]). So each event counts once, however many nodes
-//! believe that they lead.
+//! Invariant: the results of a batch of events are written in one append, together with the checkpoint after
+//! that batch. The append succeeds only if the definition and checkpoint are unchanged since the batch began
+//! ([`output`]). Each event is therefore processed exactly once, even if several nodes believe that they are
+//! the leader.
 
-mod by_grpc;
-mod by_http;
-mod clearing;
+mod grpc_api;
+mod http_api;
+mod cleanup;
 mod engine;
-mod kept;
-mod leading;
-mod managing;
-mod running;
+mod storage;
+mod supervisor;
+mod management;
+mod runner;
 mod source;
-mod told;
-mod writing;
+mod status;
+mod output;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::refused::Refused;
+use super::error::EventStoreError;
 
-pub(super) use by_grpc::{METHODS, SERVICE};
-pub(super) use kept::PREFIX;
+pub(super) use grpc_api::{METHODS, SERVICE};
+pub(super) use storage::PREFIX;
 
-/// How a node runs projections.
+/// The configuration for running projections on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Projections {
-    /// A program that calls `quorate_projection_runtime::serve` where its argument is [`Self::ARGUMENT`], as the binary `quorate` does.
+pub struct ProjectionsConfig {
+    /// A program that calls `quorate_projection_runtime::serve` where its argument is [`Self::ARGUMENT`], as
+    /// the binary `quorate` does.
     pub engine: PathBuf,
-    /// Time on a processor that a script may take to say what it is.
+    /// The CPU time that a script may use for its initial evaluation, in which it declares its sources and
+    /// handlers.
     pub compilation_time: Duration,
-    /// Time on a processor that a handler may take for one event.
+    /// The CPU time that a handler may use for one event.
     pub execution_time: Duration,
-    /// So many projections work at a time.
-    pub at_a_time: u8,
-    /// A transient projection is deleted so long after it has come to rest.
+    /// The maximum number of projections that process events concurrently.
+    pub concurrency: u8,
+    /// The time after which a transient projection that has stopped running is deleted.
     pub query_expiry: Duration,
 }
 
-impl Projections {
-    /// What the engine is started with.
+impl ProjectionsConfig {
+    /// The command-line argument that starts the engine.
     pub const ARGUMENT: &'static str = "projection-engine";
 
-    /// The defaults, with the running program as the engine: also after its file was replaced by an upgrade.
+    /// Returns the defaults, with the running executable as the engine. This keeps working after an upgrade
+    /// has replaced the file.
     #[must_use]
-    pub fn by_this_program() -> Self {
+    pub fn with_current_exe() -> Self {
         Self {
             engine: "/proc/self/exe".into(),
             compilation_time: Duration::from_millis(500),
             execution_time: Duration::from_millis(250),
-            at_a_time: 3,
+            concurrency: 3,
             query_expiry: Duration::from_secs(300),
         }
     }
 }
 
-/// Why a projection does not go on.
+/// The reason why a projection stopped processing.
 #[derive(Debug)]
-enum Halt {
-    /// It would happen again: the projection rests until somebody sees to it.
+enum ProjectionHalt {
+    /// A failure that would recur. The projection stays faulted until an operator intervenes.
     Fault(String),
-    /// It is begun again from its checkpoint.
+    /// A transient failure. The projection restarts from its checkpoint.
     Interrupted(String),
-    /// The same, where nothing is wrong: somebody else wrote first.
-    Overtaken,
+    /// Another writer appended first. This is not an error, and the projection restarts from its checkpoint.
+    Conflict,
 }
 
-impl From<Refused> for Halt {
-    fn from(refused: Refused) -> Self {
+impl From<EventStoreError> for ProjectionHalt {
+    fn from(error: EventStoreError) -> Self {
         use quorate_net::grpc::Code::{InvalidArgument, PermissionDenied};
-        let message = refused.status.message.into_owned();
-        match refused.status.code {
+        let message = error.status.message.into_owned();
+        match error.status.code {
             InvalidArgument | PermissionDenied => Self::Fault(message),
             _ => Self::Interrupted(message),
         }

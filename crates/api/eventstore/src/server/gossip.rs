@@ -1,4 +1,4 @@
-//! How a node without data finds the others, by the addresses that it was given. See [`crate::founding`] for
+//! How a node without data finds the others, by the addresses that it was given. See [`crate::bootstrap`] for
 //! what they agree on.
 
 use std::collections::BTreeSet;
@@ -14,151 +14,156 @@ use quorate_server::ports::listen_config;
 use quorate_server::tls;
 use quorate_tls::{Connector, TlsError};
 
-use super::{Settings, pledge};
-use crate::founding::{Known, Next, NotFound, PATH, Waiting};
+use super::{Settings, bootstrap_vote};
+use crate::bootstrap::{BootstrapState, BootstrapStep, DiscoveryError, PATH, BootstrapApi};
 
-/// What a node has for an answer to another one that looks for its cluster.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two lines that say who is missing.
-const TOLD_EVERY: Duration = Duration::from_secs(10);
+/// The timeout for one gossip request to another node.
+const GOSSIP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval between progress messages while waiting for other nodes.
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Where other nodes are found.
+/// The gossip seeds: where to look for the other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Seeds {
-    /// `host:port` of the HTTP ports of all others.
+pub enum GossipSeeds {
+    /// The `host:port` of each other node's HTTP port.
     Listed(Vec<String>),
-    /// A name that leads to the addresses of all nodes, and the HTTP port that they have. One that begins with an underscore has
-    /// records of kind SRV, which say the port.
+    /// A DNS name that resolves to the addresses of all nodes, and their common HTTP port. A name that begins
+    /// with an underscore is looked up as SRV records, which supply the ports.
     Domain { name: String, port: u16 },
 }
 
-/// Where a node may be.
+/// An address at which a node may be listening.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seed {
     address: String,
-    /// What its certificate has to be for, if not the host of the address.
-    name: Option<String>,
+    /// The name for which the node's certificate must be valid, if it differs from the host in `address`.
+    tls_server_name: Option<String>,
 }
 
 impl From<String> for Seed {
     fn from(address: String) -> Self {
-        Self { address, name: None }
+        Self { address, tls_server_name: None }
     }
 }
 
-/// Why a node does not find its cluster.
+/// The reason why a node cannot discover its cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum GossipError {
+    /// A client port cannot be opened for gossip.
     #[error(transparent)]
     Listen(#[from] ListenError),
+    /// The TLS configuration cannot be built.
     #[error(transparent)]
     Tls(#[from] TlsError),
+    /// The nodes cannot agree on a cluster.
     #[error(transparent)]
-    NotFound(#[from] NotFound),
-    #[error("{path}, which says whom this node founds a cluster with: {source}", path = .path.display())]
-    Pledge { path: std::path::PathBuf, source: std::io::Error },
+    NotFound(#[from] DiscoveryError),
+    /// The file that stores this node's bootstrap vote cannot be read or written.
+    #[error("cannot access {path}, which stores this node's bootstrap vote: {source}", path = .path.display())]
+    VoteFile { path: std::path::PathBuf, source: std::io::Error },
 }
 
-/// What the others came to.
+/// The result of discovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
-    /// Peer URLs of those that found a cluster together.
-    Founders(BTreeSet<String>),
-    /// Peer URLs of the members of a cluster that serves.
-    Members(BTreeSet<String>),
+pub enum DiscoveredCluster {
+    /// The peer URLs of the nodes that bootstrap a new cluster together.
+    New(BTreeSet<String>),
+    /// The peer URLs of the members of a running cluster.
+    Running(BTreeSet<String>),
 }
 
-impl Seeds {
+impl GossipSeeds {
     async fn addresses(&self, resolver: &Resolver) -> Vec<Seed> {
         let (name, port) = match self {
             Self::Listed(seeds) => return seeds.iter().cloned().map(Seed::from).collect(),
             Self::Domain { name, port } => (name, *port),
         };
-        let found = if name.starts_with('_') {
+        let resolved = if name.starts_with('_') {
             let records = resolver.look_up_name(name.trim_end_matches('.')).await;
             let seed = |record: Record| Seed::from(format!("{}:{}", record.host, record.port));
             records.map(|records| records.into_iter().map(seed).collect()).map_err(|error| error.to_string())
         } else {
             let addresses = tokio::net::lookup_host((name.as_str(), port)).await;
-            let seed = |addr: SocketAddr| Seed { address: addr.to_string(), name: Some(name.clone()) };
-            addresses.map(|found| found.map(seed).collect()).map_err(|error| error.to_string())
+            let seed = |addr: SocketAddr| Seed { address: addr.to_string(), tls_server_name: Some(name.clone()) };
+            addresses.map(|resolved| resolved.map(seed).collect()).map_err(|error| error.to_string())
         };
-        found.unwrap_or_else(|error| {
-            tracing::warn!(name, "the name leads to no node yet: {error}");
+        resolved.unwrap_or_else(|error| {
+            tracing::warn!(name, "the DNS name does not resolve to any node yet: {error}");
             Vec::new()
         })
     }
 }
 
-/// Asks a node, which has to prove that it is one where `tls` is given.
-async fn ask(seed: Seed, tls: Option<&Connector>) -> Option<Known> {
+/// Fetches another node's bootstrap status. If `tls` is given, the node's certificate is verified.
+async fn fetch_status(seed: Seed, tls: Option<&Connector>) -> Option<BootstrapState> {
     let scheme = if tls.is_some() { "https" } else { "http" };
-    let asking = Ask::get(format!("{scheme}://{}{PATH}", seed.address));
-    let asking = Ask { proven_name: seed.name, ..asking };
-    let answer = match tokio::time::timeout(ANSWER_TIMEOUT, asking.send(tls)).await.ok()? {
-        Ok(answer) => answer,
+    let request = Ask::get(format!("{scheme}://{}{PATH}", seed.address));
+    let request = Ask { proven_name: seed.tls_server_name, ..request };
+    let response = match tokio::time::timeout(GOSSIP_TIMEOUT, request.send(tls)).await.ok()? {
+        Ok(response) => response,
         Err(error) => {
-            // Most are not there yet.
+            // Failures are normal while the other nodes are still starting.
             tracing::debug!("{error}");
             return None;
         }
     };
-    serde_json::from_slice(&answer.body).ok().filter(|_| answer.status == 200)
+    serde_json::from_slice(&response.body).ok().filter(|_| response.status == 200)
 }
 
-/// Asks the others again and again, and answers them on the client ports of `plan` meanwhile. These are free again when it returns.
-pub(crate) async fn find(settings: &Settings, seeds: &Seeds, plan: &Plan) -> Result<Found, GossipError> {
-    let (own, size, folder) = (settings.peer_url(), settings.cluster_size, settings.data_dir.as_deref());
-    let mut known = Known {
-        own: own.clone(),
-        peers: BTreeSet::from([own]),
-        pledge: pledge::read(folder)?,
+/// Polls the other nodes until a cluster is agreed on or found, and meanwhile responds to their polls on the
+/// client ports. The ports are released before it returns.
+pub(crate) async fn discover_cluster(settings: &Settings, seeds: &GossipSeeds, validated: &Plan) -> Result<DiscoveredCluster, GossipError> {
+    let (own_url, size, dir) = (settings.peer_url(), settings.cluster_size, settings.data_dir.as_deref());
+    let mut status = BootstrapState {
+        own: own_url.clone(),
+        peers: BTreeSet::from([own_url]),
+        pledge: bootstrap_vote::read(dir)?,
         is_read_only: settings.read_only,
-        ..Known::default()
+        ..BootstrapState::default()
     };
-    let waiting = Waiting::default();
-    waiting.tell(known.clone());
-    let (shown, asks) = (tls::client(plan)?, tls::peers(plan)?.connector);
-    let mut config = listen_config(plan, shown.as_ref(), &Faces::of(waiting.clone()));
+    let status_api = BootstrapApi::default();
+    status_api.publish(status.clone());
+    let (acceptor, connector) = (tls::client(validated)?, tls::peers(validated)?.connector);
+    let mut config = listen_config(validated, acceptor.as_ref(), &Faces::of(status_api.clone()));
     (config.net_threads, config.stop_timeout) = (1, Duration::ZERO);
     let serving = listener::serve(config)?;
     let resolver = Resolver::of_system();
-    let mut told_at = None;
-    let found = loop {
-        let asking: Vec<_> = seeds
+    let mut last_logged_at = None;
+    let result = loop {
+        let requests: Vec<_> = seeds
             .addresses(&resolver)
             .await
             .into_iter()
             .map(|seed| {
-                let asks: Option<Arc<Connector>> = asks.clone();
-                tokio::spawn(async move { ask(seed, asks.as_deref()).await })
+                let connector: Option<Arc<Connector>> = connector.clone();
+                tokio::spawn(async move { fetch_status(seed, connector.as_deref()).await })
             })
             .collect();
-        let mut told = Vec::new();
-        for one in asking {
-            told.extend(one.await.ok().flatten());
+        let mut responses = Vec::new();
+        for request in requests {
+            responses.extend(request.await.ok().flatten());
         }
-        match known.hear(&told, size, quorate_tls::random() as u64) {
-            Ok(Next::Ask) => {}
-            Ok(Next::Found(peers)) => break Ok(Found::Founders(peers)),
-            Ok(Next::Join(peers)) => break Ok(Found::Members(peers)),
+        match status.process_round(&responses, size, quorate_tls::random() as u64) {
+            Ok(BootstrapStep::Poll) => {}
+            Ok(BootstrapStep::Bootstrap(peers)) => break Ok(DiscoveredCluster::New(peers)),
+            Ok(BootstrapStep::Join(peers)) => break Ok(DiscoveredCluster::Running(peers)),
             Err(error) => break Err(error.into()),
         }
-        if let Err(error) = pledge::keep(folder, known.pledge.as_ref()) {
+        if let Err(error) = bootstrap_vote::store(dir, status.pledge.as_ref()) {
             break Err(error);
         }
-        waiting.tell(known.clone());
-        if told_at.is_none_or(|at: tokio::time::Instant| at.elapsed() >= TOLD_EVERY) {
-            told_at = Some(tokio::time::Instant::now());
-            let nodes: Vec<&str> = known.peers.iter().map(String::as_str).collect();
-            let pledged_to = known.pledge.as_ref().map(|pledge| &pledge.proposer);
-            tracing::info!(size, ?nodes, pledged_to, "waiting for a cluster, or a majority to found one");
+        status_api.publish(status.clone());
+        if last_logged_at.is_none_or(|at: tokio::time::Instant| at.elapsed() >= PROGRESS_LOG_INTERVAL) {
+            last_logged_at = Some(tokio::time::Instant::now());
+            let nodes: Vec<&str> = status.peers.iter().map(String::as_str).collect();
+            let voted_for = status.pledge.as_ref().map(|vote| &vote.proposer);
+            tracing::info!(size, ?nodes, voted_for, "waiting for a running cluster, or for a majority of the nodes to bootstrap one");
         }
         tokio::time::sleep(settings.gossip_interval).await;
     };
-    // It waits for its threads.
+    // Stopping joins the listener's threads, so it must not run on the async runtime.
     let _ = tokio::task::spawn_blocking(move || serving.stop()).await;
-    found
+    result
 }
 
 #[cfg(test)]
@@ -168,24 +173,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn nodes_are_found_by_a_list_by_addresses_and_by_records_with_ports() {
+    async fn seeds_resolve_from_a_list_address_records_and_srv_records() {
         let records = &[
             ("_http._tcp.nodes.example", "a.example", 2113),
             ("_http._tcp.nodes.example", "b.example", 2114),
         ];
         let resolver = name_server(records, false).await;
-        let found = async |seeds: Seeds| -> Vec<(String, Option<String>)> {
+        let resolve = async |seeds: GossipSeeds| -> Vec<(String, Option<String>)> {
             let seeds = seeds.addresses(&resolver).await;
-            seeds.into_iter().map(|seed| (seed.address, seed.name)).collect()
+            seeds.into_iter().map(|seed| (seed.address, seed.tls_server_name)).collect()
         };
-        let domain = |name: &str| Seeds::Domain { name: name.to_owned(), port: 7 };
-        let listed = Seeds::Listed(vec!["c:1".to_owned()]);
-        assert_eq!(found(listed).await, [("c:1".to_owned(), None)]);
-        let by_records = found(domain("_http._tcp.nodes.example.")).await;
+        let domain = |name: &str| GossipSeeds::Domain { name: name.to_owned(), port: 7 };
+        let listed = GossipSeeds::Listed(vec!["c:1".to_owned()]);
+        assert_eq!(resolve(listed).await, [("c:1".to_owned(), None)]);
+        let by_records = resolve(domain("_http._tcp.nodes.example.")).await;
         assert_eq!(by_records, [("a.example:2113".to_owned(), None), ("b.example:2114".to_owned(), None)]);
-        assert_eq!(found(domain("_http._tcp.others.example")).await, []);
-        // Certificates are for the name, not for what it leads to.
-        let by_addresses = found(domain("localhost")).await;
+        assert_eq!(resolve(domain("_http._tcp.others.example")).await, []);
+        // Certificates are verified against the DNS name, not against the addresses it resolves to.
+        let by_addresses = resolve(domain("localhost")).await;
         assert!(
             by_addresses.contains(&("127.0.0.1:7".to_owned(), Some("localhost".to_owned()))),
             "{by_addresses:?}"

@@ -1,10 +1,11 @@
 //! Configures and starts a member that serves Event Store and KurrentDB clients.
 //!
-//! Nodes have no names of their own: a node is called by the address at which the others find it. Where there are to be several, a
-//! node without data waits until a majority found each other, or joins the cluster that is there (module `gossip`).
+//! Nodes have no names of their own: a node is called by the address at which the others find it. Where there
+//! are to be several, a node without data waits until a majority found each other, or joins the cluster that
+//! is there (module `gossip`).
 
 mod gossip;
-mod pledge;
+mod bootstrap_vote;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -26,81 +27,90 @@ use quorate_server::url::Url;
 use quorate_tls::TlsError;
 use tokio::sync::Notify;
 
-use crate::{EventStore, FirstAccounts, Node, Projections};
+use crate::{EventStore, InitialAccounts, NodeAddress, ProjectionsConfig};
 
-pub use gossip::{GossipError, Seeds};
+pub use gossip::{GossipError, GossipSeeds};
 
-/// Learners that a cluster may have: nodes that join at the same time are learners all.
+/// The maximum number of learners in a cluster. Nodes that join concurrently are all learners at first.
 const LEARNERS_MAX: usize = 16;
-/// How long a node asks to be let into a cluster that it found.
-const JOIN_PATIENCE: Duration = Duration::from_secs(60);
-/// Beside the events of an append: their ids and lists.
-const BESIDE_EVENTS_BYTES: usize = 1 << 20;
+/// How long a node retries its request to join a cluster that it has discovered.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The allowance for an append's size beyond its events: their IDs and virtual stream entries.
+const APPEND_OVERHEAD_BYTES: usize = 1 << 20;
 
-/// What a node is started with. [`Settings::new`] has the defaults.
+/// The settings of an Event Store node. [`Settings::new`] provides the defaults.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// `None`: in memory alone.
+    /// The data directory. `None` keeps all data in memory.
     pub data_dir: Option<PathBuf>,
-    /// Where clients are listened for.
-    pub external: Network,
+    /// The network on which the node listens for clients.
+    pub external: NetworkAddress,
+    /// The port for HTTP and gRPC clients (2113 by default). Port 0 selects a free port.
     pub http_port: u16,
-    /// Where the other nodes are listened for.
-    pub internal: Network,
+    /// The network on which the node listens for the other nodes.
+    pub internal: NetworkAddress,
+    /// The port for the other nodes (1112 by default). Port 0 selects a free port.
     pub peer_port: u16,
-    /// Serves the same as `http_port`, on the network of the nodes; `None`: nothing does.
+    /// An optional port on the internal network that serves the same API as `http_port`.
     pub internal_http_port: Option<u16>,
-    /// Serves clients of the first generations over TCP, on the network for clients; `None`: nothing does.
+    /// An optional port on the external network that serves the legacy TCP protocol.
     pub tcp_port: Option<u16>,
     /// Where the console for browsers is: see [`ServerConfig::console`].
     pub console: String,
-    /// Names by which browsers may call it without TLS, beside `localhost` and those that it advertises.
+    /// The host names that browsers may use to reach the node without TLS, besides `localhost` and the
+    /// advertised hosts.
     pub hosts: Vec<String>,
-    /// Where traces of calls go; `None`: nothing is traced.
+    /// Where to export request traces. `None` disables tracing.
     pub traces: Option<quorate_server::traces::TraceSettings>,
-    /// Nodes that a new cluster is to have: a majority of them founds it.
+    /// The number of nodes in a new cluster. A majority of them is required to bootstrap it.
     pub cluster_size: usize,
-    /// `None`: there are no others.
-    pub seeds: Option<Seeds>,
-    /// Between two questions to the others, as long as there is no cluster.
+    /// Where to find the other nodes. `None` means that there are no others.
+    pub seeds: Option<GossipSeeds>,
+    /// The interval at which the other nodes are polled until a cluster exists.
     pub gossip_interval: Duration,
-    /// Never votes nor leads.
+    /// Whether the node is a read-only replica, which never votes or leads.
     pub read_only: bool,
-    /// The node of the greatest one leads, while it can.
+    /// The leader election priority. The available node with the highest priority leads.
     pub priority: i32,
-    /// The others are lost for good: the node goes on alone with what it has, and new ones join it.
+    /// Forces a single-node cluster from this node's data, after the other nodes are permanently lost. New
+    /// nodes can then join it.
     pub force_new_cluster: bool,
+    /// The maximum size of one event, in bytes.
     pub event_bytes_max: usize,
-    /// All events of one append. From 4 MiB on, twice as much is held in reserve on the disk.
+    /// The maximum total size of the events in one append, in bytes. From 4 MiB upward, twice this amount is
+    /// reserved on disk.
     pub append_bytes_max: usize,
-    /// `None`: the ports are plain text, and whoever reaches the peer port is taken for a node.
+    /// The node's certificates. With `None`, the ports are plaintext and anyone who can reach the peer port
+    /// is treated as a node.
     pub certificates: Option<Certificates>,
-    /// Clients are asked who they are; a new cluster begins with these accounts. `None`: whoever reaches the ports may do everything,
-    /// unless accounts of the cluster say otherwise.
-    pub accounts: Option<FirstAccounts>,
-    /// Clients that do not say who they are may read and write ordinary streams.
+    /// Enables authentication, with the accounts that a new cluster starts with. With `None`, anyone who can
+    /// reach the ports has full access, unless the cluster's existing accounts restrict it.
+    pub accounts: Option<InitialAccounts>,
+    /// Whether unauthenticated clients may read and write ordinary streams.
     pub anonymous_streams: bool,
-    /// `None`: this node neither runs nor shows any.
-    pub projections: Option<Projections>,
-    /// Told where an operator asks the node to stop, by a call: the program that runs it does so.
+    /// The projection settings. With `None`, this node neither runs projections nor serves their API.
+    pub projections: Option<ProjectionsConfig>,
+    /// Notified when an operator requests a shutdown through the API. The program that runs the node must
+    /// then shut it down.
     pub stop: Arc<Notify>,
 }
 
-/// What a node proves itself with, to clients and to the other nodes.
+/// The certificates with which a node authenticates itself to clients and to the other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificates {
-    /// PEM, the node's own certificate first.
+    /// The PEM certificate chain, with the node's own certificate first.
     pub cert_file: PathBuf,
+    /// The private key of the certificate.
     pub key_file: PathBuf,
-    /// The CAs that other nodes' certificates are checked against: a file, or a folder of them.
+    /// The CAs against which other nodes' certificates are verified: a file, or a directory of files.
     pub trusted_ca: PathBuf,
-    /// The common name that makes a certificate one of a node: the same CA may sign those of clients. `None`: that of the node's
-    /// own.
+    /// The common name that identifies a certificate as a node's, because the same CA may also sign client
+    /// certificates. `None` uses the common name of this node's certificate.
     pub node_common_name: Option<String>,
 }
 
 impl Certificates {
-    fn own(&self) -> tls::Settings {
+    fn base_tls(&self) -> tls::Settings {
         tls::Settings {
             cert_file: Some(self.cert_file.clone()),
             key_file: Some(self.key_file.clone()),
@@ -109,50 +119,54 @@ impl Certificates {
         }
     }
 
-    /// Clients may show a certificate in place of a password.
-    fn of_clients(&self) -> tls::Settings {
-        tls::Settings { takes_no_certificate: true, ..self.own() }
+    /// Returns the TLS settings of the client ports. A client certificate is optional and can replace a
+    /// password.
+    fn client_tls(&self) -> tls::Settings {
+        tls::Settings { takes_no_certificate: true, ..self.base_tls() }
     }
 
-    fn of_nodes(&self) -> Result<tls::Settings, TlsError> {
+    fn peer_tls(&self) -> Result<tls::Settings, TlsError> {
         let names = match &self.node_common_name {
             Some(name) => vec![name.clone()],
             None => quorate_tls::common_names_in("certificate-file", &self.cert_file)?,
         };
         if names.is_empty() {
-            let reason = "it has no common name by which nodes could know each other: certificate-reserved-node-common-name names one";
+            let reason = "it has no common name by which nodes can recognize each other; set \
+                 certificate-reserved-node-common-name";
             return Err(TlsError::Unusable {
                 setting: "certificate-file".to_owned(),
                 path: self.cert_file.clone(),
                 reason: reason.to_owned(),
             });
         }
-        Ok(tls::Settings { client_cert_auth: true, allowed_common_names: names, ..self.own() })
+        Ok(tls::Settings { client_cert_auth: true, allowed_common_names: names, ..self.base_tls() })
     }
 }
 
-/// One of a node's two networks.
+/// The addresses of a node on its external or internal network.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Network {
-    /// The address that is listened on.
+pub struct NetworkAddress {
+    /// The IP address to listen on.
     pub ip: String,
-    /// Where others reach it, if that is another.
+    /// The advertised host, if it differs from `ip`.
     pub host: Option<String>,
-    /// The port that others are told, if it is another; of the HTTP port outside, of the peer port inside.
+    /// The advertised port, if it differs from the listen port. It applies to the HTTP port on the external
+    /// network and to the peer port on the internal one.
     pub port: Option<u16>,
 }
 
-impl Network {
+impl NetworkAddress {
+    /// Returns an address that listens on and advertises `ip`.
     #[must_use]
     pub fn new(ip: impl Into<String>) -> Self {
         Self { ip: ip.into(), host: None, port: None }
     }
 
-    fn listened(&self, port: u16) -> String {
+    fn listen_address(&self, port: u16) -> String {
         address(&self.ip, port)
     }
 
-    fn told(&self, port: u16) -> String {
+    fn advertised_address(&self, port: u16) -> String {
         address(self.host.as_ref().unwrap_or(&self.ip), port)
     }
 }
@@ -161,32 +175,35 @@ fn address(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Why a node did not start.
+/// The reason why a node failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    /// Discovery of the other nodes failed.
     #[error(transparent)]
     Gossip(#[from] GossipError),
+    /// The underlying server failed to start.
     #[error(transparent)]
     Server(#[from] server::StartError),
-    #[error("a thread of the start ended early")]
+    /// The thread that starts the server panicked or was cancelled.
+    #[error("the startup thread exited unexpectedly")]
     Thread,
 }
 
 impl Settings {
-    /// A cluster of one on this machine.
+    /// Returns the default settings: a single-node cluster that listens on loopback only.
     #[must_use]
     pub fn new(data_dir: impl Into<PathBuf>) -> Self {
         Self { data_dir: Some(data_dir.into()), ..Self::in_memory() }
     }
 
-    /// The same, which keeps nothing.
+    /// Returns the same defaults as [`Settings::new`], but keeps all data in memory.
     #[must_use]
     pub fn in_memory() -> Self {
         Self {
             data_dir: None,
-            external: Network::new("127.0.0.1"),
+            external: NetworkAddress::new("127.0.0.1"),
             http_port: 2113,
-            internal: Network::new("127.0.0.1"),
+            internal: NetworkAddress::new("127.0.0.1"),
             peer_port: 1112,
             internal_http_port: None,
             tcp_port: None,
@@ -214,40 +231,40 @@ impl Settings {
         format!("{scheme}://{address}")
     }
 
-    /// Where the other nodes reach this one.
+    /// Returns the URL at which the other nodes reach this one.
     fn peer_url(&self) -> String {
-        self.url(&self.internal.told(self.internal.port.unwrap_or(self.peer_port)))
+        self.url(&self.internal.advertised_address(self.internal.port.unwrap_or(self.peer_port)))
     }
 
-    /// What a node is called.
+    /// Returns the node's name, which is its advertised HTTP address.
     fn name(&self) -> String {
         match self.internal_http_port {
-            Some(port) => self.internal.told(port),
-            None => self.external.told(self.external.port.unwrap_or(self.http_port)),
+            Some(port) => self.internal.advertised_address(port),
+            None => self.external.advertised_address(self.external.port.unwrap_or(self.http_port)),
         }
     }
 
     fn config(&self) -> Result<ServerConfig, ConfigError> {
-        if self.accounts.as_ref().is_some_and(|accounts| !accounts.are_possible()) {
+        if self.accounts.as_ref().is_some_and(|accounts| !accounts.are_valid()) {
             return Err(ConfigError::FirstPasswords);
         }
         let mut config = ServerConfig::new(self.name());
-        let (mut listened, mut told) = (
-            vec![self.external.listened(self.http_port)],
-            vec![self.external.told(self.external.port.unwrap_or(self.http_port))],
+        let (mut listen_addresses, mut advertised_addresses) = (
+            vec![self.external.listen_address(self.http_port)],
+            vec![self.external.advertised_address(self.external.port.unwrap_or(self.http_port))],
         );
         if let Some(port) = self.internal_http_port {
-            listened.push(self.internal.listened(port));
-            told.push(self.internal.told(port));
+            listen_addresses.push(self.internal.listen_address(port));
+            advertised_addresses.push(self.internal.advertised_address(port));
         }
         let urls = |addresses: Vec<String>| addresses.into_iter().map(|address| self.url(&address));
-        let of_tcp = self.tcp_port.map(|port| format!("{}{}", crate::TCP_URL, self.external.told(port)));
+        let tcp_url = self.tcp_port.map(|port| format!("{}{}", crate::TCP_URL, self.external.advertised_address(port)));
         if let Some(certificates) = &self.certificates {
-            config.client_tls = certificates.of_clients();
-            config.peer_tls = certificates.of_nodes()?;
+            config.client_tls = certificates.client_tls();
+            config.peer_tls = certificates.peer_tls()?;
         }
-        config.listen_client_urls = urls(listened).collect();
-        config.listen_peer_urls = vec![self.url(&self.internal.listened(self.peer_port))];
+        config.listen_client_urls = urls(listen_addresses).collect();
+        config.listen_peer_urls = vec![self.url(&self.internal.listen_address(self.peer_port))];
         config.console = self.console.clone();
         config.traces = self.traces.clone();
         config.member.data_dir = self.data_dir.clone();
@@ -255,13 +272,13 @@ impl Settings {
         config.member.learners_max = LEARNERS_MAX;
         config.member.force_new_cluster = self.force_new_cluster;
         config.member.request_bytes_max =
-            self.append_bytes_max.saturating_add(BESIDE_EVENTS_BYTES).min(COMMAND_BYTES_MAX);
+            self.append_bytes_max.saturating_add(APPEND_OVERHEAD_BYTES).min(COMMAND_BYTES_MAX);
         config.member.join_policy = if self.certificates.is_some() { JoinPolicy::Authenticated } else { JoinPolicy::Anyone };
         let advertised = self.external.host.iter().chain(&self.internal.host);
         config.clients.web.hosts = advertised.chain(&self.hosts).cloned().collect();
-        // Ports that the system chooses are told once they are known.
+        // Ports chosen by the operating system are advertised after they are bound.
         if self.http_port != 0 {
-            let advertised = urls(told).chain(of_tcp).chain(crate::priority_url(self.priority));
+            let advertised = urls(advertised_addresses).chain(tcp_url).chain(crate::priority_url(self.priority));
             config.advertise_client_urls = Some(advertised.collect());
         }
         if self.peer_port != 0 {
@@ -270,16 +287,19 @@ impl Settings {
         Ok(config)
     }
 
-    /// Checks everything that can be checked without opening a socket or changing a file.
+    /// Validates the settings without opening a socket or modifying a file.
+    ///
+    /// # Errors
+    /// Returns a [`ConfigError`] that names the invalid setting. Correct it and try again.
     pub fn check(&self) -> Result<(), ConfigError> {
         self.config()?.check().map(|_| ())
     }
 
-    fn face(&self) -> crate::Config {
+    fn api_config(&self) -> crate::Config {
         crate::Config {
             event_bytes_max: self.event_bytes_max,
             append_bytes_max: self.append_bytes_max,
-            asks: self.accounts.is_some(),
+            requires_auth: self.accounts.is_some(),
             has_tls: self.certificates.is_some(),
             anonymous_streams: self.anonymous_streams,
             projections: self.projections.clone(),
@@ -289,127 +309,134 @@ impl Settings {
     }
 }
 
-/// Starts a node: finds its cluster where it has no data, opens its data, binds its ports. Returns before a leader is known. Whoever
-/// does not want to wait for the other nodes any more drops the future.
+/// Starts a node: discovers its cluster if it has no data, opens its data and binds its ports.
+///
+/// Returns before a leader is known. Discovery waits indefinitely for the other nodes; drop the future to
+/// cancel it.
+///
+/// # Errors
+/// Returns a [`StartError`] if the settings are invalid, discovery or the join fails, the data directory
+/// cannot be used, or a port cannot be bound. Fix the cause named in the message and call it again.
 pub async fn start(settings: &Settings, shared: SharedApis) -> Result<Server, StartError> {
     let server = start_member(settings, shared).await?;
-    pledge::keep(settings.data_dir.as_deref(), None)?;
+    bootstrap_vote::store(settings.data_dir.as_deref(), None)?;
     if let Some(accounts) = settings.accounts.clone() {
-        tokio::spawn(crate::found_accounts(server.handle(), accounts));
+        tokio::spawn(crate::bootstrap_accounts(server.handle(), accounts));
     }
     Ok(server)
 }
 
 async fn start_member(settings: &Settings, shared: SharedApis) -> Result<Server, StartError> {
     let config = settings.config().map_err(server::StartError::from)?;
-    let plan = config.check().map_err(server::StartError::from)?;
+    let validated = config.check().map_err(server::StartError::from)?;
     let Some(seeds) = settings.seeds.as_ref().filter(|_| !config.has_data() && !settings.force_new_cluster)
     else {
-        // A founding that was cut short goes on with the same ones.
-        let config = match pledge::read(settings.data_dir.as_deref())? {
-            Some(pledge) if config.has_data() => {
-                ServerConfig { founding_peer_urls: pledge.founders.into_iter().collect(), ..config }
+        // An interrupted bootstrap resumes with the same initial members.
+        let config = match bootstrap_vote::read(settings.data_dir.as_deref())? {
+            Some(vote) if config.has_data() => {
+                ServerConfig { founding_peer_urls: vote.founders.into_iter().collect(), ..config }
             }
             _ => config,
         };
         return settings.compose(config, shared).await;
     };
-    let found = gossip::find(settings, seeds, &plan).await?;
-    let members = match found {
-        gossip::Found::Founders(peers) => {
-            tracing::info!(?peers, "the nodes of the cluster found each other");
+    let discovered = gossip::discover_cluster(settings, seeds, &validated).await?;
+    let members = match discovered {
+        gossip::DiscoveredCluster::New(peers) => {
+            tracing::info!(?peers, "discovered the initial nodes of the cluster");
             let config = ServerConfig { founding_peer_urls: peers.into_iter().collect(), ..config };
             return settings.compose(config, shared).await;
         }
-        gossip::Found::Members(members) => members,
+        gossip::DiscoveredCluster::Running(members) => members,
     };
-    tracing::info!(?members, "found a cluster that serves");
-    pledge::keep(settings.data_dir.as_deref(), None)?;
-    let mut joining = std::pin::pin!(enter(settings, config, &members, shared));
-    if let Ok(joined) = tokio::time::timeout(JOIN_PATIENCE / 6, &mut joining).await {
+    tracing::info!(?members, "discovered a running cluster");
+    bootstrap_vote::store(settings.data_dir.as_deref(), None)?;
+    let mut joining = std::pin::pin!(join_running_cluster(settings, config, &members, shared));
+    if let Ok(joined) = tokio::time::timeout(JOIN_TIMEOUT / 6, &mut joining).await {
         return joined;
     }
     tracing::warn!(
-        "this node was not let in yet: that takes a majority of the cluster. Where one has lost its data for good, start a node \
-         that has them once with --force-new-cluster"
+        "this node has not been admitted yet; joining requires a quorum. If a majority of the nodes has \
+         permanently lost its data, start a node that still has its data once with --force-new-cluster"
     );
     joining.await
 }
 
-/// Becomes one of a cluster that serves.
-async fn enter(
+/// Starts the node as a member of a running cluster.
+async fn join_running_cluster(
     settings: &Settings,
     mut config: ServerConfig,
     members: &BTreeSet<String>,
     shared: SharedApis,
 ) -> Result<Server, StartError> {
-    let own = settings.peer_url();
-    // One that founded it and comes late is a member already.
-    if members.contains(&own) && !settings.read_only {
-        let mut late =
+    let own_url = settings.peer_url();
+    // An initial member that starts late is already in the member list.
+    if members.contains(&own_url) && !settings.read_only {
+        let mut as_initial_member =
             ServerConfig { founding_peer_urls: members.iter().cloned().collect(), ..config.clone() };
-        late.member.initial_state = InitialState::Existing;
-        match settings.compose(late, shared).await {
+        as_initial_member.member.initial_state = InitialState::Existing;
+        match settings.compose(as_initial_member, shared).await {
             Err(StartError::Server(server::StartError::Member(
                 quorate_member::StartError::Wiped { .. } | quorate_member::StartError::NotAdded { .. },
             ))) => {}
             other => return other,
         }
     }
-    let join = JoinConfig::new(members.iter().filter(|url| **url != own).cloned());
-    let join = JoinConfig { auto_promote: !settings.read_only, timeout: JOIN_PATIENCE, ..join };
+    let join = JoinConfig::new(members.iter().filter(|url| **url != own_url).cloned());
+    let join = JoinConfig { auto_promote: !settings.read_only, timeout: JOIN_TIMEOUT, ..join };
     config.member.join = Some(join);
     settings.compose(config, shared).await
 }
 
 impl Settings {
     async fn compose(&self, config: ServerConfig, shared: SharedApis) -> Result<Server, StartError> {
-        let (face, tcp) = (self.face(), self.tcp_port.map(|port| self.external.listened(port)));
-        let starting = tokio::task::spawn_blocking(move || compose_now(&config, face, tcp, shared));
+        let (api_config, tcp) = (self.api_config(), self.tcp_port.map(|port| self.external.listen_address(port)));
+        let starting = tokio::task::spawn_blocking(move || compose_blocking(&config, api_config, tcp, shared));
         Ok(starting.await.map_err(|_| StartError::Thread)??)
     }
 }
 
-/// `tcp`: where clients of the first generations are listened for.
-fn compose_now(
+/// Assembles and starts the server, blocking the calling thread. `tcp` is the listen address for the legacy
+/// TCP protocol.
+fn compose_blocking(
     config: &ServerConfig,
-    face: crate::Config,
+    api_config: crate::Config,
     tcp: Option<String>,
     shared: SharedApis,
 ) -> Result<Server, server::StartError> {
-    let plan = config.check()?;
-    let client_tls = tls::client(&plan).map_err(ConfigError::from)?;
-    let peer_tls = tls::peers(&plan).map_err(ConfigError::from)?;
-    let member = plan.member(peer_tls);
-    let faces = Faces::default();
-    let mut listen = listen_config(&plan, client_tls.as_ref(), &faces);
-    let exporter = Exporter::of(&plan)?;
-    let face = crate::Config {
-        bodies: plan.bodies.clone(),
+    let validated = config.check()?;
+    let client_tls = tls::client(&validated).map_err(ConfigError::from)?;
+    let peer_tls = tls::peers(&validated).map_err(ConfigError::from)?;
+    let member = validated.member(peer_tls);
+    let apis = Faces::default();
+    let mut listen = listen_config(&validated, client_tls.as_ref(), &apis);
+    let exporter = Exporter::of(&validated)?;
+    let api_config = crate::Config {
+        bodies: validated.bodies.clone(),
         traces: exporter.as_ref().map(Exporter::traces),
-        ..face
+        ..api_config
     };
-    let spoken = Spoken::default();
+    let tcp_protocol = Spoken::default();
     if let Some(addr) = tcp {
-        let bad = |reason| ConfigError::Url { setting: "ext-tcp-port", text: addr.clone(), reason };
-        let place = Url::parse(&format!("http://{addr}")).and_then(|url| url.place()).map_err(bad)?;
-        let port = ListenPort::plain(place, Faces::default());
-        listen.ports.push(ListenPort { spoken: Some(spoken.clone()), tls: client_tls.clone(), ..port });
+        let invalid_url = |reason| ConfigError::Url { setting: "ext-tcp-port", text: addr.clone(), reason };
+        let listen_address = Url::parse(&format!("http://{addr}")).and_then(|url| url.place()).map_err(invalid_url)?;
+        let port = ListenPort::plain(listen_address, Faces::default());
+        listen.ports.push(ListenPort { spoken: Some(tcp_protocol.clone()), tls: client_tls.clone(), ..port });
     }
-    let shows =
-        Box::new(NodePorts { plan: plan.clone(), face, faces, spoken, local: Faces::default(), shared });
-    listen.local = shows.local.clone();
+    let api_binder =
+        Box::new(NodePorts { validated: validated.clone(), api_config, apis, tcp_protocol, local: Faces::default(), shared });
+    listen.local = api_binder.local.clone();
     Server::compose(Composition { plan, member, listen, shows, exporter, shared })
 }
 
-/// The HTTP ports of a node.
+/// Binds the APIs of a node's ports to its member.
 struct NodePorts {
-    plan: Plan,
-    face: crate::Config,
-    faces: Faces,
-    /// What the port for older clients speaks.
-    spoken: Spoken,
-    /// What this program itself sees.
+    validated: Plan,
+    api_config: crate::Config,
+    apis: Faces,
+    /// The protocol served on the legacy TCP port.
+    tcp_protocol: Spoken,
+    /// The APIs served to in-process clients.
     local: Faces,
     shared: SharedApis,
 }
@@ -417,26 +444,27 @@ struct NodePorts {
 impl Shows for NodePorts {
     fn show(&self, member: &RunningMember) -> Result<(), server::StartError> {
         let handle = member.handle();
-        self.local.replace(self.shared.in_process_apis(&handle, &self.plan));
+        self.local.replace(self.shared.in_process_apis(&handle, &self.validated));
         let backups =
-            BackupApi::new(handle.clone(), backup::Config { requires_auth: self.face.asks, accepts_certificates: true });
-        let face = Arc::new(EventStore::new(handle, self.face.clone()));
-        self.spoken.replace(face.tcp());
-        let guarded = |face: Arc<dyn Face>| -> Arc<dyn Face> {
-            let names = self.plan.config.clients.web.hosts.clone();
-            if self.face.has_tls { face } else { Arc::new(ByOwnNames { face, names }) }
+            BackupApi::new(handle.clone(), backup::Config { requires_auth: self.api_config.requires_auth, accepts_certificates: true });
+        let api = Arc::new(EventStore::new(handle, self.api_config.clone()));
+        self.tcp_protocol.replace(api.tcp());
+        let with_host_check = |api: Arc<dyn Face>| -> Arc<dyn Face> {
+            let names = self.validated.config.clients.web.hosts.clone();
+            if self.api_config.has_tls { api } else { Arc::new(ByOwnNames { face, names }) }
         };
-        self.faces.replace(vec![guarded(Arc::new(backups)), guarded(face)]);
+        self.apis.replace(vec![with_host_check(Arc::new(backups)), with_host_check(api)]);
         Ok(())
     }
 }
 
-/// The same interface on a port of a member that has others, too. `nodes`: where clients find it at all members, by their names.
+/// Returns a port that serves the Event Store API, for adding to a member that also serves other APIs.
+/// `nodes` gives, for each member name, the address at which clients reach this API.
 #[must_use]
 pub fn port(
     urls: impl IntoIterator<Item = impl Into<String>>,
-    nodes: Vec<Node>,
-    projections: Option<Projections>,
+    nodes: Vec<NodeAddress>,
+    projections: Option<ProjectionsConfig>,
 ) -> FacePort {
     FacePort::new("eventstore-port", urls, move |handle, bodies| {
         let config = crate::Config {
@@ -445,7 +473,7 @@ pub fn port(
             projections: projections.clone(),
             ..crate::Config::default()
         };
-        let face: Arc<dyn Face> = Arc::new(EventStore::new(handle.clone(), config));
+        let api: Arc<dyn Face> = Arc::new(EventStore::new(handle.clone(), config));
         ByOwnNames { face, names: nodes.iter().map(|node| node.host.clone()).collect() }
     })
 }
@@ -461,22 +489,22 @@ mod tests {
     const NO_SHARED_APIS: SharedApis = SharedApis { in_process: None, console: None };
 
     #[test]
-    fn a_node_is_called_by_where_the_others_find_it() {
-        let page = Settings { internal_http_port: Some(1113), http_port: 1114, ..Settings::in_memory() };
-        assert_eq!(page.name(), "127.0.0.1:1113");
-        let external = Network { host: Some("node1".to_owned()), ..Network::new("0.0.0.0") };
-        let later = Settings { external, ..Settings::in_memory() };
-        assert_eq!(later.name(), "node1:2113");
-        assert!(later.check().is_ok());
+    fn node_is_named_after_its_advertised_address() {
+        let with_internal_port = Settings { internal_http_port: Some(1113), http_port: 1114, ..Settings::in_memory() };
+        assert_eq!(with_internal_port.name(), "127.0.0.1:1113");
+        let external = NetworkAddress { host: Some("node1".to_owned()), ..NetworkAddress::new("0.0.0.0") };
+        let with_advertised_host = Settings { external, ..Settings::in_memory() };
+        assert_eq!(with_advertised_host.name(), "node1:2113");
+        assert!(with_advertised_host.check().is_ok());
     }
 
-    /// One CA may sign for nodes and for clients.
+    /// The same CA may sign both node and client certificates.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_clients_certificate_makes_nobody_a_node() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let ca = quorate_interop::Ca::new(folder.path(), "ca");
+    async fn client_certificate_is_rejected_on_the_peer_port() {
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
+        let ca = quorate_interop::Ca::new(dir.path(), "ca");
         let certificates = |name: &str| {
-            let (cert_file, key_file) = ca.sign(folder.path(), name);
+            let (cert_file, key_file) = ca.sign(dir.path(), name);
             let node_common_name = Some("node".to_owned());
             Certificates { cert_file, key_file, trusted_ca: ca.file.clone(), node_common_name }
         };
@@ -484,61 +512,63 @@ mod tests {
         let certified = Some(certificates("node"));
         let settings = Settings { peer_port, http_port: 0, certificates: certified, ..Settings::in_memory() };
         let node = start(&settings, NO_SHARED_APIS).await.expect("started");
-        let refusal = async |name: &str| {
-            let settings = certificates(name).of_nodes().expect("files that can be read");
-            let identity = settings.identity(Port::Peer, None, &[]).expect("a certificate");
-            let connector = Connector::new(Port::Peer, &settings, identity.as_ref(), &[]).expect("a CA");
+        let rejection = async |name: &str| {
+            let settings = certificates(name).peer_tls().expect("the certificate files are readable");
+            let identity = settings.identity(Port::Peer, None, &[]).expect("the certificate is valid");
+            let connector = Connector::new(Port::Peer, &settings, identity.as_ref(), &[]).expect("the CA is valid");
             let stream = TcpStream::connect(("127.0.0.1", peer_port)).await.expect("the port is open");
             let stream = connector.connect("127.0.0.1", stream, Duration::from_secs(30)).await;
-            let mut stream = stream.expect("the other side is a node");
-            // It makes no sense, but only who was let in gets so far that it is looked at.
+            let mut stream = stream.expect("the server presents a node certificate");
+            // The bytes are not a valid handshake, but only a connection that passed TLS authentication gets
+            // far enough for them to be read.
             let _ = stream.write_all(&[0; 64]).await;
-            let answer = stream.read(&mut [0; 64]).await;
-            answer.err().and_then(|error| connector.explain(&error))
+            let response = stream.read(&mut [0; 64]).await;
+            response.err().and_then(|error| connector.explain(&error))
         };
-        assert_eq!(refusal("node").await, None);
-        assert!(refusal("somebody").await.is_some());
+        assert_eq!(rejection("node").await, None);
+        assert!(rejection("somebody").await.is_some());
         node.shutdown().await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_node_that_starts_again_stands_by_its_pledge() {
-        let (folder, port) = (tempfile::tempdir().expect("a folder"), quorate_interop::free_ports(3));
-        let seeds = Some(Seeds::Listed(vec![format!("127.0.0.1:{}", port + 2)]));
+    async fn restarted_node_keeps_its_bootstrap_vote() {
+        let (dir, port) = (tempfile::tempdir().expect("a temporary directory can be created"), quorate_interop::free_ports(3));
+        let seeds = Some(GossipSeeds::Listed(vec![format!("127.0.0.1:{}", port + 2)]));
         let settings = Settings {
             http_port: port,
             peer_port: port + 1,
             cluster_size: 3,
             seeds,
-            ..Settings::new(folder.path())
+            ..Settings::new(dir.path())
         };
         let proposer = "http://proposer:1".to_owned();
-        let pledged = crate::founding::Pledge {
+        let vote = crate::bootstrap::BootstrapVote {
             founders: [proposer.clone(), settings.peer_url()].into(),
             proposer,
             id: 7,
         };
-        pledge::keep(Some(folder.path()), Some(&pledged)).expect("kept");
+        bootstrap_vote::store(Some(dir.path()), Some(&vote)).expect("kept");
         let starting = tokio::spawn(async move { start(&settings, NO_SHARED_APIS).await.map(drop) });
-        let told = || quorate_interop::http_get(&format!("127.0.0.1:{port}"), crate::founding::PATH);
-        quorate_interop::wait_until("an answer", || told().is_ok()).expect("it answers");
-        let known: crate::founding::Known =
-            serde_json::from_str(&told().expect("an answer").1).expect("JSON");
-        assert_eq!((known.pledge, known.cluster), (Some(pledged), None));
+        let fetch_status = || quorate_interop::http_get(&format!("127.0.0.1:{port}"), crate::bootstrap::PATH);
+        quorate_interop::wait_until("a gossip response", || fetch_status().is_ok()).expect("the node responds");
+        let status: crate::bootstrap::BootstrapState =
+            serde_json::from_str(&fetch_status().expect("the node responds").1).expect("JSON");
+        assert_eq!((status.pledge, status.cluster), (Some(vote), None));
         starting.abort();
     }
 
-    /// Three nodes that are told of each other alone; one that lost its memory comes back, and a fourth one joins.
+    /// Three nodes bootstrap knowing only each other's addresses. Then one restarts without its data, and a
+    /// fourth joins.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn nodes_find_each_other_and_come_back_without_memory() {
+    async fn nodes_discover_each_other_and_rejoin_after_losing_their_data() {
         let first = quorate_interop::free_ports(12);
-        let port = |number: u16, which: u16| first + number * 3 + which;
+        let port = |number: u16, offset: u16| first + number * 3 + offset;
         let settings = |number: u16| Settings {
             peer_port: port(number, 0),
             internal_http_port: Some(port(number, 1)),
             http_port: port(number, 2),
             cluster_size: 3,
-            seeds: Some(Seeds::Listed(
+            seeds: Some(GossipSeeds::Listed(
                 (0..3)
                     .filter(|other| *other != number)
                     .map(|other| format!("127.0.0.1:{}", port(other, 1)))
@@ -556,17 +586,17 @@ mod tests {
         );
         let mut nodes = vec![one.expect("started"), two.expect("started"), three.expect("started")];
         for node in &nodes {
-            node.ready().await.expect("it serves");
+            node.ready().await.expect("the node becomes ready");
         }
         assert_eq!(nodes[0].cluster_id(), nodes[2].cluster_id());
-        // Two may have founded it without the third.
+        // Two nodes may have bootstrapped the cluster without the third.
         let voters = || nodes[0].handle().members().iter().filter(|member| !member.is_learner).count();
-        quorate_interop::wait_until("three voters", || voters() == 3).expect("all vote");
+        quorate_interop::wait_until("three voters", || voters() == 3).expect("all nodes become voters");
         let before = nodes[2].member_id();
         nodes.pop().expect("three").shutdown().await;
         for number in [2, 3] {
             let node = start(&all[number], NO_SHARED_APIS).await.expect("started");
-            node.ready().await.expect("it serves");
+            node.ready().await.expect("the node becomes ready");
             assert_eq!(node.cluster_id(), nodes[0].cluster_id());
             assert_ne!(node.member_id(), before);
             nodes.push(node);

@@ -1,105 +1,107 @@
-//! The options of all generations, and what each does here.
+//! The options of all Event Store versions, and how Quorate treats each of them.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ValueKind {
     Bool,
     Number,
     Text,
 }
 
-/// What an option does here.
+/// How Quorate treats an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Effect {
-    Used,
-    /// Accepted, and said to mean nothing.
-    Nothing(&'static str),
-    /// Where it is given, the node does not start.
-    Refused(&'static str),
+pub(super) enum OptionSupport {
+    Supported,
+    /// The option is accepted, and a warning with this reason says that it has no effect.
+    Ignored(&'static str),
+    /// The node does not start if the option is set. The string says what to do instead.
+    Rejected(&'static str),
 }
 
-pub(super) struct Row {
-    /// The name that it has in errors and on the page, then all others.
+/// The definition of one option.
+pub(super) struct OptionSpec {
+    /// The canonical name, used in errors and help, followed by its aliases.
     pub names: &'static [&'static str],
-    pub kind: Kind,
+    pub kind: ValueKind,
     pub default: &'static str,
-    pub effect: Effect,
+    pub support: OptionSupport,
     pub help: &'static str,
 }
 
-const fn used(names: &'static [&'static str], kind: Kind, default: &'static str, help: &'static str) -> Row {
-    Row { names, kind, default, effect: Effect::Used, help }
+const fn supported(names: &'static [&'static str], kind: ValueKind, default: &'static str, help: &'static str) -> OptionSpec {
+    OptionSpec { names, kind, default, support: OptionSupport::Supported, help }
 }
 
-const fn nothing(names: &'static [&'static str], kind: Kind, why: &'static str) -> Row {
-    Row { names, kind, default: "", effect: Effect::Nothing(why), help: "" }
+const fn ignored(names: &'static [&'static str], kind: ValueKind, reason: &'static str) -> OptionSpec {
+    OptionSpec { names, kind, default: "", support: OptionSupport::Ignored(reason), help: "" }
 }
 
-const fn refused(names: &'static [&'static str], why: &'static str) -> Row {
-    Row { names, kind: Kind::Text, default: "", effect: Effect::Refused(why), help: "" }
+const fn rejected(names: &'static [&'static str], reason: &'static str) -> OptionSpec {
+    OptionSpec { names, kind: ValueKind::Text, default: "", support: OptionSupport::Rejected(reason), help: "" }
 }
 
-const OWN_KEYS: &str = "certificate and key are PEM files without a password: --certificate-file and --certificate-private-key-file";
-const BY_ITSELF: &str = "memory and threads follow what there is to do";
-const ELECTIONS: &str = "the nodes elect and replicate by Raft, with times of their own";
-const SPACE: &str = "nothing has to be scavenged";
+const PEM_ONLY: &str = "the certificate and key must be PEM files without a password; use --certificate-file and \
+     --certificate-private-key-file";
+const AUTO_SIZED: &str = "memory and threads are sized automatically";
+const USES_RAFT: &str = "elections and replication use Raft, which has its own timing";
+const NO_SCAVENGING: &str = "no scavenging is needed";
 
-pub(super) static ROWS: &[Row] = &[
-    used(&["Config"], Kind::Text, "", "A file of YAML with more options"),
-    used(&["Db"], Kind::Text, "data", "Folder for data"),
-    used(
+pub(super) static OPTIONS: &[OptionSpec] = &[
+    supported(&["Config"], ValueKind::Text, "", "YAML file with additional options"),
+    supported(&["Db"], ValueKind::Text, "data", "Data directory"),
+    supported(
         &["MemDb"],
-        Kind::Bool,
+        ValueKind::Bool,
         "false",
-        "Keep everything in memory. Started again, the node gets its data from the others",
+        "Keep all data in memory. After a restart, the node fetches its data from the other nodes",
     ),
-    used(&["Log"], Kind::Text, "", "Folder for the log, which goes to standard output besides"),
-    used(&["DisableLogFile"], Kind::Bool, "false", "Write no log to that folder"),
-    used(&["LogLevel"], Kind::Text, "Information", "Verbose, Debug, Information, Warning, Error or Fatal"),
-    used(&["IntIp", "ReplicationIp"], Kind::Text, "127.0.0.1", "Address on the network of the nodes"),
-    used(&["ExtIp", "NodeIp"], Kind::Text, "127.0.0.1", "Address for clients"),
-    used(
+    supported(&["Log"], ValueKind::Text, "", "Directory for the log file. The log is also written to standard output"),
+    supported(&["DisableLogFile"], ValueKind::Bool, "false", "Do not write a log file"),
+    supported(&["LogLevel"], ValueKind::Text, "Information", "Verbose, Debug, Information, Warning, Error or Fatal"),
+    supported(&["IntIp", "ReplicationIp"], ValueKind::Text, "127.0.0.1", "IP address to listen on for the other nodes"),
+    supported(&["ExtIp", "NodeIp"], ValueKind::Text, "127.0.0.1", "IP address to listen on for clients"),
+    supported(
         &["IntTcpPort", "ReplicationPort", "ReplicationTcpPort"],
-        Kind::Number,
+        ValueKind::Number,
         "1112",
         "Port for the other nodes",
     ),
-    used(
+    supported(
         &["IntHttpPort"],
-        Kind::Number,
+        ValueKind::Number,
         "",
-        "A port on the network of the nodes that serves what the one for clients does",
+        "Port on the internal network that serves the same API as the client port",
     ),
-    used(
+    supported(
         &["ExtTcpPort", "NodeTcpPort"],
-        Kind::Number,
+        ValueKind::Number,
         "",
-        "Port for clients of the first generations, which speak TCP without HTTP",
+        "Port for legacy clients that use the TCP protocol",
     ),
-    used(
+    supported(
         &["ExtHttpPort", "HttpPort", "NodePort"],
-        Kind::Number,
+        ValueKind::Number,
         "2113",
-        "Port for clients, by HTTP and gRPC",
+        "Port for HTTP and gRPC clients",
     ),
-    used(
+    supported(
         &["IntHostAdvertiseAs", "IntIpAdvertiseAs", "ReplicationHostAdvertiseAs"],
-        Kind::Text,
+        ValueKind::Text,
         "",
-        "Where the other nodes reach this one, if not at its own address",
+        "Host advertised to the other nodes, if it differs from the listen address",
     ),
-    used(
+    supported(
         &["ExtHostAdvertiseAs", "ExtIpAdvertiseAs", "NodeHostAdvertiseAs", "AdvertiseHostToClientAs"],
-        Kind::Text,
+        ValueKind::Text,
         "",
-        "Where clients reach this node, if not at its own address",
+        "Host advertised to clients, if it differs from the listen address",
     ),
-    used(
+    supported(
         &["IntTcpPortAdvertiseAs", "ReplicationTcpPortAdvertiseAs"],
-        Kind::Number,
+        ValueKind::Number,
         "",
-        "The same of the port for nodes",
+        "Port advertised to the other nodes, if it differs from the listen port",
     ),
-    used(
+    supported(
         &[
             "ExtHttpPortAdvertiseAs",
             "HttpPortAdvertiseAs",
@@ -107,125 +109,128 @@ pub(super) static ROWS: &[Row] = &[
             "AdvertiseHttpPortToClientAs",
             "AdvertiseNodePortToClientAs",
         ],
-        Kind::Number,
+        ValueKind::Number,
         "",
-        "The same of the port for clients",
+        "Port advertised to clients, if it differs from the listen port",
     ),
-    used(&["ClusterSize"], Kind::Number, "1", "Nodes of a new cluster: a majority of them founds it"),
-    used(&["GossipSeed"], Kind::Text, "", "HTTP addresses of all other nodes, HOST:PORT separated by commas"),
-    used(
+    supported(&["ClusterSize"], ValueKind::Number, "1", "Number of nodes in a new cluster. A majority of them is required to bootstrap it"),
+    supported(&["GossipSeed"], ValueKind::Text, "", "HTTP addresses of all other nodes, as comma-separated HOST:PORT"),
+    supported(
         &["DiscoverViaDns"],
-        Kind::Bool,
+        ValueKind::Bool,
         "true",
-        "Find the nodes by --cluster-dns, where there is no --gossip-seed",
+        "Discover the nodes through --cluster-dns if --gossip-seed is not set",
     ),
-    used(
+    supported(
         &["ClusterDns"],
-        Kind::Text,
+        ValueKind::Text,
         "",
-        "A name that leads to the addresses of all nodes, or, where it begins with _, to SRV records",
+        "DNS name that resolves to all nodes. A name that begins with _ is looked up as SRV records",
     ),
-    used(&["ClusterGossipPort"], Kind::Number, "2113", "HTTP port of the nodes behind that name"),
-    used(
+    supported(&["ClusterGossipPort"], ValueKind::Number, "2113", "HTTP port of the nodes found through --cluster-dns"),
+    supported(
         &["GossipIntervalMs"],
-        Kind::Number,
+        ValueKind::Number,
         "500",
-        "Between two questions to the other nodes, until there is a cluster",
+        "Milliseconds between polls of the other nodes, until a cluster exists",
     ),
-    used(&["ReadOnlyReplica"], Kind::Bool, "false", "Join as a copy that never votes nor leads"),
-    used(&["Console"], Kind::Text, "", quorate_server::settings::CONSOLE_HELP),
-    used(
+    supported(&["ReadOnlyReplica"], ValueKind::Bool, "false", "Join as a read-only replica, which never votes or leads"),
+    supported(&["Console"], ValueKind::Text, "", quorate_server::settings::CONSOLE_HELP),
+    supported(
         &["HostWhitelist"],
-        Kind::Text,
+        ValueKind::Text,
         "",
-        "More names by which browsers may call a node without TLS, with commas",
+        "Additional host names that browsers may use to reach a node without TLS, comma-separated",
     ),
-    used(&["NodePriority"], Kind::Number, "0", "The node of the greatest one leads, while it can"),
-    used(
+    supported(&["NodePriority"], ValueKind::Number, "0", "Leader election priority. The available node with the highest priority leads"),
+    supported(
         &["ForceNewCluster"],
-        Kind::Bool,
+        ValueKind::Bool,
         "false",
-        "For one start, where a majority is lost for good: go on alone with what this node has",
+        "Force a single-node cluster from this node's data. Use it for one start after a majority is \
+         permanently lost",
     ),
-    used(&["MaxAppendEventSize"], Kind::Number, "16777216", "Bytes that one event may have"),
-    used(&["MaxAppendSize"], Kind::Number, "268435456", "Bytes that the events of one append may have"),
-    used(
+    supported(&["MaxAppendEventSize"], ValueKind::Number, "16777216", "Maximum size of one event, in bytes"),
+    supported(&["MaxAppendSize"], ValueKind::Number, "268435456", "Maximum total size of the events in one append, in bytes"),
+    supported(
         &["CertificateFile"],
-        Kind::Text,
+        ValueKind::Text,
         "",
-        "PEM file with the node's certificate: its ports have TLS then, and nodes know each other by certificates",
+        "PEM file with the node's certificate. Enables TLS on all ports and certificate authentication \
+         between nodes",
     ),
-    used(&["CertificatePrivateKeyFile"], Kind::Text, "", "PEM file with the key of that certificate"),
-    used(
+    supported(&["CertificatePrivateKeyFile"], ValueKind::Text, "", "PEM file with the certificate's private key"),
+    supported(
         &["TrustedRootCertificatesPath"],
-        Kind::Text,
+        ValueKind::Text,
         "",
-        "Folder with the certificates of the CA that signs those of the nodes",
+        "Directory with the CA certificates that sign the nodes' certificates",
     ),
-    used(
+    supported(
         &["CertificateReservedNodeCommonName"],
-        Kind::Text,
+        ValueKind::Text,
         "",
-        "Common name of the nodes' certificates, if not that of the node's own",
+        "Common name of the nodes' certificates. Defaults to that of this node's certificate",
     ),
-    used(
+    supported(
         &["Insecure"],
-        Kind::Bool,
+        ValueKind::Bool,
         "false",
-        "No certificates, and clients are not asked who they are; without it a warning says so",
+        "Run without TLS and authentication, and suppress the warning about it",
     ),
-    used(
+    supported(
         &["DisableTls"],
-        Kind::Bool,
+        ValueKind::Bool,
         "false",
-        "Ask clients who they are on ports without certificates: passwords can be read on their way",
+        "Require authentication without TLS. Passwords are then sent in plaintext",
     ),
-    used(
+    supported(
         &["DefaultAdminPassword"],
-        Kind::Text,
+        ValueKind::Text,
         "changeit",
-        "Password that the user admin gets when the cluster is founded; best as a variable",
+        "Initial password of the user admin, set at bootstrap. Prefer the environment variable",
     ),
-    used(&["DefaultOpsPassword"], Kind::Text, "changeit", "The same of the user ops"),
-    used(
+    supported(&["DefaultOpsPassword"], ValueKind::Text, "changeit", "Initial password of the user ops, set at bootstrap"),
+    supported(
         &["AllowAnonymousStreamAccess"],
-        Kind::Bool,
+        ValueKind::Bool,
         "false",
-        "Who does not say who he is may do with streams what everybody may",
+        "Give unauthenticated clients the stream access that is granted to all users",
     ),
-    used(
+    supported(
         &["RunProjections"],
-        Kind::Text,
+        ValueKind::Text,
         "All",
-        "All; with System or None no scripts run. $ce-, $et- and the other lists are always there",
+        "All runs projection scripts; System and None do not. $ce-, $et- and the other virtual streams \
+         always exist",
     ),
-    used(&["ProjectionThreads"], Kind::Number, "3", "Projections that work at a time"),
-    used(
+    supported(&["ProjectionThreads"], ValueKind::Number, "3", "Number of projections that run concurrently"),
+    supported(
         &["ProjectionCompilationTimeout"],
-        Kind::Number,
+        ValueKind::Number,
         "500",
-        "Milliseconds on a processor that a script may take to load",
+        "CPU time limit for loading a script, in milliseconds",
     ),
-    used(
+    supported(
         &["ProjectionExecutionTimeout"],
-        Kind::Number,
+        ValueKind::Number,
         "250",
-        "Milliseconds on a processor that a script may take for one event",
+        "CPU time limit for a script to process one event, in milliseconds",
     ),
-    used(
+    supported(
         &["ProjectionsQueryExpiry"],
-        Kind::Number,
+        ValueKind::Number,
         "5",
-        "Minutes for which a transient projection is kept after its end",
+        "Minutes for which a transient projection is retained after it finishes",
     ),
-    used(&["AllowUnknownOptions"], Kind::Bool, "false", "Go on where an option is not known"),
-    used(&["WhatIf"], Kind::Bool, "false", "Print what the node would be started with, and end"),
-    nothing(
+    supported(&["AllowUnknownOptions"], ValueKind::Bool, "false", "Start even if some options are unknown"),
+    supported(&["WhatIf"], ValueKind::Bool, "false", "Print the effective settings and exit"),
+    ignored(
         &["EnableExternalTcp", "DisableExternalTcpTls", "DisableInternalTcpTls", "SslValidateServer"],
-        Kind::Bool,
-        "--ext-tcp-port serves the older protocol, with TLS where there are certificates",
+        ValueKind::Bool,
+        "--ext-tcp-port serves the legacy protocol, with TLS if certificates are configured",
     ),
-    nothing(
+    ignored(
         &[
             "ExtTcpPortAdvertiseAs",
             "IntHttpPortAdvertiseAs",
@@ -237,11 +242,11 @@ pub(super) static ROWS: &[Row] = &[
             "ExtTcpHeartbeatTimeout",
             "ExtTcpHeartbeatInterval",
         ],
-        Kind::Number,
-        "the port is told as it is, and heartbeats have times of their own",
+        ValueKind::Number,
+        "the listen port is advertised unchanged, and heartbeat timing is not configurable",
     ),
-    nothing(&["StartStandardProjections"], Kind::Bool, "they are always there"),
-    nothing(
+    ignored(&["StartStandardProjections"], ValueKind::Bool, "the standard projections are always available"),
+    ignored(
         &[
             "EnableAtomPubOverHttp",
             "DisableHttpCaching",
@@ -251,21 +256,21 @@ pub(super) static ROWS: &[Row] = &[
             "StatsOnExt",
             "OverrideAnonymousEndpointAccessForGossip",
         ],
-        Kind::Bool,
-        "it is always so",
+        ValueKind::Bool,
+        "this behavior is not configurable",
     ),
-    nothing(
+    ignored(
         &["HttpPrefixes", "IntHttpPrefixes", "ExtHttpPrefixes", "AddInterfacePrefixes"],
-        Kind::Text,
-        "addresses are given by IP and port",
+        ValueKind::Text,
+        "addresses are configured by IP address and port",
     ),
-    nothing(&["MinFlushDelayMs"], Kind::Text, "all that is acknowledged is on the disks of a majority"),
-    nothing(
+    ignored(&["MinFlushDelayMs"], ValueKind::Text, "every acknowledged write is on disk on a majority of the nodes"),
+    ignored(
         &["UnsafeDisableFlushToDisk", "WriteThrough", "Unbuffered"],
-        Kind::Bool,
-        "all that is acknowledged is on the disks of a majority",
+        ValueKind::Bool,
+        "every acknowledged write is on disk on a majority of the nodes",
     ),
-    nothing(
+    ignored(
         &[
             "ChunkSize",
             "DbLogFormat",
@@ -274,10 +279,10 @@ pub(super) static ROWS: &[Row] = &[
             "MaxTruncation",
             "StreamExistenceFilterSize",
         ],
-        Kind::Text,
-        "the data have a format of their own",
+        ValueKind::Text,
+        "Quorate uses its own storage format",
     ),
-    nothing(
+    ignored(
         &[
             "LogConfig",
             "LogConsoleFormat",
@@ -286,21 +291,21 @@ pub(super) static ROWS: &[Row] = &[
             "LogFileRetentionCount",
             "Defines",
         ],
-        Kind::Text,
-        "--log and --log-level say what is written where",
+        ValueKind::Text,
+        "logging is configured with --log and --log-level",
     ),
-    nothing(
+    ignored(
         &["UnsafeAllowSurplusNodes"],
-        Kind::Bool,
-        "a further node joins as one that votes, or with --read-only-replica",
+        ValueKind::Bool,
+        "an additional node joins as a voter, or as a replica with --read-only-replica",
     ),
-    nothing(
+    ignored(
         &["AllowAnonymousEndpointAccess", "DisableFirstLevelHttpAuthorization"],
-        Kind::Bool,
-        "gossip, /info, /ping and /health/live are open; all else is for users",
+        ValueKind::Bool,
+        "gossip, /info, /ping and /health/live are public; all other endpoints require authentication",
     ),
-    nothing(&["PrepareAckCount", "CommitAckCount", "PrepareCount", "CommitCount"], Kind::Number, ELECTIONS),
-    nothing(
+    ignored(&["PrepareAckCount", "CommitAckCount", "PrepareCount", "CommitCount"], ValueKind::Number, USES_RAFT),
+    ignored(
         &[
             "PrepareTimeoutMs",
             "CommitTimeoutMs",
@@ -316,10 +321,10 @@ pub(super) static ROWS: &[Row] = &[
             "ConnectionPendingSendBytesThreshold",
             "ConnectionQueueSizeThreshold",
         ],
-        Kind::Number,
-        ELECTIONS,
+        ValueKind::Number,
+        USES_RAFT,
     ),
-    nothing(
+    ignored(
         &[
             "CachedChunks",
             "MonoMinThreadpoolSize",
@@ -335,15 +340,15 @@ pub(super) static ROWS: &[Row] = &[
             "StreamInfoCacheCapacity",
             "ChunkInitialReaderCount",
         ],
-        Kind::Number,
-        BY_ITSELF,
+        ValueKind::Number,
+        AUTO_SIZED,
     ),
-    nothing(
+    ignored(
         &["StatsStorage"],
-        Kind::Text,
-        "figures are at /stats and /metrics; none are written into streams",
+        ValueKind::Text,
+        "statistics are served at /stats and /metrics, and are never written to streams",
     ),
-    nothing(
+    ignored(
         &[
             "SkipDbVerify",
             "Force",
@@ -363,17 +368,17 @@ pub(super) static ROWS: &[Row] = &[
             "UnsafeIgnoreHardDelete",
             "WriteStatsToDb",
         ],
-        Kind::Bool,
-        "it makes no difference here",
+        ValueKind::Bool,
+        "it does not apply to Quorate",
     ),
-    nothing(&["DisableScavengeMerging", "AlwaysKeepScavenged"], Kind::Bool, SPACE),
-    nothing(
+    ignored(&["DisableScavengeMerging", "AlwaysKeepScavenged"], ValueKind::Bool, NO_SCAVENGING),
+    ignored(
         &["ScavengeHistoryMaxAge", "ScavengeBackendPageSize", "ScavengeBackendCacheSize"],
-        Kind::Number,
-        SPACE,
+        ValueKind::Number,
+        NO_SCAVENGING,
     ),
-    nothing(&["Index"], Kind::Text, "the index lies with the data"),
-    refused(
+    ignored(&["Index"], ValueKind::Text, "the index is stored in the data directory"),
+    rejected(
         &[
             "CertificatePassword",
             "CertificatePrivateKeyPassword",
@@ -386,9 +391,9 @@ pub(super) static ROWS: &[Row] = &[
             "TrustedRootCertificateSubjectName",
             "TrustedRootCertificateThumbprint",
         ],
-        OWN_KEYS,
+        PEM_ONLY,
     ),
-    refused(
+    rejected(
         &[
             "IntSecureTcpPort",
             "ExtSecureTcpPort",
@@ -398,17 +403,17 @@ pub(super) static ROWS: &[Row] = &[
             "UseInternalSsl",
             "DisableInsecureTcp",
         ],
-        "all ports have TLS where there are certificates: --int-tcp-port and --ext-tcp-port, too",
+        "all ports use TLS if certificates are configured, including --int-tcp-port and --ext-tcp-port",
     ),
-    refused(
+    rejected(
         &["GiveUpData"],
-        "start the node with an empty --db: it joins as a new one, and gets its data from the others",
+        "start the node with an empty --db; it joins as a new node and fetches its data from the others",
     ),
-    refused(
+    rejected(
         &["Dev"],
-        "'quorate dev' starts a cluster to try things out with; a node alone needs --mem-db and nothing else",
+        "'quorate dev' starts a development cluster; a single node needs only --mem-db",
     ),
-    refused(
+    rejected(
         &[
             "AuthenticationType",
             "AuthenticationConfig",
@@ -416,6 +421,6 @@ pub(super) static ROWS: &[Row] = &[
             "AuthorizationConfig",
             "EnableTrustedAuth",
         ],
-        "users are those of the cluster itself, and may show a password or a certificate",
+        "only the cluster's built-in users are supported; they authenticate with a password or a certificate",
     ),
 ];

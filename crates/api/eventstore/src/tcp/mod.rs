@@ -1,12 +1,13 @@
-//! What clients of the first generations speak: packages over TCP, each with an id that its answer repeats.
+//! The legacy TCP protocol. Clients exchange packages, each with a correlation ID that the response repeats.
 //!
-//! Facts: the packages `node-eventstore-client` (npm) and `photon-pump` (PyPI). Any node answers everything, so nobody is sent to the
-//! leader. Requests of a connection begin in the order in which they came, and are answered as they are done.
+//! The protocol follows the packages `node-eventstore-client` (npm) and `photon-pump` (PyPI). Every node
+//! serves every request, so clients are never redirected to the leader. The requests of a connection start in
+//! arrival order and are answered in completion order.
 //!
-//! Invariants: what a connection holds is bounded, in packages that are not whole, requests under way and answers that wait; one that is silent
-//! for long ends.
+//! Invariants: a connection's memory use is limited, for incomplete packages, requests in progress and queued
+//! responses alike. A connection that stays silent for too long is closed.
 
-mod following;
+mod subscriptions;
 mod packages;
 mod reading;
 
@@ -29,30 +30,30 @@ use quorate_net::listener::{Connection, Protocol, ServingConnection, Share, Stop
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
-use super::access::{ADMINS, Claim, Need, Right};
-use super::appending::{Appended, Batch, check_name, expected_of, number_of_revision};
-use super::record::{Proposed, shown_id};
-use super::refused::Refused;
-use super::{Call, Shared};
-use following::Follower;
-use packages::{Id, Package, event_id, package, take};
+use super::access::{ADMINS, Credentials, Requirement, StreamPermission};
+use super::appending::{AppendOutcome, AppendBatch, check_name, expected_from_number, number_of_revision};
+use super::record::{ProposedEvent, id_to_wire};
+use super::error::EventStoreError;
+use super::{CallContext, EventStoreState};
+use subscriptions::TcpSubscription;
+use packages::{CorrelationId, Package, event_id, package, decode_package};
 
-/// Requests of one connection that are under way, its subscriptions among them.
-const JOBS_MAX: usize = 1000;
-/// Answers that wait for a slow client.
-const ANSWERS_MAX: usize = 256;
-/// A client is asked for a sign of life so often, and may be silent for so long.
-const HEARTBEAT: Duration = Duration::from_secs(5);
+/// The maximum number of requests in progress per connection, including subscriptions.
+const IN_FLIGHT_REQUESTS_MAX: usize = 1000;
+/// The maximum number of responses queued for a slow client.
+const QUEUED_RESPONSES_MAX: usize = 256;
+/// The interval between heartbeat requests. A client is disconnected after `SILENCE_MAX` without traffic.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Beside the events of a package.
-const BESIDE_EVENTS_BYTES: usize = 64 << 10;
+/// The allowance for the bytes of a package other than its events.
+const PACKAGE_OVERHEAD_BYTES: usize = 64 << 10;
 const TRANSACTIONS_MAX: usize = 100;
-/// As many as a number of JavaScript tells apart.
+/// The number of transaction IDs, limited to the integers that a JavaScript number represents exactly.
 const TRANSACTION_IDS: u128 = 1 << 53;
-/// Of a message that brings no events.
+/// The maximum size of a message that carries no events.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
-/// The commands, by their numbers. An answer has the next one.
+/// The command codes. A response has the code of its request plus one.
 mod command {
     pub const HEARTBEAT_REQUEST: u8 = 0x01;
     pub const HEARTBEAT_RESPONSE: u8 = 0x02;
@@ -69,19 +70,19 @@ mod command {
     pub const READ_ALL_BACKWARD: u8 = 0xB8;
     pub const READ_FILTERED_FORWARD: u8 = 0xBA;
     pub const READ_FILTERED_BACKWARD: u8 = 0xBC;
-    /// The one answer that is not the number behind its request's.
+    /// The only response whose code is not that of its request plus one.
     pub const READ_FILTERED_BACKWARD_COMPLETED: u8 = 0xBE;
     pub const SUBSCRIBE: u8 = 0xC0;
     pub const EVENT_APPEARED: u8 = 0xC2;
     pub const UNSUBSCRIBE: u8 = 0xC3;
     pub const SUBSCRIPTION_DROPPED: u8 = 0xC4;
-    pub const CONNECT_TO_GROUP: u8 = 0xC5;
-    pub const GROUP_EVENT_APPEARED: u8 = 0xC7;
-    pub const CREATE_GROUP: u8 = 0xC8;
-    pub const DELETE_GROUP: u8 = 0xCA;
+    pub const CONNECT_TO_PERSISTENT_SUBSCRIPTION: u8 = 0xC5;
+    pub const PERSISTENT_EVENT_APPEARED: u8 = 0xC7;
+    pub const CREATE_PERSISTENT_SUBSCRIPTION: u8 = 0xC8;
+    pub const DELETE_PERSISTENT_SUBSCRIPTION: u8 = 0xCA;
     pub const ACK: u8 = 0xCC;
     pub const NAK: u8 = 0xCD;
-    pub const UPDATE_GROUP: u8 = 0xCE;
+    pub const UPDATE_PERSISTENT_SUBSCRIPTION: u8 = 0xCE;
     pub const SUBSCRIBE_FILTERED: u8 = 0xD2;
     pub const CHECKPOINT_REACHED: u8 = 0xD3;
     pub const BAD_REQUEST: u8 = 0xF0;
@@ -90,7 +91,7 @@ mod command {
     pub const NOT_AUTHENTICATED: u8 = 0xF4;
     pub const IDENTIFY: u8 = 0xF5;
 
-    /// Of a request, in traces.
+    /// Returns the name of a request for use in traces.
     pub fn name(command: u8) -> &'static str {
         match command {
             AUTHENTICATE => "Authenticate",
@@ -98,72 +99,72 @@ mod command {
             DELETE_STREAM => "DeleteStream",
             TRANSACTION_START..=TRANSACTION_COMMIT => "Transaction",
             READ_EVENT..=READ_FILTERED_BACKWARD => "Read",
-            SUBSCRIBE | SUBSCRIBE_FILTERED | CONNECT_TO_GROUP => "Subscribe",
-            CREATE_GROUP | UPDATE_GROUP | DELETE_GROUP => "ChangeGroup",
+            SUBSCRIBE | SUBSCRIBE_FILTERED | CONNECT_TO_PERSISTENT_SUBSCRIPTION => "Subscribe",
+            CREATE_PERSISTENT_SUBSCRIPTION | UPDATE_PERSISTENT_SUBSCRIPTION | DELETE_PERSISTENT_SUBSCRIPTION => "ChangeGroup",
             _ => "Unknown",
         }
     }
 }
 
-pub(super) struct Tcp(pub Arc<Shared>);
+pub(super) struct TcpProtocol(pub Arc<EventStoreState>);
 
-impl Protocol for Tcp {
+impl Protocol for TcpProtocol {
     fn serve(&self, connection: Box<dyn Connection>, stopping: Stopping) -> ServingConnection {
         let shared = Arc::clone(&self.0);
         Box::pin(async move {
-            let (out, waiting) = mpsc::channel(ANSWERS_MAX);
-            let talk = Talk {
+            let (out, responses) = mpsc::channel(QUEUED_RESPONSES_MAX);
+            let session = TcpSession {
                 shared,
                 stopping,
                 out,
-                following: Mutex::default(),
+                subscriptions: Mutex::default(),
                 transactions: Mutex::default(),
                 name: OnceLock::new(),
             };
-            if let Err(error) = talk.run(connection, waiting).await {
-                tracing::debug!(%error, "a connection of the older protocol ended");
+            if let Err(error) = session.run(connection, responses).await {
+                tracing::debug!(%error, "a legacy TCP connection ended");
             }
         })
     }
 }
 
-/// Of a connection's name.
+/// The maximum length of a connection name.
 const NAME_CHARS_MAX: usize = 200;
 
-/// Events that a client gathers before it has them appended.
-struct Transaction {
+/// The events that a client has collected in a transaction that is not yet committed.
+struct TcpTransaction {
     stream: String,
     expected: ExpectedState,
-    batch: Batch,
-    /// The memory for its events, of what all clients share.
+    batch: AppendBatch,
+    /// The reservations for these events in the memory budget that all clients share.
     shares: Vec<Share>,
 }
 
-/// One connection.
-struct Talk {
-    shared: Arc<Shared>,
+/// The state of one client connection.
+struct TcpSession {
+    shared: Arc<EventStoreState>,
     stopping: Stopping,
     out: mpsc::Sender<Bytes>,
-    /// Subscriptions, by the ids of the packages that began them.
-    following: Mutex<HashMap<Id, Follower>>,
-    transactions: Mutex<HashMap<i64, Transaction>>,
-    /// What the client calls this connection.
+    /// The subscriptions, by the correlation ID of the package that started them.
+    subscriptions: Mutex<HashMap<CorrelationId, TcpSubscription>>,
+    transactions: Mutex<HashMap<i64, TcpTransaction>>,
+    /// The connection name that the client sent.
     name: OnceLock<String>,
 }
 
-/// What a stream is taken to be.
-fn expected(number: i64) -> Result<ExpectedState, Refused> {
-    expected_of(number).ok_or_else(|| Refused::invalid(format!("the expected version {number} is none")))
+/// Parses an expected version.
+fn expected(number: i64) -> Result<ExpectedState, EventStoreError> {
+    expected_from_number(number).ok_or_else(|| EventStoreError::invalid(format!("invalid expected version {number}")))
 }
 
-fn read<M: Message + Default>(body: Bytes) -> Result<M, Refused> {
+fn read<M: Message + Default>(body: Bytes) -> Result<M, EventStoreError> {
     quorate_net::grpc::decode(body)
-        .map_err(|status| Refused::invalid(format!("the message can't be read: {}", status.message)))
+        .map_err(|status| EventStoreError::invalid(format!("cannot decode the message: {}", status.message)))
 }
 
-/// What became of a write that was refused.
-fn result_of(refused: &Refused) -> OperationResult {
-    match (refused.exception(), refused.status.code) {
+/// Converts the error of a rejected write to a result code.
+fn operation_result(error: &EventStoreError) -> OperationResult {
+    match (error.exception(), error.status.code) {
         (Some("stream-deleted"), _) => OperationResult::StreamDeleted,
         (Some("wrong-expected-version"), _) => OperationResult::WrongExpectedVersion,
         (_, Code::PermissionDenied) => OperationResult::AccessDenied,
@@ -172,49 +173,49 @@ fn result_of(refused: &Refused) -> OperationResult {
     }
 }
 
-impl Talk {
+impl TcpSession {
     async fn run(
         &self,
         connection: Box<dyn Connection>,
-        mut waiting: mpsc::Receiver<Bytes>,
+        mut responses: mpsc::Receiver<Bytes>,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let (mut reader, mut writer) = tokio::io::split(connection);
         let writing = async {
-            while let Some(answer) = waiting.recv().await {
-                writer.write_all(&answer).await?;
+            while let Some(response) = responses.recv().await {
+                writer.write_all(&response).await?;
             }
             Ok(())
         };
         let reading = async {
-            let bytes_max = self.shared.config.append_bytes_max.saturating_add(BESIDE_EVENTS_BYTES);
+            let bytes_max = self.shared.config.append_bytes_max.saturating_add(PACKAGE_OVERHEAD_BYTES);
             let share = self.shared.config.bodies.share();
             let (mut buffer, mut jobs) = (BytesMut::new(), FuturesUnordered::new());
-            // Of the packages that are being answered.
-            let mut held_bytes = 0;
-            let (mut heartbeat, mut heard) = (tokio::time::interval(HEARTBEAT), tokio::time::Instant::now());
+            // The total size of the packages that are being handled.
+            let mut in_flight_bytes = 0;
+            let (mut heartbeat, mut last_received) = (tokio::time::interval(HEARTBEAT_INTERVAL), tokio::time::Instant::now());
             loop {
                 tokio::select! {
-                    read = reader.read_buf(&mut buffer), if jobs.len() < JOBS_MAX && held_bytes < bytes_max => {
+                    read = reader.read_buf(&mut buffer), if jobs.len() < IN_FLIGHT_REQUESTS_MAX && in_flight_bytes < bytes_max => {
                         if read? == 0 {
                             return Ok(());
                         }
-                        heard = tokio::time::Instant::now();
-                        while let Some(package) = take(&mut buffer, bytes_max)? {
+                        last_received = tokio::time::Instant::now();
+                        while let Some(package) = decode_package(&mut buffer, bytes_max)? {
                             let bytes = package.body.len();
-                            held_bytes += bytes;
-                            jobs.push(self.answer(package).map(move |()| bytes));
+                            in_flight_bytes += bytes;
+                            jobs.push(self.handle_package(package).map(move |()| bytes));
                         }
-                        share.grow_to(held_bytes + buffer.len()).await?;
+                        share.grow_to(in_flight_bytes + buffer.len()).await?;
                     }
                     Some(bytes) = jobs.next(), if !jobs.is_empty() => {
-                        held_bytes -= bytes;
-                        share.shrink_to(held_bytes + buffer.len());
+                        in_flight_bytes -= bytes;
+                        share.shrink_to(in_flight_bytes + buffer.len());
                     }
                     _ = heartbeat.tick() => {
-                        if heard.elapsed() > SILENCE_MAX {
-                            return Err("it was silent for too long".into());
+                        if last_received.elapsed() > SILENCE_MAX {
+                            return Err("the client missed its heartbeat timeout".into());
                         }
-                        // Where answers wait for the client, it is not asked for more.
+                        // Skip the heartbeat if the response queue is full.
                         let id = quorate_tls::random().to_be_bytes();
                         let _ = self.out.try_send(package(command::HEARTBEAT_REQUEST, &id, &()));
                     }
@@ -222,27 +223,27 @@ impl Talk {
             }
         };
         tokio::select! {
-            ended = writing => ended,
-            ended = reading => ended,
+            result = writing => result,
+            result = reading => result,
             () = self.stopping.begun() => Ok(()),
         }
     }
 
-    async fn tell(&self, command: u8, id: &Id, message: &impl Message) {
-        // Where the connection is gone, nobody waits for it.
+    async fn send(&self, command: u8, id: &CorrelationId, message: &impl Message) {
+        // If the connection is closed, the response is not needed.
         let _ = self.out.send(package(command, id, message)).await;
     }
 
-    async fn answer(&self, package: Package) {
+    async fn handle_package(&self, package: Package) {
         let Package { command, id, login, body } = package;
         if body.len() > MESSAGE_BYTES_MAX
             && !matches!(command, command::WRITE_EVENTS | command::TRANSACTION_WRITE)
         {
-            let why = format!("a message without events has {MESSAGE_BYTES_MAX} bytes at most");
-            return self.refuse(&id, &Refused::invalid(why)).await;
+            let message = format!("a message without events must not exceed {MESSAGE_BYTES_MAX} bytes");
+            return self.send_error(&id, &EventStoreError::invalid(message)).await;
         }
         match command {
-            command::HEARTBEAT_REQUEST | command::PING => return self.tell(command + 1, &id, &()).await,
+            command::HEARTBEAT_REQUEST | command::PING => return self.send(command + 1, &id, &()).await,
             command::IDENTIFY => {
                 let name = read::<quorate_eventstore_wire::eventstore::tcp::IdentifyClient>(body)
                     .unwrap_or_default();
@@ -253,7 +254,7 @@ impl Talk {
                         .take(NAME_CHARS_MAX)
                         .collect()
                 });
-                return self.tell(command + 1, &id, &()).await;
+                return self.send(command + 1, &id, &()).await;
             }
             command::HEARTBEAT_RESPONSE => return,
             command::UNSUBSCRIBE => return self.unsubscribe(&id).await,
@@ -263,36 +264,36 @@ impl Talk {
         let mut span =
             self.shared.config.traces.as_ref().and_then(|traces| traces.begin(&http::HeaderMap::new()));
         if let Some(span) = &mut span {
-            span.set_text("quorate.face", "eventstore");
+            span.set_text("quorate.api", "eventstore");
             span.calls("eventstore_tcp", "tcp", command::name(command));
         }
-        if let Err(refused) = self.carry_out(Package { command, id, login, body }).await {
+        if let Err(error) = self.execute(Package { command, id, login, body }).await {
             if let Some(span) = &mut span {
-                span.fail(refused.status.code.name());
+                span.fail(error.status.code.name());
             }
-            self.refuse(&id, &refused).await;
+            self.send_error(&id, &error).await;
         }
     }
 
-    async fn carry_out(&self, package: Package) -> Result<(), Refused> {
+    async fn execute(&self, package: Package) -> Result<(), EventStoreError> {
         let Package { command, id, login, body } = package;
-        let claim = login.map_or(Claim::Nothing, |(name, password)| Claim::Password(name, password));
+        let claim = login.map_or(Credentials::Anonymous, |(name, password)| Credentials::Password(name, password));
         let caller = self.shared.caller(&claim).await?;
-        let call = Call { shared: Arc::clone(&self.shared), caller: Arc::new(caller) };
+        let call = CallContext { shared: Arc::clone(&self.shared), caller: Arc::new(caller) };
         match command {
-            // Where nobody is asked, anybody is let in.
+            // With authentication disabled, every client is accepted.
             command::AUTHENTICATE if call.caller.name.is_none() && !call.caller.is_in(ADMINS) => {
-                self.tell(command::NOT_AUTHENTICATED, &id, &()).await;
+                self.send(command::NOT_AUTHENTICATED, &id, &()).await;
                 Ok(())
             }
             command::AUTHENTICATE => {
-                self.tell(command + 1, &id, &()).await;
+                self.send(command + 1, &id, &()).await;
                 Ok(())
             }
             command::WRITE_EVENTS => self.write(&call, &id, body).await,
             command::DELETE_STREAM => self.delete(&call, &id, body).await,
             command::TRANSACTION_START | command::TRANSACTION_WRITE | command::TRANSACTION_COMMIT => {
-                self.transact(&call, command, &id, body).await
+                self.handle_transaction(&call, command, &id, body).await
             }
             command::READ_EVENT
             | command::READ_STREAM_FORWARD
@@ -302,39 +303,39 @@ impl Talk {
             | command::READ_ALL_FORWARD
             | command::READ_ALL_BACKWARD => self.read(&call, command, &id, body).await,
             command::SUBSCRIBE | command::SUBSCRIBE_FILTERED => self.subscribe(call, &id, body).await,
-            command::CONNECT_TO_GROUP => self.consume(call, &id, body).await,
-            command::CREATE_GROUP | command::UPDATE_GROUP | command::DELETE_GROUP => {
-                self.change_group(&call, command, &id, body).await
+            command::CONNECT_TO_PERSISTENT_SUBSCRIPTION => self.consume(call, &id, body).await,
+            command::CREATE_PERSISTENT_SUBSCRIPTION | command::UPDATE_PERSISTENT_SUBSCRIPTION | command::DELETE_PERSISTENT_SUBSCRIPTION => {
+                self.change_persistent_subscription(&call, command, &id, body).await
             }
-            other => Err(Refused::invalid(format!("the command {other:#04x} is not known here"))),
+            other => Err(EventStoreError::invalid(format!("unknown command {other:#04x}"))),
         }
     }
 
-    /// What has no place in the answer to a command.
-    async fn refuse(&self, id: &Id, refused: &Refused) {
+    /// Reports an error that the command's own response cannot express.
+    async fn send_error(&self, id: &CorrelationId, error: &EventStoreError) {
         let not_handled = |reason| NotHandled { reason: reason as i32, additional_info: None };
-        match refused.status.code {
-            Code::Unauthenticated => self.tell(command::NOT_AUTHENTICATED, id, &()).await,
-            Code::Unavailable if refused.status.message.contains("Busy") => {
-                self.tell(command::NOT_HANDLED, id, &not_handled(NotHandledReason::TooBusy)).await;
+        match error.status.code {
+            Code::Unauthenticated => self.send(command::NOT_AUTHENTICATED, id, &()).await,
+            Code::Unavailable if error.status.message.contains("Busy") => {
+                self.send(command::NOT_HANDLED, id, &not_handled(NotHandledReason::TooBusy)).await;
             }
             Code::Unavailable => {
-                self.tell(command::NOT_HANDLED, id, &not_handled(NotHandledReason::NotReady)).await;
+                self.send(command::NOT_HANDLED, id, &not_handled(NotHandledReason::NotReady)).await;
             }
             _ => {
-                let why = Bytes::copy_from_slice(refused.status.message.as_bytes());
-                let _ = self.out.send(packages::text(command::BAD_REQUEST, id, &why)).await;
+                let message = Bytes::copy_from_slice(error.status.message.as_bytes());
+                let _ = self.out.send(packages::text(command::BAD_REQUEST, id, &message)).await;
             }
         }
     }
 
-    fn add(&self, batch: &mut Batch, stream: &str, events: Vec<tcp::NewEvent>) -> Result<(), Refused> {
+    fn add_events(&self, batch: &mut AppendBatch, stream: &str, events: Vec<tcp::NewEvent>) -> Result<(), EventStoreError> {
         for event in events {
             let id = event_id(&event.event_id)
-                .ok_or_else(|| Refused::invalid("an event has no id that is a UUID"))?;
+                .ok_or_else(|| EventStoreError::invalid("an event ID is not a valid UUID"))?;
             let custom = event.metadata.unwrap_or_default();
             let is_json = event.data_content_type == 1;
-            let proposed = Proposed::new(shown_id(&id, true), &event.event_type, is_json, custom, event.data);
+            let proposed = ProposedEvent::new(id_to_wire(&id, true), &event.event_type, is_json, custom, event.data);
             batch.add(&self.shared, stream, proposed)?;
         }
         Ok(())
@@ -342,27 +343,27 @@ impl Talk {
 
     async fn append(
         &self,
-        call: &Call,
+        call: &CallContext,
         stream: &str,
         expected: ExpectedState,
-        batch: Batch,
-    ) -> Result<WriteEventsCompleted, Refused> {
+        batch: AppendBatch,
+    ) -> Result<WriteEventsCompleted, EventStoreError> {
         let count = i64::try_from(batch.len()).unwrap_or(i64::MAX);
-        let done = match call.append_to(stream, expected, batch).await {
-            Ok(done) => done,
-            Err(refused) if refused.status.code == Code::Unavailable => return Err(refused),
-            Err(refused) => {
+        let appended = match call.append_to(stream, expected, batch).await {
+            Ok(appended) => appended,
+            Err(error) if error.status.code == Code::Unavailable => return Err(error),
+            Err(error) => {
                 return Ok(WriteEventsCompleted {
-                    result: result_of(&refused) as i32,
-                    message: Some(refused.status.message.into_owned()),
+                    result: operation_result(&error) as i32,
+                    message: Some(error.status.message.into_owned()),
                     first_event_number: -1,
                     last_event_number: -1,
                     ..WriteEventsCompleted::default()
                 });
             }
         };
-        Ok(match done {
-            Appended::Done { revision, position } => {
+        Ok(match appended {
+            AppendOutcome::Done { revision, position } => {
                 let last = number_of_revision(revision);
                 let position = Some(position.cast_signed());
                 WriteEventsCompleted {
@@ -374,7 +375,7 @@ impl Talk {
                     ..WriteEventsCompleted::default()
                 }
             }
-            Appended::Unexpected(actual) => WriteEventsCompleted {
+            AppendOutcome::WrongExpectedVersion(actual) => WriteEventsCompleted {
                 result: OperationResult::WrongExpectedVersion as i32,
                 message: Some("Wrong expected version.".to_owned()),
                 first_event_number: -1,
@@ -385,51 +386,51 @@ impl Talk {
         })
     }
 
-    async fn write(&self, call: &Call, id: &Id, body: Bytes) -> Result<(), Refused> {
+    async fn write(&self, call: &CallContext, id: &CorrelationId, body: Bytes) -> Result<(), EventStoreError> {
         let request: tcp::WriteEvents = read(body)?;
         let stream = request.event_stream_id;
         check_name(&stream)?;
-        let mut batch = Batch::default();
-        self.add(&mut batch, &stream, request.events)?;
-        batch.find_room(&self.shared).await?;
-        let done = self.append(call, &stream, expected(request.expected_version)?, batch).await?;
-        self.tell(command::WRITE_EVENTS + 1, id, &done).await;
+        let mut batch = AppendBatch::default();
+        self.add_events(&mut batch, &stream, request.events)?;
+        batch.reserve_memory(&self.shared).await?;
+        let completed = self.append(call, &stream, expected(request.expected_version)?, batch).await?;
+        self.send(command::WRITE_EVENTS + 1, id, &completed).await;
         Ok(())
     }
 
-    async fn delete(&self, call: &Call, id: &Id, body: Bytes) -> Result<(), Refused> {
+    async fn delete(&self, call: &CallContext, id: &CorrelationId, body: Bytes) -> Result<(), EventStoreError> {
         let request: tcp::DeleteStream = read(body)?;
         let (stream, expected) = (&request.event_stream_id, expected(request.expected_version)?);
         check_name(stream)?;
         let deleted = match request.hard_delete() {
-            true => call.end(stream, expected).await,
-            false => call.remove(stream, expected).await,
+            true => call.hard_delete(stream, expected).await,
+            false => call.soft_delete(stream, expected).await,
         };
-        let done = match deleted {
+        let completed = match deleted {
             Ok(position) => DeleteStreamCompleted {
                 result: OperationResult::Success as i32,
                 prepare_position: Some(position.cast_signed()),
                 commit_position: Some(position.cast_signed()),
                 ..DeleteStreamCompleted::default()
             },
-            Err(refused) if refused.status.code == Code::Unavailable => return Err(refused),
-            Err(refused) => DeleteStreamCompleted {
-                result: result_of(&refused) as i32,
-                message: Some(refused.status.message.into_owned()),
+            Err(error) if error.status.code == Code::Unavailable => return Err(error),
+            Err(error) => DeleteStreamCompleted {
+                result: operation_result(&error) as i32,
+                message: Some(error.status.message.into_owned()),
                 ..DeleteStreamCompleted::default()
             },
         };
-        self.tell(command::DELETE_STREAM + 1, id, &done).await;
+        self.send(command::DELETE_STREAM + 1, id, &completed).await;
         Ok(())
     }
 
-    fn transactions(&self) -> MutexGuard<'_, HashMap<i64, Transaction>> {
+    fn transactions(&self) -> MutexGuard<'_, HashMap<i64, TcpTransaction>> {
         self.transactions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Transactions live as long as the connection that began them.
-    async fn transact(&self, call: &Call, command: u8, id: &Id, body: Bytes) -> Result<(), Refused> {
-        let missing = || Refused::invalid("there is no such transaction on this connection");
+    /// Handles a transaction command. A transaction lives only as long as the connection that started it.
+    async fn handle_transaction(&self, call: &CallContext, command: u8, id: &CorrelationId, body: Bytes) -> Result<(), EventStoreError> {
+        let not_found = || EventStoreError::invalid("the transaction does not exist on this connection");
         let result = OperationResult::Success as i32;
         match command {
             command::TRANSACTION_START => {
@@ -437,14 +438,14 @@ impl Talk {
                 check_name(&request.event_stream_id)?;
                 let expected = expected(request.expected_version)?;
                 let stream = request.event_stream_id;
-                // Before it may have anything held.
-                if let Err(refused) = call.allow(&[Need::Stream(Right::Write, stream.clone())]).await {
-                    if refused.status.code != Code::PermissionDenied {
-                        return Err(refused);
+                // Authorize before the client can make the server buffer anything.
+                if let Err(error) = call.authorize(&[Requirement::Stream(StreamPermission::Write, stream.clone())]).await {
+                    if error.status.code != Code::PermissionDenied {
+                        return Err(error);
                     }
                     let (result, message) =
-                        (result_of(&refused) as i32, Some(refused.status.message.into_owned()));
-                    self.tell(
+                        (operation_result(&error) as i32, Some(error.status.message.into_owned()));
+                    self.send(
                         command + 1,
                         id,
                         &TransactionStartCompleted { transaction_id: -1, result, message },
@@ -453,18 +454,19 @@ impl Talk {
                     return Ok(());
                 }
                 let transaction =
-                    Transaction { stream, expected, batch: Batch::default(), shares: Vec::new() };
-                // Not counted: a client that has reconnected goes on with the ids that another node, or an earlier run, gave it.
+                    TcpTransaction { stream, expected, batch: AppendBatch::default(), shares: Vec::new() };
+                // Use a random ID rather than a counter, because a client that reconnects keeps using IDs
+                // that it got from another node or before a restart.
                 let transaction_id = (quorate_tls::random() % TRANSACTION_IDS) as i64;
                 {
                     let mut transactions = self.transactions();
                     if transactions.len() == TRANSACTIONS_MAX {
-                        return Err(Refused::invalid("too many transactions are open on this connection"));
+                        return Err(EventStoreError::invalid("too many transactions are open on this connection"));
                     }
                     transactions.insert(transaction_id, transaction);
                 }
-                let done = TransactionStartCompleted { transaction_id, result, message: None };
-                self.tell(command + 1, id, &done).await;
+                let completed = TransactionStartCompleted { transaction_id, result, message: None };
+                self.send(command + 1, id, &completed).await;
             }
             command::TRANSACTION_WRITE => {
                 let share = self.shared.config.bodies.share();
@@ -473,34 +475,34 @@ impl Talk {
                 let transaction_id = request.transaction_id;
                 {
                     let mut transactions = self.transactions();
-                    let held: usize = transactions.values().map(|open| open.batch.bytes()).sum();
-                    if held > self.shared.config.append_bytes_max {
-                        return Err(Refused::append_too_large(self.shared.config.append_bytes_max));
+                    let buffered_bytes: usize = transactions.values().map(|open| open.batch.bytes()).sum();
+                    if buffered_bytes > self.shared.config.append_bytes_max {
+                        return Err(EventStoreError::append_too_large(self.shared.config.append_bytes_max));
                     }
-                    let transaction = transactions.get_mut(&transaction_id).ok_or_else(missing)?;
-                    let Transaction { stream, batch, shares, .. } = transaction;
-                    self.add(batch, stream, request.events)?;
+                    let transaction = transactions.get_mut(&transaction_id).ok_or_else(not_found)?;
+                    let TcpTransaction { stream, batch, shares, .. } = transaction;
+                    self.add_events(batch, stream, request.events)?;
                     shares.push(share);
                 }
-                let done = TransactionWriteCompleted { transaction_id, result, message: None };
-                self.tell(command + 1, id, &done).await;
+                let completed = TransactionWriteCompleted { transaction_id, result, message: None };
+                self.send(command + 1, id, &completed).await;
             }
             _ => {
                 let request: tcp::TransactionCommit = read(body)?;
-                let transaction = self.transactions().remove(&request.transaction_id).ok_or_else(missing)?;
-                // The shares are held until it is done.
-                let Transaction { stream, expected, batch, shares: _shares } = transaction;
-                let done = self.append(call, &stream, expected, batch).await?;
-                let done = TransactionCommitCompleted {
+                let transaction = self.transactions().remove(&request.transaction_id).ok_or_else(not_found)?;
+                // Hold the memory reservations until the append completes.
+                let TcpTransaction { stream, expected, batch, shares: _shares } = transaction;
+                let completed = self.append(call, &stream, expected, batch).await?;
+                let completed = TransactionCommitCompleted {
                     transaction_id: request.transaction_id,
-                    result: done.result,
-                    message: done.message,
-                    first_event_number: done.first_event_number,
-                    last_event_number: done.last_event_number,
-                    prepare_position: done.prepare_position,
-                    commit_position: done.commit_position,
+                    result: completed.result,
+                    message: completed.message,
+                    first_event_number: completed.first_event_number,
+                    last_event_number: completed.last_event_number,
+                    prepare_position: completed.prepare_position,
+                    commit_position: completed.commit_position,
                 };
-                self.tell(command + 1, id, &done).await;
+                self.send(command + 1, id, &completed).await;
             }
         }
         Ok(())

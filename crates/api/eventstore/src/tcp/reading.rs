@@ -1,4 +1,4 @@
-//! Single events, and slices of a stream or of all events.
+//! Reads of single events, and of slices of a stream or of `$all`.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -15,23 +15,23 @@ use quorate_eventstore_wire::eventstore::tcp::{
 use quorate_models::streams::{last_position, read_stream};
 use quorate_net::grpc::Code;
 
-use super::packages::{Id, event_id};
-use super::{Talk, command, read};
-use crate::Call;
-use crate::access::{Need, Right};
-use crate::filter::Filter;
+use super::packages::{CorrelationId, event_id};
+use super::{TcpSession, command, read};
+use crate::CallContext;
+use crate::access::{Requirement, StreamPermission};
+use crate::filter::EventFilter;
 use crate::reading::{ALL, is_too_old};
 use crate::record::event_id as id_of;
-use crate::refused::Refused;
-use crate::shown::{ANSWER_BYTES_MAX, Form};
+use crate::error::EventStoreError;
+use crate::render::{RESPONSE_BYTES_MAX, EventFormat};
 
-/// Events of one slice.
-const SLICE_MAX: u64 = 4096;
-/// Ticks of 100 ns from the year 1 to 1970, which is when time begins for these clients.
+/// The maximum number of events in a slice.
+const SLICE_EVENTS_MAX: u64 = 4096;
+/// The number of 100 ns ticks between the year 1, which is the epoch of these clients, and 1970.
 const TICKS_BEFORE_1970: i64 = 621_355_968_000_000_000;
 const TICKS_PER_MS: i64 = 10_000;
 
-fn record(event: RecordedEvent) -> EventRecord {
+fn to_event_record(event: RecordedEvent) -> EventRecord {
     let is_json = event.metadata.get("content-type").is_some_and(|kind| kind == "application/json");
     let ticks = event.metadata.get("created").and_then(|ticks| ticks.parse::<i64>().ok()).unwrap_or(0);
     let stream = event.stream_identifier.map(|stream| stream.stream_name).unwrap_or_default();
@@ -50,39 +50,40 @@ fn record(event: RecordedEvent) -> EventRecord {
     }
 }
 
-/// An event and the link that led to it. These clients want an event in any case: where a link leads nowhere, it is the event.
-pub(super) fn indexed(event: Option<RecordedEvent>, link: Option<RecordedEvent>) -> ResolvedIndexedEvent {
+/// Converts an event and the link that led to it. These clients always require an event, so a dangling link
+/// is sent as the event itself.
+pub(super) fn to_indexed_event(event: Option<RecordedEvent>, link: Option<RecordedEvent>) -> ResolvedIndexedEvent {
     let (event, link) = match (event, link) {
-        (Some(event), link) => (record(event), link.map(record)),
-        (None, Some(link)) => (record(link), None),
+        (Some(event), link) => (to_event_record(event), link.map(to_event_record)),
+        (None, Some(link)) => (to_event_record(link), None),
         (None, None) => (EventRecord::default(), None),
     };
     ResolvedIndexedEvent { event, link }
 }
 
-pub(super) fn resolved(read: ReadEvent) -> ResolvedEvent {
+pub(super) fn to_resolved_event(read: ReadEvent) -> ResolvedEvent {
     let main = read.link.as_ref().or(read.event.as_ref());
     let position = main.map_or(0, |event| event.commit_position).cast_signed();
-    let ResolvedIndexedEvent { event, link } = indexed(read.event, read.link);
+    let ResolvedIndexedEvent { event, link } = to_indexed_event(read.event, read.link);
     ResolvedEvent { event, link, commit_position: position, prepare_position: position }
 }
 
-fn form(resolves: bool) -> Form {
-    Form { structured_ids: true, resolves }
+fn event_format(resolves: bool) -> EventFormat {
+    EventFormat { structured_ids: true, resolve_links: resolves }
 }
 
-/// A filter as today's clients say it, with a checkpoint after each `window` events.
-pub(super) fn filter_options(filter: tcp::Filter, window: u32) -> Result<FilterOptions, Refused> {
-    use filter_options::{Expression, Filter as By, Window};
+/// Translates a filter to its gRPC form, with a checkpoint every `window` events.
+pub(super) fn filter_options(filter: tcp::Filter, window: u32) -> Result<FilterOptions, EventStoreError> {
+    use filter_options::{Expression, Filter as FilterKind, Window};
     use tcp::filter::{Context, Kind};
     let expression = match (Kind::try_from(filter.kind), &filter.data[..]) {
         (Ok(Kind::Regex), [regex]) => Expression { regex: regex.clone(), prefix: Vec::new() },
         (Ok(Kind::Prefix), [_, ..]) => Expression { regex: String::new(), prefix: filter.data },
-        _ => return Err(Refused::invalid("a filter has one regular expression, or some prefixes")),
+        _ => return Err(EventStoreError::invalid("a filter must have either one regular expression or at least one prefix")),
     };
     let filter = Context::try_from(filter.context).ok().map(|context| match context {
-        Context::StreamId => By::StreamIdentifier(expression),
-        Context::EventType => By::EventType(expression),
+        Context::StreamId => FilterKind::StreamIdentifier(expression),
+        Context::EventType => FilterKind::EventType(expression),
     });
     Ok(FilterOptions { filter, window: Some(Window::Max(window)), checkpoint_interval_multiplier: 1 })
 }
@@ -95,83 +96,83 @@ struct SliceRange {
     backwards: bool,
 }
 
-/// A part of a stream.
-struct Slice {
+/// A slice of a stream.
+struct StreamSlice {
     events: Vec<ResolvedIndexedEvent>,
     next: i64,
     last: i64,
     is_end: bool,
 }
 
-impl Talk {
-    pub(super) async fn read(&self, call: &Call, command: u8, id: &Id, body: Bytes) -> Result<(), Refused> {
-        call.fresh().await?;
+impl TcpSession {
+    pub(super) async fn read(&self, call: &CallContext, command: u8, id: &CorrelationId, body: Bytes) -> Result<(), EventStoreError> {
+        call.read_index().await?;
         match command {
             command::READ_EVENT => {
-                let done = self.event(call, read(body)?).await?;
-                self.tell(command + 1, id, &done).await;
+                let done = self.read_event(call, read(body)?).await?;
+                self.send(command + 1, id, &done).await;
             }
             command::READ_STREAM_FORWARD | command::READ_STREAM_BACKWARD => {
-                let done = self.stream(call, read(body)?, command == command::READ_STREAM_BACKWARD).await?;
-                self.tell(command + 1, id, &done).await;
+                let done = self.read_stream(call, read(body)?, command == command::READ_STREAM_BACKWARD).await?;
+                self.send(command + 1, id, &done).await;
             }
             command::READ_FILTERED_FORWARD => {
-                self.tell(command + 1, id, &self.filtered(call, read(body)?, false).await?).await;
+                self.send(command + 1, id, &self.read_all_filtered(call, read(body)?, false).await?).await;
             }
             command::READ_FILTERED_BACKWARD => {
-                let done = self.filtered(call, read(body)?, true).await?;
-                self.tell(command::READ_FILTERED_BACKWARD_COMPLETED, id, &done).await;
+                let done = self.read_all_filtered(call, read(body)?, true).await?;
+                self.send(command::READ_FILTERED_BACKWARD_COMPLETED, id, &done).await;
             }
             _ => {
                 let backwards = command == command::READ_ALL_BACKWARD;
-                let done = self.all(call, read(body)?, backwards, (&Filter::none(), 0)).await?;
-                self.tell(command + 1, id, &done).await;
+                let done = self.read_all(call, read(body)?, backwards, (&EventFilter::none(), 0)).await?;
+                self.send(command + 1, id, &done).await;
             }
         }
         Ok(())
     }
 
     /// Reads a range of a stream. Returns `None` if the stream does not exist.
-    async fn slice(
+    async fn read_slice(
         &self,
-        call: &Call,
+        call: &CallContext,
         name: &str,
         SliceRange { from, count, backwards }: SliceRange,
         resolves: bool,
-    ) -> Result<Option<Slice>, Refused> {
-        call.allow(&[Need::Stream(Right::Read, name.to_owned())]).await?;
-        let Some(row) = call.readable(name)? else { return Ok(None) };
+    ) -> Result<Option<StreamSlice>, EventStoreError> {
+        call.authorize(&[Requirement::Stream(StreamPermission::Read, name.to_owned())]).await?;
+        let Some(row) = call.readable_stream(name)? else { return Ok(None) };
         let (visible, last) = (row.visible(), row.count - 1);
         let from = u64::try_from(from).unwrap_or(last);
-        let (from, there) = match backwards {
+        let (from, available) = match backwards {
             true => (from.min(last), (from.min(last) + 1).saturating_sub(visible.start)),
             false => (from.max(visible.start), visible.end.saturating_sub(from.max(visible.start))),
         };
-        let mut count = count.clamp(1, SLICE_MAX).min(there);
+        let mut count = count.clamp(1, SLICE_EVENTS_MAX).min(available);
         let _pin = call.handle.store().pin();
-        let found = call.ask(|tables| read_stream(tables, &row, from, count, backwards)).await?;
-        let kept = found.iter().filter(|found| !is_too_old(&row, found.row.created));
-        let mut events = Vec::with_capacity(found.len());
+        let stored = call.query_tables(|tables| read_stream(tables, &row, from, count, backwards)).await?;
+        let retained = stored.iter().filter(|stored| !is_too_old(&row, stored.row.created));
+        let mut events = Vec::with_capacity(stored.len());
         let mut bytes = 0;
-        for found in kept {
-            if bytes > ANSWER_BYTES_MAX {
-                count = found.revision.abs_diff(from);
+        for stored in retained {
+            if bytes > RESPONSE_BYTES_MAX {
+                count = stored.revision.abs_diff(from);
                 break;
             }
-            let shown = call.show(found, row.is_virtual.then_some(name), form(resolves)).await?;
-            bytes += shown.encoded_len();
-            events.push(indexed(shown.event, shown.link));
+            let rendered = call.render_event(stored, row.is_virtual.then_some(name), event_format(resolves)).await?;
+            bytes += rendered.encoded_len();
+            events.push(to_indexed_event(rendered.event, rendered.link));
         }
-        let is_end = count == there;
+        let is_end = count == available;
         let next = match (backwards, is_end) {
             (true, true) => -1,
             (true, false) => from.cast_signed() - count.cast_signed(),
             (false, _) => (from + count).cast_signed(),
         };
-        Ok(Some(Slice { events, next, last: last.cast_signed(), is_end }))
+        Ok(Some(StreamSlice { events, next, last: last.cast_signed(), is_end }))
     }
 
-    async fn event(&self, call: &Call, request: tcp::ReadEvent) -> Result<ReadEventCompleted, Refused> {
+    async fn read_event(&self, call: &CallContext, request: tcp::ReadEvent) -> Result<ReadEventCompleted, EventStoreError> {
         let (name, number) = (request.event_stream_id, request.event_number);
         let done = |result, event: Option<ResolvedIndexedEvent>, error| ReadEventCompleted {
             result: result as i32,
@@ -179,42 +180,42 @@ impl Talk {
             error,
         };
         let range = SliceRange { from: number, count: 1, backwards: number < 0 };
-        let slice = self.slice(call, &name, range, request.resolve_link_tos).await;
+        let slice = self.read_slice(call, &name, range, request.resolve_link_tos).await;
         Ok(match slice {
-            Ok(Some(Slice { mut events, .. })) => {
-                let found = events.pop().filter(|found| {
-                    let at = found.link.as_ref().unwrap_or(&found.event).event_number;
-                    number < 0 || at == number
+            Ok(Some(StreamSlice { mut events, .. })) => {
+                let matching = events.pop().filter(|matching| {
+                    let event_number = matching.link.as_ref().unwrap_or(&matching.event).event_number;
+                    number < 0 || event_number == number
                 });
-                match found {
+                match matching {
                     Some(event) => done(ReadEventResult::Success, Some(event), None),
                     None => done(ReadEventResult::NotFound, None, None),
                 }
             }
             Ok(None) => done(ReadEventResult::NoStream, None, None),
-            Err(refused) if refused.status.code == Code::Unavailable => return Err(refused),
-            Err(refused) => {
-                let result = match (refused.exception(), refused.status.code) {
+            Err(failure) if failure.status.code == Code::Unavailable => return Err(failure),
+            Err(failure) => {
+                let result = match (failure.exception(), failure.status.code) {
                     (Some("stream-deleted"), _) => ReadEventResult::StreamDeleted,
                     (_, Code::PermissionDenied) => ReadEventResult::AccessDenied,
                     _ => ReadEventResult::Error,
                 };
-                done(result, None, Some(refused.status.message.into_owned()))
+                done(result, None, Some(failure.status.message.into_owned()))
             }
         })
     }
 
-    async fn stream(
+    async fn read_stream(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: tcp::ReadStreamEvents,
         backwards: bool,
-    ) -> Result<ReadStreamEventsCompleted, Refused> {
+    ) -> Result<ReadStreamEventsCompleted, EventStoreError> {
         let count = u64::try_from(request.max_count).unwrap_or(1);
-        let what = SliceRange { from: request.from_event_number, count, backwards };
-        let slice = self.slice(call, &request.event_stream_id, what, request.resolve_link_tos).await;
+        let range = SliceRange { from: request.from_event_number, count, backwards };
+        let slice = self.read_slice(call, &request.event_stream_id, range, request.resolve_link_tos).await;
         let last_commit_position = last_position(&call.handle.store().read()).cast_signed();
-        let nothing = |result, error| ReadStreamEventsCompleted {
+        let empty = |result, error| ReadStreamEventsCompleted {
             events: Vec::new(),
             result: result as i32,
             next_event_number: -1,
@@ -233,25 +234,25 @@ impl Talk {
                 last_commit_position,
                 error: None,
             },
-            Ok(None) => nothing(ReadStreamResult::NoStream, None),
-            Err(refused) if refused.status.code == Code::Unavailable => return Err(refused),
-            Err(refused) => {
-                let result = match (refused.exception(), refused.status.code) {
+            Ok(None) => empty(ReadStreamResult::NoStream, None),
+            Err(failure) if failure.status.code == Code::Unavailable => return Err(failure),
+            Err(failure) => {
+                let result = match (failure.exception(), failure.status.code) {
                     (Some("stream-deleted"), _) => ReadStreamResult::StreamDeleted,
                     (_, Code::PermissionDenied) => ReadStreamResult::AccessDenied,
                     _ => ReadStreamResult::Error,
                 };
-                nothing(result, Some(refused.status.message.into_owned()))
+                empty(result, Some(failure.status.message.into_owned()))
             }
         })
     }
 
-    async fn filtered(
+    async fn read_all_filtered(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: tcp::FilteredReadAllEvents,
         backwards: bool,
-    ) -> Result<tcp::FilteredReadAllEventsCompleted, Refused> {
+    ) -> Result<tcp::FilteredReadAllEventsCompleted, EventStoreError> {
         let tcp::FilteredReadAllEvents {
             commit_position,
             prepare_position,
@@ -269,8 +270,8 @@ impl Talk {
         };
         let window = request.max_search_window();
         let options = filter_options(request.filter, 1)?;
-        let filter = if call.may_do_nothing() { Filter::none() } else { Filter::read(options)? };
-        let done = self.all(call, plain, backwards, (&filter, window)).await?;
+        let filter = if call.is_denied_everything() { EventFilter::none() } else { EventFilter::from_options(options)? };
+        let done = self.read_all(call, plain, backwards, (&filter, window)).await?;
         let next = done.next_commit_position;
         let is_denied = done.error.is_some();
         Ok(tcp::FilteredReadAllEventsCompleted {
@@ -286,18 +287,18 @@ impl Talk {
         })
     }
 
-    /// Looks at `window` events, or at as many as are asked for if those are more.
-    async fn all(
+    /// Reads from `$all`, scanning `window` events or the requested count, whichever is larger.
+    async fn read_all(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: tcp::ReadAllEvents,
         backwards: bool,
-        (filter, window): (&Filter, i32),
-    ) -> Result<ReadAllEventsCompleted, Refused> {
-        let (asked, count) = (request.commit_position, request.max_count);
+        (filter, window): (&EventFilter, i32),
+    ) -> Result<ReadAllEventsCompleted, EventStoreError> {
+        let (requested, count) = (request.commit_position, request.max_count);
         let done =
             |events: Vec<ResolvedEvent>, next: i64, result: ReadAllResult, error| ReadAllEventsCompleted {
-                commit_position: asked,
+                commit_position: requested,
                 prepare_position: request.prepare_position,
                 events,
                 next_commit_position: next,
@@ -305,34 +306,34 @@ impl Talk {
                 result: Some(result as i32),
                 error,
             };
-        if let Err(refused) = call.allow(&[Need::Stream(Right::Read, ALL.to_owned())]).await {
-            if refused.status.code != Code::PermissionDenied {
-                return Err(refused);
+        if let Err(failure) = call.authorize(&[Requirement::Stream(StreamPermission::Read, ALL.to_owned())]).await {
+            if failure.status.code != Code::PermissionDenied {
+                return Err(failure);
             }
-            let message = Some(refused.status.message.into_owned());
-            return Ok(done(Vec::new(), asked, ReadAllResult::AccessDenied, message));
+            let message = Some(failure.status.message.into_owned());
+            return Ok(done(Vec::new(), requested, ReadAllResult::AccessDenied, message));
         }
-        // Below 0 stands for the end.
+        // A negative position means the end.
         let end = if backwards { u64::MAX } else { last_position(&call.handle.store().read()) + 1 };
-        let from = u64::try_from(asked).unwrap_or(end);
+        let from = u64::try_from(requested).unwrap_or(end);
         let [count, window] = [count, window.max(count)]
-            .map(|count| usize::try_from(count).unwrap_or(1).clamp(1, SLICE_MAX as usize));
+            .map(|count| usize::try_from(count).unwrap_or(1).clamp(1, SLICE_EVENTS_MAX as usize));
         let _pin = call.handle.store().pin();
         let page = call.page_of_all(from, window, backwards).await?;
         let mut events = Vec::with_capacity(page.events.len());
         let (mut next, mut bytes) = (if page.next == u64::MAX { 0 } else { page.next }, 0);
-        for found in &page.events {
-            if bytes > ANSWER_BYTES_MAX || events.len() == count {
-                next = found.position + u64::from(backwards);
+        for stored in &page.events {
+            if bytes > RESPONSE_BYTES_MAX || events.len() == count {
+                next = stored.position + u64::from(backwards);
                 break;
             }
-            let (own, content) = call.content(found).await?;
-            if !filter.takes(&own, content.kind()) {
+            let (stream_name, content) = call.content(stored).await?;
+            if !filter.matches(&stream_name, content.kind()) {
                 continue;
             }
-            let shown = call.show_content(found, own, content, None, form(request.resolve_link_tos)).await?;
-            bytes += shown.encoded_len();
-            events.push(resolved(shown));
+            let rendered = call.render_content(stored, stream_name, content, None, event_format(request.resolve_link_tos)).await?;
+            bytes += rendered.encoded_len();
+            events.push(to_resolved_event(rendered));
         }
         Ok(done(events, next.cast_signed(), ReadAllResult::Success, None))
     }

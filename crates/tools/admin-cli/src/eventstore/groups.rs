@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use quorate::client::Channel;
-use quorate_api_eventstore::is_imported;
+use quorate_api_eventstore::is_importable;
 use quorate_command::remote::Remote;
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::group_options::stream_options::RevisionOption;
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::group_options::{
@@ -26,7 +26,7 @@ pub(super) async fn bring(from: &mut Remote, target: Channel) -> anyhow::Result<
     let (mut target, mut told) = (Client::new(target), String::new());
     for group in list(from).await? {
         let name = format!("{}::{}", group.event_source, group.group_name);
-        if !is_imported(&group.event_source) {
+        if !is_importable(&group.event_source) {
             told +=
                 &format!("left out {name}: places in $all and in lists are others here, so make it anew\n");
             continue;

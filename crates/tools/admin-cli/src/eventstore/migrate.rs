@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use prost::Message as _;
 use quorate::client::Channel;
-use quorate_api_eventstore::is_imported;
+use quorate_api_eventstore::is_importable;
 use quorate_command::remote::{self, Remote};
 use quorate_command::{print, process};
 use quorate_eventstore_wire::eventstore::Empty;
@@ -207,7 +207,7 @@ fn note(bookmark: &mut Bookmark, event: &RecordedEvent) -> bool {
     (bookmark.commit_position, bookmark.prepare_position) = (event.commit_position, event.prepare_position);
     bookmark.id.clone_from(&event.id);
     let stream = event.stream_identifier.as_ref();
-    let is_brought = stream.is_none_or(|stream| is_imported(&String::from_utf8_lossy(&stream.stream_name)));
+    let is_brought = stream.is_none_or(|stream| is_importable(&String::from_utf8_lossy(&stream.stream_name)));
     bookmark.brought += u64::from(is_brought);
     bookmark.left_out += u64::from(!is_brought);
     is_brought

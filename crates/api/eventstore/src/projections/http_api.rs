@@ -1,4 +1,4 @@
-//! The pages below `/projections` and `/projection`.
+//! The HTTP API under `/projections` and `/projection`.
 
 use ::http::header::{HOST, LOCATION};
 use ::http::request::Parts;
@@ -9,15 +9,15 @@ use quorate_net::listener::{Body, RequestBody, TEXT, reply, whole};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::kept::Mode;
-use super::managing::{Change, QUERY_BYTES_MAX, Wanted};
-use super::told::View;
-use crate::Call;
-use crate::http::{JSON, below, json_page};
-use crate::operations::OPERATES;
-use crate::refused::Refused;
+use super::storage::ProjectionMode;
+use super::management::{ProjectionChange, QUERY_BYTES_MAX, ProjectionSpec};
+use super::status::StateView;
+use crate::CallContext;
+use crate::http::{JSON, segments_after_first, json_page};
+use crate::operations::OPERATOR_REQUIREMENTS;
+use crate::error::EventStoreError;
 
-const PAGES: &str = "\
+const ROUTES_HELP: &str = "\
 GET /projections/any|all-non-transient|continuous|onetime|transient
 POST /projections/continuous|onetime|transient?name=NAME
 GET, DELETE /projection/NAME
@@ -26,7 +26,8 @@ GET, PUT /projection/NAME/query|config
 POST /projection/NAME/command/enable|disable|abort|reset
 ";
 
-/// What else is said there tunes checkpoints, of which each batch has one here.
+/// The body of a configuration update. Its other fields tune checkpoints and are ignored, because every batch
+/// writes a checkpoint here.
 #[derive(Deserialize)]
 struct Config {
     #[serde(rename = "emitenabled")]
@@ -35,60 +36,60 @@ struct Config {
     track_emitted_streams: Option<bool>,
 }
 
-/// A parameter of the URL. Clients differ in the case of its name.
+/// Returns a query parameter. The name is case-insensitive, because clients differ in how they spell it.
 fn parameter(head: &Parts, name: &str) -> Option<String> {
     let mut all = head.uri.query()?.split('&').filter_map(|part| part.split_once('='));
-    let (_, value) = all.find(|(said, _)| said.eq_ignore_ascii_case(name))?;
+    let (_, value) = all.find(|(key, _)| key.eq_ignore_ascii_case(name))?;
     Some(percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy().into_owned())
 }
 
-fn switch(head: &Parts, name: &str) -> Result<Option<bool>, Refused> {
+fn bool_parameter(head: &Parts, name: &str) -> Result<Option<bool>, EventStoreError> {
     match parameter(head, name).unwrap_or_default().to_ascii_lowercase().as_str() {
-        // The second is what a client in JavaScript sends where its user said nothing.
+        // A JavaScript client sends "undefined" when its user did not set the option.
         "" | "undefined" => Ok(None),
         "1" | "true" | "yes" | "on" => Ok(Some(true)),
         "0" | "false" | "no" | "off" => Ok(Some(false)),
-        other => Err(Refused::invalid(format!("{name} is true or false, not {other:?}"))),
+        other => Err(EventStoreError::invalid(format!("{name} must be true or false, not {other:?}"))),
     }
 }
 
-fn mode_of(name: &str) -> Option<Mode> {
+fn parse_mode(name: &str) -> Option<ProjectionMode> {
     match name {
-        "continuous" => Some(Mode::Continuous),
-        "onetime" => Some(Mode::OneTime),
-        "transient" => Some(Mode::Transient),
+        "continuous" => Some(ProjectionMode::Continuous),
+        "onetime" => Some(ProjectionMode::OneTime),
+        "transient" => Some(ProjectionMode::Transient),
         _ => None,
     }
 }
 
-fn no_page() -> Response<Body> {
-    reply(StatusCode::NOT_FOUND, TEXT, PAGES)
+fn not_found() -> Response<Body> {
+    reply(StatusCode::NOT_FOUND, TEXT, ROUTES_HELP)
 }
 
-impl Call {
-    /// Below `/projections`.
-    pub(crate) async fn projections_page(
+impl CallContext {
+    /// Handles requests under `/projections`.
+    pub(crate) async fn handle_projections_request(
         &self,
         request: Request<RequestBody>,
-    ) -> Result<Response<Body>, Refused> {
+    ) -> Result<Response<Body>, EventStoreError> {
         self.projections()?;
         let (head, body) = request.into_parts();
-        let which = below(head.uri.path()).join("/").to_ascii_lowercase();
-        let all = match (head.method.as_str(), which.as_str(), mode_of(&which)) {
+        let selector = segments_after_first(head.uri.path()).join("/").to_ascii_lowercase();
+        let all = match (head.method.as_str(), selector.as_str(), parse_mode(&selector)) {
             ("GET", "" | "any", _) => self.all_statistics(|_| true).await?,
-            ("GET", "all-non-transient", _) => self.all_statistics(|mode| mode != Mode::Transient).await?,
-            ("GET", _, Some(wanted)) => self.all_statistics(|mode| mode == wanted).await?,
-            ("POST", "restart", _) => return self.allow(&OPERATES).await.map(|()| json_page(&json!({}))),
+            ("GET", "all-non-transient", _) => self.all_statistics(|mode| mode != ProjectionMode::Transient).await?,
+            ("GET", _, Some(requested)) => self.all_statistics(|mode| mode == requested).await?,
+            ("POST", "restart", _) => return self.authorize(&OPERATOR_REQUIREMENTS).await.map(|()| json_page(&json!({}))),
             ("POST", _, Some(mode)) => {
-                let wanted = Wanted {
-                    query: self.text_of(&head, body).await?,
+                let requested = ProjectionSpec {
+                    query: self.read_projection_body(&head, body).await?,
                     name: parameter(&head, "name").unwrap_or_default(),
                     mode,
-                    is_stopped: switch(&head, "enabled")? == Some(false),
-                    emits: switch(&head, "emit")? == Some(true),
-                    tracks: switch(&head, "trackEmittedStreams")? == Some(true),
+                    is_stopped: bool_parameter(&head, "enabled")? == Some(false),
+                    emits: bool_parameter(&head, "emit")? == Some(true),
+                    tracks: bool_parameter(&head, "trackEmittedStreams")? == Some(true),
                 };
-                let name = self.create_projection(wanted).await?;
+                let name = self.create_projection(requested).await?;
                 let mut page = json_page(&json!({ "name": name }));
                 *page.status_mut() = StatusCode::CREATED;
                 if let Ok(url) = self.projection_url(&head, &name).try_into() {
@@ -96,84 +97,84 @@ impl Call {
                 }
                 return Ok(page);
             }
-            _ => return Ok(no_page()),
+            _ => return Ok(not_found()),
         };
-        let all: Vec<Value> = all.iter().map(|details| self.details_page(&head, details)).collect();
+        let all: Vec<Value> = all.iter().map(|details| self.details_json(&head, details)).collect();
         Ok(json_page(&json!({ "projections": all })))
     }
 
-    /// Below `/projection`.
-    pub(crate) async fn projection_page(
+    /// Handles requests under `/projection`.
+    pub(crate) async fn handle_projection_request(
         &self,
         request: Request<RequestBody>,
-    ) -> Result<Response<Body>, Refused> {
+    ) -> Result<Response<Body>, EventStoreError> {
         self.projections()?;
         let (head, body) = request.into_parts();
-        let parts = below(head.uri.path());
-        let Some((name, rest)) = parts.split_first() else { return Ok(no_page()) };
+        let parts = segments_after_first(head.uri.path());
+        let Some((name, rest)) = parts.split_first() else { return Ok(not_found()) };
         let change = match (head.method.as_str(), rest.join("/").as_str()) {
-            ("GET", what) => return self.page_about(&head, name, what).await,
+            ("GET", resource) => return self.get_projection_resource(&head, name, resource).await,
             ("DELETE", "") => {
-                Change::Delete { emitted: switch(&head, "deleteEmittedStreams")? == Some(true) }
+                ProjectionChange::Delete { emitted: bool_parameter(&head, "deleteEmittedStreams")? == Some(true) }
             }
-            ("POST", "command/enable") => Change::Enable,
-            ("POST", "command/disable") => Change::Disable,
-            ("POST", "command/abort") => Change::Abort,
-            ("POST", "command/reset") => Change::Reset,
+            ("POST", "command/enable") => ProjectionChange::Enable,
+            ("POST", "command/disable") => ProjectionChange::Disable,
+            ("POST", "command/abort") => ProjectionChange::Abort,
+            ("POST", "command/reset") => ProjectionChange::Reset,
             ("PUT", "query") => {
-                let query = Some(self.text_of(&head, body).await?);
-                Change::Update { query, emits: switch(&head, "emit")?, tracks: None }
+                let query = Some(self.read_projection_body(&head, body).await?);
+                ProjectionChange::Update { query, emits: bool_parameter(&head, "emit")?, tracks: None }
             }
             ("PUT", "config") => {
                 let config: Config =
-                    quorate_net::json::in_any_case(self.text_of(&head, body).await?.as_bytes()).map_err(
-                        |error| Refused::invalid(format!("the body is no configuration in JSON: {error}")),
+                    quorate_net::json::in_any_case(self.read_projection_body(&head, body).await?.as_bytes()).map_err(
+                        |error| EventStoreError::invalid(format!("the body is not a valid JSON configuration: {error}")),
                     )?;
-                Change::Update {
+                ProjectionChange::Update {
                     query: None,
                     emits: config.emit_enabled,
                     tracks: config.track_emitted_streams,
                 }
             }
-            _ => return Ok(no_page()),
+            _ => return Ok(not_found()),
         };
         self.change_projection(name, change).await?;
         Ok(json_page(&json!({ "name": name })))
     }
 
-    async fn page_about(&self, head: &Parts, name: &str, what: &str) -> Result<Response<Body>, Refused> {
-        Ok(json_page(&match what {
-            "" => self.details_page(head, &self.statistics(name).await?),
+    async fn get_projection_resource(&self, head: &Parts, name: &str, resource: &str) -> Result<Response<Body>, EventStoreError> {
+        Ok(json_page(&match resource {
+            "" => self.details_json(head, &self.statistics(name).await?),
             "statistics" => {
-                json!({ "projections": [self.details_page(head, &self.statistics(name).await?)] })
+                json!({ "projections": [self.details_json(head, &self.statistics(name).await?)] })
             }
             "state" | "result" => {
-                let view = if what == "state" { View::State } else { View::Result };
+                let view = if resource == "state" { StateView::State } else { StateView::Result };
                 let json = self.state(name, &parameter(head, "partition").unwrap_or_default(), view).await?;
                 return Ok(reply(StatusCode::OK, JSON, json.unwrap_or_default()));
             }
-            "query" if switch(head, "config")? != Some(true) => {
-                return Ok(reply(StatusCode::OK, TEXT, self.shown_definition(name).await?.query));
+            "query" if bool_parameter(head, "config")? != Some(true) => {
+                return Ok(reply(StatusCode::OK, TEXT, self.visible_definition(name).await?.query));
             }
             "query" | "config" => {
-                let definition = self.shown_definition(name).await?;
+                let definition = self.visible_definition(name).await?;
                 json!({
                     "name": name, "query": definition.query, "type": "JS", "owner": definition.owner,
                     "emitEnabled": definition.emits, "trackEmittedStreams": definition.tracks,
                 })
             }
-            _ => return Ok(no_page()),
+            _ => return Ok(not_found()),
         }))
     }
 
-    async fn text_of(&self, head: &Parts, body: RequestBody) -> Result<String, Refused> {
-        self.allow(&OPERATES).await?;
+    async fn read_projection_body(&self, head: &Parts, body: RequestBody) -> Result<String, EventStoreError> {
+        self.authorize(&OPERATOR_REQUIREMENTS).await?;
         let body = whole(body, QUERY_BYTES_MAX, &self.config.bodies.share()).await;
-        let body = body.map_err(|fault| Refused::invalid(fault.to_string()))?;
+        let body = body.map_err(|error| EventStoreError::invalid(error.to_string()))?;
         if parameter(head, "type").is_some_and(|kind| !kind.eq_ignore_ascii_case("js")) {
-            return Err(Refused::invalid("projections are of type JS"));
+            return Err(EventStoreError::invalid("the projection type must be JS"));
         }
-        String::from_utf8(body.to_vec()).map_err(|_| Refused::invalid("the body is not UTF-8"))
+        String::from_utf8(body.to_vec()).map_err(|_| EventStoreError::invalid("the body is not valid UTF-8"))
     }
 
     fn projection_url(&self, head: &Parts, name: &str) -> String {
@@ -185,7 +186,7 @@ impl Call {
         format!("{site}/projection/{}", utf8_percent_encode(name, ESCAPED))
     }
 
-    fn details_page(&self, head: &Parts, details: &Details) -> Value {
+    fn details_json(&self, head: &Parts, details: &Details) -> Value {
         let url = self.projection_url(head, &details.name);
         json!({
             "name": details.name, "effectiveName": details.effective_name, "mode": details.mode,

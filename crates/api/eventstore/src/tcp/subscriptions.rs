@@ -1,5 +1,5 @@
-//! Subscriptions and consumers of groups. What they do is the same as for today's clients: their messages are turned into those of
-//! gRPC's calls, and the answers back.
+//! Subscriptions and persistent subscription consumers over TCP. They reuse the gRPC implementation: requests
+//! are translated to gRPC messages, and responses are translated back.
 
 use ::http::Response;
 use bytes::Bytes;
@@ -22,17 +22,17 @@ use quorate_net::grpc::{self, Code, Messages};
 use quorate_net::listener::{Body, RequestBody};
 use tokio::sync::{mpsc, oneshot};
 
-use super::packages::{Id, event_id, package};
-use super::reading::{filter_options, indexed, resolved};
-use super::{Talk, command, read};
-use crate::filter::Filter;
-use crate::groups::settings;
-use crate::record::shown_id;
-use crate::refused::Refused;
-use crate::{Call, Incoming, Shared};
+use super::packages::{CorrelationId, event_id, package};
+use super::reading::{filter_options, to_indexed_event, to_resolved_event};
+use super::{TcpSession, command, read};
+use crate::filter::EventFilter;
+use crate::subscriptions::settings;
+use crate::record::id_to_wire;
+use crate::error::EventStoreError;
+use crate::{CallContext, RequestMessages, EventStoreState};
 
-/// Messages of a client that wait for its subscription.
-const SAID_MAX: usize = 64;
+/// The maximum number of client messages queued for one subscription.
+const QUEUED_REQUESTS_MAX: usize = 64;
 const NAK_ACTIONS: [group_req::nack::Action; 5] = [
     group_req::nack::Action::Unknown,
     group_req::nack::Action::Park,
@@ -41,19 +41,19 @@ const NAK_ACTIONS: [group_req::nack::Action; 5] = [
     group_req::nack::Action::Stop,
 ];
 
-/// A subscription under way. Dropped, it ends.
-pub(super) struct Follower {
-    /// What the client says to it.
-    said: mpsc::Sender<Bytes>,
-    _ends: oneshot::Sender<()>,
+/// An active subscription. Dropping it ends the subscription.
+pub(super) struct TcpSubscription {
+    /// The channel for the client's messages to the subscription.
+    requests: mpsc::Sender<Bytes>,
+    _cancel: oneshot::Sender<()>,
 }
 
 fn identifier(name: &str) -> StreamIdentifier {
     StreamIdentifier { stream_name: name.to_owned().into() }
 }
 
-/// The same subscription as today's clients ask for it.
-fn subscription(request: tcp::SubscribeToStream) -> Result<ReadReq, Refused> {
+/// Translates a subscription request to its gRPC form.
+fn to_grpc_subscription(request: tcp::SubscribeToStream) -> Result<ReadReq, EventStoreError> {
     use read_req::options::{
         AllOptions, CountOption, FilterOption, StreamOption, StreamOptions, SubscriptionOptions, UuidOption,
         all_options, stream_options, uuid_option,
@@ -61,7 +61,7 @@ fn subscription(request: tcp::SubscribeToStream) -> Result<ReadReq, Refused> {
     let stream_option = match request.event_stream_id.as_str() {
         "" => StreamOption::All(AllOptions { all_option: Some(all_options::AllOption::End(Empty {})) }),
         _ if request.filter.is_some() => {
-            return Err(Refused::invalid("a filter is for all events, not for a stream"));
+            return Err(EventStoreError::invalid("a filter can be used only with $all, not with a stream"));
         }
         name => StreamOption::Stream(StreamOptions {
             stream_identifier: Some(identifier(name)),
@@ -71,8 +71,8 @@ fn subscription(request: tcp::SubscribeToStream) -> Result<ReadReq, Refused> {
     let window = u32::try_from(request.checkpoint_interval()).ok().filter(|window| *window > 0);
     let filter =
         request.filter.map(|filter| filter_options(filter, window.unwrap_or(u32::MAX))).transpose()?;
-    // Here the client can still be told what is wrong with it.
-    filter.clone().map(Filter::read).transpose()?;
+    // Validate the filter now, while the error can still be reported to the client.
+    filter.clone().map(EventFilter::from_options).transpose()?;
     let options = read_req::Options {
         resolve_links: request.resolve_link_tos,
         stream_option: Some(stream_option),
@@ -84,85 +84,86 @@ fn subscription(request: tcp::SubscribeToStream) -> Result<ReadReq, Refused> {
     Ok(ReadReq { options: Some(options) })
 }
 
-impl Shared {
+impl EventStoreState {
     fn is_tombstoned(&self, name: &str) -> bool {
         stream(&self.handle.store().read(), name.as_bytes()).is_some_and(|row| row.is_tombstoned)
     }
 }
 
-impl Talk {
-    fn following(&self) -> std::sync::MutexGuard<'_, std::collections::HashMap<Id, Follower>> {
-        self.following.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+impl TcpSession {
+    fn lock_subscriptions(&self) -> std::sync::MutexGuard<'_, std::collections::HashMap<CorrelationId, TcpSubscription>> {
+        self.subscriptions.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// The messages of a call that begins with this one, and goes on with what the client says; and what comes to an end where
-    /// the subscription is to.
-    fn begin(&self, id: &Id, first: Bytes) -> (Incoming, oneshot::Receiver<()>) {
-        let (said, hears) = mpsc::channel(SAID_MAX);
-        // There is room for the first.
-        let _ = said.try_send(first);
-        let (ends, ended) = oneshot::channel();
-        self.following().insert(*id, Follower { said, _ends: ends });
+    /// Registers a subscription. Returns its request stream, which yields `first` and then the client's
+    /// further messages, and a receiver that completes when the subscription is removed.
+    fn register_subscription(&self, id: &CorrelationId, first: Bytes) -> (RequestMessages, oneshot::Receiver<()>) {
+        let (requests, receiver) = mpsc::channel(QUEUED_REQUESTS_MAX);
+        // The new channel has capacity for the first message.
+        let _ = requests.try_send(first);
+        let (cancel, cancelled) = oneshot::channel();
+        self.lock_subscriptions().insert(*id, TcpSubscription { requests, _cancel: cancel });
         let config = &self.shared.config;
         let messages =
-            Messages::new(RequestBody::Handed(hears), config.append_bytes_max, config.bodies.share());
-        (messages, ended)
+            Messages::new(RequestBody::Handed(receiver), config.append_bytes_max, config.bodies.share());
+        (messages, cancelled)
     }
 
-    async fn dropped(&self, id: &Id, reason: SubscriptionDropReason) {
-        self.following().remove(id);
-        self.tell(command::SUBSCRIPTION_DROPPED, id, &SubscriptionDropped { reason: reason as i32 }).await;
+    async fn drop_subscription(&self, id: &CorrelationId, reason: SubscriptionDropReason) {
+        self.lock_subscriptions().remove(id);
+        self.send(command::SUBSCRIPTION_DROPPED, id, &SubscriptionDropped { reason: reason as i32 }).await;
     }
 
-    /// Passes on what a call answers, each message as the package that `told` makes of it, until the client leaves; or until the
-    /// call ends, for a `reason`. The client asks again where the node was not ready for it.
+    /// Forwards the responses of a gRPC call, converting each to a package with `to_package`, until the
+    /// client unsubscribes or the call ends. In the second case the client is sent the drop `reason`. If the
+    /// node was not ready, the error is returned so that the client retries.
     async fn relay<M: prost::Message + Default>(
         &self,
-        id: &Id,
-        (answer, ended): (Response<Body>, oneshot::Receiver<()>),
-        told: impl Fn(M) -> Option<Bytes>,
+        id: &CorrelationId,
+        (response, cancelled): (Response<Body>, oneshot::Receiver<()>),
+        to_package: impl Fn(M) -> Option<Bytes>,
         reason: impl FnOnce() -> SubscriptionDropReason,
-    ) -> Result<(), Refused> {
-        if let Some(Err(status)) = grpc::status_of(answer.headers())
+    ) -> Result<(), EventStoreError> {
+        if let Some(Err(status)) = grpc::status_of(response.headers())
             && status.code == Code::Unavailable
         {
-            self.following().remove(id);
+            self.lock_subscriptions().remove(id);
             return Err(status.into());
         }
         let config = &self.shared.config;
         let bytes_max = config.append_bytes_max.saturating_mul(2);
-        let mut answers = Messages::new(answer.into_body(), bytes_max, config.bodies.share());
-        let telling = async {
-            while let Ok(Some(answer)) = answers.next().await {
-                let Some(package) = told(grpc::decode(answer)?) else { continue };
-                // Where the connection is gone, nobody waits for it.
+        let mut responses = Messages::new(response.into_body(), bytes_max, config.bodies.share());
+        let forwarding = async {
+            while let Ok(Some(response)) = responses.next().await {
+                let Some(package) = to_package(grpc::decode(response)?) else { continue };
+                // If the connection is closed, the response is not needed.
                 let _ = self.out.send(package).await;
             }
-            Ok::<(), Refused>(())
+            Ok::<(), EventStoreError>(())
         };
         tokio::select! {
             biased;
-            // The client left, and was told so.
-            _ = ended => return Ok(()),
-            done = telling => done?,
+            // The client unsubscribed and has already been notified.
+            _ = cancelled => return Ok(()),
+            done = forwarding => done?,
         }
-        self.dropped(id, reason()).await;
+        self.drop_subscription(id, reason()).await;
         Ok(())
     }
 
-    pub(super) async fn unsubscribe(&self, id: &Id) {
-        if self.following().contains_key(id) {
-            self.dropped(id, SubscriptionDropReason::Unsubscribed).await;
+    pub(super) async fn unsubscribe(&self, id: &CorrelationId) {
+        if self.lock_subscriptions().contains_key(id) {
+            self.drop_subscription(id, SubscriptionDropReason::Unsubscribed).await;
         }
     }
 
-    pub(super) async fn subscribe(&self, call: Call, id: &Id, body: Bytes) -> Result<(), Refused> {
+    pub(super) async fn subscribe(&self, call: CallContext, id: &CorrelationId, body: Bytes) -> Result<(), EventStoreError> {
         let mut request: tcp::SubscribeToStream = read(body)?;
-        request.filter.take_if(|_| call.may_do_nothing());
+        request.filter.take_if(|_| call.is_denied_everything());
         let (name, wants_checkpoints) = (request.event_stream_id.clone(), request.checkpoint_interval() > 0);
-        let (messages, ended) = self.begin(id, grpc::framed(&subscription(request)?));
-        let answer = call.read(messages, self.stopping.clone()).await;
-        let told = |answer: ReadResp| match answer.content? {
+        let (messages, cancelled) = self.register_subscription(id, grpc::framed(&to_grpc_subscription(request)?));
+        let response = call.read(messages, self.stopping.clone()).await;
+        let to_package = |response: ReadResp| match response.content? {
             read_resp::Content::Confirmation(_) => {
                 let tables = self.shared.handle.store().read();
                 let row = stream(&tables, name.as_bytes());
@@ -173,11 +174,11 @@ impl Talk {
                 Some(package(command::SUBSCRIBE + 1, id, &confirmation))
             }
             read_resp::Content::Event(event) => {
-                Some(package(command::EVENT_APPEARED, id, &StreamEventAppeared { event: resolved(event) }))
+                Some(package(command::EVENT_APPEARED, id, &StreamEventAppeared { event: to_resolved_event(event) }))
             }
             read_resp::Content::Checkpoint(checkpoint) if wants_checkpoints => {
-                let at = checkpoint.commit_position.cast_signed();
-                let reached = tcp::CheckpointReached { commit_position: at, prepare_position: at };
+                let position = checkpoint.commit_position.cast_signed();
+                let reached = tcp::CheckpointReached { commit_position: position, prepare_position: position };
                 Some(package(command::CHECKPOINT_REACHED, id, &reached))
             }
             _ => None,
@@ -186,10 +187,10 @@ impl Talk {
             true => SubscriptionDropReason::NotFound,
             false => SubscriptionDropReason::AccessDenied,
         };
-        self.relay(id, (answer, ended), told, reason).await
+        self.relay(id, (response, cancelled), to_package, reason).await
     }
 
-    pub(super) async fn consume(&self, call: Call, id: &Id, body: Bytes) -> Result<(), Refused> {
+    pub(super) async fn consume(&self, call: CallContext, id: &CorrelationId, body: Bytes) -> Result<(), EventStoreError> {
         let request: tcp::ConnectToGroup = read(body)?;
         let options = group_req::Options {
             stream_option: Some(group_options::StreamOption::StreamIdentifier(identifier(
@@ -200,40 +201,40 @@ impl Talk {
             ..group_req::Options::default()
         };
         let first = groups::ReadReq { content: Some(group_req::Content::Options(options)) };
-        let (messages, ended) = self.begin(id, grpc::framed(&first));
-        let answer =
+        let (messages, cancelled) = self.register_subscription(id, grpc::framed(&first));
+        let response =
             call.consume(messages, self.name.get().map_or("", String::as_str), self.stopping.clone()).await;
-        let reason = match answer.headers().get("exception").and_then(|name| name.to_str().ok()) {
+        let reason = match response.headers().get("exception").and_then(|name| name.to_str().ok()) {
             Some("access-denied") => SubscriptionDropReason::AccessDenied,
             Some("persistent-subscription-does-not-exist") => SubscriptionDropReason::NotFound,
             Some("maximum-subscribers-reached") => SubscriptionDropReason::SubscriberMaxCountReached,
             _ => SubscriptionDropReason::PersistentSubscriptionDeleted,
         };
-        let told = |answer: groups::ReadResp| match answer.content? {
+        let to_package = |response: groups::ReadResp| match response.content? {
             group_resp::Content::SubscriptionConfirmation(confirmation) => {
                 let confirmation = GroupConfirmation {
                     last_commit_position: 0,
                     subscription_id: confirmation.subscription_id,
                     last_event_number: None,
                 };
-                Some(package(command::CONNECT_TO_GROUP + 1, id, &confirmation))
+                Some(package(command::CONNECT_TO_PERSISTENT_SUBSCRIPTION + 1, id, &confirmation))
             }
             group_resp::Content::Event(event) => {
                 let retry_count = match event.count {
                     Some(group_resp::read_event::Count::RetryCount(count)) => Some(count),
                     _ => None,
                 };
-                let appeared = GroupEventAppeared { event: indexed(event.event, event.link), retry_count };
-                Some(package(command::GROUP_EVENT_APPEARED, id, &appeared))
+                let appeared = GroupEventAppeared { event: to_indexed_event(event.event, event.link), retry_count };
+                Some(package(command::PERSISTENT_EVENT_APPEARED, id, &appeared))
             }
         };
-        self.relay(id, (answer, ended), told, || reason).await
+        self.relay(id, (response, cancelled), to_package, || reason).await
     }
 
-    /// What became of events of a group.
-    pub(super) async fn settle(&self, command: u8, id: &Id, body: Bytes) {
+    /// Forwards an acknowledgement or negative acknowledgement to its persistent subscription.
+    pub(super) async fn settle(&self, command: u8, id: &CorrelationId, body: Bytes) {
         let ids = |ids: Vec<Bytes>| {
-            ids.iter().filter_map(|id| event_id(id)).map(|id| shown_id(&id, true)).collect::<Vec<_>>()
+            ids.iter().filter_map(|id| event_id(id)).map(|id| id_to_wire(&id, true)).collect::<Vec<_>>()
         };
         let content = match command {
             command::ACK => read::<tcp::AckEvents>(body).map(|ack| {
@@ -243,7 +244,7 @@ impl Talk {
                 })
             }),
             _ => read::<tcp::NakEvents>(body).map(|nak| {
-                let action = usize::try_from(nak.action).ok().and_then(|at| NAK_ACTIONS.get(at));
+                let action = usize::try_from(nak.action).ok().and_then(|index| NAK_ACTIONS.get(index));
                 group_req::Content::Nack(group_req::Nack {
                     ids: ids(nak.processed_event_ids),
                     action: action.copied().unwrap_or(NAK_ACTIONS[0]) as i32,
@@ -252,48 +253,48 @@ impl Talk {
                 })
             }),
         };
-        let follower = self.following().get(id).map(|follower| follower.said.clone());
-        match (content, follower) {
-            (Ok(content), Some(follower)) => {
+        let subscription = self.lock_subscriptions().get(id).map(|subscription| subscription.requests.clone());
+        match (content, subscription) {
+            (Ok(content), Some(subscription)) => {
                 let message = grpc::framed(&groups::ReadReq { content: Some(content) });
-                // Where it has ended, the events are given to others.
-                let _ = follower.send(message).await;
+                // If the subscription has ended, the events are redelivered to other consumers.
+                let _ = subscription.send(message).await;
             }
-            (Err(refused), _) => self.refuse(id, &refused).await,
+            (Err(error), _) => self.send_error(id, &error).await,
             (_, None) => {}
         }
     }
 
-    pub(super) async fn change_group(
+    pub(super) async fn change_persistent_subscription(
         &self,
-        call: &Call,
+        call: &CallContext,
         command: u8,
-        id: &Id,
+        id: &CorrelationId,
         body: Bytes,
-    ) -> Result<(), Refused> {
-        let changed = if command == command::DELETE_GROUP {
+    ) -> Result<(), EventStoreError> {
+        let changed = if command == command::DELETE_PERSISTENT_SUBSCRIPTION {
             let tcp::DeleteGroup { event_stream_id: source, subscription_group_name: name } = read(body)?;
-            call.delete_group(SubscriptionName { source, name }).await
+            call.delete_subscription(SubscriptionName { source, name }).await
         } else {
-            let options = settings::of_change(read(body)?);
+            let options = settings::options_from_tcp(read(body)?);
             match command {
-                command::CREATE_GROUP => call.create_group(options).await,
-                _ => call.update_group(options).await,
+                command::CREATE_PERSISTENT_SUBSCRIPTION => call.create_subscription(options).await,
+                _ => call.update_subscription(options).await,
             }
         };
         let done = match changed {
             Ok(()) => GroupChanged { result: group_changed::Result::Success as i32, reason: None },
-            Err(refused) if refused.status.code == Code::Unavailable => return Err(refused),
-            Err(refused) => {
-                let result = match refused.status.code {
+            Err(error) if error.status.code == Code::Unavailable => return Err(error),
+            Err(error) => {
+                let result = match error.status.code {
                     Code::AlreadyExists | Code::NotFound => group_changed::Result::Conflict,
                     Code::PermissionDenied => group_changed::Result::AccessDenied,
                     _ => group_changed::Result::Fail,
                 };
-                GroupChanged { result: result as i32, reason: Some(refused.status.message.into_owned()) }
+                GroupChanged { result: result as i32, reason: Some(error.status.message.into_owned()) }
             }
         };
-        self.tell(command + 1, id, &done).await;
+        self.send(command + 1, id, &done).await;
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Why a call fails, in the words and trailers that clients look for.
+//! Request errors, with the messages and trailers that Event Store clients expect.
 
 use std::borrow::Cow;
 
@@ -12,32 +12,34 @@ use quorate_store::BodyError;
 
 pub(super) const UNIMPLEMENTED: Status = Status::new(
     Code::Unimplemented,
-    "this server has no such method: it has those of streams, subscription groups, projections, users, operations and monitoring",
+    "unknown method; this server implements streams, persistent subscriptions, projections, users, \
+     operations and monitoring",
 );
 pub(super) const NO_PROJECTIONS: Status = Status::new(
     Code::Unimplemented,
-    "this node was started without projections (--run-projections); the lists that system projections make ($ce-, $et-, $streams, ...) are always there",
+    "this node was started without projections (--run-projections); the streams of the system \
+     projections ($ce-, $et-, $streams, ...) are always available",
 );
-/// Without the accounts there is nobody to judge by.
+/// Returned while there are no accounts against which to authenticate, among other cases.
 pub(super) const NOT_READY: Status = Status::new(Code::Unavailable, "Server Is Not Ready");
 pub(super) const TOO_BUSY: Status = Status::new(Code::Unavailable, "Server Is Too Busy");
 pub(super) const UNAUTHENTICATED: Status = Status::new(Code::Unauthenticated, "Unauthenticated");
 pub(super) const STOPPED: Status = Status::new(Code::Unavailable, "Server Is Not Ready");
 
-/// A status, and trailers that say more.
+/// A gRPC status, with trailers that give details.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refused {
+pub(super) struct EventStoreError {
     pub status: Status,
     trailers: Vec<(&'static str, String)>,
 }
 
-impl From<Status> for Refused {
+impl From<Status> for EventStoreError {
     fn from(status: Status) -> Self {
         Self { status, trailers: Vec::new() }
     }
 }
 
-impl From<RequestError> for Refused {
+impl From<RequestError> for EventStoreError {
     fn from(error: RequestError) -> Self {
         let (code, message): (Code, Cow<'static, str>) = match &error {
             RequestError::NoLeader
@@ -45,7 +47,7 @@ impl From<RequestError> for Refused {
             | RequestError::Replaying
             | RequestError::Stopped { .. } => (Code::Unavailable, "Server Is Not Ready".into()),
             RequestError::Overloaded => (Code::Unavailable, "Server Is Too Busy".into()),
-            // It can't be told whether it happened; sent again, it happens once.
+            // The outcome is unknown. Retrying is safe, because appends are idempotent.
             RequestError::TimedOut | RequestError::LeaderChanged | RequestError::ChunkLost => {
                 (Code::Aborted, format!("Operation timed out: {error}").into())
             }
@@ -59,21 +61,21 @@ impl From<RequestError> for Refused {
     }
 }
 
-impl From<BodyError> for Refused {
+impl From<BodyError> for EventStoreError {
     fn from(error: BodyError) -> Self {
-        Status::with(Code::DataLoss, format!("an event can't be read: {error}")).into()
+        Status::with(Code::DataLoss, format!("cannot read an event: {error}")).into()
     }
 }
 
-impl Refused {
-    pub fn told(exception: &'static str, code: Code, message: String) -> Self {
+impl EventStoreError {
+    pub fn with_exception(exception: &'static str, code: Code, message: String) -> Self {
         Self {
             status: Status { code, message: message.into() },
             trailers: vec![("exception", exception.to_owned())],
         }
     }
 
-    pub fn and(mut self, name: &'static str, value: impl ToString) -> Self {
+    pub fn with_trailer(mut self, name: &'static str, value: impl ToString) -> Self {
         self.trailers.push((name, value.to_string()));
         self
     }
@@ -84,68 +86,71 @@ impl Refused {
 
     pub fn deleted(stream: &str) -> Self {
         let message = format!("Event stream '{stream}' is deleted.");
-        Self::told("stream-deleted", Code::FailedPrecondition, message).and("stream-name", stream)
+        Self::with_exception("stream-deleted", Code::FailedPrecondition, message).with_trailer("stream-name", stream)
     }
 
-    /// `expected` and `actual` are revisions, or what stands for none.
-    pub fn unexpected(what: &str, stream: &str, expected: i64, actual: i64) -> Self {
+    /// Returns a wrong-expected-version error. `expected` and `actual` are revisions, or the negative values
+    /// for special states.
+    pub fn wrong_expected_version(operation: &str, stream: &str, expected: i64, actual: i64) -> Self {
         let message = format!(
-            "{what} failed due to WrongExpectedVersion. Stream: {stream}, Expected version: {expected}, Actual version: {actual}"
+            "{operation} failed due to WrongExpectedVersion. Stream: {stream}, Expected version: {expected}, Actual version: {actual}"
         );
-        Self::told("wrong-expected-version", Code::FailedPrecondition, message)
-            .and("stream-name", stream)
-            .and("expected-version", expected)
-            .and("actual-version", actual)
+        Self::with_exception("wrong-expected-version", Code::FailedPrecondition, message)
+            .with_trailer("stream-name", stream)
+            .with_trailer("expected-version", expected)
+            .with_trailer("actual-version", actual)
     }
 
-    pub fn lacks_metadata(name: &str) -> Self {
+    pub fn missing_metadata(name: &str) -> Self {
         let message = format!("Required Metadata Property '{name}' is missing");
-        Self::told("missing-required-metadata-property", Code::InvalidArgument, message)
-            .and("required-metadata-properties", "type,content-type")
+        Self::with_exception("missing-required-metadata-property", Code::InvalidArgument, message)
+            .with_trailer("required-metadata-properties", "type,content-type")
     }
 
     pub fn append_too_large(bytes_max: usize) -> Self {
         let message = format!("Maximum Append Size of {bytes_max} Exceeded.");
-        Self::told("maximum-append-size-exceeded", Code::InvalidArgument, message)
-            .and("maximum-append-size", bytes_max)
+        Self::with_exception("maximum-append-size-exceeded", Code::InvalidArgument, message)
+            .with_trailer("maximum-append-size", bytes_max)
     }
 
-    /// Told as too many bytes are: clients know what to do about that.
+    /// Returns the error for too many events. It is reported as a size error, which clients know how to
+    /// handle.
     pub fn too_many_events(bytes_max: usize) -> Self {
-        let mut refused = Self::append_too_large(bytes_max);
+        let mut error = Self::append_too_large(bytes_max);
         let message =
-            format!("Maximum Append Size of {EVENTS_PER_APPEND_MAX} events Exceeded: send them in several.");
-        refused.status.message = message.into();
-        refused
+            format!("Maximum Append Size of {EVENTS_PER_APPEND_MAX} events Exceeded: split them into several \
+                 appends.");
+        error.status.message = message.into();
+        error
     }
 
     pub fn event_too_large(id: &str, bytes: usize, bytes_max: usize) -> Self {
         let message =
             format!("Event with Id: {id}, Size: {bytes} exceeds Maximum Append Event Size of {bytes_max}.");
-        Self::told("maximum-append-event-size-exceeded", Code::InvalidArgument, message)
-            .and("maximum-append-event-size", bytes_max)
-            .and("event-id", id)
-            .and("proposed-append-event-size", bytes)
+        Self::with_exception("maximum-append-event-size-exceeded", Code::InvalidArgument, message)
+            .with_trailer("maximum-append-event-size", bytes_max)
+            .with_trailer("event-id", id)
+            .with_trailer("proposed-append-event-size", bytes)
     }
 
     pub fn access_denied() -> Self {
-        Self::told("access-denied", Code::PermissionDenied, "Access Denied".to_owned())
+        Self::with_exception("access-denied", Code::PermissionDenied, "Access Denied".to_owned())
     }
 
-    /// A name that the server keeps for itself.
+    /// Returns the error for a write to a stream that the server generates.
     pub fn reserved(stream: &str) -> Self {
-        let message = format!("Access Denied: the server makes the stream '{stream}' itself");
-        Self::told("access-denied", Code::PermissionDenied, message)
+        let message = format!("Access Denied: the stream '{stream}' is generated by the server");
+        Self::with_exception("access-denied", Code::PermissionDenied, message)
     }
 
-    /// The name that clients know the error by, if it has one.
+    /// Returns the exception name by which clients identify the error, if it has one.
     pub fn exception(&self) -> Option<&str> {
-        self.text("exception")
+        self.trailer("exception")
     }
 
-    /// What a trailer says.
-    pub fn text(&self, trailer: &str) -> Option<&str> {
-        self.trailers.iter().find(|(name, _)| *name == trailer).map(|(_, value)| value.as_str())
+    /// Returns the value of a trailer.
+    pub fn trailer(&self, key: &str) -> Option<&str> {
+        self.trailers.iter().find(|(name, _)| *name == key).map(|(_, value)| value.as_str())
     }
 
     fn put_trailers(&self, headers: &mut HeaderMap) {
@@ -156,14 +161,14 @@ impl Refused {
         }
     }
 
-    /// The end of an answer that has begun.
+    /// Returns the trailers that end a response that has already started.
     pub fn trailers(&self) -> HeaderMap {
         let mut trailers = grpc::trailers(&self.status);
         self.put_trailers(&mut trailers);
         trailers
     }
 
-    /// An answer of nothing else.
+    /// Returns a response that consists only of this error.
     pub fn response(&self) -> Response<Body> {
         let mut response = grpc::response_status(&self.status);
         self.put_trailers(response.headers_mut());

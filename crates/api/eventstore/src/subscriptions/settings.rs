@@ -1,4 +1,4 @@
-//! What a client wants of a group, read and checked.
+//! Parses and validates the subscription settings that clients send.
 
 use prost::Message as _;
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::group_options::{
@@ -13,25 +13,26 @@ use quorate_models::streams::subscriptions::{SubscriptionStart, SUBSCRIPTION_BYT
 use quorate_net::grpc::Code;
 
 use super::name;
-use crate::filter::Filter;
-use crate::refused::Refused;
+use crate::filter::EventFilter;
+use crate::error::EventStoreError;
 
 const TICKS_PER_MS: i64 = 10_000;
 const NANOS_PER_MS: u64 = 1_000_000;
-/// Clients gather what they have done with before they say so, and their servers look once in a second.
+/// The minimum message timeout. Clients batch their acknowledgements, and the servers they were written for
+/// check timeouts only once per second.
 const TIMEOUT_MIN_MS: u64 = 1000;
 
-/// Which consumer gets an event.
+/// The strategy for choosing the consumer of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Strategy {
+pub(super) enum ConsumerStrategy {
     DispatchToSingle,
     RoundRobin,
-    /// Events of one stream go to one consumer.
+    /// All events of a stream go to the same consumer.
     Pinned,
     PinnedByCorrelation,
 }
 
-impl Strategy {
+impl ConsumerStrategy {
     const NAMES: [(&'static str, Self); 4] = [
         ("DispatchToSingle", Self::DispatchToSingle),
         ("RoundRobin", Self::RoundRobin),
@@ -39,8 +40,8 @@ impl Strategy {
         ("PinnedByCorrelation", Self::PinnedByCorrelation),
     ];
 
-    /// `None`: there is none of this name.
-    fn read(settings: &Settings) -> Option<Self> {
+    /// Returns the strategy in `settings`, or `None` if it is unknown.
+    fn from_settings(settings: &Settings) -> Option<Self> {
         let text = settings.consumer_strategy.as_str();
         if text.is_empty() {
             let number = usize::try_from(settings.named_consumer_strategy).ok()?;
@@ -54,15 +55,15 @@ impl Strategy {
     }
 }
 
-/// A request to make or change a group.
+/// A validated request to create or update a subscription.
 #[derive(Debug)]
-pub(super) struct Wanted {
-    pub group: SubscriptionName,
-    pub rules: SubscriptionSettings,
-    pub begin: SubscriptionStart,
+pub(super) struct SubscriptionSpec {
+    pub subscription: SubscriptionName,
+    pub limits: SubscriptionSettings,
+    pub start: SubscriptionStart,
 }
 
-fn begin_at(number: u64) -> SubscriptionStart {
+fn start_at(number: u64) -> SubscriptionStart {
     if number == u64::MAX { SubscriptionStart::End } else { SubscriptionStart::At(number) }
 }
 
@@ -82,53 +83,53 @@ pub(super) fn checkpoint_after_ms(settings: &Settings) -> i64 {
     }
 }
 
-impl Wanted {
-    pub fn read(options: GroupOptions) -> Result<Self, Refused> {
+impl SubscriptionSpec {
+    pub fn from_options(options: GroupOptions) -> Result<Self, EventStoreError> {
         let document = options.encode_to_vec();
         let settings = options.settings.unwrap_or_default();
-        let (stream, begin) = match options.stream_option {
+        let (stream, start) = match options.stream_option {
             Some(StreamOption::Stream(stream)) => {
-                let begin = match stream.revision_option {
-                    Some(stream_options::RevisionOption::Revision(revision)) => begin_at(revision),
+                let start = match stream.revision_option {
+                    Some(stream_options::RevisionOption::Revision(revision)) => start_at(revision),
                     Some(stream_options::RevisionOption::End(_)) => SubscriptionStart::End,
                     Some(stream_options::RevisionOption::Start(_)) | None => SubscriptionStart::At(0),
                 };
-                (stream.stream_identifier.or(options.stream_identifier), begin)
+                (stream.stream_identifier.or(options.stream_identifier), start)
             }
             Some(StreamOption::All(all)) => {
                 if let Some(all_options::FilterOption::Filter(filter)) = all.filter_option {
-                    Filter::read(filter)?;
+                    EventFilter::from_options(filter)?;
                 }
-                let begin = match all.all_option {
-                    Some(all_options::AllOption::Position(at)) => begin_at(at.commit_position),
+                let start = match all.all_option {
+                    Some(all_options::AllOption::Position(position)) => start_at(position.commit_position),
                     Some(all_options::AllOption::End(_)) => SubscriptionStart::End,
                     Some(all_options::AllOption::Start(_)) | None => SubscriptionStart::At(0),
                 };
-                (None, begin)
+                (None, start)
             }
-            // As clients of older versions say it.
+            // Older clients specify the stream and start in these fields.
             None if options.stream_identifier.is_some() => {
-                (options.stream_identifier, begin_at(settings.revision))
+                (options.stream_identifier, start_at(settings.revision))
             }
-            None => return Err(Refused::invalid("the request names no stream")),
+            None => return Err(EventStoreError::invalid("the request does not specify a stream")),
         };
-        let group = name(stream, options.group_name)?;
-        let failed = |reason: &str| Refused::group_failed(&group, reason);
-        if Strategy::read(&settings).is_none() {
+        let subscription = name(stream, options.group_name)?;
+        let failed = |reason: &str| EventStoreError::subscription_failed(&subscription, reason);
+        if ConsumerStrategy::from_settings(&settings).is_none() {
             return Err(failed(&format!("Consumer strategy {} does not exist.", settings.consumer_strategy)));
         }
         if settings.read_batch_size >= settings.history_buffer_size {
-            return Err(failed("the history buffer has to be larger than what is read at a time"));
+            return Err(failed("the history buffer size must be larger than the read batch size"));
         }
-        if group.source.len() + group.name.len() + document.len() > SUBSCRIPTION_BYTES_MAX {
-            return Err(Refused::invalid(format!(
-                "the group's name, its stream and its settings have more than {GROUP_BYTES_MAX} bytes together"
+        if subscription.source.len() + subscription.name.len() + document.len() > SUBSCRIPTION_BYTES_MAX {
+            return Err(EventStoreError::invalid(format!(
+                "the group name, stream name and settings together exceed {SUBSCRIPTION_BYTES_MAX} bytes"
             )));
         }
-        if group.name.is_empty() {
-            return Err(Refused::invalid("the group has no name"));
+        if subscription.name.is_empty() {
+            return Err(EventStoreError::invalid("the group name is empty"));
         }
-        let rules = SubscriptionSettings {
+        let limits = SubscriptionSettings {
             timeout_nanos: match u64::try_from(timeout_ms(&settings)).unwrap_or(0) {
                 0 => 0,
                 ms => ms.max(TIMEOUT_MIN_MS).saturating_mul(NANOS_PER_MS),
@@ -137,12 +138,12 @@ impl Wanted {
             consumers_max: u32::try_from(settings.max_subscriber_count).unwrap_or(0),
             document,
         };
-        Ok(Self { group, rules, begin })
+        Ok(Self { subscription, limits, start })
     }
 }
 
-/// The same as clients of the first generations say it.
-pub(crate) fn of_change(request: tcp::ChangeGroup) -> GroupOptions {
+/// Converts a request of the legacy TCP protocol to gRPC options.
+pub(crate) fn options_from_tcp(request: tcp::ChangeGroup) -> GroupOptions {
     let strategy = match request.named_consumer_strategy.filter(|name| !name.is_empty()) {
         Some(name) => name,
         None if request.prefer_round_robin => "RoundRobin".to_owned(),
@@ -163,7 +164,7 @@ pub(crate) fn of_change(request: tcp::ChangeGroup) -> GroupOptions {
         consumer_strategy: strategy,
         ..Settings::default()
     };
-    let begin = match u64::try_from(request.start_from) {
+    let start = match u64::try_from(request.start_from) {
         Ok(revision) => stream_options::RevisionOption::Revision(revision),
         Err(_) => stream_options::RevisionOption::End(Empty {}),
     };
@@ -172,64 +173,64 @@ pub(crate) fn of_change(request: tcp::ChangeGroup) -> GroupOptions {
         group_name: request.subscription_group_name,
         stream_option: Some(StreamOption::Stream(StreamOptions {
             stream_identifier: Some(StreamIdentifier { stream_name: request.event_stream_id.into() }),
-            revision_option: Some(begin),
+            revision_option: Some(start),
         })),
         ..GroupOptions::default()
     }
 }
 
-/// What a group was made with.
-pub(super) fn options(group: &PersistentSubscription) -> GroupOptions {
-    GroupOptions::decode(group.settings.document.as_slice()).unwrap_or_default()
+/// Returns the options that a subscription was created with.
+pub(super) fn options(subscription: &PersistentSubscription) -> GroupOptions {
+    GroupOptions::decode(subscription.settings.document.as_slice()).unwrap_or_default()
 }
 
-/// What was not said again stays.
-pub(super) fn keep_filter(options: &mut GroupOptions, before: Option<&PersistentSubscription>) {
-    let before = before.and_then(|group| self::options(group).stream_option);
-    if let (Some(StreamOption::All(all)), Some(StreamOption::All(before))) =
-        (&mut options.stream_option, before)
+/// Copies the filter from the existing subscription, because an update does not repeat it.
+pub(super) fn keep_filter(options: &mut GroupOptions, existing: Option<&PersistentSubscription>) {
+    let existing = existing.and_then(|subscription| self::options(subscription).stream_option);
+    if let (Some(StreamOption::All(all)), Some(StreamOption::All(existing))) =
+        (&mut options.stream_option, existing)
     {
-        all.filter_option = before.filter_option;
+        all.filter_option = existing.filter_option;
     }
 }
 
-pub(super) fn strategy(settings: &Settings) -> Strategy {
-    Strategy::read(settings).unwrap_or(Strategy::RoundRobin)
+pub(super) fn strategy(settings: &Settings) -> ConsumerStrategy {
+    ConsumerStrategy::from_settings(settings).unwrap_or(ConsumerStrategy::RoundRobin)
 }
 
-pub(super) fn filter(options: GroupOptions) -> Filter {
-    let given = match options.stream_option {
+pub(super) fn filter(options: GroupOptions) -> EventFilter {
+    let filter_option = match options.stream_option {
         Some(StreamOption::All(all)) => all.filter_option,
         _ => None,
     };
-    match given {
+    match filter_option {
         Some(all_options::FilterOption::Filter(filter)) => {
-            Filter::read(filter).unwrap_or_else(|_| Filter::none())
+            EventFilter::from_options(filter).unwrap_or_else(|_| EventFilter::none())
         }
-        _ => Filter::none(),
+        _ => EventFilter::none(),
     }
 }
 
-impl Refused {
-    pub(super) fn group(exception: &'static str, code: Code, what: &str, group: &SubscriptionName) -> Self {
-        let SubscriptionName { source, name } = group;
-        let message = format!("Subscription group {name} on stream {source} {what}.");
-        Self::told(exception, code, message).and("stream-name", source).and("group-name", name)
+impl EventStoreError {
+    pub(super) fn subscription_error(exception: &'static str, code: Code, detail: &str, subscription: &SubscriptionName) -> Self {
+        let SubscriptionName { source, name } = subscription;
+        let message = format!("Subscription group {name} on stream {source} {detail}.");
+        Self::with_exception(exception, code, message).with_trailer("stream-name", source).with_trailer("group-name", name)
     }
 
-    fn group_failed(group: &SubscriptionName, reason: &str) -> Self {
-        let what = format!("failed: {reason}");
-        Self::group("persistent-subscription-failed", Code::Internal, &what, group).and("reason", reason)
+    fn subscription_failed(subscription: &SubscriptionName, reason: &str) -> Self {
+        let detail = format!("failed: {reason}");
+        Self::subscription_error("persistent-subscription-failed", Code::Internal, &detail, subscription).with_trailer("reason", reason)
     }
 
-    /// Clients look for how it begins.
-    pub(super) fn subscribers(group: &SubscriptionName) -> Self {
-        let SubscriptionName { source, name } = group;
+    /// Returns the error for too many subscribers. Clients match the start of the message.
+    pub(super) fn max_subscribers_reached(subscription: &SubscriptionName) -> Self {
+        let SubscriptionName { source, name } = subscription;
         let message =
             format!("Maximum subscriptions reached for subscription group {name} on stream {source}");
-        Self::told("maximum-subscribers-reached", Code::FailedPrecondition, message)
-            .and("stream-name", source)
-            .and("group-name", name)
+        Self::with_exception("maximum-subscribers-reached", Code::FailedPrecondition, message)
+            .with_trailer("stream-name", source)
+            .with_trailer("group-name", name)
     }
 }
 
@@ -238,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn older_clients_say_the_stream_and_its_begin_elsewhere() {
+    fn legacy_fields_specify_stream_and_start() {
         let settings = Settings {
             revision: u64::MAX,
             history_buffer_size: 500,
@@ -251,10 +252,10 @@ mod tests {
             settings: Some(settings.clone()),
             stream_option: None,
         };
-        let wanted = Wanted::read(options.clone()).expect("it is understood");
-        assert_eq!((wanted.group.source.as_str(), wanted.begin), ("a", SubscriptionStart::End));
+        let spec = SubscriptionSpec::from_options(options.clone()).expect("the options are valid");
+        assert_eq!((spec.subscription.source.as_str(), spec.start), ("a", SubscriptionStart::End));
         let bad = Settings { consumer_strategy: "Nobody".to_owned(), ..settings };
-        let refused = Wanted::read(GroupOptions { settings: Some(bad), ..options }).expect_err("no strategy");
-        assert_eq!(refused.status.code, Code::Internal);
+        let error = SubscriptionSpec::from_options(GroupOptions { settings: Some(bad), ..options }).expect_err("the strategy is unknown");
+        assert_eq!(error.status.code, Code::Internal);
     }
 }

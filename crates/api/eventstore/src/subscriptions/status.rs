@@ -1,4 +1,4 @@
-//! What people are told of a group.
+//! Status information and metrics for persistent subscriptions.
 
 use std::time::Instant;
 
@@ -11,95 +11,96 @@ use quorate_store::Tables;
 use serde_json::{Value, json};
 
 use super::settings::{checkpoint_after_ms, options, strategy, timeout_ms};
-use super::{ALL, Rates, parked_stream};
+use super::{ALL, SettlementRates, parked_stream};
 
 fn clamped(number: impl TryInto<i32>) -> i32 {
     number.try_into().unwrap_or(i32::MAX)
 }
 
-/// A place in what the group reads, as text.
-fn place(group: &PersistentSubscription, at: i128) -> String {
-    if group.name.source == ALL { format!("C:{at}/P:{at}") } else { at.to_string() }
+/// Formats a position in the subscription's source.
+fn format_position(subscription: &PersistentSubscription, position: i128) -> String {
+    if subscription.name.source == ALL { format!("C:{position}/P:{position}") } else { position.to_string() }
 }
 
-/// What is kept of a consumer to tell it by: its user and node, and in a second line what it calls its connection.
-pub(super) fn about(user: Option<&str>, node: MemberId, connection: &str) -> String {
+/// Returns the stored description of a consumer: its user and node, and the connection name on a second line.
+pub(super) fn consumer_description(user: Option<&str>, node: MemberId, connection: &str) -> String {
     format!("{}@{node}\n{connection}", user.unwrap_or_default())
 }
 
-/// Behind the last event of what a group reads.
-fn end(tables: &Tables, group: &PersistentSubscription) -> u64 {
-    match group.name.source.as_str() {
+/// Returns the position after the last event of the subscription's source.
+fn source_end(tables: &Tables, subscription: &PersistentSubscription) -> u64 {
+    match subscription.name.source.as_str() {
         ALL => last_position(tables) + 1,
         source => stream(tables, source.as_bytes()).map_or(0, |row| row.count),
     }
 }
 
-/// Events that were parked, and neither given again nor up.
-fn parked(tables: &Tables, group: &PersistentSubscription) -> u64 {
-    let there = stream(tables, parked_stream(&group.name).as_bytes()).unwrap_or_default().visible();
-    there.end.saturating_sub(there.start.max(group.next[1]))
+/// Returns the number of parked events that have been neither replayed nor discarded.
+fn parked_count(tables: &Tables, subscription: &PersistentSubscription) -> u64 {
+    let visible = stream(tables, parked_stream(&subscription.name).as_bytes()).unwrap_or_default().visible();
+    visible.end.saturating_sub(visible.start.max(subscription.next[1]))
 }
 
-/// Of each group: its consumers, the events that they hold, those that it has not come to, and those that are parked.
-pub(crate) fn figures(tables: &Tables) -> Vec<(SubscriptionName, [u64; 4])> {
-    let of = |(number, group): (u64, PersistentSubscription)| {
+/// Returns four numbers per subscription: consumers, events in flight, events not yet dispatched, and parked
+/// events.
+pub(crate) fn metrics(tables: &Tables) -> Vec<(SubscriptionName, [u64; 4])> {
+    let metrics_of = |(number, subscription): (u64, PersistentSubscription)| {
         let consumers = subscriptions::consumers(tables, number);
-        let held = consumers.iter().map(|(_, consumer)| consumer.in_flight.len() as u64).sum();
-        let behind = end(tables, &group).saturating_sub(group.next[0]);
-        let figures = [consumers.len() as u64, held, behind, parked(tables, &group)];
-        (group.name, figures)
+        let in_flight = consumers.iter().map(|(_, consumer)| consumer.in_flight.len() as u64).sum();
+        let lag = source_end(tables, &subscription).saturating_sub(subscription.next[0]);
+        let values = [consumers.len() as u64, in_flight, lag, parked_count(tables, &subscription)];
+        (subscription.name, values)
     };
-    subscriptions::list_subscriptions(tables).into_iter().map(of).collect()
+    subscriptions::list_subscriptions(tables).into_iter().map(metrics_of).collect()
 }
 
-fn connection(rates: &Rates, number: u64, consumer: &Consumer) -> ConnectionInfo {
-    let rate = rates.of(number, consumer.settled, Instant::now());
-    let held = consumer.in_flight.len();
-    let (who, name) = consumer.description.rsplit_once('\n').unwrap_or((&consumer.description, ""));
-    let (user, node) = who.rsplit_once('@').unwrap_or(("", who));
+fn connection(rates: &SettlementRates, number: u64, consumer: &Consumer) -> ConnectionInfo {
+    let rate = rates.rate(number, consumer.settled, Instant::now());
+    let in_flight = consumer.in_flight.len();
+    let (identity, name) = consumer.description.rsplit_once('\n').unwrap_or((&consumer.description, ""));
+    let (user, node) = identity.rsplit_once('@').unwrap_or(("", identity));
     ConnectionInfo {
         from: node.to_owned(),
         username: if user.is_empty() { "anonymous" } else { user }.to_owned(),
         total_items: i64::try_from(consumer.settled).unwrap_or(i64::MAX),
         average_items_per_second: rate.per_second,
         count_since_last_measurement: rate.events,
-        available_slots: clamped(consumer.capacity as usize - held.min(consumer.capacity as usize)),
-        in_flight_messages: clamped(held),
+        available_slots: clamped(consumer.capacity as usize - in_flight.min(consumer.capacity as usize)),
+        in_flight_messages: clamped(in_flight),
         connection_name: if name.is_empty() { node } else { name }.to_owned(),
         ..ConnectionInfo::default()
     }
 }
 
-pub(super) fn info(tables: &Tables, rates: &Rates, number: u64, group: &PersistentSubscription) -> SubscriptionInfo {
-    let settings = options(group).settings.unwrap_or_default();
+pub(super) fn info(tables: &Tables, rates: &SettlementRates, number: u64, subscription: &PersistentSubscription) -> SubscriptionInfo {
+    let settings = options(subscription).settings.unwrap_or_default();
     let consumers = subscriptions::consumers(tables, number);
     let in_flight: usize = consumers.iter().map(|(_, consumer)| consumer.in_flight.len()).sum();
     let waiting = subscriptions::waiting(tables, number, usize::MAX);
-    let checkpoint = subscriptions::checkpoint(tables, number, group);
-    let (known, parked) = (end(tables, group), parked(tables, group));
-    let rate = rates.of(number, group.settled, Instant::now());
+    let checkpoint = subscriptions::checkpoint(tables, number, subscription);
+    let (end, parked) = (source_end(tables, subscription), parked_count(tables, subscription));
+    let rate = rates.rate(number, subscription.settled, Instant::now());
     SubscriptionInfo {
-        event_source: group.name.source.clone(),
-        group_name: group.name.name.clone(),
+        event_source: subscription.name.source.clone(),
+        group_name: subscription.name.name.clone(),
         status: "Live".to_owned(),
-        connections: consumers.iter().map(|(own, consumer)| connection(rates, *own, consumer)).collect(),
-        total_items: i64::try_from(group.settled).unwrap_or(i64::MAX),
+        connections: consumers.iter().map(|(consumer_number, consumer)| connection(rates, *consumer_number, consumer)).collect(),
+        total_items: i64::try_from(subscription.settled).unwrap_or(i64::MAX),
         average_per_second: rate.per_second,
         count_since_last_measurement: rate.events,
         last_checkpointed_event_position: match checkpoint {
             0 => String::new(),
-            next => place(group, i128::from(next) - 1),
+            next => format_position(subscription, i128::from(next) - 1),
         },
-        last_known_event_position: if known == 0 {
+        last_known_event_position: if end == 0 {
             String::new()
         } else {
-            place(group, i128::from(known) - 1)
+            format_position(subscription, i128::from(end) - 1)
         },
         resolve_link_tos: settings.resolve_links,
-        start_from: match group.start {
-            SubscriptionStart::At(at) => place(group, at.into()),
-            SubscriptionStart::End => place(group, -1),
+        start_from: match subscription.start {
+            SubscriptionStart::At(position) => format_position(subscription, position.into()),
+            SubscriptionStart::End => format_position(subscription, -1),
         },
         message_timeout_milliseconds: clamped(timeout_ms(&settings)),
         extra_statistics: settings.extra_statistics,
@@ -120,8 +121,8 @@ pub(super) fn info(tables: &Tables, rates: &Rates, number: u64, group: &Persiste
     }
 }
 
-/// The same for people and scripts that ask by HTTP.
-pub(super) fn page(info: &SubscriptionInfo) -> Value {
+/// Renders the status as JSON for the HTTP API.
+pub(super) fn to_json(info: &SubscriptionInfo) -> Value {
     json!({
         "eventStreamId": info.event_source,
         "groupName": info.group_name,

@@ -1,4 +1,4 @@
-//! Events as requests of HTTP bring them.
+//! Parses the events in the body of an HTTP request.
 
 use bytes::Bytes;
 use quorate_eventstore_wire::eventstore::{Uuid, uuid};
@@ -6,18 +6,18 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::{Fault, markup};
-use crate::Shared;
-use crate::appending::Batch;
-use crate::record::{Proposed, id_text};
-use crate::refused::Refused;
+use super::{AtomError, markup};
+use crate::EventStoreState;
+use crate::appending::AppendBatch;
+use crate::record::{ProposedEvent, id_text};
+use crate::error::EventStoreError;
 
 const JSON: &str = "application/json";
 const BINARY: &str = "application/octet-stream";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Given<'a> {
+struct JsonEvent<'a> {
     #[serde(alias = "EventId")]
     event_id: String,
     #[serde(alias = "EventType")]
@@ -28,21 +28,21 @@ struct Given<'a> {
     metadata: Option<&'a RawValue>,
 }
 
-fn named(id: String) -> Uuid {
+fn uuid_from_string(id: String) -> Uuid {
     Uuid { value: Some(uuid::Value::String(id)) }
 }
 
-/// An event of a list in XML; what it says is kept as JSON.
-fn of_element(element: &Value) -> Result<Proposed, Refused> {
+/// Converts an event in an XML list. Its data and metadata are stored as JSON.
+fn from_xml_element(element: &Value) -> Result<ProposedEvent, EventStoreError> {
     let text = |name: &str| {
         element[name]
             .as_str()
             .map(str::trim)
-            .ok_or_else(|| Refused::invalid(format!("an event has no {name}")))
+            .ok_or_else(|| EventStoreError::invalid(format!("an event has no {name}")))
     };
     let json = |name: &str| element.get(name).map(Value::to_string).unwrap_or_default().into();
-    Ok(Proposed::new(
-        named(text("EventId")?.to_owned()),
+    Ok(ProposedEvent::new(
+        uuid_from_string(text("EventId")?.to_owned()),
         text("EventType")?,
         true,
         json("Metadata"),
@@ -50,57 +50,58 @@ fn of_element(element: &Value) -> Result<Proposed, Refused> {
     ))
 }
 
-/// The events of a body. `kind` and `id` are those that stand beside it, for a body that is one event itself.
+/// Parses the events in a body. `kind` and `id` come from the headers or path, and apply if the body is a
+/// single event.
 pub(super) fn events(
-    shared: &Shared,
+    shared: &EventStoreState,
     stream: &str,
     content_type: &str,
     body: Bytes,
     kind: Option<&str>,
     id: Option<[u8; 16]>,
-) -> Result<Batch, Fault> {
+) -> Result<AppendBatch, AtomError> {
     let content_type = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    let mut batch = Batch::default();
-    let malformed = |error| Refused::invalid(format!("the body is no list of events in JSON: {error}"));
+    let mut batch = AppendBatch::default();
+    let malformed = |error| EventStoreError::invalid(format!("the body is not a JSON list of events: {error}"));
     match content_type.as_str() {
         "application/vnd.eventstore.events+json" | "application/vnd.kurrent.events+json" => {
-            let given: Vec<Given<'_>> = serde_json::from_slice(&body).map_err(malformed)?;
+            let parsed: Vec<JsonEvent<'_>> = serde_json::from_slice(&body).map_err(malformed)?;
             let raw = |value: Option<&RawValue>| {
                 value.map(|value| Bytes::copy_from_slice(value.get().as_bytes())).unwrap_or_default()
             };
-            for one in given {
-                let Given { event_id, event_type, data, metadata } = one;
-                let proposed = Proposed::new(named(event_id), &event_type, true, raw(metadata), raw(data));
+            for event in parsed {
+                let JsonEvent { event_id, event_type, data, metadata } = event;
+                let proposed = ProposedEvent::new(uuid_from_string(event_id), &event_type, true, raw(metadata), raw(data));
                 batch.add(shared, stream, proposed)?;
             }
         }
         "application/vnd.eventstore.events+xml" => {
-            let given = match markup::read(&body)?.get_mut("Event").map(Value::take) {
+            let parsed = match markup::parse(&body)?.get_mut("Event").map(Value::take) {
                 Some(Value::Array(all)) => all,
-                Some(one) => vec![one],
-                None => return Err(Refused::invalid("the body has no element Event within its root").into()),
+                Some(event) => vec![event],
+                None => return Err(EventStoreError::invalid("the body has no Event element inside its root").into()),
             };
-            for one in &given {
-                batch.add(shared, stream, of_element(one)?)?;
+            for event in &parsed {
+                batch.add(shared, stream, from_xml_element(event)?)?;
             }
         }
         JSON | BINARY | "application/xml" | "text/xml" => {
             if content_type.ends_with("xml") {
-                markup::read(&body)?;
+                markup::parse(&body)?;
             }
             let kind = kind.ok_or_else(|| {
-                Refused::invalid("the header ES-EventType is missing, which says of what type the event is")
+                EventStoreError::invalid("the ES-EventType header is required to specify the event type")
             })?;
             if content_type == JSON
                 && let Err(error) = serde_json::from_slice::<serde::de::IgnoredAny>(&body)
             {
-                return Err(Refused::invalid(format!("the body is no JSON: {error}")).into());
+                return Err(EventStoreError::invalid(format!("the body is not valid JSON: {error}")).into());
             }
             let id = id_text(&id.unwrap_or_else(|| quorate_tls::random().to_be_bytes()));
-            let proposed = Proposed::new(named(id), kind, content_type == JSON, Bytes::new(), body);
+            let proposed = ProposedEvent::new(uuid_from_string(id), kind, content_type == JSON, Bytes::new(), body);
             batch.add(shared, stream, proposed)?;
         }
-        _ => return Err(Fault::Type),
+        _ => return Err(AtomError::UnsupportedType),
     }
     Ok(batch)
 }

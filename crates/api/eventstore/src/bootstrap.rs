@@ -1,0 +1,291 @@
+//! Bootstraps a cluster from gossip seeds and an expected cluster size.
+//!
+//! Each node polls the others over HTTP in rounds. One node proposes a set of initial members that is at
+//! least a majority, and those nodes vote for it. Once all of them have voted, the proposer bootstraps the
+//! cluster and the others follow. See `docs/decisions/0028-founding-by-a-majority.md`.
+//!
+//! Invariants:
+//!
+//! - A node has one vote at a time, and persists it before publishing it.
+//! - Only the proposer decides. The others are released from their vote only after they see that it has
+//!   abandoned the proposal.
+//!
+//! Any two majorities share a node, so at most one set is bootstrapped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use ::http::{Request, Response, StatusCode};
+use quorate_net::grpc;
+use quorate_net::listener::{
+    Answering, Body, Face, JSON, RequestBody, Stopping, TEXT, ThreadFace, is_grpc, reply,
+};
+use serde::{Deserialize, Serialize};
+
+use super::error;
+
+/// The path at which a node publishes its bootstrap state.
+pub const PATH: &str = "/gossip/peers";
+
+/// The number of rounds for which a majority waits for the remaining nodes, since one of those may already
+/// have a cluster.
+const GRACE_ROUNDS: u32 = 10;
+/// The number of rounds for which a proposer waits for votes.
+const VOTE_ROUNDS: u32 = 20;
+
+/// A node's binding vote for a proposed set of initial members.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BootstrapVote {
+    pub proposer: String,
+    /// Distinguishes a proposal from earlier ones with the same members.
+    pub id: u64,
+    /// The proposed initial members. The field name is part of the gossip format and of the persisted vote.
+    pub founders: BTreeSet<String>,
+}
+
+/// The bootstrap state that a node publishes to its peers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BootstrapState {
+    /// The peer URL of this node.
+    pub own: String,
+    /// The peer URLs of this node and of those that responded in the last round. Once there is a cluster,
+    /// those of its members.
+    pub peers: BTreeSet<String>,
+    /// The ID of the cluster to which the node belongs.
+    pub cluster: Option<String>,
+    /// Whether that cluster has ever had a leader.
+    pub serves: bool,
+    #[serde(default)]
+    pub pledge: Option<BootstrapVote>,
+    /// A read-only node never bootstraps and does not count toward a majority.
+    #[serde(default)]
+    pub is_read_only: bool,
+    /// The number of rounds for which the node has held its vote, or has seen a majority without voting.
+    #[serde(skip)]
+    pub rounds: u32,
+}
+
+/// The next step for a node that has no data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BootstrapStep {
+    Poll,
+    /// Bootstrap a cluster with these members, which include this node.
+    Bootstrap(BTreeSet<String>),
+    /// A cluster already exists. Send a join request to these members.
+    Join(BTreeSet<String>),
+}
+
+/// The reason why bootstrap cannot continue without an operator.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DiscoveryError {
+    #[error("the gossip seeds belong to two different clusters, {0} and {1}; list the nodes of only one")]
+    TwoClusters(String, String),
+}
+
+impl BootstrapState {
+    /// Processes the states that the other nodes published. Each must have been fetched from the node itself
+    /// after the previous round ended. `random` must differ on every call.
+    pub fn process_round(&mut self, published: &[Self], size: usize, random: u64) -> Result<BootstrapStep, DiscoveryError> {
+        let published = || published.iter().filter(|published| published.own != self.own);
+        let mut clusters = published().filter_map(|published| Some((published.cluster.as_ref()?, published)));
+        if let Some((cluster, member)) = clusters.next() {
+            if let Some((other, _)) = clusters.find(|(other, _)| *other != cluster) {
+                return Err(DiscoveryError::TwoClusters(cluster.clone(), other.clone()));
+            }
+            let mut members = published().filter(|published| published.cluster.is_some());
+            if let Some(serving) = members.find(|published| published.serves) {
+                return Ok(BootstrapStep::Join(serving.peers.clone()));
+            }
+            return Ok(match () {
+                () if member.peers.contains(&self.own) && !self.is_read_only => {
+                    BootstrapStep::Bootstrap(member.peers.clone())
+                }
+                // The initial members have not connected to each other yet.
+                () => BootstrapStep::Poll,
+            });
+        }
+        let others: BTreeMap<&String, &Self> =
+            published().filter(|published| !published.is_read_only).map(|published| (&published.own, published)).collect();
+        self.peers = others.keys().copied().chain([&self.own]).cloned().collect();
+        self.rounds = self.rounds.saturating_add(1);
+        let vote = match &self.pledge {
+            _ if self.is_read_only => None,
+            None => self.choose(&others, size, random),
+            Some(own_vote) if own_vote.proposer != self.own => {
+                let is_abandoned = others.get(&own_vote.proposer).is_some_and(|published| published.pledge != self.pledge);
+                (!is_abandoned).then(|| own_vote.clone())
+            }
+            Some(own_vote) => {
+                let rest = own_vote.founders.iter().filter(|initial_member| **initial_member != self.own);
+                let mut votes = rest.map(|initial_member| others.get(initial_member)?.pledge.as_ref());
+                if votes.clone().all(|vote| vote == Some(own_vote)) {
+                    return Ok(BootstrapStep::Bootstrap(own_vote.founders.clone()));
+                }
+                let yields = votes.any(|vote| vote.is_some_and(|vote| vote.proposer < self.own));
+                (!yields && self.rounds < VOTE_ROUNDS).then(|| own_vote.clone())
+            }
+        };
+        if vote != self.pledge {
+            (self.pledge, self.rounds) = (vote, 0);
+        }
+        Ok(BootstrapStep::Poll)
+    }
+
+    /// Chooses the vote of a node that has none: another node's proposal, or its own if it has the lowest
+    /// address.
+    fn choose(&mut self, others: &BTreeMap<&String, &Self>, size: usize, random: u64) -> Option<BootstrapVote> {
+        let is_majority = |nodes: &BTreeSet<String>| nodes.len() > size / 2;
+        let mut proposals = others
+            .values()
+            .filter_map(|peer| peer.pledge.as_ref().filter(|vote| vote.proposer == peer.own));
+        if let Some(proposal) =
+            proposals.find(|candidate| candidate.founders.contains(&self.own) && is_majority(&candidate.founders))
+        {
+            return Some(proposal.clone());
+        }
+        let unvoted = || others.values().filter(|peer| peer.pledge.is_none() && peer.peers.contains(&self.own));
+        let initial_members =
+            std::iter::once(&self.own).chain(unvoted().map(|peer| &peer.own)).take(size).cloned().collect();
+        if !is_majority(&initial_members) {
+            self.rounds = 0;
+            return None;
+        }
+        let wait = match () {
+            // That node should propose first, but it may reach fewer nodes than this one, so the wait is
+            // limited.
+            () if unvoted().any(|peer| peer.own < self.own) => 2 * GRACE_ROUNDS,
+            () if initial_members.len() < size => GRACE_ROUNDS,
+            () => 0,
+        };
+        (self.rounds >= wait).then(|| BootstrapVote { proposer: self.own.clone(), id: random, founders: initial_members })
+    }
+}
+
+/// The API that a node serves before it belongs to a cluster.
+#[derive(Clone, Debug, Default)]
+pub struct BootstrapApi(Arc<Mutex<BootstrapState>>);
+
+impl BootstrapApi {
+    pub fn publish(&self, state: BootstrapState) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = state;
+    }
+
+    fn respond(&self, request: &Request<RequestBody>) -> Response<Body> {
+        if is_grpc(request.headers()) {
+            return grpc::response_status(&error::STOPPED);
+        }
+        match request.uri().path() {
+            PATH => {
+                let state = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                reply(StatusCode::OK, JSON, serde_json::to_vec(&state).unwrap_or_default())
+            }
+            _ => {
+                reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the node is waiting for the other nodes of its cluster\n")
+            }
+        }
+    }
+}
+
+impl Face for BootstrapApi {
+    fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
+        Arc::new(self.clone())
+    }
+}
+
+impl ThreadFace for BootstrapApi {
+    fn takes(&self, _: &str) -> bool {
+        true
+    }
+
+    fn call(&self, request: Request<RequestBody>) -> Answering {
+        let response = self.respond(&request);
+        Box::pin(std::future::ready(response))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(number: usize) -> BootstrapState {
+        let own = format!("http://n{number}:1112");
+        BootstrapState { own: own.clone(), peers: BTreeSet::from([own]), ..BootstrapState::default() }
+    }
+
+    /// Simulates bootstrapping a cluster of `size` nodes, of which only `present` ever start. Nodes poll in
+    /// random order, miss responses, act on stale ones, are partitioned, and restart with only their votes.
+    /// Returns all member sets that were bootstrapped.
+    fn simulate_bootstrap(seed: u64, size: usize, present: usize) -> BTreeSet<BTreeSet<String>> {
+        let mut random = seed;
+        let mut draw = |below: usize| {
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (random >> 33) as usize % below
+        };
+        let mut nodes: Vec<BootstrapState> = (0..present).map(node).collect();
+        let (mut received, mut links) = (vec![Vec::new(); present], 0);
+        for step in 0..2000 {
+            let (me, has_faults) = (draw(present), step < 1200);
+            if draw(40) == 0 {
+                links = draw(1 << 25) | draw(1 << 25);
+            }
+            if nodes[me].cluster.is_some() {
+                continue;
+            }
+            if has_faults && draw(60) == 0 {
+                (nodes[me], received[me]) = (BootstrapState { pledge: nodes[me].pledge.take(), ..node(me) }, Vec::new());
+            }
+            if let BootstrapStep::Bootstrap(peers) = nodes[me].process_round(&received[me], size, step).expect("there is at most one cluster") {
+                nodes[me] = BootstrapState { cluster: Some(format!("{peers:?}")), peers, ..node(me) };
+            }
+            // During the fault phase, a node that has bootstrapped is unreachable, so only the votes prevent
+            // a second bootstrap.
+            let is_reachable = |other: &usize| {
+                !has_faults || (links >> (5 * me + other) & 1 == 1 && nodes[*other].cluster.is_none())
+            };
+            received[me] = (0..present).filter(is_reachable).map(|other| nodes[other].clone()).collect();
+        }
+        nodes.retain(|node| node.cluster.is_some());
+        assert!(
+            nodes.iter().all(|node| node.peers.len() == nodes.len()),
+            "seed {seed}: an initial member is missing"
+        );
+        nodes.into_iter().map(|node| node.peers).collect()
+    }
+
+    #[test]
+    fn majority_bootstraps_one_cluster_and_minority_none() {
+        for seed in 0..40 {
+            for (size, present, clusters) in
+                [(3, 3, 1), (3, 2, 1), (5, 5, 1), (5, 3, 1), (4, 2, 0), (3, 1, 0)]
+            {
+                assert_eq!(simulate_bootstrap(seed, size, present).len(), clusters, "seed {seed}: {present} of {size}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_read_only_node_makes_no_majority() {
+        let (mut voter, mut copy) = (node(0), BootstrapState { is_read_only: true, ..node(1) });
+        for round in 0..100 {
+            assert_eq!(voter.process_round(std::slice::from_ref(&copy), 3, round), Ok(BootstrapStep::Poll));
+            assert_eq!(copy.process_round(std::slice::from_ref(&voter), 1, round), Ok(BootstrapStep::Poll));
+        }
+    }
+
+    #[test]
+    fn existing_cluster_is_joined_and_two_clusters_are_an_error() {
+        let member = |number, cluster: &str, serves| BootstrapState {
+            cluster: Some(cluster.to_owned()),
+            serves,
+            peers: BTreeSet::from(["http://n1:1112".to_owned(), "http://n2:1112".to_owned()]),
+            ..node(number)
+        };
+        let process_round = |states: &[BootstrapState]| node(0).process_round(states, 3, 0);
+        assert_eq!(process_round(&[member(1, "a", false)]), Ok(BootstrapStep::Poll));
+        assert!(matches!(process_round(&[member(1, "a", false), member(2, "a", true)]), Ok(BootstrapStep::Join(_))));
+        assert!(matches!(
+            process_round(&[member(1, "a", true), member(2, "b", true)]),
+            Err(DiscoveryError::TwoClusters(..))
+        ));
+    }
+}

@@ -1,0 +1,142 @@
+//! Reports the status and state of projections. Only committed data is used, so all nodes report the same.
+
+use bytes::Bytes;
+use quorate_eventstore_wire::eventstore::projections::statistics_resp::Details;
+use quorate_models::streams::last_position;
+
+use super::storage::{self, CATALOG, ProjectionCatalog, ProjectionCheckpoint, ProjectionDefinition, ProjectionMode, ProjectionPhase};
+use super::management::{SYSTEM_PROJECTIONS, not_found};
+use crate::CallContext;
+use crate::access::{Requirement, OPERATORS, StreamPermission};
+use crate::operations::OPERATOR_REQUIREMENTS;
+use crate::error::EventStoreError;
+
+/// Selects the raw state or the result that the script derives from it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StateView {
+    State,
+    Result,
+}
+
+impl CallContext {
+    async fn definition(&self, name: &str) -> Result<ProjectionDefinition, EventStoreError> {
+        if SYSTEM_PROJECTIONS.contains(&name) {
+            return Ok(ProjectionDefinition { phase: ProjectionPhase::Running, ..ProjectionDefinition::default() });
+        }
+        Ok(self.load_value(&storage::definition_stream(name)).await?.value)
+    }
+
+    /// Returns a projection's definition if the caller owns it, may read its results, or `is_privileged` is
+    /// true.
+    async fn definition_for_caller(&self, name: &str, is_privileged: bool) -> Result<ProjectionDefinition, EventStoreError> {
+        self.read_index().await?;
+        let definition = self.definition(name).await?;
+        if !is_privileged && !self.owns(&definition) {
+            self.authorize(&[Requirement::Stream(StreamPermission::Read, storage::result_stream(name, ""))]).await?;
+        }
+        if definition.exists() { Ok(definition) } else { Err(not_found(name)) }
+    }
+
+    pub(super) async fn visible_definition(&self, name: &str) -> Result<ProjectionDefinition, EventStoreError> {
+        self.definition_for_caller(name, self.caller.is_in(OPERATORS)).await
+    }
+
+    /// Returns the checkpoint, or `None` if the projection has not started since it was created or reset.
+    async fn checkpoint(&self, name: &str, definition: &ProjectionDefinition) -> Result<Option<ProjectionCheckpoint>, EventStoreError> {
+        let stored = self.load_value::<ProjectionCheckpoint>(&storage::checkpoint_stream(name)).await?;
+        Ok(Some(stored.value).filter(|checkpoint| checkpoint.epoch == definition.epoch))
+    }
+
+    /// Returns the state or result of a partition as JSON, or `None` if there is none.
+    pub(super) async fn state(
+        &self,
+        name: &str,
+        partition: &str,
+        view: StateView,
+    ) -> Result<Option<Bytes>, EventStoreError> {
+        let definition = self.definition_for_caller(name, false).await?;
+        if self.checkpoint(name, &definition).await?.is_none() {
+            return Ok(None);
+        }
+        let stored = self.latest_event(&storage::state_stream(name, partition)).await?.value;
+        let json = stored
+            .map(|stored| if view == StateView::State || stored.custom.is_empty() { stored.data } else { stored.custom });
+        Ok(json.filter(|json| json != "null"))
+    }
+
+    pub(super) async fn statistics(&self, name: &str) -> Result<Details, EventStoreError> {
+        self.details(name, self.visible_definition(name).await?).await
+    }
+
+    /// Returns the statistics of all projections whose mode passes the filter.
+    pub(super) async fn all_statistics(&self, mode_filter: impl Fn(ProjectionMode) -> bool) -> Result<Vec<Details>, EventStoreError> {
+        self.authorize(&OPERATOR_REQUIREMENTS).await?;
+        self.read_index().await?;
+        self.list_projections(&SYSTEM_PROJECTIONS, mode_filter).await
+    }
+
+    /// Returns the statistics of user-defined projections from this node's local state.
+    pub(crate) async fn known_projections(&self) -> Result<Vec<Details>, EventStoreError> {
+        self.list_projections(&[], |_| true).await
+    }
+
+    async fn list_projections(&self, first: &[&str], mode_filter: impl Fn(ProjectionMode) -> bool) -> Result<Vec<Details>, EventStoreError> {
+        let mut names: Vec<String> = first.iter().map(|&name| name.to_owned()).collect();
+        names.extend(self.load_value::<ProjectionCatalog>(CATALOG).await?.value.into_keys());
+        let mut all = Vec::new();
+        for name in names {
+            let definition = self.definition(&name).await?;
+            if definition.phase != ProjectionPhase::Absent && mode_filter(definition.mode) {
+                all.push(self.details(&name, definition).await?);
+            }
+        }
+        Ok(all)
+    }
+
+    async fn details(&self, name: &str, definition: ProjectionDefinition) -> Result<Details, EventStoreError> {
+        let mut checkpoint = self.checkpoint(name, &definition).await?.unwrap_or_default();
+        let last = definition.until.unwrap_or_else(|| last_position(&self.handle.store().read()));
+        let (lag, total) = if SYSTEM_PROJECTIONS.contains(&name) || definition.phase == ProjectionPhase::Completed {
+            checkpoint.position = last;
+            (0, last)
+        } else if !checkpoint.next.is_empty() {
+            let total: u64 = checkpoint.next.keys().map(|stream| self.row(stream).count).fold(0, u64::saturating_add);
+            (total.saturating_sub(checkpoint.next.values().copied().fold(0, u64::saturating_add)), total)
+        } else if checkpoint.is_at_end && definition.phase == ProjectionPhase::Running {
+            // The projection's own checkpoint event always lies after its position, so do not count that as
+            // lag.
+            (0, last)
+        } else {
+            (last.saturating_sub(checkpoint.position), last)
+        };
+        let (status, state_reason) = match definition.phase {
+            ProjectionPhase::Running => ("Running", String::new()),
+            ProjectionPhase::Stopped => ("Stopped", String::new()),
+            ProjectionPhase::Aborted => ("Aborted/Stopped", String::new()),
+            ProjectionPhase::Completed => ("Completed/Stopped", String::new()),
+            ProjectionPhase::Faulted(reason) => ("Faulted", reason),
+            ProjectionPhase::Deleting { .. } | ProjectionPhase::Absent => ("Deleting/Stopped", String::new()),
+        };
+        let position = format!("C:{0}/P:{0}", checkpoint.position);
+        Ok(Details {
+            name: name.to_owned(),
+            effective_name: name.to_owned(),
+            mode: format!("{:?}", definition.mode),
+            status: status.to_owned(),
+            state_reason,
+            version: definition.version.cast_signed(),
+            epoch: definition.epoch.cast_signed(),
+            last_checkpoint: position.clone(),
+            position,
+            progress: if lag == 0 {
+                100.0
+            } else {
+                (100.0 - 100.0 * lag as f32 / total as f32).clamp(0.0, 99.9)
+            },
+            buffered_events: lag.cast_signed(),
+            events_processed_after_restart: checkpoint.events.cast_signed(),
+            core_processing_time: (checkpoint.time_us / 1000).cast_signed(),
+            ..Details::default()
+        })
+    }
+}
