@@ -1,8 +1,11 @@
-//! The engine of projections: a process that runs the JavaScript of one of them, on QuickJS.
+//! The projection engine: a process that runs the JavaScript of one projection on QuickJS.
 //!
-//! A node starts it, and the two exchange lines of JSON (`docs/formats/projections.md`). What scripts may call is in `prelude.js`.
-//! Invariant: whatever a script does ends this process at worst. Its time is counted by the kernel, so the limit holds within
-//! regular expressions and sorting too, and a busy machine brings no script over it.
+//! A node starts the process, and the two exchange lines of JSON (see `docs/formats/projections.md`). The
+//! functions available to scripts are defined in `prelude.js`.
+//!
+//! Invariant: the worst that a script can do is terminate this process. The kernel accounts for its CPU time,
+//! so the limit also applies inside regular expressions and sorting, and load on the machine does not push a
+//! script over the limit.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -11,21 +14,22 @@ use rquickjs::context::EvalOptions;
 use rquickjs::{Context, Ctx, Function, Runtime};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-/// What a script's values may take.
+/// The size limit of the JavaScript heap.
 const HEAP_BYTES_MAX: usize = 256 << 20;
-/// What the process may take, with the lines that it reads and writes.
+/// The memory limit of the process, including the lines that it reads and writes.
 const DATA_BYTES_MAX: u64 = 640 << 20;
 const STACK_BYTES_MAX: usize = 2 << 20;
-/// The node's own work comes first.
+/// The scheduling niceness, which gives the node's own work priority.
 const NICENESS: i32 = 5;
 
-/// Answers a node on standard input and output, until it hangs up. It takes the whole process: call it from `main`.
+/// Serves a node's requests on standard input and output until the node closes the pipe. This changes
+/// process-wide limits, so call it from `main`.
 #[must_use]
 pub fn serve() -> ExitCode {
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("the engine of a projection ends: {error}");
+            eprintln!("the projection engine failed: {error}");
             ExitCode::FAILURE
         }
     }
@@ -38,7 +42,7 @@ fn run() -> Result<(), Box<dyn std::error::Error>> {
     runtime.set_max_stack_size(STACK_BYTES_MAX);
     Context::full(&runtime)?.with(|context| {
         let prelude: Function = context.eval(include_str!("prelude.js"))?;
-        let timer = |which| Function::new(context.clone(), move |time_ms: f64| allow(which, time_ms));
+        let timer = |timer_kind| Function::new(context.clone(), move |time_ms: f64| set_cpu_timer(timer_kind, time_ms));
         let natives = (
             timer(libc::ITIMER_PROF)?,
             timer(libc::ITIMER_VIRTUAL)?,
@@ -55,9 +59,10 @@ fn run() -> Result<(), Box<dyn std::error::Error>> {
     })
 }
 
-/// Gives up what the engine has no need of. Where the system refuses, its own limits are lower already, or it has no such thing.
+/// Restricts the process to the resources that the engine needs. Errors are ignored, because they mean that
+/// the existing limit is already lower or that the system lacks the feature.
 fn confine() {
-    // Where the machine's memory runs out, this process goes before the node.
+    // Make the OOM killer choose this process before the node.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let _ = std::fs::write("/proc/self/comm", "quorate-script");
     let _ = rustix::process::nice(NICENESS);
@@ -68,18 +73,18 @@ fn confine() {
     }
 }
 
-/// The process ends by the timer's signal once it has computed so long from now on.
-fn allow(which: libc::c_int, time_ms: f64) {
+/// Arms a timer whose signal kills the process after `time_ms` more milliseconds of CPU time.
+fn set_cpu_timer(timer_kind: libc::c_int, time_ms: f64) {
     let time_ms = (time_ms as u32).max(1);
     let timer = libc::itimerval {
         it_interval: libc::timeval { tv_sec: 0, tv_usec: 0 },
         it_value: libc::timeval { tv_sec: (time_ms / 1000).into(), tv_usec: (time_ms % 1000 * 1000).into() },
     };
-    // SAFETY: the call reads `timer`, which outlives it, and is given no place to write to.
-    unsafe { libc::syscall(libc::SYS_setitimer, which, &raw const timer, 0_usize) };
+    // SAFETY: the call only reads `timer`, which outlives it, and the output pointer is null.
+    unsafe { libc::syscall(libc::SYS_setitimer, timer_kind, &raw const timer, 0_usize) };
 }
 
-/// Runs a user's script, which is not strict unless it says so.
+/// Evaluates a user's script, in non-strict mode unless the script opts in.
 fn evaluate(context: Ctx<'_>, query: String) -> rquickjs::Result<()> {
     let mut options = EvalOptions::default();
     options.strict = false;
