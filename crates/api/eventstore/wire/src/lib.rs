@@ -1,7 +1,7 @@
 //! The protobuf messages of Event Store and KurrentDB and, with the `client` feature, their gRPC clients.
 //!
-//! The code is generated from `proto/` and committed; `tests/generated.rs` regenerates it. `bytes` fields are [`bytes::Bytes`], so
-//! decoding shares the buffer of the request.
+//! The code is generated from `proto/` and committed; `tests/generated.rs` regenerates it. `bytes` fields are
+//! [`bytes::Bytes`], so decoding shares the buffer of the request.
 
 #![forbid(unsafe_code)]
 
@@ -10,63 +10,63 @@
 pub mod eventstore {
     include!("generated/event_store.client.rs");
 
-    /// Reading and writing.
+    /// Reading and writing streams.
     pub mod streams {
         include!("generated/event_store.client.streams.rs");
     }
 
-    /// Consumers that share the events of a stream.
+    /// Persistent subscriptions, whose consumers share the events of a stream.
     pub mod persistent_subscriptions {
         include!("generated/event_store.client.persistent_subscriptions.rs");
     }
 
-    /// Scripts that fold events into states.
+    /// Projections: scripts that fold events into state.
     pub mod projections {
         include!("generated/event_store.client.projections.rs");
     }
 
-    /// Who is in the cluster.
+    /// Cluster membership information.
     pub mod gossip {
         include!("generated/event_store.client.gossip.rs");
     }
 
-    /// What a server can do.
+    /// Discovery of the features that a server supports.
     pub mod server_features {
         include!("generated/event_store.client.server_features.rs");
     }
 
-    /// Who may come in.
+    /// User management.
     pub mod users {
         include!("generated/event_store.client.users.rs");
     }
 
-    /// What operators ask of a node.
+    /// Administrative operations on a node.
     pub mod operations {
         include!("generated/event_store.client.operations.rs");
     }
 
-    /// What clients of the first generations say over TCP.
+    /// The legacy TCP client protocol.
     pub mod tcp {
         include!("generated/event_store.client.tcp.rs");
     }
 
-    /// What Quorate has besides: importing.
+    /// Quorate's extension for importing events.
     pub mod quorate {
         include!("generated/event_store.client.quorate.rs");
     }
 
-    /// Figures of a node.
+    /// Node statistics.
     pub mod monitoring {
         include!("generated/event_store.client.monitoring.rs");
     }
 }
 
-/// What KurrentDB has beside the services of Event Store: appends to several streams.
+/// KurrentDB's addition to the Event Store services: appends to multiple streams.
 #[allow(clippy::all, missing_docs)]
 pub mod kurrentdb {
     include!("generated/kurrentdb.protocol.v2.streams.rs");
 
-    /// What errors carry.
+    /// Error details.
     pub mod errors {
         include!("generated/kurrentdb.protocol.v2.streams.errors.rs");
     }
