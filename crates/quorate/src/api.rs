@@ -5,6 +5,6 @@
 
 pub use quorate_net::HttpStatus;
 pub use quorate_net::listener::{
-    Answering, Body, BodyBudget, BodyFault, Face, JSON, Outgoing, RequestBody, Stopping, TEXT, ThreadFace,
-    not_allowed, not_found, outgoing, reply,
+    ResponseFuture, Body, BodyBudget, BodyError, Api, JSON, BodySender, RequestBody, ShutdownSignal, TEXT, ApiHandler,
+    not_allowed, not_found, body_channel, reply,
 };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::{Method, Request, Response, StatusCode};
 use quorate::MemberHandle;
 use quorate_models::counter::{self, Counter};
-use quorate::api::{HttpStatus as _, Answering, Body, Face, RequestBody, Stopping, TEXT, ThreadFace, not_allowed, reply};
+use quorate::api::{HttpStatus as _, Answering, Body, Face, RequestBody, ShutdownSignal, TEXT, ApiHandler, not_allowed, reply};
 
 const PATH: &str = "/counters/";
 
@@ -14,12 +14,12 @@ const PATH: &str = "/counters/";
 pub struct Counters(pub MemberHandle);
 
 impl Face for Counters {
-    fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
+    fn thread_handler(&self, _: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         Arc::new(self.clone())
     }
 }
 
-impl ThreadFace for Counters {
+impl ApiHandler for Counters {
     fn takes(&self, path: &str) -> bool {
         path.starts_with(PATH)
     }

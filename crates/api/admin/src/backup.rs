@@ -18,10 +18,10 @@ use ::http::{Method, Request, Response, StatusCode};
 use quorate_member::MemberHandle;
 use quorate_models::{accounts, is_auth_enabled};
 use quorate_net::listener::{
-    Answering, Body, ClientNames, Face, Outgoing, RequestBody, Stopping, TEXT, ThreadFace, not_allowed,
-    outgoing, reply,
+    ResponseFuture, Body, ClientCertNames, Api, BodySender, RequestBody, ShutdownSignal, TEXT, ApiHandler, not_allowed,
+    body_channel, reply,
 };
-use quorate_net::passwords::{COST_DEFAULT, Passwords, basic};
+use quorate_net::passwords::{COST_DEFAULT, PasswordHasher, basic_auth};
 use quorate_replica::RequestError;
 use quorate_store::{CheckpointExport, CHUNK_BYTES};
 use tokio::sync::Semaphore;
@@ -50,37 +50,37 @@ pub struct BackupApi(Arc<BackupState>);
 struct BackupState {
     handle: MemberHandle,
     config: Config,
-    passwords: Passwords,
+    passwords: PasswordHasher,
     permit: Arc<Semaphore>,
 }
 
 impl BackupApi {
     #[must_use]
     pub fn new(handle: MemberHandle, config: Config) -> Self {
-        let (passwords, permit) = (Passwords::new(COST_DEFAULT), Arc::new(Semaphore::new(1)));
+        let (passwords, permit) = (PasswordHasher::new(COST_DEFAULT), Arc::new(Semaphore::new(1)));
         Self(Arc::new(BackupState { handle, config, passwords, permit }))
     }
 }
 
-impl Face for BackupApi {
-    fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
+impl Api for BackupApi {
+    fn thread_handler(&self, stopping: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         Arc::new(BackupHandler(Arc::clone(&self.0), stopping.clone()))
     }
 }
 
 /// The backup API's handler on one network thread.
-struct BackupHandler(Arc<BackupState>, Stopping);
+struct BackupHandler(Arc<BackupState>, ShutdownSignal);
 
-impl ThreadFace for BackupHandler {
-    fn traced_as(&self) -> Option<&'static str> {
+impl ApiHandler for BackupHandler {
+    fn trace_name(&self) -> Option<&'static str> {
         Some("backup")
     }
 
-    fn takes(&self, path: &str) -> bool {
+    fn handles_path(&self, path: &str) -> bool {
         path == PATH
     }
 
-    fn call(&self, request: Request<RequestBody>) -> Answering {
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         let response = Arc::clone(&self.0).respond(request.into_parts().0, self.1.clone());
         let unavailable = |error| reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{error}\n"));
         Box::pin(async move { response.await.unwrap_or_else(unavailable) })
@@ -91,7 +91,7 @@ impl BackupState {
     async fn respond(
         self: Arc<Self>,
         head: Parts,
-        stopping: Stopping,
+        stopping: ShutdownSignal,
     ) -> Result<Response<Body>, RequestError> {
         if head.method != Method::POST {
             return Ok(not_allowed("POST"));
@@ -110,13 +110,13 @@ impl BackupState {
             return Ok(reply(StatusCode::TOO_MANY_REQUESTS, TEXT, text));
         };
         let export = Arc::new(self.export().await?);
-        let (header, (outgoing, body)) = (export.backup_header(), outgoing());
+        let (header, (outgoing, body)) = (export.backup_header(), body_channel());
         let bytes = header.len() as u64 + export.files().iter().map(|file| file.len).sum::<u64>();
         outgoing.push(header);
         tokio::spawn(async move {
             let sent = tokio::select! {
                 sent = self.send(&export, &outgoing) => sent,
-                () = stopping.begun() => Err("the member is shutting down".to_owned()),
+                () = stopping.wait() => Err("the member is shutting down".to_owned()),
             };
             drop(permit);
             match sent {
@@ -127,7 +127,7 @@ impl BackupState {
                 }
                 Err(reason) => {
                     tracing::warn!("aborted a backup: {reason}");
-                    outgoing.break_off(reason);
+                    outgoing.abort(reason);
                 }
             }
         });
@@ -145,15 +145,15 @@ impl BackupState {
             let user = accounts::user(&self.handle.store().read(), name);
             user.filter(|user| !user.is_disabled && user.roles.iter().any(|role| role == ROOT))
         };
-        let Some((name, password)) = basic(&head.headers) else {
-            let names = head.extensions.get::<ClientNames>().filter(|_| self.config.accepts_certificates);
+        let Some((name, password)) = basic_auth(&head.headers) else {
+            let names = head.extensions.get::<ClientCertNames>().filter(|_| self.config.accepts_certificates);
             return names.and_then(|names| root(names.0.first()?)).is_some();
         };
         let Some(hash) = root(&name).and_then(|user| user.password) else {
-            let _ = self.passwords.check_in_vain(&name).await;
+            let _ = self.passwords.verify_dummy(&name).await;
             return false;
         };
-        matches!(self.passwords.check(auth_state.revision, &name, &password, &hash).await, Ok(true))
+        matches!(self.passwords.verify(auth_state.revision, &name, &password, &hash).await, Ok(true))
     }
 
     /// Returns a checkpoint that contains everything applied so far.
@@ -171,11 +171,11 @@ impl BackupState {
         Err(RequestError::TimedOut)
     }
 
-    async fn send(&self, export: &Arc<CheckpointExport>, outgoing: &Outgoing) -> Result<(), String> {
+    async fn send(&self, export: &Arc<CheckpointExport>, outgoing: &BodySender) -> Result<(), String> {
         for file in export.files() {
             let mut crc = 0;
             for offset in (0..file.len).step_by(CHUNK_BYTES) {
-                if tokio::time::timeout(STALL_TIMEOUT, outgoing.below(CHUNK_BYTES)).await != Ok(true) {
+                if tokio::time::timeout(STALL_TIMEOUT, outgoing.wait_until_below(CHUNK_BYTES)).await != Ok(true) {
                     return Err("the client stopped reading".to_owned());
                 }
                 let (export, name) = (Arc::clone(export), file.name.clone());

@@ -33,7 +33,7 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use quorate_member::MemberHandle;
 use quorate_net::listener::{
-    Answering, Api, Body, BodyBudget, Face, RequestBody, Share, Stopping, ThreadFace, whole,
+    ResponseFuture, ApiKind, Body, BodyBudget, Api, RequestBody, BodyReservation, ShutdownSignal, ApiHandler, read_full_body,
 };
 
 use parameters::Parameters;
@@ -105,26 +105,26 @@ impl BalsaApi {
     }
 }
 
-impl Face for BalsaApi {
-    fn api(&self) -> Option<Api> {
-        Some(Api::Balsa)
+impl Api for BalsaApi {
+    fn kind(&self) -> Option<ApiKind> {
+        Some(ApiKind::Balsa)
     }
 
-    fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
+    fn thread_handler(&self, _: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         Arc::new(self.clone())
     }
 }
 
-impl ThreadFace for BalsaApi {
-    fn traced_as(&self) -> Option<&'static str> {
+impl ApiHandler for BalsaApi {
+    fn trace_name(&self) -> Option<&'static str> {
         Some("balsa")
     }
 
-    fn takes(&self, path: &str) -> bool {
+    fn handles_path(&self, path: &str) -> bool {
         Endpoint::from_path(path).is_some()
     }
 
-    fn call(&self, request: Request<RequestBody>) -> Answering {
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         let state = Arc::clone(&self.0);
         Box::pin(async move { state.respond(request).await })
     }
@@ -209,7 +209,7 @@ impl BalsaState {
         let is_form = parameters::is_form(&head.headers)?;
         // Hold the budget share until the response is ready, because the body or data derived from it stays
         // in memory until then.
-        let share = self.config.bodies.share();
+        let share = self.config.bodies.reservation();
         let body = self.read_body(body, is_form, &share).await?;
         if is_form {
             parameters.add_form(&body)?;
@@ -295,11 +295,11 @@ impl BalsaState {
         }
     }
 
-    async fn read_body(&self, body: RequestBody, is_form: bool, share: &Share) -> Result<Bytes, BalsaResponse> {
+    async fn read_body(&self, body: RequestBody, is_form: bool, share: &BodyReservation) -> Result<Bytes, BalsaResponse> {
         // Form encoding can expand each byte to three.
         let form_bytes_max = self.config.request_bytes_max.saturating_mul(3);
         let bytes_max = if is_form { form_bytes_max } else { BODY_BYTES_MAX };
-        match tokio::time::timeout(BODY_TIMEOUT, whole(body, bytes_max, share)).await {
+        match tokio::time::timeout(BODY_TIMEOUT, read_full_body(body, bytes_max, share)).await {
             Ok(result) => result.map_err(BalsaResponse::from),
             Err(_) => Err(BalsaResponse::error(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")),
         }

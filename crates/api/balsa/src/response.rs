@@ -5,7 +5,7 @@ use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
 use quorate_models::keys::KeysError;
 use quorate_net::HttpStatus as _;
-use quorate_net::listener::{Body, BodyFault, JSON};
+use quorate_net::listener::{Body, BodyError, JSON};
 use quorate_replica::RequestError;
 use serde_json::{Value, json};
 
@@ -28,7 +28,7 @@ impl BalsaResponse {
     }
 
     pub(super) fn json(status: StatusCode, value: &Value) -> Self {
-        Self::new(status, JSON, Body::whole(format!("{value}\n").into()))
+        Self::new(status, JSON, Body::full(format!("{value}\n").into()))
     }
 
     pub(super) fn ok(value: &Value) -> Self {
@@ -37,7 +37,7 @@ impl BalsaResponse {
 
     /// Returns a response whose body is a raw value.
     pub(super) fn value(bytes: Bytes) -> Self {
-        Self::new(StatusCode::OK, "application/octet-stream", Body::whole(bytes))
+        Self::new(StatusCode::OK, "application/octet-stream", Body::full(bytes))
     }
 
     /// Returns a response with a streamed body.
@@ -125,8 +125,8 @@ impl From<RequestError> for BalsaResponse {
     }
 }
 
-impl From<BodyFault> for BalsaResponse {
-    fn from(error: BodyFault) -> Self {
+impl From<BodyError> for BalsaResponse {
+    fn from(error: BodyError) -> Self {
         match error.http_status() {
             StatusCode::SERVICE_UNAVAILABLE => Self::unavailable(&json!({ "error": error.to_string() })),
             status => Self::error(status, error),

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quorate_api_etcd3::server::default_apis;
 use quorate_member::{MemberHandle, JoinConfig, Observer, RunningMember, observer};
-use quorate_net::listener::{Face, Faces};
+use quorate_net::listener::{Api, ApiSet};
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
 use quorate_server::data_dir::refuse;
@@ -174,13 +174,13 @@ pub fn start(settings: &Settings, sink: Arc<dyn ConsoleSink>, shared: SharedApis
         ..crate::Config::default()
     };
     // The APIs served on the HTTP port, and those served to in-process clients.
-    let (port, local) = (Faces::default(), Faces::default());
+    let (port, local) = (ApiSet::default(), ApiSet::default());
     let mut listen = listen_config(&validated, client_tls.as_ref(), &port);
     listen.local = local.clone();
     let api_config = validated.clone();
     let api_binder = Box::new(move |member: &RunningMember| {
         let etcd = default_apis(&member.handle(), &api_config);
-        let mut apis: Vec<Arc<dyn Face>> = vec![Arc::new(BalsaApi::new(member.handle(), api_settings.clone()))];
+        let mut apis: Vec<Arc<dyn Api>> = vec![Arc::new(BalsaApi::new(member.handle(), api_settings.clone()))];
         // etcd clients cannot send the token, so they are served only if none is required.
         if api_settings.token.is_none() {
             apis.extend(etcd.iter().cloned());
@@ -195,7 +195,7 @@ pub fn start(settings: &Settings, sink: Arc<dyn ConsoleSink>, shared: SharedApis
 
 /// Creates the balsa API for the client ports of an etcd v3 server. `prefix` is prepended to every key.
 #[must_use]
-pub fn api_with_prefix(handle: &MemberHandle, validated: &Plan, prefix: &str) -> Arc<dyn Face> {
+pub fn api_with_prefix(handle: &MemberHandle, validated: &Plan, prefix: &str) -> Arc<dyn Api> {
     let config = crate::Config {
         prefix: prefix.to_owned(),
         request_bytes_max: validated.config.member.request_bytes_max,

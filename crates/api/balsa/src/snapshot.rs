@@ -27,7 +27,7 @@ use quorate_models::keys::{
     self, Command, KeyValue, Keys, KeysError, LeaseStatus, LeaseQuery, MovePrefix, Op, ScanProgress, Put, RangeEnd,
     RangeQuery, RangeResume, KeysResult, Txn, range_slice, resolve_revision,
 };
-use quorate_net::listener::{Outgoing, outgoing};
+use quorate_net::listener::{BodySender, body_channel};
 use quorate_replica::RequestError;
 use serde_json::{Map, Value, json};
 
@@ -81,19 +81,19 @@ impl BalsaState {
 
     async fn download(self: &Arc<Self>) -> Result<BalsaResponse, BalsaResponse> {
         self.handle.read_index().await?;
-        let (outgoing, body) = outgoing();
+        let (outgoing, body) = body_channel();
         let state = Arc::clone(self);
         tokio::spawn(async move {
             match state.send_keys(&outgoing).await {
                 Ok(()) => outgoing.close(),
-                Err(reason) => outgoing.break_off(reason),
+                Err(reason) => outgoing.abort(reason),
             }
         });
         let name = "attachment; filename=\"balsa-snapshot.jsonl\"";
         Ok(BalsaResponse::stream("application/jsonl", body).with_header("content-disposition", name))
     }
 
-    async fn send_keys(&self, outgoing: &Outgoing) -> Result<(), String> {
+    async fn send_keys(&self, outgoing: &BodySender) -> Result<(), String> {
         let store = self.handle.store();
         let _pin = store.pin();
         let prefix = self.stored_key(b"");
@@ -285,7 +285,7 @@ fn unknown_restore(reason: &str) -> BalsaResponse {
 
 /// Writes the lines of a download and tracks their checksum and counts.
 struct SnapshotWriter<'a> {
-    outgoing: &'a Outgoing,
+    outgoing: &'a BodySender,
     crc: u32,
     keys: u64,
     with_ttl: u64,
@@ -295,7 +295,7 @@ impl SnapshotWriter<'_> {
     async fn write_line(&mut self, value: &Value) -> Result<(), String> {
         let write_line = Bytes::from(format!("{value}\n"));
         self.crc = crc32c::crc32c_append(self.crc, &write_line);
-        if self.outgoing.push(write_line) && self.outgoing.below(QUEUED_BYTES_MAX).await {
+        if self.outgoing.push(write_line) && self.outgoing.wait_until_below(QUEUED_BYTES_MAX).await {
             Ok(())
         } else {
             Err("the client disconnected".to_owned())

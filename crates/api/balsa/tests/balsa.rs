@@ -9,7 +9,7 @@ use quorate_api_etcd3::{self as etcd3, Etcd3Api};
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_etcd3_wire::etcdserverpb::kv_client::KvClient;
 use quorate_member::{RunningMember, start};
-use quorate_net::listener::{BodyBudget, Face, Faces, ListenConfig, Serving, serve};
+use quorate_net::listener::{BodyBudget, Api, ApiSet, ListenConfig, RunningListener, serve};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -31,8 +31,8 @@ impl ConsoleSink for RecordingSink {
 
 struct Node {
     running: Option<RunningMember>,
-    listener: Option<Serving>,
-    apis: Faces,
+    listener: Option<RunningListener>,
+    apis: ApiSet,
     addr: SocketAddr,
     console_lines: Arc<RecordingSink>,
 }
@@ -76,11 +76,11 @@ impl Node {
             Config { console, election_timeout: Duration::from_millis(100), ..Config::default() };
         configure(&mut config);
         let running = member().await;
-        let apis: Vec<Arc<dyn Face>> = vec![
+        let apis: Vec<Arc<dyn Api>> = vec![
             Arc::new(BalsaApi::new(running.handle(), config)),
             Arc::new(Etcd3Api::new(running.handle(), etcd3::Config::default())),
         ];
-        let apis = Faces::new(apis);
+        let apis = ApiSet::new(apis);
         let mut listen = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], &apis);
         listen.stop_timeout = Duration::from_millis(100);
         let listener = serve(listen).expect("a port is available");

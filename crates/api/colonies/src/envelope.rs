@@ -10,8 +10,8 @@ use http::header::{
 use http::{Response, StatusCode};
 use quorate_colonies_wire::{normalize_json, recover};
 use quorate_models::jobs::Identity;
-use quorate_net::json::tree_bytes;
-use quorate_net::listener::{Body, Share};
+use quorate_net::json::estimated_tree_bytes;
+use quorate_net::listener::{Body, BodyReservation};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -81,16 +81,16 @@ pub(super) fn serialize(outcome: &Result<ResponsePayload, ColoniesError>) -> Str
 
 /// Reserves memory for the parsed form of a JSON text before parsing it. This is needed because anyone can
 /// sign a request.
-async fn reserve_for_parsing(json: &[u8], share: &Share) -> Result<(), ColoniesError> {
+async fn reserve_for_parsing(json: &[u8], share: &BodyReservation) -> Result<(), ColoniesError> {
     const WAITED_FOR_BYTES_MAX: usize = 1 << 20;
-    let bytes = tree_bytes(json);
+    let bytes = estimated_tree_bytes(json);
     let reserved =
         if bytes > WAITED_FOR_BYTES_MAX { share.try_grow_to(bytes) } else { share.grow_to(bytes).await };
     reserved.map_err(|error| ColoniesError::new(503, error.to_string()))
 }
 
 /// Unwraps a request and recovers its signer. The memory used is counted in `share`.
-pub(super) async fn open(body: &[u8], signers: &SignerCache, share: &Share) -> Result<SignedCall, ColoniesError> {
+pub(super) async fn open(body: &[u8], signers: &SignerCache, share: &BodyReservation) -> Result<SignedCall, ColoniesError> {
     reserve_for_parsing(body, share).await?;
     let invalid_json =
         |error: serde_json::Error| ColoniesError::bad_request(format!("the request is not valid JSON: {error}"));
@@ -137,7 +137,7 @@ pub(super) fn error_response(error: &ColoniesError) -> Response<Body> {
 }
 
 fn plain(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
-    let mut response = Response::new(Body::whole(body.into()));
+    let mut response = Response::new(Body::full(body.into()));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));

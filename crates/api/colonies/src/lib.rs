@@ -49,9 +49,9 @@ use bytes::Bytes;
 use http::{Method, Request, Response};
 use quorate_member::MemberHandle;
 use quorate_models::jobs::{self, JobsRejection};
-use quorate_net::listener::websocket::{self, Sockets};
+use quorate_net::listener::websocket::{self, WebSocketAcceptor};
 use quorate_net::listener::{
-    Answering, Api, Body, BodyBudget, Budget, Face, RequestBody, Share, SpanName, Stopping, ThreadFace, whole,
+    ResponseFuture, ApiKind, Body, BodyBudget, MemoryBudget, Api, RequestBody, BodyReservation, SpanName, ShutdownSignal, ApiHandler, read_full_body,
 };
 
 use envelope::ResponsePayload;
@@ -128,8 +128,8 @@ struct ColoniesState {
     config: Config,
     waiters: WaiterRegistry,
     signers: signers::SignerCache,
-    sockets: Sockets,
-    response_budget: Budget,
+    sockets: WebSocketAcceptor,
+    response_budget: MemoryBudget,
     /// Whether the task that dispatches events to waiters has been started. Only one thread runs it.
     dispatcher_started: AtomicBool,
     /// Caches that the cluster has an owner, which never reverts.
@@ -152,8 +152,8 @@ impl Colonies {
                 config,
                 waiters,
                 signers: signers::SignerCache::default(),
-                sockets: Sockets::default(),
-                response_budget: Budget::new(response_budget::RESPONSE_BYTES_MAX),
+                sockets: WebSocketAcceptor::default(),
+                response_budget: MemoryBudget::new(response_budget::RESPONSE_BYTES_MAX),
                 dispatcher_started: AtomicBool::new(false),
                 is_bootstrapped: AtomicBool::new(false),
             }),
@@ -161,12 +161,12 @@ impl Colonies {
     }
 }
 
-impl Face for Colonies {
-    fn api(&self) -> Option<Api> {
-        Some(Api::Colonies)
+impl Api for Colonies {
+    fn kind(&self) -> Option<ApiKind> {
+        Some(ApiKind::Colonies)
     }
 
-    fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
+    fn thread_handler(&self, _: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         if !self.shared.dispatcher_started.swap(true, Ordering::Relaxed) {
             let visible = self.shared.handle.visible();
             tokio::spawn(waiters::run_dispatcher(Arc::downgrade(&self.shared), visible));
@@ -177,16 +177,16 @@ impl Face for Colonies {
 
 struct ColoniesThreadApi(Arc<ColoniesState>);
 
-impl ThreadFace for ColoniesThreadApi {
-    fn traced_as(&self) -> Option<&'static str> {
+impl ApiHandler for ColoniesThreadApi {
+    fn trace_name(&self) -> Option<&'static str> {
         Some("colonies")
     }
 
-    fn takes(&self, path: &str) -> bool {
+    fn handles_path(&self, path: &str) -> bool {
         matches!(path, "/api" | "/health" | "/pubsub")
     }
 
-    fn call(&self, request: Request<RequestBody>) -> Answering {
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         let shared = Arc::clone(&self.0);
         Box::pin(async move { shared.handle_http(request).await })
     }
@@ -203,7 +203,7 @@ impl ColoniesState {
                     .check_bootstrapped()
                     .map_or_else(|error| envelope::error_response(&error), |()| envelope::healthy());
             }
-            (_, "/pubsub") if websocket::is_asked_for(request.headers()) => {
+            (_, "/pubsub") if websocket::is_upgrade_request(request.headers()) => {
                 let shared = Arc::clone(&self);
                 let serve = move |from, to| pubsub::serve(shared, from, to);
                 return self.sockets.accept(request, None, pubsub::MESSAGE_BYTES_MAX, serve);
@@ -213,8 +213,8 @@ impl ColoniesState {
         let span = request.extensions().get::<SpanName>().cloned();
         // The reservation is held until the response is ready, because the body or its parsed form stays in
         // memory until then.
-        let share = self.config.bodies.share();
-        let reading = whole(request.into_body(), self.config.request_bytes_max.saturating_mul(2), &share);
+        let share = self.config.bodies.reservation();
+        let reading = read_full_body(request.into_body(), self.config.request_bytes_max.saturating_mul(2), &share);
         let read = match tokio::time::timeout(BODY_TIMEOUT, reading).await {
             Ok(read) => read.map_err(|body_error| ColoniesError::bad_request(body_error.to_string())),
             Err(_) => Err(ColoniesError::new(408, "timed out while reading the request body")),
@@ -233,7 +233,7 @@ impl ColoniesState {
         if is_bootstrapped { Ok(()) } else { Err(ProposalError::Rejected(JobsRejection::NoOwner).into()) }
     }
 
-    async fn admit(&self, body: &[u8], share: &Share) -> Result<dispatch::SignedCall, ColoniesError> {
+    async fn admit(&self, body: &[u8], share: &BodyReservation) -> Result<dispatch::SignedCall, ColoniesError> {
         let call = envelope::open(body, &self.signers, share).await?;
         self.check_bootstrapped()?;
         self.reject_replay(&call).await?;
@@ -243,7 +243,7 @@ impl ColoniesState {
     async fn handle_body(
         self: &Arc<Self>,
         body: &[u8],
-        share: &Share,
+        share: &BodyReservation,
         span: Option<SpanName>,
     ) -> Result<Bytes, ColoniesError> {
         let call = self.admit(body, share).await?;
@@ -257,6 +257,6 @@ impl ColoniesState {
             return self.dispatch(call).await.map(text);
         }
         let text = text(response_budget::with_accounting(Box::pin(self.dispatch(call))).await?);
-        Ok(self.response_budget.take(text.len())?.holding(text))
+        Ok(self.response_budget.reserve(text.len())?.attach_to(text))
     }
 }

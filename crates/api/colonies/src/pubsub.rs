@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_models::jobs::{self, JobsEvent, JobsEventKind, Name, ObjectNumber, ProcessState};
-use quorate_net::listener::websocket::{ClientGone, FromClient, ToClient};
+use quorate_net::listener::websocket::{ClientDisconnected, WebSocketReceiver, WebSocketSender};
 use serde::Serialize;
 use tokio::sync::{broadcast, mpsc};
 use tokio::task::JoinSet;
@@ -40,8 +40,8 @@ enum SubscriptionEnd {
     Failed(ColoniesError),
 }
 
-impl From<ClientGone> for SubscriptionEnd {
-    fn from(_: ClientGone) -> Self {
+impl From<ClientDisconnected> for SubscriptionEnd {
+    fn from(_: ClientDisconnected) -> Self {
         Self::Closed
     }
 }
@@ -53,7 +53,7 @@ impl From<ColoniesError> for SubscriptionEnd {
 }
 
 /// Serves a socket until either side closes it.
-pub(super) async fn serve(shared: Arc<ColoniesState>, mut from: FromClient, to: ToClient) {
+pub(super) async fn serve(shared: Arc<ColoniesState>, mut from: WebSocketReceiver, to: WebSocketSender) {
     let (sender, mut messages) = mpsc::channel::<Bytes>(1);
     let reading = async {
         while let Some(message) = from.next().await {
@@ -79,7 +79,7 @@ pub(super) async fn serve(shared: Arc<ColoniesState>, mut from: FromClient, to: 
                 },
             };
             // This provides backpressure: no further requests are read until the client accepts the error.
-            if to.text(envelope::serialize(&Err(error)).as_bytes()).await.is_err() {
+            if to.send_text(envelope::serialize(&Err(error)).as_bytes()).await.is_err() {
                 return;
             }
         }
@@ -91,14 +91,14 @@ pub(super) async fn serve(shared: Arc<ColoniesState>, mut from: FromClient, to: 
 }
 
 async fn admit(shared: &ColoniesState, message: &[u8], open: usize) -> Result<SignedCall, ColoniesError> {
-    let call = shared.admit(message, &shared.config.bodies.share()).await?;
+    let call = shared.admit(message, &shared.config.bodies.reservation()).await?;
     if open >= SUBSCRIPTIONS_MAX {
         return Err(ColoniesError::new(429, format!("a socket may have at most {SUBSCRIPTIONS_MAX} subscriptions")));
     }
     Ok(call)
 }
 
-async fn subscribe(shared: Arc<ColoniesState>, call: SignedCall, to: ToClient) -> Result<(), SubscriptionEnd> {
+async fn subscribe(shared: Arc<ColoniesState>, call: SignedCall, to: WebSocketSender) -> Result<(), SubscriptionEnd> {
     match call.kind.as_str() {
         PROCESS_PAYLOAD_TYPE => shared.follow_process(&call, &to).await,
         "subscribeprocessesmsg" => shared.follow_processes(&call, &to).await,
@@ -141,22 +141,22 @@ impl ColoniesState {
         process.map_or(Ok(()), |process| self.member(call.signer, &self.colony_name(process.colony), true).map(drop))
     }
 
-    async fn send_process(&self, call: &SignedCall, process: ObjectNumber, to: &ToClient) -> Result<(), SubscriptionEnd> {
+    async fn send_process(&self, call: &SignedCall, process: ObjectNumber, to: &WebSocketSender) -> Result<(), SubscriptionEnd> {
         self.check_still_authorized(call, process)?;
         let Some(process) = with_accounting(self.render_process(process)).await? else { return Ok(()) };
         self.send(process, PROCESS_PAYLOAD_TYPE, to).await
     }
 
     /// Sends a message. It counts against the response budget while it waits for a slow subscriber.
-    async fn send(&self, payload: impl Serialize, kind: &str, to: &ToClient) -> Result<(), SubscriptionEnd> {
+    async fn send(&self, payload: impl Serialize, kind: &str, to: &WebSocketSender) -> Result<(), SubscriptionEnd> {
         let text = envelope::serialize(&Ok(ResponsePayload::json(&payload).with_default_kind(kind.to_owned())));
         drop(payload);
-        let _reservation = self.response_budget.take(text.len()).map_err(ColoniesError::from)?;
-        Ok(to.text(text.as_bytes()).await?)
+        let _reservation = self.response_budget.reserve(text.len()).map_err(ColoniesError::from)?;
+        Ok(to.send_text(text.as_bytes()).await?)
     }
 
     /// Sends the process if it is in the requested state, and again each time that it enters that state.
-    async fn follow_process(&self, call: &SignedCall, to: &ToClient) -> Result<(), SubscriptionEnd> {
+    async fn follow_process(&self, call: &SignedCall, to: &WebSocketSender) -> Result<(), SubscriptionEnd> {
         let missing = || ColoniesError::not_found("Failed to get process, process not found");
         let mut subscription = EventSubscription::new(self, call)?;
         let target = requested_state(call)?;
@@ -187,7 +187,7 @@ impl ColoniesState {
     }
 
     /// Sends each process of an executor type that enters the requested state from now on.
-    async fn follow_processes(&self, call: &SignedCall, to: &ToClient) -> Result<(), SubscriptionEnd> {
+    async fn follow_processes(&self, call: &SignedCall, to: &WebSocketSender) -> Result<(), SubscriptionEnd> {
         let mut subscription = EventSubscription::new(self, call)?;
         let (name, executor_type) = (call.message.name("colonyname")?, call.message.name("executortype")?);
         let target = requested_state(call)?;
@@ -206,7 +206,7 @@ impl ColoniesState {
     }
 
     /// Sends a channel's existing entries, and then each new one.
-    async fn follow_channel(&self, call: &SignedCall, to: &ToClient) -> Result<(), SubscriptionEnd> {
+    async fn follow_channel(&self, call: &SignedCall, to: &WebSocketSender) -> Result<(), SubscriptionEnd> {
         let mut subscription = EventSubscription::new(self, call)?;
         let (process, channel) = self.readable_channel(call).await?;
         let mut after = u64::try_from(call.message.number("afterseq")?).unwrap_or(0);
@@ -234,7 +234,7 @@ impl ColoniesState {
         process: ObjectNumber,
         channel: &Name,
         after: u64,
-        to: &ToClient,
+        to: &WebSocketSender,
     ) -> Result<u64, SubscriptionEnd> {
         let mut sent = 0;
         loop {

@@ -32,7 +32,7 @@ impl ColoniesState {
     ) -> Result<T, ColoniesError> {
         let Some(location) = location else { return Ok(T::default()) };
         let body = self.load_uncounted(location).await?;
-        self.reserve_loaded(quorate_net::json::tree_bytes(&body))?;
+        self.reserve_loaded(quorate_net::json::estimated_tree_bytes(&body))?;
         // If another version wrote an incompatible document, the object's other fields should still be
         // returned.
         Ok(serde_json::from_slice(&body).unwrap_or_default())

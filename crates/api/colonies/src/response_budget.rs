@@ -6,7 +6,7 @@
 
 use std::cell::RefCell;
 
-use quorate_net::listener::{NoRoom, Taken};
+use quorate_net::listener::{BudgetExceeded, MemoryReservation};
 
 use super::ColoniesState;
 use super::error::ColoniesError;
@@ -18,11 +18,11 @@ const PARTS_BEFORE_YIELD: usize = 100;
 
 tokio::task_local! {
     /// The number of bytes that the current request has loaded, and their reservation.
-    static LOADED: RefCell<(usize, Option<Taken>)>;
+    static LOADED: RefCell<(usize, Option<MemoryReservation>)>;
 }
 
-impl From<NoRoom> for ColoniesError {
-    fn from(error: NoRoom) -> Self {
+impl From<BudgetExceeded> for ColoniesError {
+    fn from(error: BudgetExceeded) -> Self {
         Self::new(503, error.to_string())
     }
 }
@@ -35,7 +35,7 @@ pub(super) async fn with_accounting<T>(call: impl Future<Output = T>) -> T {
 impl ColoniesState {
     /// Reserves memory for `parts` attributes, nodes or edges, each of which is many times larger than its
     /// stored form. Yields to other tasks first if there are many.
-    pub(super) async fn reserve_parts(&self, parts: usize) -> Result<(), NoRoom> {
+    pub(super) async fn reserve_parts(&self, parts: usize) -> Result<(), BudgetExceeded> {
         if parts > PARTS_BEFORE_YIELD {
             tokio::task::yield_now().await;
         }
@@ -44,10 +44,10 @@ impl ColoniesState {
 
     /// Reserves memory for `additional_bytes` bytes that are about to be loaded. Does nothing outside of
     /// [`with_accounting`].
-    pub(super) fn reserve_loaded(&self, additional_bytes: usize) -> Result<(), NoRoom> {
-        let count = |loaded: &RefCell<(usize, Option<Taken>)>| {
+    pub(super) fn reserve_loaded(&self, additional_bytes: usize) -> Result<(), BudgetExceeded> {
+        let count = |loaded: &RefCell<(usize, Option<MemoryReservation>)>| {
             let bytes = loaded.take().0 + additional_bytes;
-            loaded.replace((bytes, Some(self.response_budget.take(bytes)?)));
+            loaded.replace((bytes, Some(self.response_budget.reserve(bytes)?)));
             Ok(())
         };
         LOADED.try_with(count).unwrap_or(Ok(()))

@@ -14,7 +14,7 @@ use quorate_admin::alarms::alarm_name;
 use quorate_ids::MemberId;
 use quorate_member::MemberHandle;
 use quorate_models::keys;
-use quorate_net::listener::{Body, outgoing};
+use quorate_net::listener::{Body, body_channel};
 use quorate_replica::Member;
 use quorate_replica::joining::PeerStatus;
 use serde_json::{Value, json};
@@ -114,7 +114,7 @@ impl StatusHistory {
         });
         // Send the samples as shared chunks, so that a client that does not read its response holds no
         // private copy of the history.
-        let (out, body) = outgoing();
+        let (out, body) = body_channel();
         out.push(format!(r#"{{"cluster":{cluster},"samples":["#).into());
         for (index, sample) in self.samples_after(samples_after).iter().enumerate() {
             out.push(sample.slice(usize::from(index == 0)..));

@@ -9,7 +9,7 @@
 
 use http::header::{CONTENT_TYPE, HeaderValue, UPGRADE};
 use http::{HeaderMap, Request, Response, StatusCode};
-use quorate_net::listener::{Body, RequestBody, TEXT, host, is_grpc, is_own, reply};
+use quorate_net::listener::{Body, RequestBody, TEXT, host, is_grpc, is_trusted_host, reply};
 
 use super::AllowedHosts;
 
@@ -33,7 +33,7 @@ const SECURITY_HEADERS: [(&str, &str); 6] = [
 impl AllowedHosts {
     fn allows(&self, host: &str) -> bool {
         let Self::Named(names) = self else { return true };
-        is_own(names, host)
+        is_trusted_host(names, host)
     }
 }
 

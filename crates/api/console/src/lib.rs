@@ -22,7 +22,7 @@ use std::sync::{Arc, Once, OnceLock};
 use http::{Method, Request, Response, StatusCode, Uri};
 use quorate_member::MemberHandle;
 use quorate_net::listener::{
-    Answering, Api, Body, Face, FromConsole, JSON, RequestBody, Stopping, ThreadFace, head_of, not_allowed,
+    ResponseFuture, ApiKind, Body, Api, FromConsole, JSON, RequestBody, ShutdownSignal, ApiHandler, into_head_response, not_allowed,
     not_found, reply,
 };
 use serde_json::json;
@@ -45,7 +45,7 @@ struct ConsoleState {
     handle: MemberHandle,
     hosts: AllowedHosts,
     /// The available APIs, sorted by [`ApiKind`].
-    apis: Vec<(Api, Arc<dyn Face>)>,
+    apis: Vec<(ApiKind, Arc<dyn Api>)>,
     history: Arc<StatusHistory>,
     sampling: Once,
 }
@@ -53,16 +53,16 @@ struct ConsoleState {
 impl WebConsole {
     /// Creates a console for those of `apis` that identify themselves with an [`ApiKind`].
     #[must_use]
-    pub fn new(handle: MemberHandle, hosts: AllowedHosts, apis: Vec<Arc<dyn Face>>) -> Self {
-        let mut apis: Vec<_> = apis.into_iter().filter_map(|handler| Some((handler.api()?, handler))).collect();
+    pub fn new(handle: MemberHandle, hosts: AllowedHosts, apis: Vec<Arc<dyn Api>>) -> Self {
+        let mut apis: Vec<_> = apis.into_iter().filter_map(|handler| Some((handler.kind()?, handler))).collect();
         apis.sort_by_key(|(api, _)| *api);
         apis.dedup_by_key(|(api, _)| *api);
         Self(Arc::new(ConsoleState { handle, hosts, apis, history: Arc::default(), sampling: Once::new() }))
     }
 }
 
-impl Face for WebConsole {
-    fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
+impl Api for WebConsole {
+    fn thread_handler(&self, stopping: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         let state = Arc::clone(&self.0);
         state.sampling.call_once(|| {
             tokio::spawn(cluster::sample(state.handle.clone(), Arc::downgrade(&state.history)));
@@ -76,41 +76,41 @@ impl Face for WebConsole {
 struct ConsoleThread {
     state: Arc<ConsoleState>,
     /// This thread's handler for each API, created on first use.
-    handlers: Vec<OnceLock<Arc<dyn ThreadFace>>>,
-    stopping: Stopping,
+    handlers: Vec<OnceLock<Arc<dyn ApiHandler>>>,
+    stopping: ShutdownSignal,
 }
 
 struct ConsoleHandler(Arc<ConsoleThread>);
 
-impl ThreadFace for ConsoleHandler {
-    fn takes(&self, _: &str) -> bool {
+impl ApiHandler for ConsoleHandler {
+    fn handles_path(&self, _: &str) -> bool {
         true
     }
 
-    fn call(&self, request: Request<RequestBody>) -> Answering {
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         let thread = Arc::clone(&self.0);
         Box::pin(async move { guard::with_security_headers(thread.respond(request).await) })
     }
 }
 
-fn api_name(api: Api) -> &'static str {
+fn api_name(api: ApiKind) -> &'static str {
     match api {
-        Api::Etcd3 => "etcd3",
-        Api::EventStore => "eventstore",
-        Api::Balsa => "balsa",
-        Api::Etcd2 => "etcd2",
-        Api::Colonies => "colonies",
+        ApiKind::Etcd3 => "etcd3",
+        ApiKind::EventStore => "eventstore",
+        ApiKind::Balsa => "balsa",
+        ApiKind::Etcd2 => "etcd2",
+        ApiKind::Colonies => "colonies",
     }
 }
 
 /// Returns the request with which an API reports its member's status. None of these requests needs a leader.
-fn status_request(api: Api) -> Option<(Method, &'static str)> {
+fn status_request(api: ApiKind) -> Option<(Method, &'static str)> {
     match api {
-        Api::Etcd3 => Some((Method::POST, "/v3/maintenance/status")),
-        Api::EventStore => Some((Method::GET, "/stats")),
-        Api::Balsa => Some((Method::GET, "/status")),
-        Api::Etcd2 => Some((Method::GET, "/v2/stats/self")),
-        Api::Colonies => None,
+        ApiKind::Etcd3 => Some((Method::POST, "/v3/maintenance/status")),
+        ApiKind::EventStore => Some((Method::GET, "/stats")),
+        ApiKind::Balsa => Some((Method::GET, "/status")),
+        ApiKind::Etcd2 => Some((Method::GET, "/v2/stats/self")),
+        ApiKind::Colonies => None,
     }
 }
 
@@ -133,14 +133,14 @@ impl ConsoleThread {
                 }
             }
             (path, None, &Method::GET) => files::serve_file(path),
-            (path, None, &Method::HEAD) => head_of(files::serve_file(path)),
+            (path, None, &Method::HEAD) => into_head_response(files::serve_file(path)),
             _ => not_allowed("GET, HEAD"),
         }
     }
 
     async fn forward(&self, index: usize, uri: Uri, mut request: Request<RequestBody>) -> Response<Body> {
-        let handler = self.handlers[index].get_or_init(|| self.state.apis[index].1.on_thread(&self.stopping));
-        if !handler.takes(uri.path()) {
+        let handler = self.handlers[index].get_or_init(|| self.state.apis[index].1.thread_handler(&self.stopping));
+        if !handler.handles_path(uri.path()) {
             return not_found();
         }
         *request.uri_mut() = uri;

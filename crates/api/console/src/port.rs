@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use quorate_member::{ListenAddress, RunningMember};
-use quorate_net::listener::{Faces, ListenConfig, ListenPort};
+use quorate_net::listener::{ApiSet, ListenConfig, ListenPort};
 use quorate_server::console::ConsoleAddress;
 use quorate_server::plan::Plan;
 use quorate_server::server::{Shows, StartError};
@@ -20,15 +20,15 @@ const RESERVED_CONNECTIONS: usize = 32;
 struct ConsoleApiBinder {
     inner: Box<dyn Shows>,
     /// The APIs of the other ports.
-    port_apis: Vec<Faces>,
-    console_apis: Faces,
+    port_apis: Vec<ApiSet>,
+    console_apis: ApiSet,
     hosts: AllowedHosts,
 }
 
 impl Shows for ConsoleApiBinder {
     fn show(&self, member: &RunningMember) -> Result<(), StartError> {
         self.inner.show(member)?;
-        let apis = self.port_apis.iter().flat_map(Faces::current).collect();
+        let apis = self.port_apis.iter().flat_map(ApiSet::current).collect();
         self.console_apis.replace(vec![Arc::new(WebConsole::new(member.handle(), self.hosts.clone(), apis))]);
         Ok(())
     }
@@ -43,10 +43,10 @@ pub fn add_console_port(config: &Plan, listen: &mut ListenConfig, inner: Box<dyn
     let tls = listen.ports.iter().find_map(|port| port.tls.clone());
     let names = config.config.clients.web.hosts.iter().cloned().chain([host]);
     let hosts = if tls.is_some() { AllowedHosts::Certified } else { AllowedHosts::Named(names.collect()) };
-    let (port_apis, console_apis) = (listen.ports.iter().map(|port| port.faces.clone()).collect(), Faces::default());
+    let (port_apis, console_apis) = (listen.ports.iter().map(|port| port.apis.clone()).collect(), ApiSet::default());
     listen.ports.push(ListenPort {
         tls,
-        reserve: RESERVED_CONNECTIONS,
+        reserved_connections: RESERVED_CONNECTIONS,
         ..ListenPort::plain(ListenAddress::Tcp(addr), console_apis.clone())
     });
     Box::new(ConsoleApiBinder { inner, port_apis, console_apis, hosts })

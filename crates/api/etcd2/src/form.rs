@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{Method, request};
 use quorate_net::HttpStatus as _;
 use quorate_net::forms::{BadEscape, media_type, pairs, unescape};
-use quorate_net::listener::{self, BodyFault, Share};
+use quorate_net::listener::{self, BodyError, BodyReservation};
 
 use super::errors::{Error, INVALID_FORM, RAFT_INTERNAL};
 
@@ -56,7 +56,7 @@ impl From<BadEscape> for Error {
 
 /// Reads the parameters of a request. As in all servers of this protocol, the body is used only with `PUT`
 /// and `POST`. A body that is not a form is rejected instead of being ignored.
-pub async fn read_form<B>(head: &request::Parts, body: B, bytes_max: usize, share: &Share) -> Result<Form, Error>
+pub async fn read_form<B>(head: &request::Parts, body: B, bytes_max: usize, share: &BodyReservation) -> Result<Form, Error>
 where
     B: http_body::Body + Send,
     B::Data: Send,
@@ -81,14 +81,14 @@ where
 }
 
 /// Reads the complete body, and fails if it exceeds `bytes_max` bytes.
-pub async fn read_body<B>(body: B, bytes_max: usize, share: &Share) -> Result<Bytes, Error>
+pub async fn read_body<B>(body: B, bytes_max: usize, share: &BodyReservation) -> Result<Bytes, Error>
 where
     B: http_body::Body + Send,
     B::Data: Send,
     B::Error: std::fmt::Display,
 {
-    listener::whole(body, bytes_max, share).await.map_err(|error| {
-        let code = if matches!(error, BodyFault::NoRoom { .. }) { RAFT_INTERNAL } else { INVALID_FORM };
+    listener::read_full_body(body, bytes_max, share).await.map_err(|error| {
+        let code = if matches!(error, BodyError::OverBudget { .. }) { RAFT_INTERNAL } else { INVALID_FORM };
         Error::new(code, error.to_string()).with_status(error.http_status())
     })
 }
@@ -131,7 +131,7 @@ mod tests {
     }
 
     async fn read(head: &request::Parts, body: &'static str) -> Result<Form, Error> {
-        let share = listener::BodyBudget::default().share();
+        let share = listener::BodyBudget::default().reservation();
         read_form(head, http_body_util::Full::new(Bytes::from_static(body.as_bytes())), 64, &share).await
     }
 

@@ -264,7 +264,7 @@ impl Etcd2Thread {
         self.authorize(head, permission).await?;
         let ReadResult { index, event, permit } = self.read(path, get.recursive).await?;
         let text = event.to_json(self.dialect());
-        let mut response = Response::new(Body::whole(Bytes::from_owner(PermitBody { text, _permit: permit })));
+        let mut response = Response::new(Body::full(Bytes::from_owner(PermitBody { text, _permit: permit })));
         *response.headers_mut() = self.headers(index.0, None).await;
         Ok(response)
     }
@@ -391,7 +391,7 @@ impl Etcd2Thread {
         if write.no_value && !event.action.deletes() {
             (event_json.node, event_json.previous) = (None, None);
         }
-        let mut response = Response::new(Body::whole(event_json.to_json(self.dialect()).into()));
+        let mut response = Response::new(Body::full(event_json.to_json(self.dialect()).into()));
         *response.status_mut() = status;
         *response.headers_mut() = self.headers(event.index.0, Some((index, term))).await;
         Ok(response)

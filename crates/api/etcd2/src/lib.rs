@@ -41,9 +41,9 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use quorate_member::{CLUSTER_TOKEN_DEFAULT, MemberHandle};
 use quorate_models::tree::{self, Tree};
 use quorate_net::listener::{
-    Answering, Api, Body, BodyBudget, Face, RequestBody, Stopping, TEXT, ThreadFace, reply,
+    ResponseFuture, ApiKind, Body, BodyBudget, Api, RequestBody, ShutdownSignal, TEXT, ApiHandler, reply,
 };
-use quorate_net::passwords::{COST_DEFAULT, Passwords};
+use quorate_net::passwords::{COST_DEFAULT, PasswordHasher};
 use quorate_replica::{RequestError, VisibleState};
 use tokio::sync::Semaphore;
 
@@ -130,7 +130,7 @@ struct Etcd2State {
     started: SystemTime,
     leadership: cluster::LeaderTracker,
     large_reads: Arc<Semaphore>,
-    passwords: Passwords,
+    passwords: PasswordHasher,
     reads: AtomicU64,
     failed_reads: AtomicU64,
     /// The watchers of each network thread.
@@ -198,7 +198,7 @@ impl Etcd2Api {
             started: SystemTime::now(),
             leadership: cluster::LeaderTracker::default(),
             large_reads: Arc::new(Semaphore::new(LARGE_READS_MAX)),
-            passwords: Passwords::new(COST_DEFAULT),
+            passwords: PasswordHasher::new(COST_DEFAULT),
             reads: AtomicU64::new(0),
             failed_reads: AtomicU64::new(0),
             watchers: Mutex::default(),
@@ -208,12 +208,12 @@ impl Etcd2Api {
     }
 }
 
-impl Face for Etcd2Api {
-    fn api(&self) -> Option<Api> {
-        Some(Api::Etcd2)
+impl Api for Etcd2Api {
+    fn kind(&self) -> Option<ApiKind> {
+        Some(ApiKind::Etcd2)
     }
 
-    fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
+    fn thread_handler(&self, stopping: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         let shared = Arc::clone(&self.shared);
         if !shared.tasks_started.swap(true, Ordering::Relaxed) {
             tokio::spawn(Arc::clone(&shared).set_initial_index());
@@ -234,24 +234,24 @@ struct Etcd2Thread {
     shared: Arc<Etcd2State>,
     visible: tokio::sync::watch::Receiver<VisibleState>,
     watchers: Arc<watch::WatcherRegistry>,
-    stopping: Stopping,
+    stopping: ShutdownSignal,
 }
 
 struct Etcd2Handler(Arc<Etcd2Thread>);
 
-impl ThreadFace for Etcd2Handler {
-    fn traced_as(&self) -> Option<&'static str> {
+impl ApiHandler for Etcd2Handler {
+    fn trace_name(&self) -> Option<&'static str> {
         Some("etcd2")
     }
 
-    fn takes(&self, path: &str) -> bool {
+    fn handles_path(&self, path: &str) -> bool {
         match self.0.dialect() {
             Dialect::V04 => true,
             Dialect::V2 => path == "/v2" || path.starts_with("/v2/"),
         }
     }
 
-    fn call(&self, request: Request<RequestBody>) -> Answering {
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         let thread = Arc::clone(&self.0);
         Box::pin(async move { thread.respond(request).await })
     }
@@ -300,7 +300,7 @@ impl Etcd2Thread {
         let (mut head, body) = request.into_parts();
         // Hold the budget share until the response is ready, because the body or data derived from it stays
         // in memory until then.
-        head.extensions.insert(self.shared.config.bodies.share());
+        head.extensions.insert(self.shared.config.bodies.reservation());
         let (dialect, origins) = (self.dialect(), &self.shared.config.cors_origins);
         let cors_headers = cors::headers(dialect, origins, &head.headers);
         let mut response = if head.method == Method::OPTIONS && !origins.is_empty() {

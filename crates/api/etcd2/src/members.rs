@@ -6,7 +6,7 @@ use http::{Method, Response, StatusCode, request};
 use quorate_ids::MemberId;
 use quorate_net::HttpStatus as _;
 use quorate_net::forms::media_type;
-use quorate_net::listener::{Body, JSON, RequestBody, Share, not_allowed, reply};
+use quorate_net::listener::{Body, JSON, RequestBody, BodyReservation, not_allowed, reply};
 use quorate_replica::membership::member_id;
 use quorate_replica::{Member, MembershipRejection, MembershipRequest, RequestError};
 
@@ -128,7 +128,7 @@ impl Etcd2Thread {
 }
 
 /// Reads a request's peer URLs, and returns them validated and sorted.
-async fn peer_urls(head: &request::Parts, body: RequestBody, share: &Share) -> Result<Vec<String>, StatusError> {
+async fn peer_urls(head: &request::Parts, body: RequestBody, share: &BodyReservation) -> Result<Vec<String>, StatusError> {
     let content_type = media_type(&head.headers);
     if content_type != JSON {
         let message = format!("Bad Content-Type {content_type}, accept application/json");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::header::{HeaderValue, LOCATION};
 use http::{Method, Response, StatusCode, request};
 use quorate_net::forms::unescape;
-use quorate_net::listener::{Body, JSON, RequestBody, Share, TEXT, not_allowed, not_found, reply};
+use quorate_net::listener::{Body, JSON, RequestBody, BodyReservation, TEXT, not_allowed, not_found, reply};
 
 use super::auth::RequiredPermission;
 use super::errors::{Error, INVALID_FORM};
@@ -43,8 +43,8 @@ impl Etcd2Thread {
     }
 
     /// Returns this request's share of the memory budget for bodies.
-    pub(super) fn share(&self, head: &request::Parts) -> Share {
-        head.extensions.get::<Share>().cloned().unwrap_or_else(|| self.shared.config.bodies.share())
+    pub(super) fn share(&self, head: &request::Parts) -> BodyReservation {
+        head.extensions.get::<BodyReservation>().cloned().unwrap_or_else(|| self.shared.config.bodies.reservation())
     }
 
     async fn form(&self, head: &request::Parts, body: RequestBody) -> Result<Form, Error> {

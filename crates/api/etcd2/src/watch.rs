@@ -15,7 +15,7 @@ use http::{Response, request};
 use quorate_ids::TreeIndex;
 use quorate_member::MemberHandle;
 use quorate_models::tree::{self, FeedEvent, HistorySearch, WatchId, WatchSet};
-use quorate_net::listener::{Body, Outgoing, outgoing};
+use quorate_net::listener::{Body, BodySender, body_channel};
 use quorate_replica::VisibleState;
 use tokio::sync::Notify;
 
@@ -256,7 +256,7 @@ impl WatchCursor {
             }
             let message = tokio::select! {
                 message = self.registration.next() => message,
-                () = self.thread.stopping.begun() => return Ok(None),
+                () = self.thread.stopping.wait() => return Ok(None),
             };
             match message {
                 // This event was already returned from the history.
@@ -290,21 +290,21 @@ impl WatchCursor {
     }
 
     /// Writes events to the response body until the watch ends.
-    async fn send(mut self, outgoing: Outgoing, stream: bool) {
+    async fn send(mut self, outgoing: BodySender, stream: bool) {
         loop {
             let next = tokio::select! {
                 next = self.next_text() => next,
-                () = outgoing.gone() => return,
+                () = outgoing.disconnected() => return,
             };
             match next {
                 Ok(Some(text)) => outgoing.push(text),
                 Ok(None) => return outgoing.close(),
-                Err(error) => return outgoing.break_off(error.body()),
+                Err(error) => return outgoing.abort(error.body()),
             };
             if !stream {
                 return outgoing.close();
             }
-            if !outgoing.below(STREAM_BYTES_MAX).await {
+            if !outgoing.wait_until_below(STREAM_BYTES_MAX).await {
                 return;
             }
         }
@@ -354,11 +354,11 @@ impl Etcd2Thread {
         // response.
         cursor.pending = cursor.next_from_history().await?;
         let body = if options.stream || self.dialect() == super::Dialect::V2 {
-            let (outgoing, body) = outgoing();
+            let (outgoing, body) = body_channel();
             tokio::spawn(cursor.send(outgoing, options.stream));
             body
         } else {
-            cursor.next_text().await?.map_or_else(Body::empty, Body::whole)
+            cursor.next_text().await?.map_or_else(Body::empty, Body::full)
         };
         let mut response = Response::new(body);
         *response.headers_mut() = headers;

@@ -7,8 +7,8 @@ use ::http::{HeaderMap, Request, Response};
 use bytes::Bytes;
 use quorate_member::MemberHandle;
 use quorate_models::is_auth_enabled;
-use quorate_net::grpc::{self, Messages};
-use quorate_net::listener::{Body, Outgoing, RequestBody, Taken, outgoing};
+use quorate_net::grpc::{self, MessageReader};
+use quorate_net::listener::{Body, BodySender, RequestBody, MemoryReservation, body_channel};
 
 use super::access::{CallContext, RequiredPermission};
 use super::responses::RangeResponseEncoder;
@@ -47,8 +47,8 @@ impl UnaryResponse {
 
     /// Returns a message that holds its share of the response memory budget until the connection has consumed
     /// it.
-    pub fn with_reservation(message: &impl prost::Message, reservation: Taken) -> Self {
-        Self::Complete(reservation.holding(grpc::framed(message)))
+    pub fn with_reservation(message: &impl prost::Message, reservation: MemoryReservation) -> Self {
+        Self::Complete(reservation.attach_to(grpc::framed(message)))
     }
 }
 
@@ -69,7 +69,7 @@ pub async fn handle_call(thread: Arc<Etcd3Thread>, request: Request<RequestBody>
     if let Err(status) = thread.admit(method, &head.headers) {
         return metrics.reject(&status);
     }
-    let messages = Messages::new(body, config.message_bytes_max(), config.bodies.share());
+    let messages = MessageReader::new(body, config.message_bytes_max(), config.bodies.reservation());
     let timeout = match grpc::timeout(&head.headers) {
         Ok(timeout) => timeout,
         Err(status) => return metrics.reject(&status),
@@ -91,7 +91,7 @@ pub async fn handle_call(thread: Arc<Etcd3Thread>, request: Request<RequestBody>
                     // These calls wait for other clients without a time limit, so they must end on shutdown.
                     tokio::select! {
                         result = response_future => result,
-                        () = thread.stopping.begun() => Err(STOPPED),
+                        () = thread.stopping.wait() => Err(STOPPED),
                     }
                 });
                 match timeout {
@@ -129,10 +129,10 @@ fn respond(thread: &Arc<Etcd3Thread>, result: Result<UnaryResponse, Status>, mut
         Ok(UnaryResponse::Complete(framed)) => {
             metrics.sent(framed.len());
             metrics.end(Code::Ok);
-            grpc::response_whole(framed)
+            grpc::unary_response(framed)
         }
         Ok(UnaryResponse::Range(range)) => {
-            let (outgoing, body) = outgoing();
+            let (outgoing, body) = body_channel();
             tokio::spawn(send_range(thread.handle().clone(), range, outgoing, metrics));
             grpc::response(body)
         }
@@ -141,7 +141,7 @@ fn respond(thread: &Arc<Etcd3Thread>, result: Result<UnaryResponse, Status>, mut
 }
 
 /// Streams a large range response as the client reads it.
-async fn send_range(handle: MemberHandle, mut range: RangeResponseEncoder, outgoing: Outgoing, mut metrics: CallMetrics) {
+async fn send_range(handle: MemberHandle, mut range: RangeResponseEncoder, outgoing: BodySender, mut metrics: CallMetrics) {
     let deadline = tokio::time::Instant::now() + LARGE_RESPONSE_TIMEOUT;
     let mut out = Vec::with_capacity(CHUNK_BYTES);
     grpc::put_prefix(&mut out, range.message_bytes());
@@ -160,15 +160,15 @@ async fn send_range(handle: MemberHandle, mut range: RangeResponseEncoder, outgo
             // it is incomplete.
             Err(status) => {
                 metrics.end(status.code);
-                return outgoing.break_off(status.message.to_string());
+                return outgoing.abort(status.message.to_string());
             }
         }
-        match tokio::time::timeout_at(deadline, outgoing.below(QUEUED_BYTES_MAX)).await {
+        match tokio::time::timeout_at(deadline, outgoing.wait_until_below(QUEUED_BYTES_MAX)).await {
             Ok(true) => pauses.yield_now().await,
             Ok(false) => return metrics.end(Code::Canceled),
             Err(_) => {
                 metrics.end(Code::DeadlineExceeded);
-                return outgoing.break_off("timed out waiting for the client to read a large response".to_owned());
+                return outgoing.abort("timed out waiting for the client to read a large response".to_owned());
             }
         }
     }
@@ -186,10 +186,10 @@ fn needs_leader(headers: &HeaderMap) -> bool {
 async fn unary(
     thread: &CallContext<'_>,
     method: Method,
-    mut messages: Messages<RequestBody>,
+    mut messages: MessageReader<RequestBody>,
     metrics: &mut CallMetrics,
 ) -> Result<UnaryResponse, Status> {
-    let message = messages.only_within(thread.shared.config.request_timeout).await?;
+    let message = messages.single_message_within(thread.shared.config.request_timeout).await?;
     metrics.received(message.len());
     if let Some(trace) = &mut metrics.trace {
         trace.record_request(&message);

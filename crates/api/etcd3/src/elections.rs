@@ -112,7 +112,7 @@ impl ResponseStream<'_> {
                 self.push(grpc::framed(&pb::LeaderResponse { header: Some(call.header(revision)), kv }));
             }
             drop(pin);
-            if !self.outgoing.below(QUEUED_BYTES_MAX).await {
+            if !self.outgoing.wait_until_below(QUEUED_BYTES_MAX).await {
                 return Err(CANCELED);
             }
             change.await;

@@ -5,7 +5,7 @@ use std::ops::Deref;
 
 use quorate_models::keys::KeysError;
 use quorate_net::grpc;
-use quorate_net::listener::NoRoom;
+use quorate_net::listener::BudgetExceeded;
 use quorate_replica::{MembershipRejection, RequestError};
 
 pub use quorate_net::grpc::Code;
@@ -143,8 +143,8 @@ impl From<RequestError> for Status {
 }
 
 /// The response exceeded the memory budget.
-impl From<NoRoom> for Status {
-    fn from(error: NoRoom) -> Self {
+impl From<BudgetExceeded> for Status {
+    fn from(error: BudgetExceeded) -> Self {
         Self::with(Code::ResourceExhausted, format!("etcdserver: {error}"))
     }
 }
@@ -222,7 +222,7 @@ impl Status {
 
 /// Returns the error for a response that exceeded the memory budget after its change was applied.
 #[must_use]
-pub fn applied_but_over_budget(error: NoRoom) -> Status {
+pub fn applied_but_over_budget(error: BudgetExceeded) -> Status {
     Status::with(Code::ResourceExhausted, format!("etcdserver: the change was applied, but {error}"))
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ::http::{Method, Request, Response, StatusCode};
 use quorate_net::grpc;
-use quorate_net::listener::{Body, FromConsole, JSON, RequestBody, head_of, not_allowed, not_found, reply};
+use quorate_net::listener::{Body, FromConsole, JSON, RequestBody, into_head_response, not_allowed, not_found, reply};
 use serde_json::json;
 
 use super::{ETCD_CLUSTER_VERSION, ETCD_VERSION, Etcd3Thread, gateway, methods, monitoring, variables};
@@ -13,7 +13,7 @@ use super::{ETCD_CLUSTER_VERSION, ETCD_VERSION, Etcd3Thread, gateway, methods, m
 pub async fn handle_request(thread: Arc<Etcd3Thread>, request: Request<RequestBody>) -> Response<Body> {
     let is_head = request.method() == Method::HEAD;
     let response = respond(thread, request).await;
-    if is_head { head_of(response) } else { response }
+    if is_head { into_head_response(response) } else { response }
 }
 
 async fn respond(thread: Arc<Etcd3Thread>, request: Request<RequestBody>) -> Response<Body> {

@@ -107,7 +107,7 @@ impl CallContext<'_> {
             }
             KeysResult::Put(reply) => {
                 let header = self.header(reply.revision);
-                let reservation = self.shared.response_budget.take(responses::put_bytes(&reply)).map_err(applied_but_over_budget)?;
+                let reservation = self.shared.response_budget.reserve(responses::put_bytes(&reply)).map_err(applied_but_over_budget)?;
                 Ok(UnaryResponse::with_reservation(&Box::pin(responses::put(self.handle(), Some(header), reply)).await?, reservation))
             }
             other => Err(unexpected_result(&other)),
@@ -121,7 +121,7 @@ impl CallContext<'_> {
             KeysResult::DeleteRange(reply) => {
                 let header = self.header(reply.revision);
                 let reservation =
-                    self.shared.response_budget.take(2 * responses::delete_bytes(&reply)).map_err(applied_but_over_budget)?;
+                    self.shared.response_budget.reserve(2 * responses::delete_bytes(&reply)).map_err(applied_but_over_budget)?;
                 Ok(UnaryResponse::with_reservation(&responses::delete_range(self.handle(), Some(header), reply).await?, reservation))
             }
             other => Err(unexpected_result(&other)),
@@ -149,7 +149,7 @@ impl CallContext<'_> {
         let reply = self.read_txn(txn).await?;
         self.handle().metrics().ranges_read(responses::ranges_in(&reply));
         let header = self.header(reply.revision);
-        let reservation = self.shared.response_budget.take(2 * responses::txn_bytes(&reply))?;
+        let reservation = self.shared.response_budget.reserve(2 * responses::txn_bytes(&reply))?;
         Ok(UnaryResponse::with_reservation(&responses::txn(self.handle(), Some(header), reply).await?, reservation))
     }
 
@@ -161,7 +161,7 @@ impl CallContext<'_> {
         }
         let reply = self.propose_txn(txn).await?;
         let header = self.header(reply.revision);
-        let reservation = self.shared.response_budget.take(2 * responses::txn_bytes(&reply)).map_err(applied_but_over_budget)?;
+        let reservation = self.shared.response_budget.reserve(2 * responses::txn_bytes(&reply)).map_err(applied_but_over_budget)?;
         Ok(UnaryResponse::with_reservation(&responses::txn(self.handle(), Some(header), reply).await?, reservation))
     }
 
@@ -336,7 +336,7 @@ impl ResponseStream<'_> {
         let message = grpc::framed(&pb::RangeStreamResponse { range_response: Some(response) });
         let is_small = message.len() < STREAM_QUEUED_BYTES_MAX / 2;
         *keys = if is_small { (*keys * 2).min(STREAM_KEYS_MAX) } else { (*keys / 2).max(1) };
-        if !self.push(message) || !self.outgoing.below(STREAM_QUEUED_BYTES_MAX).await {
+        if !self.push(message) || !self.outgoing.wait_until_below(STREAM_QUEUED_BYTES_MAX).await {
             return Err(CANCELED);
         }
         Ok(())

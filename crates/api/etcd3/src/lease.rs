@@ -10,8 +10,8 @@ use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::MemberId;
 use quorate_models::keys::tables::LEASES;
 use quorate_models::keys::{Command, Keys, LeaseStatus, LeaseQuery, RangeEnd, KeysResult, lease_keys, leases};
-use quorate_net::grpc::{self, Messages};
-use quorate_net::listener::{RequestBody, Taken};
+use quorate_net::grpc::{self, MessageReader};
+use quorate_net::listener::{RequestBody, MemoryReservation};
 
 use super::access::{CallContext, RequiredPermission, UserPermissions};
 use super::call::UnaryResponse;
@@ -115,10 +115,10 @@ impl CallContext<'_> {
     }
 
     /// Returns all keys attached to a lease, in order, with their reservation in the response memory budget.
-    async fn attached_keys(&self, id: i64) -> Result<(Vec<Bytes>, Taken), Status> {
+    async fn attached_keys(&self, id: i64) -> Result<(Vec<Bytes>, MemoryReservation), Status> {
         let mut collected: Vec<Bytes> = Vec::new();
         let mut bytes = 0;
-        let mut reservation = self.shared.response_budget.take(bytes)?;
+        let mut reservation = self.shared.response_budget.reserve(bytes)?;
         loop {
             let slice =
                 lease_keys(&self.handle().store().read(), id, collected.last().map(|key| &key[..]), SLICE_LEN);
@@ -127,7 +127,7 @@ impl CallContext<'_> {
             collected.extend(slice);
             // Reserve twice the size: once for the keys and once for the encoded message.
             drop(reservation);
-            reservation = self.shared.response_budget.take(2 * bytes)?;
+            reservation = self.shared.response_budget.reserve(2 * bytes)?;
             if done {
                 return Ok((collected, reservation));
             }
@@ -155,7 +155,7 @@ impl CallContext<'_> {
         let mut collected: Vec<pb::LeaseStatus> = Vec::new();
         let lease_count = self.handle().store().read().len(LEASES);
         let bytes = usize::try_from(lease_count).unwrap_or(usize::MAX).saturating_mul(LISTED_LEASE_BYTES);
-        let reservation = self.shared.response_budget.take(bytes)?;
+        let reservation = self.shared.response_budget.reserve(bytes)?;
         loop {
             let last = collected.last().map(|lease| lease.id);
             let slice = leases(&self.handle().store().read(), last, SLICE_LEN);
@@ -195,8 +195,8 @@ impl CallContext<'_> {
 impl ResponseStream<'_> {
     /// Serves one keep-alive stream. All pending requests are processed concurrently, so that none waits for
     /// another, and the responses keep their order.
-    pub(super) async fn keep_alives(&self, mut messages: Messages<RequestBody>) -> Result<(), Status> {
-        while self.outgoing.below(KEEP_ALIVES_QUEUED_BYTES_MAX).await {
+    pub(super) async fn keep_alives(&self, mut messages: MessageReader<RequestBody>) -> Result<(), Status> {
+        while self.outgoing.wait_until_below(KEEP_ALIVES_QUEUED_BYTES_MAX).await {
             let ids = next_keep_alives(&mut messages, self.metrics).await?;
             if ids.is_empty() {
                 return Ok(());
@@ -212,7 +212,7 @@ impl ResponseStream<'_> {
 /// Waits for a keep-alive request and returns its lease ID with those of any others already received. The
 /// result is empty when the client has finished sending.
 async fn next_keep_alives(
-    messages: &mut Messages<RequestBody>,
+    messages: &mut MessageReader<RequestBody>,
     metrics: &CallMetrics,
 ) -> Result<Vec<i64>, Status> {
     let mut ids = Vec::new();

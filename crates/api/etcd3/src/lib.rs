@@ -59,7 +59,7 @@ use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::{Revision, Term};
 use quorate_member::{CLUSTER_TOKEN_DEFAULT, MemberHandle};
 use quorate_net::grpc;
-use quorate_net::listener::{Answering, Api, BodyBudget, Budget, Face, RequestBody, Stopping, ThreadFace};
+use quorate_net::listener::{ResponseFuture, ApiKind, BodyBudget, MemoryBudget, Api, RequestBody, ShutdownSignal, ApiHandler};
 use quorate_replica::VisibleState;
 
 pub use access::{Config as AccessConfig, Jwt, JwtAlgorithm, JwtError, JwtSettings};
@@ -99,7 +99,7 @@ pub struct Config {
     /// Unary requests that take longer than this are logged. `None` disables the slow-request log.
     pub slow_request: Option<Duration>,
     /// The tracer for requests. `None` disables tracing.
-    pub traces: Option<quorate_net::traces::Traces>,
+    pub traces: Option<quorate_net::traces::Tracer>,
     /// Whether to serve the JSON gateway under `/v3/`.
     pub json_gateway: bool,
     /// The memory budget for responses across all clients, in bytes. A request that would exceed it is
@@ -157,7 +157,7 @@ struct Etcd3State {
     access: access::Authenticator,
     alarms: alarms::AlarmCache,
     lease_ids: AtomicU64,
-    response_budget: Budget,
+    response_budget: MemoryBudget,
     gateway: gateway::Gateway,
     /// Limits snapshots to one at a time, because each holds memory for every key.
     snapshots: tokio::sync::Semaphore,
@@ -172,7 +172,7 @@ impl Etcd3Api {
     pub fn new(handle: MemberHandle, config: Config) -> Self {
         let lease_ids = AtomicU64::new(lease::first_id(handle.identity().member));
         let metrics = metrics::Etcd3Metrics::new(&handle, &config);
-        let response_budget = Budget::new(config.response_bytes_max);
+        let response_budget = MemoryBudget::new(config.response_bytes_max);
         let access = access::Authenticator::new(config.access.clone());
         let shared = Etcd3State {
             handle,
@@ -213,12 +213,12 @@ impl Etcd3State {
     }
 }
 
-impl Face for Etcd3Api {
-    fn api(&self) -> Option<Api> {
-        Some(Api::Etcd3)
+impl Api for Etcd3Api {
+    fn kind(&self) -> Option<ApiKind> {
+        Some(ApiKind::Etcd3)
     }
 
-    fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
+    fn thread_handler(&self, stopping: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         let shared = Arc::clone(&self.shared);
         let visible = shared.handle.visible();
         if !shared.tasks_started.swap(true, Ordering::Relaxed) {
@@ -236,17 +236,17 @@ struct Etcd3Thread {
     visible: tokio::sync::watch::Receiver<VisibleState>,
     hub: Arc<watch::WatchHub>,
     waits: Arc<key_waiters::KeyWaiters>,
-    stopping: Stopping,
+    stopping: ShutdownSignal,
 }
 
 struct Etcd3Handler(Arc<Etcd3Thread>);
 
-impl ThreadFace for Etcd3Handler {
-    fn takes(&self, _path: &str) -> bool {
+impl ApiHandler for Etcd3Handler {
+    fn handles_path(&self, _path: &str) -> bool {
         true
     }
 
-    fn call(&self, request: Request<RequestBody>) -> Answering {
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         let thread = Arc::clone(&self.0);
         if grpc::is_grpc(request.headers()) {
             Box::pin(call::handle_call(thread, request))

@@ -7,7 +7,7 @@ use ::http::{Method, Request, Response, StatusCode};
 use quorate_admin::alarms::{ALARM_CORRUPT, ALARM_NO_SPACE};
 use quorate_models::keys;
 use quorate_net::listener::{
-    Answering, Body, Face, JSON, RequestBody, Stopping, TEXT, ThreadFace, head_of, not_allowed, not_found,
+    ResponseFuture, Body, Api, JSON, RequestBody, ShutdownSignal, TEXT, ApiHandler, into_head_response, not_allowed, not_found,
     reply,
 };
 use serde_json::json;
@@ -51,22 +51,22 @@ impl Etcd3Api {
     }
 }
 
-impl Face for MonitoringApi {
-    fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
+impl Api for MonitoringApi {
+    fn thread_handler(&self, _: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         Arc::new(self.clone())
     }
 }
 
-impl ThreadFace for MonitoringApi {
-    fn takes(&self, path: &str) -> bool {
+impl ApiHandler for MonitoringApi {
+    fn handles_path(&self, path: &str) -> bool {
         is_monitoring_path(path)
     }
 
-    fn call(&self, request: Request<RequestBody>) -> Answering {
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         let state = Arc::clone(&self.0);
         Box::pin(async move {
             let response = state.serve_monitoring(&request).await;
-            if request.method() == Method::HEAD { head_of(response) } else { response }
+            if request.method() == Method::HEAD { into_head_response(response) } else { response }
         })
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_etcd3_wire::etcdserverpb::request_op::Request;
-use quorate_net::traces::Value;
+use quorate_net::traces::SpanValue;
 
 use super::methods::Method;
 
@@ -18,7 +18,7 @@ const KEY_CHARS_MAX: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestSummary {
     pub name: &'static str,
-    pub attributes: Vec<(&'static str, Value)>,
+    pub attributes: Vec<(&'static str, SpanValue)>,
 }
 
 impl fmt::Display for RequestSummary {
@@ -26,21 +26,21 @@ impl fmt::Display for RequestSummary {
         out.write_str(self.name)?;
         for (name, value) in &self.attributes {
             match value {
-                Value::Text(text) => write!(out, " {name}={text:?}")?,
-                Value::Number(number) => write!(out, " {name}={number}")?,
-                Value::Flag(flag) => write!(out, " {name}={flag}")?,
+                SpanValue::Text(text) => write!(out, " {name}={text:?}")?,
+                SpanValue::Number(number) => write!(out, " {name}={number}")?,
+                SpanValue::Flag(flag) => write!(out, " {name}={flag}")?,
             }
         }
         Ok(())
     }
 }
 
-fn key(bytes: &[u8]) -> Value {
-    Value::Text(String::from_utf8_lossy(bytes).chars().take(KEY_CHARS_MAX).collect())
+fn key(bytes: &[u8]) -> SpanValue {
+    SpanValue::Text(String::from_utf8_lossy(bytes).chars().take(KEY_CHARS_MAX).collect())
 }
 
-fn count<T>(items: &[T]) -> Value {
-    Value::Number(i64::try_from(items.len()).unwrap_or(i64::MAX))
+fn count<T>(items: &[T]) -> SpanValue {
+    SpanValue::Number(i64::try_from(items.len()).unwrap_or(i64::MAX))
 }
 
 /// Summarizes a request. Returns `None` if its method has no summary or the message is malformed.
@@ -54,10 +54,10 @@ pub fn summarize(method: Method, message: &Bytes) -> Option<RequestSummary> {
             let attributes = vec![
                 ("range_begin", key(&range.key)),
                 ("range_end", key(&range.range_end)),
-                ("rev", Value::Number(range.revision)),
-                ("limit", Value::Number(range.limit)),
-                ("count_only", Value::Flag(range.count_only)),
-                ("keys_only", Value::Flag(range.keys_only)),
+                ("rev", SpanValue::Number(range.revision)),
+                ("limit", SpanValue::Number(range.limit)),
+                ("count_only", SpanValue::Flag(range.count_only)),
+                ("keys_only", SpanValue::Flag(range.keys_only)),
             ];
             ("range", attributes)
         }
@@ -69,23 +69,23 @@ pub fn summarize(method: Method, message: &Bytes) -> Option<RequestSummary> {
         Method::Txn => ("txn", txn(&decoded(message)?)),
         Method::Compact => {
             let compaction: pb::CompactionRequest = decoded(message)?;
-            let (physical, revision) = (Value::Flag(compaction.physical), Value::Number(compaction.revision));
+            let (physical, revision) = (SpanValue::Flag(compaction.physical), SpanValue::Number(compaction.revision));
             ("compact", vec![("is_physical", physical), ("rev", revision)])
         }
         Method::LeaseGrant => {
             let lease: pb::LeaseGrantRequest = decoded(message)?;
-            ("lease_grant", vec![("id", Value::Number(lease.id)), ("ttl", Value::Number(lease.ttl))])
+            ("lease_grant", vec![("id", SpanValue::Number(lease.id)), ("ttl", SpanValue::Number(lease.ttl))])
         }
         Method::LeaseRevoke => {
             let lease: pb::LeaseRevokeRequest = decoded(message)?;
-            ("lease_revoke", vec![("id", Value::Number(lease.id))])
+            ("lease_revoke", vec![("id", SpanValue::Number(lease.id))])
         }
         _ => return None,
     };
     Some(RequestSummary { name, attributes })
 }
 
-fn txn(txn: &pb::TxnRequest) -> Vec<(&'static str, Value)> {
+fn txn(txn: &pb::TxnRequest) -> Vec<(&'static str, SpanValue)> {
     let first = txn.success.first().and_then(|op| op.request.as_ref());
     let (kind, first_key, lease) = match first {
         None => ("", &[][..], 0),
@@ -99,12 +99,12 @@ fn txn(txn: &pb::TxnRequest) -> Vec<(&'static str, Value)> {
     vec![
         ("compare_first_key", key(txn.compare.first().map_or(&[][..], |compare| &compare.key[..]))),
         ("success_first_key", key(first_key)),
-        ("success_first_type", Value::Text(kind.to_owned())),
-        ("success_first_lease", Value::Number(lease)),
+        ("success_first_type", SpanValue::Text(kind.to_owned())),
+        ("success_first_lease", SpanValue::Number(lease)),
         ("compare_len", count(&txn.compare)),
         ("success_len", count(&txn.success)),
         ("failure_len", count(&txn.failure)),
-        ("read_only", Value::Flag(is_read_only)),
+        ("read_only", SpanValue::Flag(is_read_only)),
     ]
 }
 

@@ -53,7 +53,7 @@ impl ResponseStream<'_> {
         let started_at = std::time::Instant::now();
         tokio::select! {
             result = send(self) => result?,
-            () = self.call.stopping.begun() => return Err(STOPPED),
+            () = self.call.stopping.wait() => return Err(STOPPED),
         }
         self.call.shared.metrics.requests.snapshot_seconds.observe(started_at.elapsed().as_secs_f64());
         self.call.handle().metrics().backup_sent();
@@ -268,7 +268,7 @@ impl SnapshotSender<'_> {
         }
         let stalled =
             |_| Status::new(Code::DeadlineExceeded, "the client read nothing of the snapshot for a minute");
-        let drained = tokio::time::timeout(STALL_TIMEOUT, self.stream.outgoing.below(QUEUED_BYTES_MAX));
+        let drained = tokio::time::timeout(STALL_TIMEOUT, self.stream.outgoing.wait_until_below(QUEUED_BYTES_MAX));
         if !drained.await.map_err(stalled)? {
             return Err(CANCELED);
         }

@@ -8,8 +8,8 @@ use ::http::request::Parts;
 use bytes::Bytes;
 use quorate_etcd3_wire::{etcdserverpb as pb, health, v3electionpb};
 use quorate_models::keys::RangeQuery;
-use quorate_net::grpc::{self, Messages};
-use quorate_net::listener::{Body, Outgoing, RequestBody, outgoing};
+use quorate_net::grpc::{self, MessageReader};
+use quorate_net::listener::{Body, BodySender, RequestBody, body_channel};
 
 use super::Etcd3Thread;
 use super::access::CallContext;
@@ -19,7 +19,7 @@ use super::metrics::CallMetrics;
 
 /// A validated streaming request.
 enum StreamRequest {
-    KeepAlives(Messages<RequestBody>),
+    KeepAlives(MessageReader<RequestBody>),
     Health(health::HealthCheckRequest),
     Observe(v3electionpb::LeaderRequest),
     Snapshot(pb::SnapshotRequest),
@@ -29,7 +29,7 @@ enum StreamRequest {
 /// A call whose streaming response has started.
 pub(super) struct ResponseStream<'a> {
     pub call: CallContext<'a>,
-    pub outgoing: &'a Outgoing,
+    pub outgoing: &'a BodySender,
     pub metrics: &'a CallMetrics,
 }
 
@@ -44,8 +44,8 @@ impl ResponseStream<'_> {
     pub async fn until_canceled<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         tokio::select! {
             result = work => result,
-            () = self.call.stopping.begun() => Err(STOPPED),
-            () = self.outgoing.gone() => Err(CANCELED),
+            () = self.call.stopping.wait() => Err(STOPPED),
+            () = self.outgoing.disconnected() => Err(CANCELED),
         }
     }
 }
@@ -55,14 +55,14 @@ pub(super) async fn serve(
     thread: Arc<Etcd3Thread>,
     method: Method,
     head: Parts,
-    messages: Messages<RequestBody>,
+    messages: MessageReader<RequestBody>,
     mut metrics: CallMetrics,
 ) -> Response<Body> {
     let stream_request = match read_request(&CallContext { thread: &thread, head: &head }, method, messages, &metrics).await {
         Ok(stream_request) => stream_request,
         Err(status) => return metrics.reject(&status),
     };
-    let (outgoing, body) = outgoing();
+    let (outgoing, body) = body_channel();
     tokio::spawn(async move {
         let call = CallContext { thread: &thread, head: &head };
         let stream = ResponseStream { call, outgoing: &outgoing, metrics: &metrics };
@@ -83,13 +83,13 @@ pub(super) async fn serve(
 async fn read_request(
     call: &CallContext<'_>,
     method: Method,
-    mut messages: Messages<RequestBody>,
+    mut messages: MessageReader<RequestBody>,
     metrics: &CallMetrics,
 ) -> Result<StreamRequest, Status> {
     if method == Method::LeaseKeepAlive {
         return Ok(StreamRequest::KeepAlives(messages));
     }
-    let message = messages.only().await?;
+    let message = messages.single_message().await?;
     metrics.received(message.len());
     match method {
         Method::HealthWatch => Ok(StreamRequest::Health(grpc::decode(message)?)),

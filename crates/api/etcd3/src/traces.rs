@@ -2,7 +2,7 @@
 
 use ::http::HeaderMap;
 use bytes::Bytes;
-use quorate_net::traces::{self, Traces};
+use quorate_net::traces::{self, Tracer};
 
 use super::request_summary::summarize;
 use super::errors::Code;
@@ -12,33 +12,33 @@ use super::methods::Method;
 #[derive(Debug)]
 pub(super) struct CallSpans {
     method: Method,
-    inner: Option<traces::Open>,
-    outer: traces::Open,
+    inner: Option<traces::ActiveSpan>,
+    outer: traces::ActiveSpan,
 }
 
 impl CallSpans {
     /// Starts the call's span, or returns `None` if the call is not sampled.
-    pub fn begin(traces: &Traces, method: Method, headers: &HeaderMap) -> Option<Box<Self>> {
-        let mut outer = *traces.begin(headers)?;
-        outer.calls("grpc", method.entry().service, method.entry().name);
+    pub fn begin(traces: &Tracer, method: Method, headers: &HeaderMap) -> Option<Box<Self>> {
+        let mut outer = *traces.start_span(headers)?;
+        outer.set_rpc("grpc", method.entry().service, method.entry().name);
         Some(Box::new(Self { method, inner: None, outer }))
     }
 
     /// Starts the child span for the request message of a unary call.
     pub fn record_request(&mut self, message: &Bytes) {
         let Some(summary) = summarize(self.method, message) else { return };
-        let inner = self.inner.insert(self.outer.within(summary.name));
+        let inner = self.inner.insert(self.outer.child(summary.name));
         summary.attributes.into_iter().for_each(|(name, value)| inner.set(name, value));
     }
 
     pub fn end(mut self, code: Code) {
-        self.outer.answered(code);
+        self.outer.set_grpc_status(code);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_net::traces::{Value, attribute, traces};
+    use quorate_net::traces::{SpanValue, attribute, traces};
     use quorate_otlp::StatusCode;
 
     use super::*;
@@ -58,7 +58,7 @@ mod tests {
         assert_eq!((inner.name.as_str(), outer.name.as_str()), ("put", "etcdserverpb.KV/Put"));
         assert_eq!(inner.parent_span_id, outer.span_id);
         assert_eq!(outer.parent_span_id[..], [0xb7, 0xad, 0x6b, 0x71, 0x69, 0x20, 0x33, 0x31]);
-        assert_eq!(inner.attributes, [attribute("key", Value::Text("k".into()))]);
+        assert_eq!(inner.attributes, [attribute("key", SpanValue::Text("k".into()))]);
         assert_eq!(outer.status.expect("failed").code, i32::from(StatusCode::Error));
     }
 }

@@ -13,7 +13,7 @@ use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_models::accounts::{self, Access, Permission, Role, User, UsersChange, UsersState, users_state};
 use quorate_models::keys::{Command, KeysResult};
 use quorate_models::{AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX};
-use quorate_net::passwords::{Busy, PASSWORD_BYTES_MAX};
+use quorate_net::passwords::{HasherOverloaded, PASSWORD_BYTES_MAX};
 use quorate_store::Tables;
 
 use super::access::{CallContext, RequiredPermission, ROOT, AUTH_ATTEMPTS_MAX, AuthenticatedUser};
@@ -26,8 +26,8 @@ use super::errors::{
 use super::methods::Method;
 use super::{grpc, user_records};
 
-impl From<Busy> for Status {
-    fn from(_: Busy) -> Self {
+impl From<HasherOverloaded> for Status {
+    fn from(_: HasherOverloaded) -> Self {
         TOO_MANY_REQUESTS
     }
 }
@@ -150,12 +150,12 @@ impl CallContext<'_> {
         let access = &self.shared.access;
         let Some(lookup) = access.lookup_user(self.handle(), &request.name) else { return Err(AUTH_NOT_ENABLED) };
         if !lookup.as_ref().is_ok_and(|(caller, _)| caller.rights.password.is_some()) {
-            access.passwords.check_in_vain(&request.name).await?;
+            access.passwords.verify_dummy(&request.name).await?;
         }
         let Ok((caller, secret)) = lookup else { return Err(AUTH_FAILED) };
         let Some(stored_hash) = &caller.rights.password else { return Err(AUTH_FAILED) };
         let password = request.password.as_bytes();
-        if !access.passwords.check(caller.revision, &caller.name, password, stored_hash).await? {
+        if !access.passwords.verify(caller.revision, &caller.name, password, stored_hash).await? {
             return Err(AUTH_FAILED);
         }
         if let Some(jwt) = access.jwt() {

@@ -21,8 +21,8 @@ use quorate_models::accounts::{self, AuthCheck};
 use quorate_models::streams::{Command, StreamsResult, stream};
 use quorate_models::{AuthRevision, Authorization};
 use quorate_net::json;
-use quorate_net::listener::ClientNames;
-use quorate_net::passwords::basic;
+use quorate_net::listener::ClientCertNames;
+use quorate_net::passwords::basic_auth;
 use quorate_store::Tables;
 
 use super::metadata::metadata_target;
@@ -221,7 +221,7 @@ pub(super) enum Credentials {
     Anonymous,
     Password(String, Vec<u8>),
     /// The names in the client's certificate, which was verified when it connected.
-    Certificate(ClientNames),
+    Certificate(ClientCertNames),
     /// The credentials are malformed.
     Malformed,
 }
@@ -229,10 +229,10 @@ pub(super) enum Credentials {
 impl Credentials {
     pub fn from_request(head: &Parts) -> Self {
         if head.headers.contains_key(AUTHORIZATION) {
-            return basic(&head.headers)
+            return basic_auth(&head.headers)
                 .map_or(Self::Malformed, |(name, password)| Self::Password(name, password));
         }
-        head.extensions.get::<ClientNames>().cloned().map_or(Self::Anonymous, Self::Certificate)
+        head.extensions.get::<ClientCertNames>().cloned().map_or(Self::Anonymous, Self::Certificate)
     }
 }
 
@@ -272,10 +272,10 @@ impl EventStoreState {
             }
             Credentials::Password(name, password) => {
                 let Some((caller, Some(hash))) = find(name) else {
-                    self.passwords.check_in_vain(name).await.map_err(|_| TOO_BUSY)?;
+                    self.passwords.verify_dummy(name).await.map_err(|_| TOO_BUSY)?;
                     return Err(UNAUTHENTICATED.into());
                 };
-                match self.passwords.check(caller.revision, name, password, &hash).await {
+                match self.passwords.verify(caller.revision, name, password, &hash).await {
                     Ok(true) => Ok(Caller { password_hash: Some(hash), ..caller }),
                     Ok(false) => Err(UNAUTHENTICATED.into()),
                     Err(_) => Err(TOO_BUSY.into()),

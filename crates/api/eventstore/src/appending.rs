@@ -10,7 +10,7 @@ use quorate_models::streams::{
     AppendCommand, StreamCheck, Command, NewEvent, ExpectedState, LimitsUpdate, AppendPart, AppendRejection, StreamRow, StreamWrite, stream,
 };
 use quorate_net::grpc::{self, Status};
-use quorate_net::listener::Share;
+use quorate_net::listener::BodyReservation;
 
 use super::access::{ADMINS, Requirement, StreamPermission};
 use super::metadata::{metadata_target, limits};
@@ -93,7 +93,7 @@ pub(super) struct AppendBatch {
     last: EventContent,
     bytes: usize,
     /// The reservation in the shared memory budget for incomplete requests.
-    share: Option<Share>,
+    share: Option<BodyReservation>,
 }
 
 impl AppendBatch {
@@ -115,7 +115,7 @@ impl AppendBatch {
     /// Waits until the memory for the collected events is reserved. Call this after each message that added
     /// events.
     pub async fn reserve_memory(&mut self, shared: &EventStoreState) -> Result<(), EventStoreError> {
-        let share = self.share.get_or_insert_with(|| shared.config.bodies.share());
+        let share = self.share.get_or_insert_with(|| shared.config.bodies.reservation());
         Ok(share.grow_to(self.bytes).await.map_err(Status::from)?)
     }
 

@@ -12,7 +12,7 @@ use quorate_eventstore_wire::eventstore::{
 };
 use quorate_models::streams::ExpectedState;
 use quorate_net::grpc::{self, Code};
-use quorate_net::listener::{Body, Outgoing, outgoing};
+use quorate_net::listener::{Body, BodySender, body_channel};
 use tokio::sync::mpsc;
 
 use super::access::{Requirement, StreamPermission};
@@ -57,14 +57,14 @@ impl CallContext {
     pub(super) fn append_batches(
         self,
         mut messages: RequestMessages,
-        stopping: quorate_net::listener::Stopping,
+        stopping: quorate_net::listener::ShutdownSignal,
     ) -> Response<Body> {
-        let (outgoing, body) = outgoing();
+        let (outgoing, body) = body_channel();
         tokio::spawn(async move {
             let ended = tokio::select! {
                 ended = self.process_batches(&mut messages, &outgoing) => ended,
-                () = stopping.begun() => Err(super::error::STOPPED.into()),
-                () = outgoing.gone() => return,
+                () = stopping.wait() => Err(super::error::STOPPED.into()),
+                () = outgoing.disconnected() => return,
             };
             outgoing.finish(ended.map_or_else(|error| error.trailers(), |()| grpc::trailers_ok()));
         });
@@ -73,7 +73,7 @@ impl CallContext {
 
     /// Processes the appends of a call. Those to different streams run concurrently, and those to the same
     /// stream run in order.
-    async fn process_batches(&self, messages: &mut RequestMessages, outgoing: &Outgoing) -> Result<(), EventStoreError> {
+    async fn process_batches(&self, messages: &mut RequestMessages, outgoing: &BodySender) -> Result<(), EventStoreError> {
         let (complete, mut waiting) = mpsc::channel(1);
         let reading = async move {
             let mut open = HashMap::new();
@@ -81,7 +81,7 @@ impl CallContext {
                 if let Some(append) = self.accept_message(grpc::decode(message)?, &mut open).await? {
                     drop(complete.send(append).await);
                 }
-                outgoing.below(QUEUED_BYTES_MAX).await;
+                outgoing.wait_until_below(QUEUED_BYTES_MAX).await;
             }
             Ok(())
         };

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use ::http::{Request, Response, StatusCode};
 use quorate_net::grpc;
 use quorate_net::listener::{
-    Answering, Body, Face, JSON, RequestBody, Stopping, TEXT, ThreadFace, is_grpc, reply,
+    ResponseFuture, Body, Api, JSON, RequestBody, ShutdownSignal, TEXT, ApiHandler, is_grpc, reply,
 };
 use serde::{Deserialize, Serialize};
 
@@ -186,18 +186,18 @@ impl BootstrapApi {
     }
 }
 
-impl Face for BootstrapApi {
-    fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
+impl Api for BootstrapApi {
+    fn thread_handler(&self, _: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         Arc::new(self.clone())
     }
 }
 
-impl ThreadFace for BootstrapApi {
-    fn takes(&self, _: &str) -> bool {
+impl ApiHandler for BootstrapApi {
+    fn handles_path(&self, _: &str) -> bool {
         true
     }
 
-    fn call(&self, request: Request<RequestBody>) -> Answering {
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         let response = self.respond(&request);
         Box::pin(std::future::ready(response))
     }

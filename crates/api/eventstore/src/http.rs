@@ -8,7 +8,7 @@ use ::http::{Method, Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
 use quorate_eventstore_wire::eventstore::gossip::member_info::VNodeState;
 use quorate_net::grpc::Code;
-use quorate_net::listener::{Body, RequestBody, Stopping, TEXT, head_of, not_allowed, reply};
+use quorate_net::listener::{Body, RequestBody, ShutdownSignal, TEXT, into_head_response, not_allowed, reply};
 use serde_json::{Value, json};
 
 use super::access::Credentials;
@@ -70,13 +70,13 @@ impl EventStoreState {
     pub(super) async fn handle_http(
         self: Arc<Self>,
         request: Request<RequestBody>,
-        stopping: Stopping,
+        stopping: ShutdownSignal,
     ) -> Response<Body> {
         let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
         if let Some(page) = self.public_page(path, query) {
             return match *request.method() {
                 Method::GET => page,
-                Method::HEAD => head_of(page),
+                Method::HEAD => into_head_response(page),
                 _ => not_allowed("GET, HEAD"),
             };
         }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use quorate_net::grpc::{Code, Status};
-use quorate_net::listener::Stopping;
+use quorate_net::listener::ShutdownSignal;
 use quorate_replica::Member;
 
 use super::EventStoreState;
@@ -50,7 +50,7 @@ pub(super) fn priority_of(member: &Member) -> i32 {
 
 impl EventStoreState {
     /// Requests leadership whenever this node outranks the leader, until the node stops.
-    pub(super) async fn lead_by_priority(self: Arc<Self>, stopping: Stopping) {
+    pub(super) async fn lead_by_priority(self: Arc<Self>, stopping: ShutdownSignal) {
         let monitoring = async {
             while self.handle.status().failed.is_none() {
                 tokio::time::sleep(CHECK_INTERVAL).await;
@@ -65,7 +65,7 @@ impl EventStoreState {
         };
         tokio::select! {
             () = monitoring => {}
-            () = stopping.begun() => {}
+            () = stopping.wait() => {}
         }
     }
 

@@ -54,11 +54,11 @@ use ::http::{Request, Response};
 use bytes::Bytes;
 use quorate_member::MemberHandle;
 use quorate_models::staged::COMMAND_BYTES_MAX;
-use quorate_net::grpc::{self, Messages, Status};
+use quorate_net::grpc::{self, MessageReader, Status};
 use quorate_net::listener::{
-    Answering, Api, Body, BodyBudget, Face, Protocol, RequestBody, Stopping, ThreadFace, is_grpc,
+    ResponseFuture, ApiKind, Body, BodyBudget, Api, Protocol, RequestBody, ShutdownSignal, ApiHandler, is_grpc,
 };
-use quorate_net::passwords::{COST_DEFAULT, Passwords};
+use quorate_net::passwords::{COST_DEFAULT, PasswordHasher};
 use quorate_replica::RequestError;
 use quorate_store::{BodyError, MissingLeaf, Tables};
 use tokio::sync::Notify;
@@ -108,7 +108,7 @@ pub struct Config {
     /// Notified when an operator requests that the node shut down.
     pub stop: Arc<Notify>,
     /// The destination for traces of TCP requests. The listener traces the other requests.
-    pub traces: Option<quorate_net::traces::Traces>,
+    pub traces: Option<quorate_net::traces::Tracer>,
 }
 
 /// The address at which clients reach a node.
@@ -148,7 +148,7 @@ struct EventStoreState {
     renewal: subscriptions::SessionRenewal,
     http_consumers: subscriptions::HttpConsumers,
     rates: subscriptions::SettlementRates,
-    passwords: Passwords,
+    passwords: PasswordHasher,
     acls: AclCache,
     operations: OperationsState,
     leading: leadership::LeadershipState,
@@ -186,7 +186,7 @@ impl EventStore {
             renewal: subscriptions::SessionRenewal::default(),
             http_consumers: subscriptions::HttpConsumers::default(),
             rates: subscriptions::SettlementRates::default(),
-            passwords: Passwords::new(COST_DEFAULT),
+            passwords: PasswordHasher::new(COST_DEFAULT),
             acls: AclCache::default(),
             operations: OperationsState::default(),
             leading: leadership::LeadershipState::default(),
@@ -205,12 +205,12 @@ impl EventStore {
     }
 }
 
-impl Face for EventStore {
-    fn api(&self) -> Option<Api> {
-        Some(Api::EventStore)
+impl Api for EventStore {
+    fn kind(&self) -> Option<ApiKind> {
+        Some(ApiKind::EventStore)
     }
 
-    fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
+    fn thread_handler(&self, stopping: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         self.shared.leading.tasks_started.call_once(|| {
             tokio::spawn(Arc::clone(&self.shared).lead_by_priority(stopping.clone()));
             tokio::spawn(Arc::clone(&self.shared).measure_rates(stopping.clone()));
@@ -222,19 +222,19 @@ impl Face for EventStore {
 
 struct EventStoreThreadApi {
     shared: Arc<EventStoreState>,
-    stopping: Stopping,
+    stopping: ShutdownSignal,
 }
 
-impl ThreadFace for EventStoreThreadApi {
-    fn traced_as(&self) -> Option<&'static str> {
+impl ApiHandler for EventStoreThreadApi {
+    fn trace_name(&self) -> Option<&'static str> {
         Some("eventstore")
     }
 
-    fn takes(&self, _: &str) -> bool {
+    fn handles_path(&self, _: &str) -> bool {
         true
     }
 
-    fn call(&self, request: Request<RequestBody>) -> Answering {
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         let (shared, stopping) = (Arc::clone(&self.shared), self.stopping.clone());
         Box::pin(async move {
             if is_grpc(request.headers()) {
@@ -247,7 +247,7 @@ impl ThreadFace for EventStoreThreadApi {
 }
 
 /// The request messages of one call.
-type RequestMessages = Messages<RequestBody>;
+type RequestMessages = MessageReader<RequestBody>;
 
 /// How long to wait for the request message of a unary call.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -267,12 +267,12 @@ impl EventStoreState {
         }
     }
 
-    async fn handle_grpc(self: Arc<Self>, request: Request<RequestBody>, stopping: Stopping) -> Response<Body> {
+    async fn handle_grpc(self: Arc<Self>, request: Request<RequestBody>, stopping: ShutdownSignal) -> Response<Body> {
         if let Err(status) = grpc::check_encoding(request.headers()) {
             return grpc::response_status(&status);
         }
         if let Some(response) = self.unauthenticated_call(request.uri().path()) {
-            return grpc::response_whole(response);
+            return grpc::unary_response(response);
         }
         let (head, body) = request.into_parts();
         let caller = match self.caller(&Credentials::from_request(&head)).await {
@@ -282,7 +282,7 @@ impl EventStoreState {
         let has_events = ["Append", "Import"].iter().any(|word| head.uri.path().contains(word));
         let events_bytes_max = if has_events { self.config.append_bytes_max.saturating_mul(2) } else { 0 };
         let bytes_max = events_bytes_max.max(MESSAGE_BYTES_MIN);
-        let messages = Messages::new(body, bytes_max, self.config.bodies.share());
+        let messages = MessageReader::new(body, bytes_max, self.config.bodies.reservation());
         CallContext { shared: self, caller }.dispatch(&head, messages, stopping).await
     }
 
@@ -322,7 +322,7 @@ impl CallContext {
         Self { shared: Arc::clone(&self.shared), caller }
     }
 
-    async fn dispatch(self, head: &Parts, mut messages: RequestMessages, stopping: Stopping) -> Response<Body> {
+    async fn dispatch(self, head: &Parts, mut messages: RequestMessages, stopping: ShutdownSignal) -> Response<Body> {
         let path = head.uri.path();
         let method_of = |service: &str| path.strip_prefix(service);
         let unary = match path {
@@ -358,7 +358,7 @@ impl CallContext {
             },
         };
         match unary {
-            Ok(framed) => grpc::response_whole(framed),
+            Ok(framed) => grpc::unary_response(framed),
             Err(error) => {
                 // Drain the request first. A client that is cut off while sending reports only the
                 // disconnect, not the error.
@@ -371,5 +371,5 @@ impl CallContext {
 
 /// Reads and decodes the single request message of a unary call.
 async fn read_unary<M: prost::Message + Default>(messages: &mut RequestMessages) -> Result<M, Status> {
-    grpc::decode(messages.only_within(MESSAGE_TIMEOUT).await?)
+    grpc::decode(messages.single_message_within(MESSAGE_TIMEOUT).await?)
 }

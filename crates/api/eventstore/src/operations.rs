@@ -16,7 +16,7 @@ use quorate_eventstore_wire::eventstore::operations::{ScavengeResp, SetNodePrior
 use quorate_member::process;
 use quorate_models::streams::last_position;
 use quorate_net::grpc::{self, Code};
-use quorate_net::listener::{Body, RequestBody, Stopping, TEXT, not_allowed, outgoing, reply};
+use quorate_net::listener::{Body, RequestBody, ShutdownSignal, TEXT, not_allowed, body_channel, reply};
 use quorate_replica::membership::MembershipRequest;
 use serde_json::{Value, json};
 
@@ -147,7 +147,7 @@ impl CallContext {
     }
 
     /// Streams statistics periodically until the client disconnects.
-    pub(super) async fn stats(self, mut messages: RequestMessages, stopping: Stopping) -> Response<Body> {
+    pub(super) async fn stats(self, mut messages: RequestMessages, stopping: ShutdownSignal) -> Response<Body> {
         let request = match read_unary::<StatsReq>(&mut messages).await {
             Ok(request) => request,
             Err(status) => return grpc::response_status(&status),
@@ -159,7 +159,7 @@ impl CallContext {
         if let Err(error) = self.authorize(&OPERATOR_REQUIREMENTS).await {
             return error.response();
         }
-        let (outgoing, body) = outgoing();
+        let (outgoing, body) = body_channel();
         tokio::spawn(async move {
             let reporting = async {
                 loop {
@@ -169,14 +169,14 @@ impl CallContext {
                     });
                     let stats: HashMap<String, String> = entries.collect();
                     outgoing.push(grpc::framed(&StatsResp { stats }));
-                    outgoing.below(QUEUED_BYTES_MAX).await;
+                    outgoing.wait_until_below(QUEUED_BYTES_MAX).await;
                     tokio::time::sleep(refresh).await;
                 }
             };
             tokio::select! {
                 () = reporting => {}
-                () = stopping.begun() => outgoing.finish(grpc::trailers(&STOPPED)),
-                () = outgoing.gone() => {}
+                () = stopping.wait() => outgoing.finish(grpc::trailers(&STOPPED)),
+                () = outgoing.disconnected() => {}
             }
         });
         grpc::response(body)

@@ -9,7 +9,7 @@ use quorate_eventstore_wire::eventstore::streams::read_req::options::{
 use quorate_eventstore_wire::eventstore::streams::{ReadReq, ReadResp, read_req, read_resp};
 use quorate_models::streams::{StoredEvent, StreamRow, TOMBSTONE, read_all, read_stream, stream};
 use quorate_net::grpc;
-use quorate_net::listener::{Body, Outgoing, Stopping, outgoing};
+use quorate_net::listener::{Body, BodySender, ShutdownSignal, body_channel};
 
 use super::access::{Requirement, StreamPermission};
 use super::appending::stream_name_of;
@@ -126,18 +126,18 @@ pub(super) fn message(content: read_resp::Content) -> bytes::Bytes {
 
 /// Returns whether the current page must end. Waiting for a slow client while holding a pin would prevent
 /// space from being reclaimed.
-pub(super) fn is_full(outgoing: &Outgoing) -> bool {
+pub(super) fn is_full(outgoing: &BodySender) -> bool {
     outgoing.queued_bytes() > 2 * QUEUED_BYTES_MAX
 }
 
 /// Called before each page. Applies backpressure from a slow client, and yields to the thread's other calls.
-pub(super) async fn pace(outgoing: &Outgoing) {
-    outgoing.below(QUEUED_BYTES_MAX).await;
+pub(super) async fn pace(outgoing: &BodySender) {
+    outgoing.wait_until_below(QUEUED_BYTES_MAX).await;
     tokio::task::consume_budget().await;
 }
 
 impl CallContext {
-    pub(super) async fn read(self, mut messages: RequestMessages, stopping: Stopping) -> Response<Body> {
+    pub(super) async fn read(self, mut messages: RequestMessages, stopping: ShutdownSignal) -> Response<Body> {
         let read = match read_unary(&mut messages).await.map_err(EventStoreError::from).and_then(ReadRequest::new) {
             Ok(read) => read,
             Err(error) => return error.response(),
@@ -154,7 +154,7 @@ impl CallContext {
         if let Err(error) = checks.await {
             return error.response();
         }
-        let (outgoing, body) = outgoing();
+        let (outgoing, body) = body_channel();
         let mut sending = Box::pin(async move {
             let responding = async {
                 match read.count {
@@ -164,8 +164,8 @@ impl CallContext {
             };
             let ended = tokio::select! {
                 ended = responding => ended,
-                () = stopping.begun() => Err(super::error::STOPPED.into()),
-                () = outgoing.gone() => return,
+                () = stopping.wait() => Err(super::error::STOPPED.into()),
+                () = outgoing.disconnected() => return,
             };
             outgoing.finish(ended.map_or_else(|error| error.trailers(), |()| grpc::trailers_ok()));
         });
@@ -176,7 +176,7 @@ impl CallContext {
         grpc::response(body)
     }
 
-    async fn send_events(&self, read: &ReadRequest, count: u64, outgoing: &Outgoing) -> Result<(), EventStoreError> {
+    async fn send_events(&self, read: &ReadRequest, count: u64, outgoing: &BodySender) -> Result<(), EventStoreError> {
         match &read.source {
             ReadSource::Stream(name) => self.send_stream(read, name, count, outgoing).await,
             ReadSource::All(filter) => self.send_all(read, filter, count, outgoing).await,
@@ -202,7 +202,7 @@ impl CallContext {
         read: &ReadRequest,
         name: &str,
         count: u64,
-        outgoing: &Outgoing,
+        outgoing: &BodySender,
     ) -> Result<(), EventStoreError> {
         let Some(row) = self.readable_stream(name)? else {
             let stream_identifier = Some(StreamIdentifier { stream_name: name.to_owned().into() });
@@ -274,7 +274,7 @@ impl CallContext {
         read: &ReadRequest,
         filter: &EventFilter,
         count: u64,
-        outgoing: &Outgoing,
+        outgoing: &BodySender,
     ) -> Result<(), EventStoreError> {
         let mut next = match (read.from, read.backwards) {
             (ReadStart::Start, false) => 0,

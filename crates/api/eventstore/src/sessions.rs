@@ -23,7 +23,7 @@ use quorate_models::streams::{
     StreamCheck, EVENTS_PER_APPEND_MAX, ExpectedState, AppendPart, AppendRejection, StreamRow, StreamWrite, stream, check_expected_state,
 };
 use quorate_net::grpc::{self, Code};
-use quorate_net::listener::Share;
+use quorate_net::listener::BodyReservation;
 use serde_json::Value;
 
 use super::access::{Requirement, StreamPermission};
@@ -179,7 +179,7 @@ struct AppendSession {
     bytes: usize,
     events: usize,
     /// The reservation in the shared memory budget for incomplete requests.
-    share: Option<Share>,
+    share: Option<BodyReservation>,
 }
 
 impl AppendSession {
@@ -239,7 +239,7 @@ impl CallContext {
             // Authorize before accepting more events.
             self.authorize(&[Requirement::Stream(StreamPermission::Write, stream.clone())]).await?;
             session.add(self, &stream, expected, records)?;
-            let share = session.share.get_or_insert_with(|| self.config.bodies.share());
+            let share = session.share.get_or_insert_with(|| self.config.bodies.reservation());
             share.grow_to(session.bytes).await.map_err(grpc::Status::from)?;
             names.push(stream);
         }

@@ -3,7 +3,7 @@
 use quorate_eventstore_wire::eventstore::Timestamp;
 use quorate_eventstore_wire::eventstore::streams::read_resp;
 use quorate_models::streams::{StreamRow, last_position, read_stream, stream};
-use quorate_net::listener::Outgoing;
+use quorate_net::listener::BodySender;
 
 use super::CallContext;
 use super::filter::EventFilter;
@@ -59,7 +59,7 @@ fn checkpoint(position: u64) -> bytes::Bytes {
 
 impl CallContext {
     /// Runs a subscription until the client disconnects or the stream is permanently deleted.
-    pub(super) async fn subscribe(&self, read: &ReadRequest, outgoing: &Outgoing) -> Result<(), EventStoreError> {
+    pub(super) async fn subscribe(&self, read: &ReadRequest, outgoing: &BodySender) -> Result<(), EventStoreError> {
         let subscription_id = id_text(&quorate_tls::random().to_be_bytes());
         let confirmation = read_resp::SubscriptionConfirmation { subscription_id };
         outgoing.push(message(read_resp::Content::Confirmation(confirmation)));
@@ -69,7 +69,7 @@ impl CallContext {
         }
     }
 
-    async fn follow_stream(&self, read: &ReadRequest, name: &str, outgoing: &Outgoing) -> Result<(), EventStoreError> {
+    async fn follow_stream(&self, read: &ReadRequest, name: &str, outgoing: &BodySender) -> Result<(), EventStoreError> {
         let mut visible = self.handle.visible();
         let row = || -> Option<StreamRow> { stream(&self.handle.store().read(), name.as_bytes()) };
         let mut next = match read.from {
@@ -121,7 +121,7 @@ impl CallContext {
         &self,
         read: &ReadRequest,
         filter: &EventFilter,
-        outgoing: &Outgoing,
+        outgoing: &BodySender,
     ) -> Result<(), EventStoreError> {
         let mut visible = self.handle.visible();
         let mut next = match read.from {

@@ -21,7 +21,7 @@ use quorate_models::keys::{self, Keys};
 use quorate_models::streams::ExpectedState;
 use quorate_models::{AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AuthRevision};
 use quorate_net::grpc::{self, Code};
-use quorate_net::listener::{Body, RequestBody, TEXT, not_allowed, reply, whole};
+use quorate_net::listener::{Body, RequestBody, TEXT, not_allowed, reply, read_full_body};
 use quorate_net::passwords::PASSWORD_BYTES_MAX;
 use quorate_store::Tables;
 use serde::Deserialize;
@@ -219,7 +219,7 @@ impl CallContext {
         if let Some(current) = current {
             let stored_hash = find(&self.handle.store().read(), login)?.password.unwrap_or_default();
             let auth_revision = self.handle.feed().auth_check().revision;
-            let is_correct = self.passwords.check(auth_revision, login, current.as_bytes(), &stored_hash).await;
+            let is_correct = self.passwords.verify(auth_revision, login, current.as_bytes(), &stored_hash).await;
             self.require(is_correct.map_err(|_| TOO_BUSY)?)?;
         }
         let hash = self.hash_password(new).await?;
@@ -286,12 +286,12 @@ impl CallContext {
         let parts = segments_after_first(head.uri.path());
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         let parsed_body = async || -> Result<UserRequestBody, EventStoreError> {
-            let body = whole(body, REQUEST_BYTES_MAX, &self.config.bodies.share()).await;
+            let body = read_full_body(body, REQUEST_BYTES_MAX, &self.config.bodies.reservation()).await;
             let body = body.map_err(|body_error| EventStoreError::invalid(body_error.to_string()))?;
             if body.is_empty() {
                 return Ok(UserRequestBody::default());
             }
-            quorate_net::json::in_any_case(&body)
+            quorate_net::json::from_slice_case_insensitive(&body)
                 .map_err(|error| EventStoreError::invalid(format!("the body is not a valid JSON user: {error}")))
         };
         let requested = |login: String, parsed_body: &UserRequestBody| UserDetails {

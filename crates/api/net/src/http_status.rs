@@ -1,11 +1,11 @@
-//! What became of a request, in HTTP: for faces whose protocol has no other words for it.
+//! Maps request errors to HTTP status codes, for APIs whose protocol defines no error codes of its own.
 
 use http::StatusCode;
 use quorate_replica::RequestError;
 
-use crate::listener::BodyFault;
+use crate::listener::BodyError;
 
-/// Why something was not answered, as HTTP tells it.
+/// An error that has a corresponding HTTP status code.
 pub trait HttpStatus {
     fn http_status(&self) -> StatusCode;
 }
@@ -13,7 +13,7 @@ pub trait HttpStatus {
 impl HttpStatus for RequestError {
     fn http_status(&self) -> StatusCode {
         match self {
-            // It can't be told whether it happened.
+            // The request may or may not have been applied.
             Self::LeaderChanged | Self::TimedOut => StatusCode::GATEWAY_TIMEOUT,
             Self::NoLeader
             | Self::JoiningOtherCluster
@@ -28,12 +28,12 @@ impl HttpStatus for RequestError {
     }
 }
 
-impl HttpStatus for BodyFault {
+impl HttpStatus for BodyError {
     fn http_status(&self) -> StatusCode {
         match self {
-            Self::Broken(_) => StatusCode::BAD_REQUEST,
+            Self::Incomplete(_) => StatusCode::BAD_REQUEST,
             Self::TooLong { .. } => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::NoRoom { .. } => StatusCode::SERVICE_UNAVAILABLE,
+            Self::OverBudget { .. } => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
 }

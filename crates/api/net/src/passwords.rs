@@ -1,9 +1,13 @@
-//! Passwords: hashed and compared off the net threads, because each takes tens of milliseconds.
+//! Hashes and verifies passwords off the network threads, because each hash takes tens of milliseconds.
 //!
-//! Invariants: no password is kept. One that was right is remembered, as a digest under a key that only this run has, until
-//! users change. At a bound of those that wait, clients are turned away rather than queued. Each user has a queue of its own, of
-//! which one client at a time is looked at: whoever guesses the password of one keeps no other user out. A name that is nobody's
-//! is refused as slowly as a wrong password.
+//! Invariants:
+//!
+//! - No password is stored. A successful verification is cached until the users change, as a digest under a
+//!   key that exists only in this process.
+//! - When the queue limit is reached, clients are rejected instead of queued.
+//! - Each user has a separate queue, and one client from it is verified at a time. Guessing one user's
+//!   password therefore does not lock out other users.
+//! - Rejecting an unknown user takes as long as rejecting a wrong password.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -16,154 +20,160 @@ use quorate_models::AuthRevision;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Semaphore;
 
-/// As strong as the hashes of etcd.
+/// The default bcrypt cost, which is the same as etcd's.
 pub const COST_DEFAULT: u32 = 10;
-/// More of a password would not count: the hash does not look at it.
+/// The maximum password length. bcrypt ignores any further bytes.
 pub const PASSWORD_BYTES_MAX: usize = 72;
-/// Hashes under way at a time.
-const AT_A_TIME_MAX: usize = 2;
-/// Clients that wait for one, each of another user.
+/// The maximum number of concurrent hash computations.
+const CONCURRENT_HASHES_MAX: usize = 2;
+/// The maximum number of clients waiting for a hash computation, each for a different user.
 const WAITING_MAX: usize = 128;
-/// Clients that wait for the password of one user.
-const WAITING_OF_A_USER_MAX: usize = 32;
-/// Queues that all names share which are nobody's: who makes names up takes no more places than so many users.
-const STRANGERS_QUEUES: u8 = 8;
-/// Passwords that are remembered.
-const REMEMBERED_MAX: usize = 4096;
+/// The maximum number of clients waiting to verify one user's password.
+const WAITING_PER_USER_MAX: usize = 32;
+/// The number of queues shared by all unknown user names. An attacker who invents names occupies no more
+/// slots than this many real users.
+const UNKNOWN_USER_QUEUES: u8 = 8;
+/// The maximum number of cached verifications.
+const CACHE_ENTRIES_MAX: usize = 4096;
 
-/// User and password of HTTP's basic authentication.
-pub fn basic(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
+/// Extracts the user name and password of HTTP basic authentication.
+pub fn basic_auth(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
     let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     if !scheme.eq_ignore_ascii_case("basic") {
         return None;
     }
     let decoded = STANDARD.decode(encoded).ok()?;
-    let at = decoded.iter().position(|byte| *byte == b':')?;
-    Some((String::from_utf8(decoded[..at].to_vec()).ok()?, decoded[at + 1..].to_vec()))
+    let colon = decoded.iter().position(|byte| *byte == b':')?;
+    Some((String::from_utf8(decoded[..colon].to_vec()).ok()?, decoded[colon + 1..].to_vec()))
 }
 
-/// Too many wait.
+/// The error returned when too many clients are waiting for a hash computation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Busy;
+pub struct HasherOverloaded;
 
-type Tag = [u8; 32];
+/// A keyed digest of a user name, a password and its stored hash.
+type CacheKey = [u8; 32];
 
+/// The successful verifications at one auth revision.
 #[derive(Default)]
-struct Remembered {
+struct VerificationCache {
     revision: AuthRevision,
-    tags: HashSet<Tag>,
+    keys: HashSet<CacheKey>,
 }
 
-/// Those that show a password of one user.
-struct Queue {
-    turn: Semaphore,
-    places: Semaphore,
+/// The clients that are verifying one user's password.
+struct UserQueue {
+    permit: Semaphore,
+    slots: Semaphore,
 }
 
-impl Default for Queue {
+impl Default for UserQueue {
     fn default() -> Self {
-        Self { turn: Semaphore::new(1), places: Semaphore::new(1 + WAITING_OF_A_USER_MAX) }
+        Self { permit: Semaphore::new(1), slots: Semaphore::new(1 + WAITING_PER_USER_MAX) }
     }
 }
 
 /// Hashes and verifies passwords.
-pub struct Passwords {
-    /// Of new hashes: each step doubles the time that one takes.
+pub struct PasswordHasher {
+    /// The bcrypt cost of new hashes. Each increment doubles the hashing time.
     cost: u32,
     key: [u8; 32],
-    remembered: Mutex<Remembered>,
-    /// Of each user whose password somebody shows now.
-    queues: Mutex<HashMap<String, Weak<Queue>>>,
-    turns: Semaphore,
-    places: Semaphore,
+    cache: Mutex<VerificationCache>,
+    /// The queues of the users whose passwords are currently being verified.
+    queues: Mutex<HashMap<String, Weak<UserQueue>>>,
+    permits: Semaphore,
+    slots: Semaphore,
 }
 
-impl Passwords {
+impl PasswordHasher {
     pub fn new(cost: u32) -> Self {
         let mut key = [0; 32];
-        // Without random numbers, tags could be told from one another, but are in this process's memory alone.
+        // If no randomness is available, the digests are predictable, but they never leave this process's
+        // memory.
         let _ = getrandom::fill(&mut key);
         Self {
             cost,
             key,
-            remembered: Mutex::default(),
+            cache: Mutex::default(),
             queues: Mutex::default(),
-            turns: Semaphore::new(AT_A_TIME_MAX),
-            places: Semaphore::new(AT_A_TIME_MAX + WAITING_MAX),
+            permits: Semaphore::new(CONCURRENT_HASHES_MAX),
+            slots: Semaphore::new(CONCURRENT_HASHES_MAX + WAITING_MAX),
         }
     }
 
-    async fn turn<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Busy> {
-        let _place = self.places.try_acquire().map_err(|_| Busy)?;
-        // Closed never.
-        let _turn = self.turns.acquire().await.map_err(|_| Busy)?;
-        tokio::task::spawn_blocking(work).await.map_err(|_| Busy)
+    async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, HasherOverloaded> {
+        let _slot = self.slots.try_acquire().map_err(|_| HasherOverloaded)?;
+        // The semaphore is never closed.
+        let _permit = self.permits.acquire().await.map_err(|_| HasherOverloaded)?;
+        tokio::task::spawn_blocking(work).await.map_err(|_| HasherOverloaded)
     }
 
-    /// What is to be kept of a password. `None`: it can't be hashed, because of a zero byte for one.
-    pub async fn hash(&self, password: String) -> Result<Option<String>, Busy> {
+    /// Returns the hash to store for a password, or `None` if the password cannot be hashed, for example
+    /// because it contains a NUL byte.
+    pub async fn hash(&self, password: String) -> Result<Option<String>, HasherOverloaded> {
         let cost = self.cost;
-        self.turn(move || bcrypt::hash(password, cost).ok()).await
+        self.run_blocking(move || bcrypt::hash(password, cost).ok()).await
     }
 
-    /// Whether this is the password that `hash` was made of, for the records of `revision`.
-    pub async fn check(
+    /// Returns whether `password` matches `hash`. A match is cached for the auth revision `revision`.
+    pub async fn verify(
         &self,
         revision: AuthRevision,
         user: &str,
         password: &[u8],
         hash: &str,
-    ) -> Result<bool, Busy> {
-        let tag = self.tag(user, password, hash);
-        if self.remembers(revision, &tag) {
+    ) -> Result<bool, HasherOverloaded> {
+        let cache_key = self.cache_key(user, password, hash);
+        if self.is_cached(revision, &cache_key) {
             return Ok(true);
         }
         let queue = self.queue(user);
-        let _place = queue.places.try_acquire().map_err(|_| Busy)?;
-        let _turn = queue.turn.acquire().await.map_err(|_| Busy)?;
-        // Many clients of one user come back at once: the first has shown what all of them have.
-        if self.remembers(revision, &tag) {
+        let _slot = queue.slots.try_acquire().map_err(|_| HasherOverloaded)?;
+        let _permit = queue.permit.acquire().await.map_err(|_| HasherOverloaded)?;
+        // When many clients of one user reconnect together, the first one's verification serves all of them.
+        if self.is_cached(revision, &cache_key) {
             return Ok(true);
         }
         let (password, hash) = (password.to_vec(), hash.to_owned());
-        let right = self.turn(move || bcrypt::verify(password, &hash).unwrap_or(false)).await?;
-        if right {
-            let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
-            if remembered.revision == revision && remembered.tags.len() < REMEMBERED_MAX {
-                remembered.tags.insert(tag);
+        let is_match = self.run_blocking(move || bcrypt::verify(password, &hash).unwrap_or(false)).await?;
+        if is_match {
+            let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+            if cache.revision == revision && cache.keys.len() < CACHE_ENTRIES_MAX {
+                cache.keys.insert(cache_key);
             }
         }
-        Ok(right)
+        Ok(is_match)
     }
 
-    /// Does the work of finding a password wrong, for a name that has none: the time of a refusal tells nobody which names there are.
-    pub async fn check_in_vain(&self, user: &str) -> Result<(), Busy> {
-        let queue = self.queue(&format!("\0{}", self.tag(user, b"", "")[0] % STRANGERS_QUEUES));
-        let _place = queue.places.try_acquire().map_err(|_| Busy)?;
-        let _turn = queue.turn.acquire().await.map_err(|_| Busy)?;
-        self.hash("in vain".to_owned()).await.map(drop)
+    /// Spends the time of a failed verification for a user who has no password, so that timing does not
+    /// reveal which names exist.
+    pub async fn verify_dummy(&self, user: &str) -> Result<(), HasherOverloaded> {
+        let queue = self.queue(&format!("\0{}", self.cache_key(user, b"", "")[0] % UNKNOWN_USER_QUEUES));
+        let _slot = queue.slots.try_acquire().map_err(|_| HasherOverloaded)?;
+        let _permit = queue.permit.acquire().await.map_err(|_| HasherOverloaded)?;
+        self.hash("dummy password".to_owned()).await.map(drop)
     }
 
-    fn remembers(&self, revision: AuthRevision, tag: &Tag) -> bool {
-        let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
-        if remembered.revision != revision {
-            *remembered = Remembered { revision, tags: HashSet::new() };
+    fn is_cached(&self, revision: AuthRevision, cache_key: &CacheKey) -> bool {
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.revision != revision {
+            *cache = VerificationCache { revision, keys: HashSet::new() };
         }
-        remembered.tags.contains(tag)
+        cache.keys.contains(cache_key)
     }
 
-    fn queue(&self, user: &str) -> Arc<Queue> {
+    fn queue(&self, user: &str) -> Arc<UserQueue> {
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(queue) = queues.get(user).and_then(Weak::upgrade) {
             return queue;
         }
         queues.retain(|_, queue| queue.strong_count() > 0);
-        let queue = Arc::new(Queue::default());
+        let queue = Arc::new(UserQueue::default());
         queues.insert(user.to_owned(), Arc::downgrade(&queue));
         queue
     }
 
-    fn tag(&self, user: &str, password: &[u8], hash: &str) -> Tag {
+    fn cache_key(&self, user: &str, password: &[u8], hash: &str) -> CacheKey {
         let mut digest = Sha256::new();
         digest.update(self.key);
         for part in [user.as_bytes(), password, hash.as_bytes()] {
@@ -179,71 +189,71 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_password_is_known_again_and_another_is_not() {
-        let passwords = Passwords::new(4);
-        let hash = passwords.hash("right".to_owned()).await.expect("a turn").expect("a hash");
+    async fn only_the_correct_password_is_verified_and_cached() {
+        let passwords = PasswordHasher::new(4);
+        let hash = passwords.hash("right".to_owned()).await.expect("the hasher is not overloaded").expect("the password can be hashed");
         assert!(hash.starts_with("$2"), "{hash}");
         for revision in [1, 1, 2] {
-            let check = async |password: &[u8]| {
-                passwords.check(AuthRevision(revision), "u", password, &hash).await.expect("a turn")
+            let verify = async |password: &[u8]| {
+                passwords.verify(AuthRevision(revision), "u", password, &hash).await.expect("the hasher is not overloaded")
             };
-            assert!(check(b"right").await);
-            assert!(!check(b"wrong").await);
-            assert!(!check(b"").await);
+            assert!(verify(b"right").await);
+            assert!(!verify(b"wrong").await);
+            assert!(!verify(b"").await);
         }
-        let remembered = passwords.remembered.lock().expect("unpoisoned");
+        let cache = passwords.cache.lock().expect("unpoisoned");
         assert_eq!(
-            (remembered.revision, remembered.tags.len()),
+            (cache.revision, cache.keys.len()),
             (AuthRevision(2), 1),
-            "the old are forgotten"
+            "entries of earlier revisions are evicted"
         );
     }
 
     #[tokio::test]
-    async fn who_guesses_the_password_of_one_user_keeps_no_other_out() {
-        let passwords = Arc::new(Passwords::new(4));
-        let hash = passwords.hash("right".to_owned()).await.expect("a turn").expect("a hash");
+    async fn guessing_one_users_password_does_not_lock_out_others() {
+        let passwords = Arc::new(PasswordHasher::new(4));
+        let hash = passwords.hash("right".to_owned()).await.expect("the hasher is not overloaded").expect("the password can be hashed");
         let guesses: Vec<_> = (0..4 * WAITING_MAX)
             .map(|number| {
                 let (passwords, hash) = (Arc::clone(&passwords), hash.clone());
                 tokio::spawn(async move {
-                    passwords.check(AuthRevision(1), "root", number.to_string().as_bytes(), &hash).await
+                    passwords.verify(AuthRevision(1), "root", number.to_string().as_bytes(), &hash).await
                 })
             })
             .collect();
-        // All of them wait by then, or were turned away.
+        // After this yield, every guess is either queued or rejected.
         tokio::task::yield_now().await;
-        assert_eq!(passwords.check(AuthRevision(1), "ann", b"right", &hash).await, Ok(true));
-        let mut turned_away = 0;
+        assert_eq!(passwords.verify(AuthRevision(1), "ann", b"right", &hash).await, Ok(true));
+        let mut rejected = 0;
         for guess in guesses {
-            match guess.await.expect("no panic") {
-                Ok(right) => assert!(!right),
-                Err(Busy) => turned_away += 1,
+            match guess.await.expect("the task does not panic") {
+                Ok(is_match) => assert!(!is_match),
+                Err(HasherOverloaded) => rejected += 1,
             }
         }
-        // A few may have been done while the others came.
-        assert!(turned_away > 3 * WAITING_MAX, "{turned_away}");
+        // A few guesses may have finished while the others were still arriving.
+        assert!(rejected > 3 * WAITING_MAX, "{rejected}");
     }
 
     #[tokio::test]
-    async fn names_that_are_made_up_wait_for_a_hash_and_keep_no_user_out() {
+    async fn unknown_names_wait_for_a_hash_and_do_not_lock_out_users() {
         use futures_util::FutureExt as _;
-        let passwords = Passwords::new(4);
-        let _all_turns = passwords.turns.acquire_many(AT_A_TIME_MAX as u32).await;
+        let passwords = PasswordHasher::new(4);
+        let _all_permits = passwords.permits.acquire_many(CONCURRENT_HASHES_MAX as u32).await;
         let names: Vec<_> = (0..4 * WAITING_MAX).map(|number| number.to_string()).collect();
-        let in_vain = |name| Box::pin(tokio::task::unconstrained(passwords.check_in_vain(name)));
-        let mut guesses: Vec<_> = names.iter().map(String::as_str).map(in_vain).collect();
+        let dummy = |name| Box::pin(tokio::task::unconstrained(passwords.verify_dummy(name)));
+        let mut guesses: Vec<_> = names.iter().map(String::as_str).map(dummy).collect();
         assert!(guesses.iter_mut().all(|guess| guess.now_or_never() != Some(Ok(()))));
-        assert_eq!(passwords.check(AuthRevision(1), "ann", b"", "").now_or_never(), None, "she has a place");
+        assert_eq!(passwords.verify(AuthRevision(1), "ann", b"", "").now_or_never(), None, "a real user is queued, not rejected");
     }
 
     #[tokio::test]
-    async fn a_hash_of_etcd_is_known_and_what_is_no_hash_lets_nobody_in() {
-        let passwords = Passwords::new(4);
-        // Made by golang.org/x/crypto/bcrypt, which etcd uses.
-        let theirs = "$2a$10$ZF03ZdEA3rSt5pov2pWILO93voDqZrjy6/dqHppuSkOTRot3/VJPC";
-        for (hash, right) in [(theirs, true), ("", false), ("$2a$10$short", false), ("allmine", false)] {
-            assert_eq!(passwords.check(AuthRevision(1), "u", b"allmine", hash).await, Ok(right), "{hash}");
+    async fn etcd_hash_is_accepted_and_malformed_hashes_never_match() {
+        let passwords = PasswordHasher::new(4);
+        // Generated by golang.org/x/crypto/bcrypt, which etcd uses.
+        let etcd_hash = "$2a$10$ZF03ZdEA3rSt5pov2pWILO93voDqZrjy6/dqHppuSkOTRot3/VJPC";
+        for (hash, is_match) in [(etcd_hash, true), ("", false), ("$2a$10$short", false), ("allmine", false)] {
+            assert_eq!(passwords.verify(AuthRevision(1), "u", b"allmine", hash).await, Ok(is_match), "{hash}");
         }
     }
 }

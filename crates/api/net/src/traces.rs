@@ -1,8 +1,9 @@
-//! Traces of calls, as OpenTelemetry has them: a span for each call, of whichever face.
+//! OpenTelemetry tracing, with one span for each request to any API.
 //!
-//! A client that sends `traceparent` decides whether its call is traced; of the others so many of a million are.
+//! A client that sends `traceparent` decides whether its request is traced. Other requests are sampled at a
+//! configured rate.
 //!
-//! Invariant: a call never waits for its trace: what finds the queue full is dropped and counted.
+//! Invariant: tracing never delays a request. If the queue is full, the span is dropped and counted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,104 +16,106 @@ use tokio::sync::mpsc;
 
 use crate::grpc::Code;
 
-/// Spans that wait to be sent.
-const SPANS_WAITING_MAX: usize = 4096;
-/// Of what a client chose so much is told.
+/// The maximum number of spans queued for export.
+const QUEUED_SPANS_MAX: usize = 4096;
+/// The maximum number of characters recorded from a client-supplied string.
 const TEXT_CHARS_MAX: usize = 256;
 const MILLION: u32 = 1_000_000;
 
-/// Where spans go. Clones share it.
+/// Starts spans and queues them for export. Clones share the queue.
 #[derive(Clone, Debug)]
-pub struct Traces {
+pub struct Tracer {
     sender: mpsc::Sender<Span>,
     dropped: Arc<AtomicU64>,
-    /// Calls that nobody else decided about: of a million, so many are traced.
+    /// The number of requests per million that are traced when the client has made no sampling decision.
     sampled_per_million: u32,
 }
 
-/// The other end: spans that are over.
+/// The receiving end of the queue of finished spans.
 #[derive(Debug)]
-pub struct Ended {
+pub struct FinishedSpans {
     pub spans: mpsc::Receiver<Span>,
     dropped: Arc<AtomicU64>,
 }
 
-impl Ended {
-    /// Spans that found no room since this was asked last.
+impl FinishedSpans {
+    /// Returns the number of spans dropped since the last call because the queue was full.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.dropped.swap(0, Ordering::Relaxed)
     }
 }
 
-/// Traces, and where they come out.
+/// Creates a tracer and the receiver of its finished spans.
 #[must_use]
-pub fn traces(sampled_per_million: u32) -> (Traces, Ended) {
-    let (sender, spans) = mpsc::channel(SPANS_WAITING_MAX);
+pub fn traces(sampled_per_million: u32) -> (Tracer, FinishedSpans) {
+    let (sender, spans) = mpsc::channel(QUEUED_SPANS_MAX);
     let dropped = Arc::new(AtomicU64::new(0));
-    (Traces { sender, dropped: Arc::clone(&dropped), sampled_per_million }, Ended { spans, dropped })
+    (Tracer { sender, dropped: Arc::clone(&dropped), sampled_per_million }, FinishedSpans { spans, dropped })
 }
 
-/// What a caller says of its own span.
+/// The caller's span context, from the `traceparent` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Parent {
+struct TraceParent {
     trace: [u8; 16],
     span: [u8; 8],
     is_sampled: bool,
 }
 
-impl Parent {
-    /// `VERSION-TRACE-SPAN-FLAGS` in hexadecimal digits; `None` for anything else.
+impl TraceParent {
+    /// Parses `VERSION-TRACE-SPAN-FLAGS` in hexadecimal. Returns `None` if it is malformed.
     fn parse(text: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(text).ok()?;
         let mut parts = text.split('-');
         let (version, trace, span, flags) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
-        let [version] = bytes_of(version)?;
-        let [flags] = bytes_of(flags)?;
-        let parent = Self { trace: bytes_of(trace)?, span: bytes_of(span)?, is_sampled: flags & 1 == 1 };
-        let is_sound = version != 0xff && (version != 0 || parts.next().is_none());
-        (is_sound && parent.trace != [0; 16] && parent.span != [0; 8]).then_some(parent)
+        let [version] = decode_hex(version)?;
+        let [flags] = decode_hex(flags)?;
+        let parent = Self { trace: decode_hex(trace)?, span: decode_hex(span)?, is_sampled: flags & 1 == 1 };
+        let is_valid = version != 0xff && (version != 0 || parts.next().is_none());
+        (is_valid && parent.trace != [0; 16] && parent.span != [0; 8]).then_some(parent)
     }
 }
 
-fn bytes_of<const N: usize>(text: &str) -> Option<[u8; N]> {
+fn decode_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     if text.len() != 2 * N || !text.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))
     {
         return None;
     }
     let mut bytes = [0; N];
-    for (place, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[2 * place..2 * place + 2], 16).ok()?;
+    for (index, byte) in bytes.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).ok()?;
     }
     Some(bytes)
 }
 
 fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    // Without randomness all traces would be one: told by their times then.
+    // If no randomness is available, all traces get the same ID and can be distinguished only by their
+    // timestamps.
     let _ = getrandom::fill(&mut bytes);
     bytes
 }
 
-/// What something is.
+/// The value of a span attribute.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Value {
+pub enum SpanValue {
     Text(String),
     Number(i64),
     Flag(bool),
 }
 
-/// A call that is traced. Its span ends when this is dropped, so also where the client went away.
+/// The span of a traced request. It ends when it is dropped, which includes the case that the client
+/// disconnects.
 #[derive(Debug)]
-pub struct Open {
-    traces: Traces,
+pub struct ActiveSpan {
+    traces: Tracer,
     span: Span,
 }
 
-impl Traces {
-    /// A call begins. `None`: it is not traced.
-    pub fn begin(&self, headers: &HeaderMap) -> Option<Box<Open>> {
-        let parent = headers.get("traceparent").and_then(|text| Parent::parse(text.as_bytes()));
+impl Tracer {
+    /// Starts the span of a request, or returns `None` if the request is not sampled.
+    pub fn start_span(&self, headers: &HeaderMap) -> Option<Box<ActiveSpan>> {
+        let parent = headers.get("traceparent").and_then(|text| TraceParent::parse(text.as_bytes()));
         let is_sampled = match &parent {
             Some(parent) => parent.is_sampled,
             None if self.sampled_per_million == 0 => false,
@@ -126,11 +129,11 @@ impl Traces {
                 parent_span_id: parent.map(|parent| Bytes::copy_from_slice(&parent.span)).unwrap_or_default(),
                 trace_state: state.and_then(|state| state.to_str().ok()).unwrap_or_default().to_owned(),
                 kind: SpanKind::Server.into(),
-                start_time_unix_nano: nanos(SystemTime::now()),
+                start_time_unix_nano: unix_nanos(SystemTime::now()),
                 flags: 1,
                 ..Span::default()
             };
-            Box::new(Open { traces: self.clone(), span })
+            Box::new(ActiveSpan { traces: self.clone(), span })
         })
     }
 
@@ -141,47 +144,47 @@ impl Traces {
     }
 }
 
-impl Open {
-    pub fn name(&mut self, name: &str) {
-        self.span.name = name.chars().take(TEXT_CHARS_MAX).collect();
+impl ActiveSpan {
+    pub fn set_name(&mut self, set_name: &str) {
+        self.span.name = set_name.chars().take(TEXT_CHARS_MAX).collect();
     }
 
-    pub fn set(&mut self, name: &str, value: Value) {
-        self.span.attributes.push(attribute(name, value));
+    pub fn set(&mut self, set_name: &str, value: SpanValue) {
+        self.span.attributes.push(attribute(set_name, value));
     }
 
-    pub fn set_text(&mut self, name: &str, text: &str) {
-        self.set(name, Value::Text(text.chars().take(TEXT_CHARS_MAX).collect()));
+    pub fn set_text(&mut self, set_name: &str, text: &str) {
+        self.set(set_name, SpanValue::Text(text.chars().take(TEXT_CHARS_MAX).collect()));
     }
 
-    pub fn fail(&mut self, why: &str) {
-        self.span.status = Some(SpanStatus { message: why.to_owned(), code: StatusCode::Error.into() });
+    pub fn fail(&mut self, message: &str) {
+        self.span.status = Some(SpanStatus { message: message.to_owned(), code: StatusCode::Error.into() });
     }
 
-    /// Names it as a remote procedure call.
-    pub fn calls(&mut self, system: &str, service: &str, method: &str) {
-        self.name(&format!("{service}/{method}"));
+    /// Sets the name and attributes of a remote procedure call.
+    pub fn set_rpc(&mut self, system: &str, service: &str, method: &str) {
+        self.set_name(&format!("{service}/{method}"));
         self.set_text("rpc.system", system);
         self.set_text("rpc.service", service);
         self.set_text("rpc.method", method);
     }
 
-    /// How a call of gRPC ended.
-    pub fn answered(&mut self, code: Code) {
-        self.set("rpc.grpc.status_code", Value::Number(i64::from(code as u16)));
+    /// Records the gRPC status with which the call ended.
+    pub fn set_grpc_status(&mut self, code: Code) {
+        self.set("rpc.grpc.status_code", SpanValue::Number(i64::from(code as u16)));
         if code != Code::Ok {
             self.fail(code.name());
         }
     }
 
-    /// A span within this one, which begins now.
-    pub fn within(&self, name: &str) -> Self {
+    /// Starts a child span.
+    pub fn child(&self, set_name: &str) -> Self {
         let span = Span {
-            name: name.to_owned(),
+            name: set_name.to_owned(),
             span_id: Bytes::copy_from_slice(&random::<8>()),
             parent_span_id: self.span.span_id.clone(),
             kind: SpanKind::Internal.into(),
-            start_time_unix_nano: nanos(SystemTime::now()),
+            start_time_unix_nano: unix_nanos(SystemTime::now()),
             attributes: Vec::new(),
             ..self.span.clone()
         };
@@ -189,24 +192,24 @@ impl Open {
     }
 }
 
-impl Drop for Open {
+impl Drop for ActiveSpan {
     fn drop(&mut self) {
-        self.span.end_time_unix_nano = nanos(SystemTime::now());
+        self.span.end_time_unix_nano = unix_nanos(SystemTime::now());
         self.traces.send(std::mem::take(&mut self.span));
     }
 }
 
-fn nanos(time: SystemTime) -> u64 {
+fn unix_nanos(time: SystemTime) -> u64 {
     u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// An attribute of a span or of what sends it.
+/// Builds an attribute of a span or a resource.
 #[must_use]
-pub fn attribute(name: &str, value: Value) -> KeyValue {
+pub fn attribute(name: &str, value: SpanValue) -> KeyValue {
     let value = match value {
-        Value::Text(text) => any_value::Value::StringValue(text),
-        Value::Number(number) => any_value::Value::IntValue(number),
-        Value::Flag(flag) => any_value::Value::BoolValue(flag),
+        SpanValue::Text(text) => any_value::Value::StringValue(text),
+        SpanValue::Number(number) => any_value::Value::IntValue(number),
+        SpanValue::Flag(flag) => any_value::Value::BoolValue(flag),
     };
     KeyValue { key: name.to_owned(), value: Some(AnyValue { value: Some(value) }) }
 }
@@ -226,19 +229,19 @@ mod tests {
     }
 
     #[test]
-    fn the_caller_decides_and_else_the_rate() {
-        let (never, _ended) = traces(0);
-        assert!(never.begin(&HeaderMap::new()).is_none());
-        assert!(never.begin(&headers(TRACED)).is_some());
-        let (always, _ended) = traces(MILLION);
-        assert!(always.begin(&HeaderMap::new()).is_some());
+    fn caller_decision_overrides_the_sampling_rate() {
+        let (never, _finished) = traces(0);
+        assert!(never.start_span(&HeaderMap::new()).is_none());
+        assert!(never.start_span(&headers(TRACED)).is_some());
+        let (always, _finished) = traces(MILLION);
+        assert!(always.start_span(&HeaderMap::new()).is_some());
         let untraced = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00";
-        assert!(always.begin(&headers(untraced)).is_none());
+        assert!(always.start_span(&headers(untraced)).is_none());
     }
 
     #[test]
-    fn what_is_no_parent_is_passed_over() {
-        for odd in [
+    fn malformed_traceparent_is_ignored() {
+        for malformed in [
             "",
             "00",
             "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331",
@@ -248,17 +251,17 @@ mod tests {
             "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01-x",
             "ff-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
         ] {
-            assert_eq!(Parent::parse(odd.as_bytes()), None, "{odd:?}");
+            assert_eq!(TraceParent::parse(malformed.as_bytes()), None, "{malformed:?}");
         }
-        assert!(Parent::parse(format!("01{}-more", &TRACED[2..]).as_bytes()).is_some(), "a later version");
+        assert!(TraceParent::parse(format!("01{}-more", &TRACED[2..]).as_bytes()).is_some(), "later versions may have more fields");
     }
 
     #[test]
-    fn what_finds_no_room_is_counted() {
-        let (traces, ended) = traces(0);
-        for _ in 0..SPANS_WAITING_MAX + 3 {
-            drop(traces.begin(&headers(TRACED)));
+    fn spans_dropped_from_a_full_queue_are_counted() {
+        let (traces, finished) = traces(0);
+        for _ in 0..QUEUED_SPANS_MAX + 3 {
+            drop(traces.start_span(&headers(TRACED)));
         }
-        assert_eq!((ended.dropped(), ended.dropped()), (3, 0));
+        assert_eq!((finished.dropped(), finished.dropped()), (3, 0));
     }
 }

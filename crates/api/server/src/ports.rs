@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_member::{MemberHandle, ListenAddress};
-use quorate_net::listener::{BodyBudget, Face, Faces, ListenConfig, ListenPort};
+use quorate_net::listener::{BodyBudget, Api, ApiSet, ListenConfig, ListenPort};
 use quorate_tls::{Acceptor, TlsError};
 
 use crate::plan::Plan;
@@ -18,7 +18,7 @@ use crate::tls::{self, Places};
 /// An interval of zero asks for no signs of life at all.
 const KEEPALIVE_NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
-type MakeFace = dyn Fn(&MemberHandle, &BodyBudget) -> Arc<dyn Face> + Send + Sync;
+type MakeFace = dyn Fn(&MemberHandle, &BodyBudget) -> Arc<dyn Api> + Send + Sync;
 
 /// Ports with a face of their own, besides those of etcd's clients: see `Config::face_port`.
 #[derive(Clone)]
@@ -34,7 +34,7 @@ impl FacePort {
     /// Listens at `urls`, with the TLS of the other client ports where they start with `https://`. `setting` names them in
     /// errors. `face` makes what they show of a member: once at the start, and again where the member was joined to another
     /// cluster. It gets the memory that all clients of the member share for requests that have not come whole.
-    pub fn new<F: Face>(
+    pub fn new<F: Api>(
         setting: &'static str,
         urls: impl IntoIterator<Item = impl Into<String>>,
         face: impl Fn(&MemberHandle, &BodyBudget) -> F + Send + Sync + 'static,
@@ -63,7 +63,7 @@ impl fmt::Debug for FacePort {
 
 /// The additional ports of a server, one group for each [`FacePort`].
 pub struct AdditionalPorts {
-    groups: Vec<(FacePort, Faces)>,
+    groups: Vec<(FacePort, ApiSet)>,
     bodies: BodyBudget,
 }
 
@@ -79,7 +79,7 @@ impl AdditionalPorts {
             let own = port.tls.clone().filter(|_| tls::has_tls(places));
             let own =
                 own.map(|settings| tls::acceptor(plan, &tls::Listen { places: places.clone(), settings }));
-            let faces = Faces::default();
+            let faces = ApiSet::default();
             config.ports.extend(ports(places, own.transpose()?.as_ref().or(tls), &faces));
             groups.push((port.clone(), faces));
         }
@@ -118,7 +118,7 @@ impl Addrs {
 
 /// Returns a listener port for each address.
 #[must_use]
-pub fn ports(places: &Places, tls: Option<&Arc<Acceptor>>, faces: &Faces) -> Vec<ListenPort> {
+pub fn ports(places: &Places, tls: Option<&Arc<Acceptor>>, faces: &ApiSet) -> Vec<ListenPort> {
     let port = |(place, has_tls): &(ListenAddress, bool)| ListenPort {
         tls: tls.filter(|_| *has_tls).cloned(),
         ..ListenPort::plain(place.clone(), faces.clone())
@@ -127,8 +127,8 @@ pub fn ports(places: &Places, tls: Option<&Arc<Acceptor>>, faces: &Faces) -> Vec
 }
 
 /// The ports of `listen-client-urls`, and the bounds of all.
-pub fn listen_config(plan: &Plan, tls: Option<&Arc<Acceptor>>, faces: &Faces) -> ListenConfig {
-    let mut config = ListenConfig::of(ports(&plan.listen_client.places, tls, faces));
+pub fn listen_config(plan: &Plan, tls: Option<&Arc<Acceptor>>, faces: &ApiSet) -> ListenConfig {
+    let mut config = ListenConfig::with_ports(ports(&plan.listen_client.places, tls, faces));
     config.local = faces.clone();
     config.bodies = plan.bodies.clone();
     config.reuse_port = plan.config.clients.reuse_port;

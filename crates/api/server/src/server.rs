@@ -14,7 +14,7 @@ use std::time::Duration;
 use quorate_admin::certificates::CertificateExpiryCollector;
 use quorate_ids::{ClusterId, MemberId};
 use quorate_member::{MemberHandle, ShutdownDrain, ListenAddress, RunningMember, with_current_subscriber};
-use quorate_net::listener::{self, Face, ListenConfig, ListenError, LocalPort, Serving};
+use quorate_net::listener::{self, Api, ListenConfig, ListenError, LocalPort, RunningListener};
 
 use crate::data_dir::DataDirError;
 use crate::keeper::{Keeper, Serves};
@@ -68,7 +68,7 @@ impl<F: Fn(&RunningMember) -> Result<(), StartError> + Send + Sync + 'static> Sh
 }
 
 /// Creates the APIs for clients in the same process.
-pub type MakeInProcessApis = fn(&MemberHandle, &Plan) -> Vec<Arc<dyn Face>>;
+pub type MakeInProcessApis = fn(&MemberHandle, &Plan) -> Vec<Arc<dyn Api>>;
 /// Appends the port of the console to a listener, and wraps the handlers of the other ports.
 pub type AddConsole = fn(&Plan, &mut ListenConfig, Box<dyn Shows>) -> Box<dyn Shows>;
 
@@ -83,7 +83,7 @@ pub struct SharedApis {
 impl SharedApis {
     /// Returns the APIs for clients in the same process.
     #[must_use]
-    pub fn in_process_apis(self, handle: &MemberHandle, plan: &Plan) -> Vec<Arc<dyn Face>> {
+    pub fn in_process_apis(self, handle: &MemberHandle, plan: &Plan) -> Vec<Arc<dyn Api>> {
         self.in_process.map_or_else(Vec::new, |make| make(handle, plan))
     }
 }
@@ -117,7 +117,7 @@ pub struct Server {
     console_url: Option<String>,
     peers: Vec<ListenAddress>,
     // The order matters where the server is dropped: first the ports, then the member.
-    serving: Serving,
+    serving: RunningListener,
     keeper: Keeper,
     exporter: Option<Exporter>,
 }
@@ -143,15 +143,15 @@ impl Server {
         let member = quorate_member::start(member)?;
         shows.show(&member)?;
         let serving = listener::serve(listen)?;
-        let console = plan.console.as_ref().and(serving.places().last());
+        let console = plan.console.as_ref().and(serving.listen_addresses().last());
         let console_url = console.map(|place| format!("{scheme}://{place}/"));
         console_url.iter().for_each(|url| tracing::info!("the console is at {url}"));
         let advertise_client_urls = match &plan.advertise_client {
             Some(urls) => urls.iter().map(ToString::to_string).collect(),
-            None => tls::urls(serving.places(), &plan.listen_client.places),
+            None => tls::urls(serving.listen_addresses(), &plan.listen_client.places),
         };
         let name = plan.config.member.name.clone();
-        let (addrs, peers) = (Addrs::new(&plan, serving.places()), member.peer_listen_addresses().to_vec());
+        let (addrs, peers) = (Addrs::new(&plan, serving.listen_addresses()), member.peer_listen_addresses().to_vec());
         let serves =
             Serves { shows, name: name.clone(), advertise_client_urls: advertise_client_urls.clone() };
         let keeper = Keeper::start(member, serves).map_err(StartError::Thread)?;
@@ -270,7 +270,7 @@ impl Server {
             let Self { serving, keeper, exporter, .. } = self;
             let member = keeper.release();
             let mut last = member.as_ref().map(|member| member.handle().shutdown_drain());
-            serving.stop_while(|| last.iter_mut().for_each(ShutdownDrain::poll));
+            serving.stop_with(|| last.iter_mut().for_each(ShutdownDrain::poll));
             if let Some(member) = member {
                 member.stop();
             }

@@ -12,7 +12,7 @@ use hyper::header::{CONTENT_TYPE, HeaderMap, TE};
 use hyper::{Method, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate_net::grpc::framed;
-use quorate_net::traces::{Ended, Traces, Value as AttributeValue, attribute, traces};
+use quorate_net::traces::{FinishedSpans, Tracer, SpanValue as AttributeValue, attribute, traces};
 use quorate_otlp::{ExportTraceServiceRequest, Resource, ResourceSpans, Scope, ScopeSpans, Span};
 use tokio::net::TcpStream;
 
@@ -45,7 +45,7 @@ pub struct TraceSettings {
 /// Sends what was traced. Dropped, it sends the rest and ends.
 pub struct Exporter {
     _thread: Background,
-    traces: Traces,
+    traces: Tracer,
 }
 
 impl Exporter {
@@ -54,7 +54,7 @@ impl Exporter {
         plan.config.traces.as_ref().map(Self::start).transpose().map_err(StartError::Thread)
     }
 
-    pub fn traces(&self) -> Traces {
+    pub fn traces(&self) -> Tracer {
         self.traces.clone()
     }
 
@@ -67,7 +67,7 @@ impl Exporter {
     }
 }
 
-async fn run(mut collector: Collector, mut ended: Ended, mut stopped: Stop) {
+async fn run(mut collector: Collector, mut ended: FinishedSpans, mut stopped: Stop) {
     let mut complained: Option<Instant> = None;
     loop {
         let (batch, stopping) = gather(&mut ended, &mut stopped).await;
@@ -94,7 +94,7 @@ async fn run(mut collector: Collector, mut ended: Ended, mut stopped: Stop) {
 }
 
 /// The next batch, and whether it is the last one.
-async fn gather(ended: &mut Ended, stopped: &mut Stop) -> (Vec<Span>, bool) {
+async fn gather(ended: &mut FinishedSpans, stopped: &mut Stop) -> (Vec<Span>, bool) {
     let mut batch = Vec::new();
     // The first one opens a batch; then it fills, until its time is over.
     let mut stopping = tokio::select! {

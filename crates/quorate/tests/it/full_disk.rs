@@ -11,7 +11,7 @@ use quorate_etcd3_wire::etcdserverpb::kv_client::KvClient;
 use quorate_etcd3_wire::etcdserverpb::lease_client::LeaseClient;
 use quorate_etcd3_wire::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_member::{MemoryDisk, start};
-use quorate_net::listener::{Face, Faces, ListenConfig, Serving, serve};
+use quorate_net::listener::{Api, ApiSet, ListenConfig, RunningListener, serve};
 use quorate_raw_http::{ask, until};
 use quorate_store::StoreConfig;
 use tonic::transport::{Channel, Endpoint};
@@ -20,8 +20,8 @@ use tonic::{Code, Status};
 const MIB: u64 = 1 << 20;
 const WAL_SEGMENT_BYTES: u64 = 5 * MIB;
 
-fn port(face: impl Face + 'static) -> Serving {
-    let mut listen = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], &Faces::of(face));
+fn port(face: impl Api + 'static) -> RunningListener {
+    let mut listen = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], &ApiSet::of(face));
     listen.stop_timeout = Duration::from_millis(100);
     listen.net_threads = 1;
     serve(listen).expect("a free port")
@@ -126,6 +126,6 @@ async fn a_full_disk_refuses_in_each_protocols_words_and_lets_through_what_empti
     until("v2 takes them", async || ask(v2, "PUT", "/v2/keys/again", "value=v").await.status == 201).await;
     assert_eq!(ask(sets, "POST", "/set", "key=again&value=v").await.status, 200);
 
-    [etcd3, etcd2, balsa].into_iter().for_each(Serving::stop);
+    [etcd3, etcd2, balsa].into_iter().for_each(RunningListener::stop);
     running.stop();
 }

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::api::{Answering, Body, Face, RequestBody, Stopping, ThreadFace};
+use quorate::api::{ResponseFuture, Body, Api, RequestBody, ShutdownSignal, ApiHandler};
 use quorate::{JoinPolicy, Client, ClientLimits, Config, FacePort, Server, TlsSettings, WebRules};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -71,19 +71,19 @@ impl Which {
     }
 }
 
-impl Face for Which {
-    fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
+impl Api for Which {
+    fn thread_handler(&self, _: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         Arc::new(self.clone())
     }
 }
 
-impl ThreadFace for Which {
-    fn takes(&self, path: &str) -> bool {
+impl ApiHandler for Which {
+    fn handles_path(&self, path: &str) -> bool {
         path == "/health"
     }
 
-    fn call(&self, _: hyper::Request<RequestBody>) -> Answering {
-        let response = hyper::Response::new(Body::whole(self.0.clone().into()));
+    fn call(&self, _: hyper::Request<RequestBody>) -> ResponseFuture {
+        let response = hyper::Response::new(Body::full(self.0.clone().into()));
         Box::pin(std::future::ready(response))
     }
 }

@@ -10,8 +10,8 @@
 use http::header::AUTHORIZATION;
 use http::request;
 use quorate_models::tree::{self, AuthRevision, Authorization, Role, User};
-use quorate_net::listener::ClientNames;
-use quorate_net::passwords::{Busy, basic};
+use quorate_net::listener::ClientCertNames;
+use quorate_net::passwords::{HasherOverloaded, basic_auth};
 
 use super::super::errors::{Error, RAFT_INTERNAL, UNAUTHORISED};
 use super::super::{Etcd2Thread, is_read};
@@ -52,8 +52,8 @@ pub enum AccessDenied {
     Busy,
 }
 
-impl From<Busy> for AccessDenied {
-    fn from(_: Busy) -> Self {
+impl From<HasherOverloaded> for AccessDenied {
+    fn from(_: HasherOverloaded) -> Self {
         Self::Busy
     }
 }
@@ -84,12 +84,12 @@ enum Credentials {
 impl Credentials {
     fn from_request(head: &request::Parts, accepts_certificates: bool) -> Self {
         if head.headers.get(AUTHORIZATION).is_some_and(|value| !value.is_empty()) {
-            return match basic(&head.headers) {
+            return match basic_auth(&head.headers) {
                 Some((user, password)) => Self::Password { user, password },
                 None => Self::Malformed,
             };
         }
-        match head.extensions.get::<ClientNames>().filter(|_| accepts_certificates) {
+        match head.extensions.get::<ClientCertNames>().filter(|_| accepts_certificates) {
             Some(names) => Self::Certificate(names.0.to_vec()),
             None => Self::Anonymous,
         }
@@ -135,7 +135,7 @@ impl Etcd2Thread {
     async fn check_access(&self, credentials: &Credentials, permission: &RequiredPermission) -> (AuthRevision, Result<Option<String>, AccessDenied>) {
         let (revision, principal) = self.resolve_principal(credentials);
         if let (Principal::Unknown, Credentials::Password { user, .. }) = (&principal, credentials)
-            && let Err(busy) = self.shared.passwords.check_in_vain(user).await
+            && let Err(busy) = self.shared.passwords.verify_dummy(user).await
         {
             return (revision, Err(busy.into()));
         }
@@ -155,7 +155,7 @@ impl Etcd2Thread {
                 let is_verified = match credentials {
                     Credentials::Password { password, .. } if !is_verified => {
                         let passwords = &self.shared.passwords;
-                        passwords.check(revision, &user.name, password, &user.password).await
+                        passwords.verify(revision, &user.name, password, &user.password).await
                     }
                     _ => Ok(is_verified),
                 };
@@ -238,7 +238,7 @@ mod tests {
     #[test]
     fn certificate_names_are_used_only_if_enabled_and_no_header_is_sent() {
         let mut request = head(None);
-        request.extensions.insert(ClientNames(vec!["u".to_owned()].into()));
+        request.extensions.insert(ClientCertNames(vec!["u".to_owned()].into()));
         assert_eq!(Credentials::from_request(&request, true), Credentials::Certificate(vec!["u".to_owned()]));
         assert_eq!(Credentials::from_request(&request, false), Credentials::Anonymous);
         request.headers.insert(AUTHORIZATION, "Basic !".parse().expect("the header value is valid"));

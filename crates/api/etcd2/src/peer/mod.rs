@@ -14,7 +14,7 @@ use http::{Method, Request, Response, StatusCode};
 use quorate_ids::{ClusterId, MemberId};
 use quorate_member::MemberHandle;
 use quorate_net::listener::{
-    Answering, Body, BodyBudget, Face, JSON, RequestBody, Stopping, TEXT, ThreadFace, not_found, reply,
+    ResponseFuture, Body, BodyBudget, Api, JSON, RequestBody, ShutdownSignal, TEXT, ApiHandler, not_found, reply,
 };
 use quorate_replica::{Member, MembershipRejection, MembershipRequest, RequestError};
 use serde_json::Value;
@@ -71,18 +71,18 @@ impl PeerApi {
     }
 }
 
-impl Face for PeerApi {
-    fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
+impl Api for PeerApi {
+    fn thread_handler(&self, _: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         Arc::new(self.clone())
     }
 }
 
-impl ThreadFace for PeerApi {
-    fn takes(&self, _: &str) -> bool {
+impl ApiHandler for PeerApi {
+    fn handles_path(&self, _: &str) -> bool {
         true
     }
 
-    fn call(&self, request: Request<RequestBody>) -> Answering {
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         let state = Arc::clone(&self.0);
         Box::pin(async move {
             let result = state.route(request).await;
@@ -226,7 +226,7 @@ impl PeerApiState {
     /// Handles a restarted machine's announcement of its current addresses. The member ID identifies the
     /// machine.
     async fn handle_announcement(&self, name: &str, body: RequestBody) -> HandlerResult {
-        let share = self.bodies.share();
+        let share = self.bodies.reservation();
         let body = form::read_body(body, BODY_BYTES_MAX, &share).await?;
         let error_with = |status, reason: String| Err(internal(reason).with_status(status));
         let Some(announcement) = Announcement::read(&body) else {
@@ -279,7 +279,7 @@ impl PeerApiState {
         if method != Method::PUT {
             return Ok(method_not_allowed());
         }
-        let share = self.bodies.share();
+        let share = self.bodies.reservation();
         let body = form::read_body(body, BODY_BYTES_MAX, &share).await?;
         self.handle.read_index().await.map_err(internal)?;
         let changed = stored.await.map_err(internal)?.merged_with(&body);

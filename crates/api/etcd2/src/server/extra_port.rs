@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_member::MemberHandle;
-use quorate_net::listener::Face;
+use quorate_net::listener::Api;
 use quorate_server::plan::Plan;
 use quorate_server::ports::FacePort;
 
@@ -24,7 +24,7 @@ pub fn extra_port(name: &str, urls: impl IntoIterator<Item = impl Into<String>>)
 
 /// Creates the API of etcd 2.x for the client ports of an etcd v3 server.
 #[must_use]
-pub fn v2_api(handle: &MemberHandle, plan: &Plan, history_events: Option<u64>) -> Arc<dyn Face> {
+pub fn v2_api(handle: &MemberHandle, plan: &Plan, history_events: Option<u64>) -> Arc<dyn Api> {
     let member = &plan.config.member;
     let config = Config {
         initial_cluster_token: member.initial_cluster_token.clone(),

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_member::{MemberHandle, HttpConnection, PeerHttp, RunningMember};
-use quorate_net::listener::{Faces, Handed};
+use quorate_net::listener::{ApiSet, HandoffServer};
 use quorate_server::background::Background;
 use quorate_server::server::{SharedApis, Shows, StartError};
 
@@ -24,12 +24,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct MachinePorts {
     machine: Arc<MachineContext>,
     shared: SharedApis,
-    pub clients: Faces,
+    pub clients: ApiSet,
     /// The APIs served to in-process clients.
-    pub local: Faces,
+    pub local: ApiSet,
     /// The APIs served to other machines over HTTP on the peer port.
-    peers: Faces,
-    peer_connections: Arc<Handed>,
+    peers: ApiSet,
+    peer_connections: Arc<HandoffServer>,
     /// Whether the next member to be bound is on this machine's first start.
     is_new: AtomicBool,
     background: Mutex<Option<Background>>,
@@ -37,13 +37,13 @@ pub(crate) struct MachinePorts {
 
 impl MachinePorts {
     pub fn new(machine: MachineContext, is_new: bool, shared: SharedApis) -> Self {
-        let peers = Faces::default();
+        let peers = ApiSet::default();
         Self {
             machine: Arc::new(machine),
             shared,
-            clients: Faces::default(),
-            local: Faces::default(),
-            peer_connections: Arc::new(Handed::new(peers.clone())),
+            clients: ApiSet::default(),
+            local: ApiSet::default(),
+            peer_connections: Arc::new(HandoffServer::new(peers.clone())),
             peers,
             is_new: AtomicBool::new(is_new),
             background: Mutex::new(None),

@@ -160,7 +160,7 @@ fn check_ports_free(validated: &ValidatedMachineConfig) -> Result<(), StartError
     let console = validated.server.console.as_ref().map(|console| ListenAddress::Tcp(console.addr));
     for address in validated.server.listen_client.places.iter().map(|(address, _)| address).chain(&console) {
         if let ListenAddress::Tcp(addr) = address {
-            let bind_error = |error| server::StartError::from(ListenError::Bind { place: address.clone(), error });
+            let bind_error = |error| server::StartError::from(ListenError::Bind { address: address.clone(), error });
             TcpListener::bind(addr).map_err(bind_error)?;
         }
     }

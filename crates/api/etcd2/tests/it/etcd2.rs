@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api_etcd2::{Config, Dialect, Etcd2Api};
 use quorate_member::{RunningMember, start};
-use quorate_net::listener::{BodyBudget, Faces, ListenConfig, Serving, serve};
+use quorate_net::listener::{BodyBudget, ApiSet, ListenConfig, RunningListener, serve};
 use quorate_raw_http::{Answered, PATIENCE, ask, read, request, until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -13,12 +13,12 @@ use tokio::net::TcpStream;
 /// A member and its client listener.
 pub(crate) struct TestMember {
     running: Option<RunningMember>,
-    listener: Option<Serving>,
+    listener: Option<RunningListener>,
     pub(crate) addr: SocketAddr,
 }
 
-fn start_listener(running: &RunningMember, api_config: Config, port: u16) -> Serving {
-    let apis = Faces::of(Etcd2Api::new(running.handle(), api_config));
+fn start_listener(running: &RunningMember, api_config: Config, port: u16) -> RunningListener {
+    let apis = ApiSet::of(Etcd2Api::new(running.handle(), api_config));
     let mut listen = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], port))], &apis);
     listen.stop_timeout = Duration::from_millis(100);
     listen.net_threads = 1;
@@ -73,7 +73,7 @@ impl TestMember {
     }
 
     /// Starts an additional listener for the same member.
-    pub(crate) fn add_listener(&self, api_config: Config) -> Serving {
+    pub(crate) fn add_listener(&self, api_config: Config) -> RunningListener {
         start_listener(self.running(), api_config, 0)
     }
 

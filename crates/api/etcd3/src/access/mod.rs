@@ -22,8 +22,8 @@ use quorate_member::MemberHandle;
 use quorate_models::accounts::users_state;
 use quorate_models::keys::{self, Command, Keys, RangeEnd, Txn, lease_keys};
 use quorate_models::{AuthRevision, Authorization};
-use quorate_net::listener::ClientNames;
-use quorate_net::passwords::{COST_DEFAULT, Passwords};
+use quorate_net::listener::ClientCertNames;
+use quorate_net::passwords::{COST_DEFAULT, PasswordHasher};
 use quorate_replica::RequestError;
 
 use self::tokens::SimpleTokens;
@@ -65,7 +65,7 @@ impl Default for Config {
 /// One member's authenticator, with its cache of user permissions.
 pub(super) struct Authenticator {
     config: Config,
-    pub passwords: Passwords,
+    pub passwords: PasswordHasher,
     tokens: SimpleTokens,
     cache: Mutex<PermissionCache>,
 }
@@ -104,7 +104,7 @@ pub(super) enum RequiredPermission<'a> {
 impl Authenticator {
     pub fn new(config: Config) -> Self {
         Self {
-            passwords: Passwords::new(config.bcrypt_cost),
+            passwords: PasswordHasher::new(config.bcrypt_cost),
             tokens: SimpleTokens::new(config.token_time_to_live),
             cache: Mutex::default(),
             config,
@@ -194,7 +194,7 @@ impl Authenticator {
             let token = token.to_str().map_err(|_| INVALID_AUTH_TOKEN)?;
             return self.authenticate_token(handle, token.strip_prefix("Bearer ").unwrap_or(token));
         }
-        let names = head.extensions.get::<ClientNames>().filter(|_| self.config.client_cert_auth);
+        let names = head.extensions.get::<ClientCertNames>().filter(|_| self.config.client_cert_auth);
         let Some(name) = names.and_then(|names| names.0.first()) else { return Err(USER_EMPTY) };
         match self.lookup_user(handle, name) {
             None => Ok(None),

@@ -6,8 +6,8 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
 use quorate_net::grpc;
-use quorate_net::json::Nesting;
-use quorate_net::listener::{RequestBody, Share};
+use quorate_net::json::JsonDepthScanner;
+use quorate_net::listener::{RequestBody, BodyReservation};
 use serde::de::IgnoredAny;
 use serde_json::Deserializer;
 
@@ -64,9 +64,9 @@ pub struct JsonRequestReader {
     bytes_max: usize,
     buffer: BytesMut,
     /// The number of buffered bytes that have been scanned, and the scanner's state after them.
-    scanned: (usize, Nesting),
+    scanned: (usize, JsonDepthScanner),
     /// The buffer's share of the memory budget.
-    share: Share,
+    share: BodyReservation,
     ended: bool,
 }
 
@@ -76,7 +76,7 @@ impl JsonRequestReader {
         descriptor: MessageDescriptor,
         is_streaming: bool,
         bytes_max: usize,
-        share: Share,
+        share: BodyReservation,
     ) -> Self {
         Self {
             body,
@@ -96,7 +96,7 @@ impl JsonRequestReader {
             if (self.ended || (self.is_streaming && self.should_parse()))
                 && let Some(message) = self.try_parse_message()?
             {
-                self.share.give_back();
+                self.share.release();
                 return Ok(Some(message));
             }
             if self.ended {

@@ -20,9 +20,9 @@ use http_body_util::BodyExt as _;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use quorate_net::grpc;
-use quorate_net::listener::websocket::{self, Sockets};
+use quorate_net::listener::websocket::{self, WebSocketAcceptor};
 use quorate_net::listener::{
-    Body, ClientNames, FromConsole, JSON, Outgoing, RequestBody, Taken, outgoing, reply,
+    Body, ClientCertNames, FromConsole, JSON, BodySender, RequestBody, MemoryReservation, body_channel, reply,
 };
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -44,7 +44,7 @@ const RESPONSE_COPIES: usize = 4;
 #[derive(Default)]
 pub struct Gateway {
     pool: OnceLock<DescriptorPool>,
-    sockets: Sockets,
+    sockets: WebSocketAcceptor,
 }
 
 impl Gateway {
@@ -81,7 +81,7 @@ pub(super) fn is_gateway_path(path: &str) -> bool {
 
 /// Handles a request under `/v3/`.
 pub(super) async fn handle_request(thread: Arc<Etcd3Thread>, request: Request<RequestBody>) -> Response<Body> {
-    if websocket::is_asked_for(request.headers()) {
+    if websocket::is_upgrade_request(request.headers()) {
         return socket::accept(thread, request);
     }
     respond(thread, request, false).await.unwrap_or_else(|status| error_response(&status))
@@ -106,12 +106,12 @@ async fn respond(
     // Only the console passes on certificate names. Elsewhere a certificate must not authenticate a user,
     // because a browser presents it for requests from any site.
     if let (Some(FromConsole), Some(names)) =
-        (request.extensions().get(), request.extensions().get::<ClientNames>())
+        (request.extensions().get(), request.extensions().get::<ClientCertNames>())
     {
         head.extensions_mut().insert(names.clone());
     }
     let bytes_max = json::bytes_max(thread.shared.config.message_bytes_max());
-    let share = thread.shared.config.bodies.share();
+    let share = thread.shared.config.bodies.reservation();
     let mut requests =
         JsonRequestReader::new(request.into_body(), types.input, is_body_open || kind == RpcKind::Bidi, bytes_max, share);
 
@@ -124,7 +124,7 @@ async fn respond(
     debug_assert!(sent.is_ok(), "the channel is empty and open");
     let sender = (kind == RpcKind::Bidi).then_some(sender);
     let mut forwarder = RequestForwarder { requests, sender, pending: None };
-    let response = call::handle_call(Arc::clone(&thread), head.map(|()| RequestBody::Handed(receiver))).await;
+    let response = call::handle_call(Arc::clone(&thread), head.map(|()| RequestBody::InProcess(receiver))).await;
     let mut responses = ResponseReader::new(thread, response);
 
     // Keep forwarding requests, because the first response may belong to a later request.
@@ -143,7 +143,7 @@ async fn respond(
             Some(_) => Err(Status::new(Code::Internal, "the unary call returned more than one response")),
         };
     }
-    let (outgoing, body) = outgoing();
+    let (outgoing, body) = body_channel();
     tokio::spawn(async move {
         if let Err(status) = stream(&types.output, first, responses, forwarder, &outgoing).await {
             let line = json!({ "error": error_json(&status, true) });
@@ -174,7 +174,7 @@ fn call_head(method: Method, headers: &HeaderMap) -> Request<()> {
 /// A response message with its reservation in the response memory budget.
 struct ResponseMessage {
     message: Bytes,
-    _reservation: Taken,
+    _reservation: MemoryReservation,
 }
 
 /// Reads a call's response messages one by one.
@@ -184,7 +184,7 @@ struct ResponseReader {
     /// The bytes received of the next message, including its prefix. The next field is its memory
     /// reservation.
     buffer: BytesMut,
-    reservation: Option<Taken>,
+    reservation: Option<MemoryReservation>,
     /// The call's status, once it has arrived in the headers or trailers.
     status: Option<Result<(), grpc::Status>>,
 }
@@ -221,7 +221,7 @@ impl ResponseReader {
         let len = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
         let reservation = match self.reservation.take() {
             Some(reservation) => reservation,
-            None => self.thread.shared.response_budget.take(len.saturating_mul(RESPONSE_COPIES))?,
+            None => self.thread.shared.response_budget.reserve(len.saturating_mul(RESPONSE_COPIES))?,
         };
         if self.buffer.len() < grpc::PREFIX_BYTES + len {
             self.reservation = Some(reservation);
@@ -270,7 +270,7 @@ async fn stream(
     first: ResponseMessage,
     mut responses: ResponseReader,
     mut forwarder: RequestForwarder,
-    outgoing: &Outgoing,
+    outgoing: &BodySender,
 ) -> Result<(), Status> {
     let push = |message: ResponseMessage| {
         let text = json::to_json(output.clone(), message.message)?;
@@ -282,12 +282,12 @@ async fn stream(
             message = responses.next() => {
                 let Some(message) = message? else { return Ok(()) };
                 push(message)?;
-                if !outgoing.below(QUEUED_BYTES_MAX).await {
+                if !outgoing.wait_until_below(QUEUED_BYTES_MAX).await {
                     return Ok(());
                 }
             }
             status = forwarder.forward() => return Err(status),
-            () = outgoing.gone() => return Ok(()),
+            () = outgoing.disconnected() => return Ok(()),
         }
     }
 }

@@ -10,7 +10,7 @@ use ::http::header::{AUTHORIZATION, COOKIE, HeaderValue, SEC_WEBSOCKET_PROTOCOL}
 use ::http::{HeaderMap, Request, Response};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
-use quorate_net::listener::websocket::{FromClient, ToClient};
+use quorate_net::listener::websocket::{WebSocketReceiver, WebSocketSender};
 use quorate_net::listener::{Body, RequestBody};
 use tokio::sync::mpsc;
 
@@ -26,7 +26,7 @@ pub(super) fn accept(thread: Arc<Etcd3Thread>, request: Request<RequestBody>) ->
         headers.get(SEC_WEBSOCKET_PROTOCOL).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let has_token = protocol.starts_with(BEARER);
     let (sender, messages) = mpsc::channel(1);
-    let mut call = Request::new(RequestBody::Handed(messages));
+    let mut call = Request::new(RequestBody::InProcess(messages));
     *call.method_mut() = ::http::Method::POST;
     *call.uri_mut() = request.uri().clone();
     if let Some(token) = token(protocol, headers) {
@@ -56,8 +56,8 @@ async fn serve(
     thread: Arc<Etcd3Thread>,
     call: Request<RequestBody>,
     requests: mpsc::Sender<Bytes>,
-    mut from_client: FromClient,
-    to_client: ToClient,
+    mut from_client: WebSocketReceiver,
+    to_client: WebSocketSender,
 ) {
     let reading = async {
         while let Some(message) = from_client.next().await {
@@ -73,7 +73,7 @@ async fn serve(
         while let Some(Ok(frame)) = body.frame().await {
             let Ok(data) = frame.into_data() else { continue };
             let text = data.trim_ascii_end();
-            if !text.is_empty() && to_client.text(text).await.is_err() {
+            if !text.is_empty() && to_client.send_text(text).await.is_err() {
                 return;
             }
         }

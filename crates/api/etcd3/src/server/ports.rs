@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use quorate_admin::backup::{self, BackupApi};
 use quorate_member::{MemberHandle, RunningMember};
-use quorate_net::listener::{Face, Faces, ListenConfig, Only};
-use quorate_net::traces::Traces;
+use quorate_net::listener::{Api, ApiSet, ListenConfig, RequestFilter};
+use quorate_net::traces::Tracer;
 use quorate_server::plan;
 use quorate_server::ports::{AdditionalPorts, listen_config, ports};
 use quorate_server::server::Shows;
@@ -21,9 +21,9 @@ const METRICS_RESERVED_CONNECTIONS: usize = 64;
 
 /// Creates the etcd v2 API for a member. The last argument is the size of the watch history, if it is
 /// configured.
-pub type MakeV2Api = fn(&MemberHandle, &plan::Plan, Option<u64>) -> Arc<dyn Face>;
+pub type MakeV2Api = fn(&MemberHandle, &plan::Plan, Option<u64>) -> Arc<dyn Api>;
 /// Creates the balsa API for a member. The last argument is the key prefix.
-pub type MakeBalsaApi = fn(&MemberHandle, &plan::Plan, &str) -> Arc<dyn Face>;
+pub type MakeBalsaApi = fn(&MemberHandle, &plan::Plan, &str) -> Arc<dyn Api>;
 
 /// Other APIs that can share the client ports. They live in other crates, so the caller supplies those that
 /// are compiled in.
@@ -39,18 +39,18 @@ pub struct ClientPortApis {
 pub(super) fn etcd_ports(
     validated: &ValidatedConfig,
     tls: Option<&Arc<Acceptor>>,
-    traces: Option<Traces>,
+    traces: Option<Tracer>,
     others: ClientPortApis,
 ) -> Result<(ListenConfig, Box<dyn Shows>), TlsError> {
     // The APIs of the ordinary client ports, and those of the metrics and health ports.
-    let (clients, monitoring) = (Faces::default(), Faces::default());
+    let (clients, monitoring) = (ApiSet::default(), ApiSet::default());
     let mut config = listen_config(&validated.server, tls, &clients);
     let is_split = !validated.server.listen_http.is_empty();
-    config.ports.iter_mut().for_each(|port| port.only = is_split.then_some(Only::Grpc));
+    config.ports.iter_mut().for_each(|port| port.only = is_split.then_some(RequestFilter::Grpc));
     let mut http = ports(&validated.server.listen_http, tls, &clients);
-    http.iter_mut().for_each(|port| port.only = Some(Only::Web));
+    http.iter_mut().for_each(|port| port.only = Some(RequestFilter::Web));
     let mut metrics = ports(&validated.server.listen_metrics, tls, &monitoring);
-    metrics.iter_mut().for_each(|port| port.reserve = METRICS_RESERVED_CONNECTIONS);
+    metrics.iter_mut().for_each(|port| port.reserved_connections = METRICS_RESERVED_CONNECTIONS);
     config.ports.extend(http.into_iter().chain(metrics));
     config.ports.iter_mut().for_each(|port| port.web = Some(validated.config.clients.web.clone()));
     let additional = AdditionalPorts::add(&validated.server, tls, &mut config)?;
@@ -74,9 +74,9 @@ const RESPONSE_BUDGET_FACTOR: usize = 6;
 fn etcd_apis(
     handle: &MemberHandle,
     validated: &ValidatedConfig,
-    traces: Option<&Traces>,
+    traces: Option<&Tracer>,
     others: ClientPortApis,
-) -> (Vec<Arc<dyn Face>>, Arc<dyn Face>) {
+) -> (Vec<Arc<dyn Api>>, Arc<dyn Api>) {
     let (member, clients) = (&validated.server.config.member, &validated.config.clients);
     let client_cert_auth = validated.server.config.client_tls.client_cert_auth;
     let etcd3_base = validated.config.etcd3.clone();
@@ -99,7 +99,7 @@ fn etcd_apis(
         ..etcd3_base
     };
     let etcd3 = Etcd3Api::new(handle.clone(), config);
-    let monitoring: Arc<dyn Face> = Arc::new(etcd3.monitoring_api());
+    let monitoring: Arc<dyn Api> = Arc::new(etcd3.monitoring_api());
     // Additional APIs such as Colonies protect their data with their own keys. A backup must not expose that
     // data to unauthenticated clients of this port.
     let is_exposed =
@@ -107,7 +107,7 @@ fn etcd_apis(
     let requires_auth =
         !validated.server.listen_faces.is_empty() && validated.server.listen_client.places.iter().any(is_exposed);
     let backup_config = backup::Config { requires_auth, accepts_certificates: client_cert_auth };
-    let mut apis: Vec<Arc<dyn Face>> = vec![Arc::new(BackupApi::new(handle.clone(), backup_config))];
+    let mut apis: Vec<Arc<dyn Api>> = vec![Arc::new(BackupApi::new(handle.clone(), backup_config))];
     // These APIs handle only their own paths. The etcd v3 API handles all others.
     if let Some(make) = others.v2.filter(|_| validated.config.enable_v2) {
         apis.push(make(handle, &validated.server, validated.config.v2_history_events));
@@ -123,7 +123,7 @@ fn etcd_apis(
 /// Returns the etcd v3 API with default options and the backup endpoint, for a server whose main protocol is
 /// another one.
 #[must_use]
-pub fn default_apis(handle: &MemberHandle, server: &plan::Plan) -> Vec<Arc<dyn Face>> {
+pub fn default_apis(handle: &MemberHandle, server: &plan::Plan) -> Vec<Arc<dyn Api>> {
     let validated =
         ValidatedConfig { config: with_default_options(server.config.clone()), server: server.clone(), jwt: None };
     etcd_apis(handle, &validated, None, ClientPortApis::default()).0

@@ -21,7 +21,7 @@ use quorate_models::AuthRevision;
 use quorate_models::keys::watch::{WatchMatches, RevisionEvents, WatchId, WatchSet, Watcher};
 use quorate_models::keys::{KeysError, RangeEnd, history_slice};
 use quorate_net::grpc;
-use quorate_net::listener::Outgoing;
+use quorate_net::listener::BodySender;
 use quorate_replica::VisibleState;
 use tokio::sync::Notify;
 
@@ -92,7 +92,7 @@ struct WatchTarget {
 }
 
 struct WatchStream {
-    outgoing: Arc<Outgoing>,
+    outgoing: Arc<BodySender>,
     /// The stream's watchers, by the watch ID that the client sees.
     watchers: BTreeMap<i64, WatcherSlot>,
     permissions: BTreeMap<i64, WatchPermission>,
@@ -127,7 +127,7 @@ impl WatchHub {
     }
 
     /// Registers a stream. `parked` is notified when one of its watchers is parked.
-    pub fn open(&self, outgoing: Arc<Outgoing>, parked: Arc<Notify>) -> StreamId {
+    pub fn open(&self, outgoing: Arc<BodySender>, parked: Arc<Notify>) -> StreamId {
         let mut state = self.lock();
         let id = state.next_stream;
         state.next_stream += 1;
@@ -466,7 +466,7 @@ impl WatchHub {
             return;
         }
         if queued >= queue_bytes_max.saturating_mul(QUEUE_OVERFLOW_FACTOR) {
-            stream.outgoing.break_off("the client is not reading its events".to_owned());
+            stream.outgoing.abort("the client is not reading its events".to_owned());
             return;
         }
         target.was_sent = true;

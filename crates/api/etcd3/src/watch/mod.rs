@@ -17,8 +17,8 @@ use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_models::keys::RangeEnd;
 use quorate_models::keys::watch::Watcher;
-use quorate_net::grpc::{self, Messages};
-use quorate_net::listener::{Body, Outgoing, RequestBody, outgoing};
+use quorate_net::grpc::{self, MessageReader};
+use quorate_net::listener::{Body, BodySender, RequestBody, body_channel};
 use tokio::sync::Notify;
 
 use super::Etcd3Thread;
@@ -37,11 +37,11 @@ const LEADERLESS_CHECKS_MAX: u32 = 3;
 pub fn serve(
     thread: Arc<Etcd3Thread>,
     head: Parts,
-    messages: Messages<RequestBody>,
+    messages: MessageReader<RequestBody>,
     metrics: CallMetrics,
     needs_leader: bool,
 ) -> Response<Body> {
-    let (outgoing, body) = outgoing();
+    let (outgoing, body) = body_channel();
     let outgoing = Arc::new(outgoing);
     tokio::spawn(async move {
         let parked = Arc::new(Notify::new());
@@ -59,8 +59,8 @@ pub fn serve(
 struct WatchStreamTask {
     thread: Arc<Etcd3Thread>,
     head: Parts,
-    outgoing: Arc<Outgoing>,
-    messages: Messages<RequestBody>,
+    outgoing: Arc<BodySender>,
+    messages: MessageReader<RequestBody>,
     metrics: CallMetrics,
     stream: StreamId,
 }
@@ -73,7 +73,7 @@ impl WatchStreamTask {
         let mut leader_check = tokio::time::interval(check_interval);
         let mut leaderless_checks = 0;
         let thread = Arc::clone(&self.thread);
-        let stopping = thread.stopping.begun();
+        let stopping = thread.stopping.wait();
         let replayed = thread.handle().wait_for_replay();
         tokio::pin!(stopping, replayed);
         // Read no requests during log replay. A watch's start and progress must not be older than a revision
@@ -95,17 +95,17 @@ impl WatchStreamTask {
                     self.metrics.received(message.len());
                     self.handle_request(grpc::decode(message)?).await;
                 }
-                drained = self.outgoing.below(queue_bytes_max), if !has_capacity => {
+                drained = self.outgoing.wait_until_below(queue_bytes_max), if !has_capacity => {
                     if !drained {
                         return Err(CANCELED);
                     }
                 }
                 () = &mut stopping => return Err(STOPPED),
-                () = self.outgoing.gone() => return Err(CANCELED),
+                () = self.outgoing.disconnected() => return Err(CANCELED),
                 () = parked.notified() => {
                     // Resume from the history once the queue has drained to half its limit.
                     let drained = tokio::select! {
-                        drained = self.outgoing.below(queue_bytes_max / 2 + 1) => drained,
+                        drained = self.outgoing.wait_until_below(queue_bytes_max / 2 + 1) => drained,
                         () = &mut stopping => return Err(STOPPED),
                     };
                     if !drained {

@@ -21,13 +21,13 @@ use std::time::Duration;
 
 use quorate_api_etcd3::{Config, Etcd3Api};
 use quorate_member::{RunningMember, start};
-use quorate_net::listener::{Faces, ListenConfig, Serving, serve};
+use quorate_net::listener::{ApiSet, ListenConfig, RunningListener, serve};
 use tonic::transport::{Channel, Endpoint};
 
 /// A single-member cluster and its client listener.
 struct Cluster {
     running: Option<RunningMember>,
-    listener: Option<Serving>,
+    listener: Option<RunningListener>,
     addr: SocketAddr,
 }
 
@@ -38,7 +38,7 @@ impl Cluster {
 
     async fn with(configure: impl FnOnce(&mut Config, &mut ListenConfig)) -> Self {
         let mut api_config = Config::default();
-        let apis = Faces::default();
+        let apis = ApiSet::default();
         let mut listen = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], &apis);
         listen.stop_timeout = Duration::from_millis(100);
         configure(&mut api_config, &mut listen);

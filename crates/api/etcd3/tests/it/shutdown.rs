@@ -12,7 +12,7 @@ use quorate_etcd3_wire::etcdserverpb::watch_client::WatchClient;
 use quorate_etcd3_wire::v3lockpb::lock_client::LockClient;
 use quorate_etcd3_wire::{etcdserverpb as pb, v3lockpb};
 use quorate_net::listener::{
-    Answering, Body, Face, Faces, ListenConfig, RequestBody, Stopping, ThreadFace, serve,
+    ResponseFuture, Body, Api, ApiSet, ListenConfig, RequestBody, ShutdownSignal, ApiHandler, serve,
 };
 use tokio_stream::StreamExt as _;
 use tonic::Code;
@@ -81,8 +81,8 @@ struct BlockingState {
     release: Mutex<mpsc::Receiver<()>>,
 }
 
-impl Face for BlockingApi {
-    fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
+impl Api for BlockingApi {
+    fn thread_handler(&self, _: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         Arc::new(self.clone())
     }
 }
@@ -90,12 +90,12 @@ impl Face for BlockingApi {
 #[derive(Clone)]
 struct BlockingApi(Arc<BlockingState>);
 
-impl ThreadFace for BlockingApi {
-    fn takes(&self, _: &str) -> bool {
+impl ApiHandler for BlockingApi {
+    fn handles_path(&self, _: &str) -> bool {
         true
     }
 
-    fn call(&self, request: Request<RequestBody>) -> Answering {
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         let state = Arc::clone(&self.0);
         Box::pin(async move {
             if request.uri().path() == "/hold" {
@@ -114,7 +114,7 @@ fn connection_burst_waits_instead_of_being_dropped() {
     let (blocked, blocked_receiver) = mpsc::channel();
     let (release_sender, release) = mpsc::channel();
     let api = BlockingApi(Arc::new(BlockingState { blocked: Mutex::new(blocked), release: Mutex::new(release) }));
-    let mut config = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], &Faces::of(api));
+    let mut config = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], &ApiSet::of(api));
     config.net_threads = 1;
     config.handshake_timeout = TIMEOUT;
     let listener = serve(config).expect("a port is available");

@@ -17,7 +17,7 @@ use percent_encoding::percent_decode_str;
 use quorate_eventstore_wire::eventstore::streams::read_resp::ReadEvent;
 use quorate_models::streams::{ExpectedState, StoredEvent, subscriptions, last_position, read_stream};
 use quorate_net::grpc::Status;
-use quorate_net::listener::{Body, BodyFault, RequestBody, TEXT, head_of, not_allowed, reply, whole};
+use quorate_net::listener::{Body, BodyError, RequestBody, TEXT, into_head_response, not_allowed, reply, read_full_body};
 use serde_json::Value;
 
 use super::CallContext;
@@ -58,7 +58,7 @@ enum AtomResource {
 /// An error in an AtomPub request.
 enum AtomError {
     Request(EventStoreError),
-    Body(BodyFault),
+    Body(BodyError),
     /// The content type is not supported for events.
     UnsupportedType,
     NotFound,
@@ -146,7 +146,7 @@ impl AtomError {
     fn response(self) -> Response<Body> {
         match self {
             Self::Request(error) => error_page(&error),
-            Self::Body(BodyFault::TooLong { bytes_max }) => {
+            Self::Body(BodyError::TooLong { bytes_max }) => {
                 let text = format!("the request is longer than {bytes_max} bytes\n");
                 reply(StatusCode::PAYLOAD_TOO_LARGE, TEXT, text)
             }
@@ -193,7 +193,7 @@ impl CallContext {
         put(headers, "vary", "Accept");
         // Browsers request XML, and would otherwise run scripts contained in an event.
         put(headers, "content-security-policy", "sandbox");
-        if is_head { head_of(response) } else { response }
+        if is_head { into_head_response(response) } else { response }
     }
 
     async fn atom_post(
@@ -219,8 +219,8 @@ impl CallContext {
         };
         self.authorize(&[Requirement::Stream(StreamPermission::Write, stream.clone())]).await?;
         let content_type = head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        let share = self.config.bodies.share();
-        let body = whole(body, self.config.append_bytes_max, &share).await.map_err(AtomError::Body)?;
+        let share = self.config.bodies.reservation();
+        let body = read_full_body(body, self.config.append_bytes_max, &share).await.map_err(AtomError::Body)?;
         let batch = request_body::events(self, &stream, content_type.unwrap_or_default(), body, kind, id)?;
         let events = batch.len() as u64;
         match self.append_to(&stream, expected, batch).await? {
@@ -497,7 +497,7 @@ fn wrong_expected_version(actual: i64) -> Response<Body> {
 /// Parses JSON. Returns `None` if it is invalid or would use too much memory.
 fn parse_json(data: &[u8]) -> Option<Value> {
     const TREE_BYTES_MAX: usize = 128 << 20;
-    (quorate_net::json::tree_bytes(data) <= TREE_BYTES_MAX).then(|| serde_json::from_slice(data).ok())?
+    (quorate_net::json::estimated_tree_bytes(data) <= TREE_BYTES_MAX).then(|| serde_json::from_slice(data).ok())?
 }
 
 /// Parses JSON, or returns the data as a string if that fails.

@@ -5,7 +5,7 @@ use ::http::request::Parts;
 use ::http::{Request, Response, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use quorate_eventstore_wire::eventstore::projections::statistics_resp::Details;
-use quorate_net::listener::{Body, RequestBody, TEXT, reply, whole};
+use quorate_net::listener::{Body, RequestBody, TEXT, reply, read_full_body};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -127,7 +127,7 @@ impl CallContext {
             }
             ("PUT", "config") => {
                 let config: Config =
-                    quorate_net::json::in_any_case(self.read_projection_body(&head, body).await?.as_bytes()).map_err(
+                    quorate_net::json::from_slice_case_insensitive(self.read_projection_body(&head, body).await?.as_bytes()).map_err(
                         |error| EventStoreError::invalid(format!("the body is not a valid JSON configuration: {error}")),
                     )?;
                 ProjectionChange::Update {
@@ -169,7 +169,7 @@ impl CallContext {
 
     async fn read_projection_body(&self, head: &Parts, body: RequestBody) -> Result<String, EventStoreError> {
         self.authorize(&OPERATOR_REQUIREMENTS).await?;
-        let body = whole(body, QUERY_BYTES_MAX, &self.config.bodies.share()).await;
+        let body = read_full_body(body, QUERY_BYTES_MAX, &self.config.bodies.reservation()).await;
         let body = body.map_err(|error| EventStoreError::invalid(error.to_string()))?;
         if parameter(head, "type").is_some_and(|kind| !kind.eq_ignore_ascii_case("js")) {
             return Err(EventStoreError::invalid("the projection type must be JS"));

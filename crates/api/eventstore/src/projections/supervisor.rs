@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_net::listener::Stopping;
+use quorate_net::listener::ShutdownSignal;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
@@ -34,7 +34,7 @@ impl Drop for ProjectionTask {
 
 impl EventStoreState {
     /// Starts the thread that supervises projections until the node stops.
-    pub(crate) fn run_projections(self: Arc<Self>, stopping: Stopping) {
+    pub(crate) fn run_projections(self: Arc<Self>, stopping: ShutdownSignal) {
         let Some(config) = self.config.projections.clone() else { return };
         let node = CallContext { shared: self, caller: Arc::default() }.as_node();
         let log_failure =
@@ -43,7 +43,7 @@ impl EventStoreState {
         let work = async move {
             tokio::select! {
                 () = supervise(node, config) => {}
-                () = stopping.begun() => {}
+                () = stopping.wait() => {}
             }
         };
         let thread = std::thread::Builder::new().name("quorate-project".to_owned()).spawn(move || {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_dns::{Record, Resolver};
 use quorate_http::Ask;
-use quorate_net::listener::{self, Faces, ListenError};
+use quorate_net::listener::{self, ApiSet, ListenError};
 use quorate_server::plan::Plan;
 use quorate_server::ports::listen_config;
 use quorate_server::tls;
@@ -124,7 +124,7 @@ pub(crate) async fn discover_cluster(settings: &Settings, seeds: &GossipSeeds, v
     let status_api = BootstrapApi::default();
     status_api.publish(status.clone());
     let (acceptor, connector) = (tls::client(validated)?, tls::peers(validated)?.connector);
-    let mut config = listen_config(validated, acceptor.as_ref(), &Faces::of(status_api.clone()));
+    let mut config = listen_config(validated, acceptor.as_ref(), &ApiSet::of(status_api.clone()));
     (config.net_threads, config.stop_timeout) = (1, Duration::ZERO);
     let serving = listener::serve(config)?;
     let resolver = Resolver::of_system();

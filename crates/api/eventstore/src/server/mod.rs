@@ -15,7 +15,7 @@ use std::time::Duration;
 use quorate_admin::backup::{self, BackupApi};
 use quorate_member::{InitialState, JoinConfig, RunningMember};
 use quorate_models::staged::COMMAND_BYTES_MAX;
-use quorate_net::listener::{ByOwnNames, Face, Faces, ListenPort, Spoken};
+use quorate_net::listener::{HostGuard, Api, ApiSet, ListenPort, ProtocolSlot};
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
 use quorate_server::plan::{ConfigError, Plan};
@@ -408,7 +408,7 @@ fn compose_blocking(
     let client_tls = tls::client(&validated).map_err(ConfigError::from)?;
     let peer_tls = tls::peers(&validated).map_err(ConfigError::from)?;
     let member = validated.member(peer_tls);
-    let apis = Faces::default();
+    let apis = ApiSet::default();
     let mut listen = listen_config(&validated, client_tls.as_ref(), &apis);
     let exporter = Exporter::of(&validated)?;
     let api_config = crate::Config {
@@ -416,15 +416,15 @@ fn compose_blocking(
         traces: exporter.as_ref().map(Exporter::traces),
         ..api_config
     };
-    let tcp_protocol = Spoken::default();
+    let tcp_protocol = ProtocolSlot::default();
     if let Some(addr) = tcp {
         let invalid_url = |reason| ConfigError::Url { setting: "ext-tcp-port", text: addr.clone(), reason };
         let listen_address = Url::parse(&format!("http://{addr}")).and_then(|url| url.place()).map_err(invalid_url)?;
-        let port = ListenPort::plain(listen_address, Faces::default());
-        listen.ports.push(ListenPort { spoken: Some(tcp_protocol.clone()), tls: client_tls.clone(), ..port });
+        let port = ListenPort::plain(listen_address, ApiSet::default());
+        listen.ports.push(ListenPort { raw_protocol: Some(tcp_protocol.clone()), tls: client_tls.clone(), ..port });
     }
     let api_binder =
-        Box::new(NodePorts { validated: validated.clone(), api_config, apis, tcp_protocol, local: Faces::default(), shared });
+        Box::new(NodePorts { validated: validated.clone(), api_config, apis, tcp_protocol, local: ApiSet::default(), shared });
     listen.local = api_binder.local.clone();
     Server::compose(Composition { plan, member, listen, shows, exporter, shared })
 }
@@ -433,11 +433,11 @@ fn compose_blocking(
 struct NodePorts {
     validated: Plan,
     api_config: crate::Config,
-    apis: Faces,
+    apis: ApiSet,
     /// The protocol served on the legacy TCP port.
-    tcp_protocol: Spoken,
+    tcp_protocol: ProtocolSlot,
     /// The APIs served to in-process clients.
-    local: Faces,
+    local: ApiSet,
     shared: SharedApis,
 }
 
@@ -449,9 +449,9 @@ impl Shows for NodePorts {
             BackupApi::new(handle.clone(), backup::Config { requires_auth: self.api_config.requires_auth, accepts_certificates: true });
         let api = Arc::new(EventStore::new(handle, self.api_config.clone()));
         self.tcp_protocol.replace(api.tcp());
-        let with_host_check = |api: Arc<dyn Face>| -> Arc<dyn Face> {
+        let with_host_check = |api: Arc<dyn Api>| -> Arc<dyn Api> {
             let names = self.validated.config.clients.web.hosts.clone();
-            if self.api_config.has_tls { api } else { Arc::new(ByOwnNames { face, names }) }
+            if self.api_config.has_tls { api } else { Arc::new(HostGuard { inner: api, names }) }
         };
         self.apis.replace(vec![with_host_check(Arc::new(backups)), with_host_check(api)]);
         Ok(())
@@ -473,8 +473,8 @@ pub fn port(
             projections: projections.clone(),
             ..crate::Config::default()
         };
-        let api: Arc<dyn Face> = Arc::new(EventStore::new(handle.clone(), config));
-        ByOwnNames { face, names: nodes.iter().map(|node| node.host.clone()).collect() }
+        let api: Arc<dyn Api> = Arc::new(EventStore::new(handle.clone(), config));
+        HostGuard { inner: api, names: nodes.iter().map(|node| node.host.clone()).collect() }
     })
 }
 

@@ -16,7 +16,7 @@ use quorate_models::streams::subscriptions::{
     self, PersistentSubscription, SubscriptionCommand, SubscriptionName, SubscriptionResult, InFlightEvent, DeliverySource, DeliveryOutcome, DeliveryPosition, IN_FLIGHT_MAX, NodeSession, Settlement,
 };
 use quorate_net::grpc::{self, Code};
-use quorate_net::listener::{Body, Outgoing, Stopping, outgoing};
+use quorate_net::listener::{Body, BodySender, ShutdownSignal, body_channel};
 
 use super::dispatch::Dispatcher;
 use super::{not_found, name, rejection_error, status};
@@ -88,18 +88,18 @@ impl CallContext {
         self,
         mut messages: RequestMessages,
         connection: &str,
-        stopping: Stopping,
+        stopping: ShutdownSignal,
     ) -> Response<Body> {
         let mut consumer = match self.connect_consumer(&mut messages, connection).await {
             Ok(consumer) => consumer,
             Err(error) => return error.response(),
         };
-        let (outgoing, body) = outgoing();
+        let (outgoing, body) = body_channel();
         tokio::spawn(async move {
             let result = tokio::select! {
                 result = self.serve_consumer(&mut consumer, &mut messages, &outgoing) => result,
-                () = stopping.begun() => Err(STOPPED.into()),
-                () = outgoing.gone() => Ok(()),
+                () = stopping.wait() => Err(STOPPED.into()),
+                () = outgoing.disconnected() => Ok(()),
             };
             outgoing.finish(result.map_or_else(|error| error.trailers(), |()| grpc::trailers_ok()));
             // Leave, so that in-flight events are redelivered immediately. If this fails, the consumer times
@@ -149,7 +149,7 @@ impl CallContext {
         &self,
         consumer: &mut ConnectedConsumer,
         messages: &mut RequestMessages,
-        outgoing: &Outgoing,
+        outgoing: &BodySender,
     ) -> Result<(), EventStoreError> {
         let subscription_id = format!("{}::{}", consumer.name.source, consumer.name.name);
         let confirmation = read_resp::SubscriptionConfirmation { subscription_id };
@@ -185,7 +185,7 @@ impl CallContext {
                     }
                 }
                 changed = visible.changed() => changed.map_err(|_| STOPPED)?,
-                true = outgoing.below(QUEUED_BYTES_MAX), if has_more => {}
+                true = outgoing.wait_until_below(QUEUED_BYTES_MAX), if has_more => {}
                 _ = tick.tick() => {}
             }
         }
@@ -193,7 +193,7 @@ impl CallContext {
 
     /// Sends the consumer's in-flight events that have not been sent yet. Returns true if more are waiting
     /// for the client to read the queued ones.
-    async fn deliver(&self, consumer: &mut ConnectedConsumer, outgoing: &Outgoing) -> Result<bool, EventStoreError> {
+    async fn deliver(&self, consumer: &mut ConnectedConsumer, outgoing: &BodySender) -> Result<bool, EventStoreError> {
         let (subscription, in_flight) = {
             let tables = self.handle.store().read();
             let subscription = subscriptions::get_subscription(&tables, consumer.subscription).ok_or_else(|| not_found(&consumer.name))?;

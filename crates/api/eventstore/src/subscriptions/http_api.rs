@@ -17,7 +17,7 @@ use quorate_models::streams::EventId;
 use quorate_models::streams::subscriptions::{
     self, Consumer, PersistentSubscription, SubscriptionCommand, SubscriptionName, SubscriptionResult, InFlightEvent, DeliveryOutcome, IN_FLIGHT_MAX, Settlement,
 };
-use quorate_net::listener::{Body, RequestBody, Stopping, TEXT, not_allowed, reply, whole};
+use quorate_net::listener::{Body, RequestBody, ShutdownSignal, TEXT, not_allowed, reply, read_full_body};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -116,7 +116,7 @@ impl HttpSettings {
         if body.trim_ascii().is_empty() {
             return Ok(Self::default());
         }
-        quorate_net::json::in_any_case(body).map_err(invalid)
+        quorate_net::json::from_slice_case_insensitive(body).map_err(invalid)
     }
 
     fn into_change_request(self, subscription: &SubscriptionName) -> tcp::ChangeGroup {
@@ -169,7 +169,7 @@ impl CallContext {
     pub(crate) async fn handle_subscriptions_request(
         &self,
         request: Request<RequestBody>,
-        stopping: &Stopping,
+        stopping: &ShutdownSignal,
     ) -> Result<Response<Body>, EventStoreError> {
         let parts = segments_after_first(request.uri().path());
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
@@ -248,7 +248,7 @@ impl CallContext {
     ) -> Result<Response<Body>, EventStoreError> {
         self.authorize(&MANAGE_REQUIREMENTS).await?;
         let (head, body) = request.into_parts();
-        let body = whole(body, SETTINGS_BYTES_MAX, &self.config.bodies.share()).await;
+        let body = read_full_body(body, SETTINGS_BYTES_MAX, &self.config.bodies.reservation()).await;
         let body = body.map_err(|error| EventStoreError::invalid(error.to_string()))?;
         let options = settings::options_from_tcp(HttpSettings::parse(&body)?.into_change_request(&subscription));
         let status = if head.method == Method::PUT {
@@ -270,7 +270,7 @@ impl CallContext {
         &self,
         name: &SubscriptionName,
         count: usize,
-        stopping: &Stopping,
+        stopping: &ShutdownSignal,
     ) -> Result<Vec<read_resp::ReadEvent>, EventStoreError> {
         self.authorize(&[Requirement::Stream(StreamPermission::Read, name.source.clone())]).await?;
         let _guard = self.http_consumers.0.lock().await;
@@ -309,7 +309,7 @@ impl CallContext {
         &self,
         name: &SubscriptionName,
         subscription: u64,
-        stopping: &Stopping,
+        stopping: &ShutdownSignal,
     ) -> Result<u64, EventStoreError> {
         let session = self.renewal.session();
         let consumers = subscriptions::consumers(&self.handle.store().read(), subscription);
@@ -326,7 +326,7 @@ impl CallContext {
     }
 
     /// Renews the node's session for as long as the HTTP consumer has events in flight.
-    async fn keep_http_consumer_alive(self, subscription: u64, consumer: u64, stopping: Stopping) {
+    async fn keep_http_consumer_alive(self, subscription: u64, consumer: u64, stopping: ShutdownSignal) {
         let leave = || self.propose_as_node(SubscriptionCommand::Leave { consumers: vec![(subscription, consumer)] });
         let in_flight_count = || {
             let row = subscriptions::consumer(&self.handle.store().read(), subscription, consumer);
@@ -336,7 +336,7 @@ impl CallContext {
         loop {
             tokio::select! {
                 () = tokio::time::sleep(RENEW_INTERVAL / 4) => {}
-                () = stopping.begun() => {
+                () = stopping.wait() => {
                     // Leave, so that in-flight events are redelivered immediately. If this fails, the
                     // consumer times out.
                     drop(leave().await);

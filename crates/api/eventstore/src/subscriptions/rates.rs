@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_models::streams::subscriptions;
-use quorate_net::listener::Stopping;
+use quorate_net::listener::ShutdownSignal;
 use quorate_store::Tables;
 
 use crate::EventStoreState;
@@ -61,7 +61,7 @@ fn settled(tables: &Tables) -> HashMap<u64, u64> {
 
 impl EventStoreState {
     /// Takes samples until the node stops.
-    pub(crate) async fn measure_rates(self: Arc<Self>, stopping: Stopping) {
+    pub(crate) async fn measure_rates(self: Arc<Self>, stopping: ShutdownSignal) {
         let sampling = async {
             self.handle.wait_for_replay().await;
             while self.handle.status().failed.is_none() {
@@ -72,7 +72,7 @@ impl EventStoreState {
         };
         tokio::select! {
             () = sampling => {}
-            () = stopping.begun() => {}
+            () = stopping.wait() => {}
         }
     }
 }

@@ -26,7 +26,7 @@ use quorate_eventstore_wire::eventstore::tcp::{
 };
 use quorate_models::streams::ExpectedState;
 use quorate_net::grpc::{Code, Status};
-use quorate_net::listener::{Connection, Protocol, ServingConnection, Share, Stopping};
+use quorate_net::listener::{Connection, Protocol, ServingConnection, BodyReservation, ShutdownSignal};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
@@ -109,7 +109,7 @@ mod command {
 pub(super) struct TcpProtocol(pub Arc<EventStoreState>);
 
 impl Protocol for TcpProtocol {
-    fn serve(&self, connection: Box<dyn Connection>, stopping: Stopping) -> ServingConnection {
+    fn serve(&self, connection: Box<dyn Connection>, stopping: ShutdownSignal) -> ServingConnection {
         let shared = Arc::clone(&self.0);
         Box::pin(async move {
             let (out, responses) = mpsc::channel(QUEUED_RESPONSES_MAX);
@@ -137,13 +137,13 @@ struct TcpTransaction {
     expected: ExpectedState,
     batch: AppendBatch,
     /// The reservations for these events in the memory budget that all clients share.
-    shares: Vec<Share>,
+    shares: Vec<BodyReservation>,
 }
 
 /// The state of one client connection.
 struct TcpSession {
     shared: Arc<EventStoreState>,
-    stopping: Stopping,
+    stopping: ShutdownSignal,
     out: mpsc::Sender<Bytes>,
     /// The subscriptions, by the correlation ID of the package that started them.
     subscriptions: Mutex<HashMap<CorrelationId, TcpSubscription>>,
@@ -188,7 +188,7 @@ impl TcpSession {
         };
         let reading = async {
             let bytes_max = self.shared.config.append_bytes_max.saturating_add(PACKAGE_OVERHEAD_BYTES);
-            let share = self.shared.config.bodies.share();
+            let share = self.shared.config.bodies.reservation();
             let (mut buffer, mut jobs) = (BytesMut::new(), FuturesUnordered::new());
             // The total size of the packages that are being handled.
             let mut in_flight_bytes = 0;
@@ -225,7 +225,7 @@ impl TcpSession {
         tokio::select! {
             result = writing => result,
             result = reading => result,
-            () = self.stopping.begun() => Ok(()),
+            () = self.stopping.wait() => Ok(()),
         }
     }
 
@@ -262,10 +262,10 @@ impl TcpSession {
             _ => {}
         }
         let mut span =
-            self.shared.config.traces.as_ref().and_then(|traces| traces.begin(&http::HeaderMap::new()));
+            self.shared.config.traces.as_ref().and_then(|traces| traces.start_span(&http::HeaderMap::new()));
         if let Some(span) = &mut span {
             span.set_text("quorate.api", "eventstore");
-            span.calls("eventstore_tcp", "tcp", command::name(command));
+            span.set_rpc("eventstore_tcp", "tcp", command::name(command));
         }
         if let Err(error) = self.execute(Package { command, id, login, body }).await {
             if let Some(span) = &mut span {
@@ -469,7 +469,7 @@ impl TcpSession {
                 self.send(command + 1, id, &completed).await;
             }
             command::TRANSACTION_WRITE => {
-                let share = self.shared.config.bodies.share();
+                let share = self.shared.config.bodies.reservation();
                 share.grow_to(body.len()).await.map_err(Status::from)?;
                 let request: tcp::TransactionWrite = read(body)?;
                 let transaction_id = request.transaction_id;

@@ -18,7 +18,7 @@ use quorate_eventstore_wire::eventstore::tcp::{
 use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier};
 use quorate_models::streams::subscriptions::SubscriptionName;
 use quorate_models::streams::{last_position, stream};
-use quorate_net::grpc::{self, Code, Messages};
+use quorate_net::grpc::{self, Code, MessageReader};
 use quorate_net::listener::{Body, RequestBody};
 use tokio::sync::{mpsc, oneshot};
 
@@ -105,7 +105,7 @@ impl TcpSession {
         self.lock_subscriptions().insert(*id, TcpSubscription { requests, _cancel: cancel });
         let config = &self.shared.config;
         let messages =
-            Messages::new(RequestBody::Handed(receiver), config.append_bytes_max, config.bodies.share());
+            MessageReader::new(RequestBody::InProcess(receiver), config.append_bytes_max, config.bodies.reservation());
         (messages, cancelled)
     }
 
@@ -132,7 +132,7 @@ impl TcpSession {
         }
         let config = &self.shared.config;
         let bytes_max = config.append_bytes_max.saturating_mul(2);
-        let mut responses = Messages::new(response.into_body(), bytes_max, config.bodies.share());
+        let mut responses = MessageReader::new(response.into_body(), bytes_max, config.bodies.reservation());
         let forwarding = async {
             while let Ok(Some(response)) = responses.next().await {
                 let Some(package) = to_package(grpc::decode(response)?) else { continue };

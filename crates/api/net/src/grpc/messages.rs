@@ -1,4 +1,4 @@
-//! Messages behind five bytes each.
+//! Length-prefixed gRPC messages.
 
 use std::time::Duration;
 
@@ -9,14 +9,15 @@ use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 use super::{Code, Status};
-use crate::listener::Share;
+use crate::listener::BodyReservation;
 
-/// What stands before each message: a flag and its length.
+/// The size of a message's prefix: a compression flag and the length.
 pub const PREFIX_BYTES: usize = 5;
-/// Of a message, each element of its lists counted: two bytes of one may be hundreds once they are decoded.
+/// The maximum number of fields in a message, counting each element of a repeated field. Two encoded bytes
+/// can take hundreds of bytes once decoded.
 const FIELDS_MAX: usize = 1 << 17;
 
-/// A message behind its prefix.
+/// Encodes a message with its prefix.
 #[must_use]
 pub fn framed(message: &impl Message) -> Bytes {
     let len = message.encoded_len();
@@ -26,7 +27,7 @@ pub fn framed(message: &impl Message) -> Bytes {
     out.into()
 }
 
-/// The prefix of a message of `len` bytes.
+/// Writes the prefix of a message of `len` bytes.
 pub fn put_prefix(out: &mut impl BufMut, len: usize) {
     out.put_u8(0);
     out.put_u32(u32::try_from(len).unwrap_or(u32::MAX));
@@ -42,51 +43,52 @@ pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
         .map_err(|error| Status::with(Code::Internal, format!("grpc: error unmarshalling request: {error}")))
 }
 
-/// What can't be read has not: the decoder says what is wrong with it.
+/// Returns whether a message exceeds [`FIELDS_MAX`]. A malformed message returns `false`, so that the decoder
+/// reports the error.
 fn has_too_many_fields(mut message: &[u8]) -> bool {
-    // A field takes two bytes at least.
+    // A field takes at least two bytes.
     let is_long = message.len() > 2 * FIELDS_MAX;
-    let mut pass_over = || {
-        let (tag, kind) = decode_key(&mut message)?;
-        skip_field(kind, tag, &mut message, DecodeContext::default())
+    let mut skip_next = || {
+        let (tag, wire_type) = decode_key(&mut message)?;
+        skip_field(wire_type, tag, &mut message, DecodeContext::default())
     };
-    is_long && (0..=FIELDS_MAX).all(|_| pass_over().is_ok())
+    is_long && (0..=FIELDS_MAX).all(|_| skip_next().is_ok())
 }
 
-/// The messages of a request, one after the other.
-pub struct Messages<B> {
+/// Reads the messages of a request body one by one.
+pub struct MessageReader<B> {
     body: B,
     message_bytes_max: usize,
-    /// A piece that came alone: messages are slices of it.
-    piece: Bytes,
-    /// What did not come whole.
-    parts: BytesMut,
-    /// The memory that a message takes until it is whole.
-    share: Share,
+    /// A chunk that arrived while nothing was buffered. Messages are sliced from it without copying.
+    chunk: Bytes,
+    /// The buffer for a message that spans several chunks.
+    buffer: BytesMut,
+    /// The memory budget share of an incomplete message.
+    share: BodyReservation,
 }
 
-impl<B> Messages<B>
+impl<B> MessageReader<B>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: std::fmt::Display,
 {
-    pub fn new(body: B, message_bytes_max: usize, share: Share) -> Self {
-        Self { body, message_bytes_max, piece: Bytes::new(), parts: BytesMut::new(), share }
+    pub fn new(body: B, message_bytes_max: usize, share: BodyReservation) -> Self {
+        Self { body, message_bytes_max, chunk: Bytes::new(), buffer: BytesMut::new(), share }
     }
 
-    /// The next message; `None`: the client sends no more. May be given up and asked again.
+    /// Returns the next message, or `None` when the client has finished sending. It is cancellation-safe.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(message) = self.take()? {
-                self.share.give_back();
+            if let Some(message) = self.try_parse_message()? {
+                self.share.release();
                 return Ok(Some(message));
             }
-            self.share.grow_to(self.piece.len() + self.parts.len()).await?;
+            self.share.grow_to(self.chunk.len() + self.buffer.len()).await?;
             match self.body.frame().await {
-                None if self.piece.is_empty() && self.parts.is_empty() => return Ok(None),
+                None if self.chunk.is_empty() && self.buffer.is_empty() => return Ok(None),
                 None => return Err(Status::new(Code::Internal, "unexpected EOF")),
                 Some(Err(error)) => {
-                    return Err(Status::with(Code::Canceled, format!("the request broke off: {error}")));
+                    return Err(Status::with(Code::Canceled, format!("the request was interrupted: {error}")));
                 }
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
@@ -97,49 +99,49 @@ where
         }
     }
 
-    /// The only message of a unary call.
-    pub async fn only(&mut self) -> Result<Bytes, Status> {
+    /// Returns the single message of a unary call.
+    pub async fn single_message(&mut self) -> Result<Bytes, Status> {
         let message = self.next().await?;
         message.ok_or(Status::new(Code::Internal, "cardinality violation: no request message was sent"))
     }
 
-    /// The same, if it comes within `time`.
-    pub async fn only_within(&mut self, time: Duration) -> Result<Bytes, Status> {
-        let late = Status::new(Code::DeadlineExceeded, "the request did not come whole in time");
-        let mut only = std::pin::pin!(self.only());
-        // A request that came whole with its headers costs no timer.
+    /// Returns the single message of a unary call, if it arrives within `timeout`.
+    pub async fn single_message_within(&mut self, timeout: Duration) -> Result<Bytes, Status> {
+        let timed_out = Status::new(Code::DeadlineExceeded, "timed out reading the request");
+        let mut single_message = std::pin::pin!(self.single_message());
+        // Poll once first, so that a request that arrived together with its headers needs no timer.
         tokio::select! {
             biased;
-            message = &mut only => message,
-            () = std::future::ready(()) => tokio::time::timeout(time, only).await.map_err(|_| late)?,
+            message = &mut single_message => message,
+            () = std::future::ready(()) => tokio::time::timeout(timeout, single_message).await.map_err(|_| timed_out)?,
         }
     }
 
-    /// Throws away what the client still sends, until its end or for `time`.
-    pub async fn discard(mut self, time: Duration) {
-        drop((self.piece, self.parts, self.share));
+    /// Discards the rest of the request, until it ends or `timeout` expires.
+    pub async fn discard(mut self, timeout: Duration) {
+        drop((self.chunk, self.buffer, self.share));
         let rest = async { while let Some(Ok(_)) = self.body.frame().await {} };
-        let _ = tokio::time::timeout(time, rest).await;
+        let _ = tokio::time::timeout(timeout, rest).await;
     }
 
     fn add(&mut self, data: Bytes) {
-        if self.piece.is_empty() && self.parts.is_empty() {
-            self.piece = data;
+        if self.chunk.is_empty() && self.buffer.is_empty() {
+            self.chunk = data;
             return;
         }
-        if !self.piece.is_empty() {
-            self.parts.extend_from_slice(&self.piece);
-            self.piece = Bytes::new();
+        if !self.chunk.is_empty() {
+            self.buffer.extend_from_slice(&self.chunk);
+            self.chunk = Bytes::new();
         }
-        self.parts.extend_from_slice(&data);
+        self.buffer.extend_from_slice(&data);
     }
 
-    fn take(&mut self) -> Result<Option<Bytes>, Status> {
-        let have: &[u8] = if self.parts.is_empty() { &self.piece } else { &self.parts };
-        if have.len() < PREFIX_BYTES {
+    fn try_parse_message(&mut self) -> Result<Option<Bytes>, Status> {
+        let available: &[u8] = if self.buffer.is_empty() { &self.chunk } else { &self.buffer };
+        if available.len() < PREFIX_BYTES {
             return Ok(None);
         }
-        match have[0] {
+        match available[0] {
             0 => {}
             1 => {
                 return Err(Status::new(
@@ -154,7 +156,7 @@ where
                 ));
             }
         }
-        let len = u32::from_be_bytes([have[1], have[2], have[3], have[4]]) as usize;
+        let len = u32::from_be_bytes([available[1], available[2], available[3], available[4]]) as usize;
         if len > self.message_bytes_max {
             let max = self.message_bytes_max;
             return Err(Status::with(
@@ -162,15 +164,15 @@ where
                 format!("grpc: received message larger than max ({len} vs. {max})"),
             ));
         }
-        if have.len() - PREFIX_BYTES < len {
+        if available.len() - PREFIX_BYTES < len {
             return Ok(None);
         }
-        if self.parts.is_empty() {
-            self.piece.advance(PREFIX_BYTES);
-            return Ok(Some(self.piece.split_to(len)));
+        if self.buffer.is_empty() {
+            self.chunk.advance(PREFIX_BYTES);
+            return Ok(Some(self.chunk.split_to(len)));
         }
-        self.parts.advance(PREFIX_BYTES);
-        Ok(Some(self.parts.split_to(len).freeze()))
+        self.buffer.advance(PREFIX_BYTES);
+        Ok(Some(self.buffer.split_to(len).freeze()))
     }
 }
 
@@ -186,50 +188,50 @@ mod tests {
     const MAX: usize = 100;
 
     #[test]
-    fn a_message_of_very_many_empty_parts_is_not_decoded() {
+    fn message_with_too_many_fields_is_rejected() {
         use quorate_eventstore_wire::eventstore::streams::BatchAppendReq;
-        let of = |events| {
+        let encoded = |events| {
             framed(&BatchAppendReq {
                 proposed_messages: vec![Default::default(); events],
                 ..Default::default()
             })
         };
         let decoded = |events| {
-            decode::<BatchAppendReq>(of(events).slice(PREFIX_BYTES..)).map(drop).map_err(|status| status.code)
+            decode::<BatchAppendReq>(encoded(events).slice(PREFIX_BYTES..)).map(drop).map_err(|status| status.code)
         };
         assert_eq!((decoded(FIELDS_MAX), decoded(FIELDS_MAX + 1)), (Ok(()), Err(Code::ResourceExhausted)));
     }
 
     fn block_on<F: Future>(future: F) -> F::Output {
-        tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(future)
+        tokio::runtime::Builder::new_current_thread().build().expect("a runtime can be built").block_on(future)
     }
 
-    fn in_pieces(
+    fn in_chunks(
         bytes: &[u8],
-        piece: usize,
+        chunk: usize,
     ) -> impl HttpBody<Data = Bytes, Error = Infallible> + Unpin + use<> {
         let frames: Vec<_> = bytes
-            .chunks(piece)
-            .map(|piece| Ok::<_, Infallible>(http_body::Frame::data(Bytes::copy_from_slice(piece))))
+            .chunks(chunk)
+            .map(|chunk| Ok::<_, Infallible>(http_body::Frame::data(Bytes::copy_from_slice(chunk))))
             .collect();
         StreamBody::new(tokio_stream::iter(frames))
     }
 
     #[test]
-    fn messages_come_whole_however_they_are_cut() {
+    fn messages_are_reassembled_from_any_chunk_size() {
         let sent = [b"first".as_slice(), b"", b"third message"];
         let mut bytes = BytesMut::new();
         for message in sent {
             put_prefix(&mut bytes, message.len());
             bytes.extend_from_slice(message);
         }
-        for piece in 1..bytes.len() {
-            let mut messages = Messages::new(in_pieces(&bytes, piece), MAX, BodyBudget::default().share());
+        for chunk in 1..bytes.len() {
+            let mut messages = MessageReader::new(in_chunks(&bytes, chunk), MAX, BodyBudget::default().reservation());
             for message in sent {
                 assert_eq!(
                     block_on(messages.next()),
                     Ok(Some(Bytes::copy_from_slice(message))),
-                    "pieces of {piece}"
+                    "chunks of {chunk}"
                 );
             }
             assert_eq!(block_on(messages.next()), Ok(None));
@@ -237,11 +239,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_whole_message_is_refused() {
+    fn incomplete_or_malformed_messages_are_rejected() {
         let code = |bytes: &'static [u8]| {
             let mut messages =
-                Messages::new(Full::new(Bytes::from_static(bytes)), MAX, BodyBudget::default().share());
-            block_on(messages.only()).expect_err("hostile").code
+                MessageReader::new(Full::new(Bytes::from_static(bytes)), MAX, BodyBudget::default().reservation());
+            block_on(messages.single_message()).expect_err("hostile").code
         };
         assert_eq!(code(b""), Code::Internal, "nothing");
         assert_eq!(code(b"\0\0\0"), Code::Internal, "half a prefix");

@@ -1,4 +1,4 @@
-//! What the headers of a call say of it.
+//! Parses the gRPC metadata in a call's headers.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::{Code, Status};
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
-/// Refuses messages in an encoding that is not ours.
+/// Rejects compressed messages, which are not supported.
 pub fn check_encoding(headers: &HeaderMap) -> Result<(), Status> {
     match headers.get(GRPC_ENCODING).map(HeaderValue::as_bytes) {
         None | Some(b"identity" | b"") => Ok(()),
@@ -23,15 +23,15 @@ pub fn check_encoding(headers: &HeaderMap) -> Result<(), Status> {
     }
 }
 
-/// The time that the client gives the call. `None`: no bound.
+/// Returns the call's `grpc-timeout`, or `None` if it has none.
 pub fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(text) = headers.get(GRPC_TIMEOUT) else { return Ok(None) };
     let malformed = || Status::new(Code::Internal, "malformed grpc-timeout");
     let text = text.to_str().map_err(|_| malformed())?;
-    let Some((digits, unit)) = text.len().checked_sub(1).and_then(|at| text.split_at_checked(at)) else {
+    let Some((digits, unit)) = text.len().checked_sub(1).and_then(|index| text.split_at_checked(index)) else {
         return Err(malformed());
     };
-    // At most eight digits, says the protocol.
+    // The protocol allows at most eight digits.
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
         return Err(malformed());
     }

@@ -1,7 +1,9 @@
-//! gRPC, for faces whose clients speak it: messages behind five bytes each, a status at the end.
+//! gRPC framing for the APIs that use it: each message has a five-byte prefix, and a call ends with a status.
 //!
-//! Invariants: memory grows with the bytes that arrived, never with a length that a client claims; what is not a whole
-//! message is refused with a status.
+//! Invariants:
+//!
+//! - Memory use grows with the bytes received, never with a length that a client claims.
+//! - An incomplete or malformed message is rejected with a status.
 
 mod messages;
 mod metadata;
@@ -11,7 +13,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
 
-pub use self::messages::{Messages, PREFIX_BYTES, decode, framed, put_prefix};
+pub use self::messages::{MessageReader, PREFIX_BYTES, decode, framed, put_prefix};
 pub use self::metadata::{check_encoding, timeout};
 pub use self::status::{Code, Status, status_of, trailers, trailers_ok};
 pub use crate::listener::is_grpc;
@@ -19,7 +21,7 @@ use crate::listener::{Body, TEXT, reply};
 
 const GRPC_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
-/// An answer with this body, whose status is in its trailers.
+/// Returns a gRPC response with `body`, which must end with the status in its trailers.
 #[must_use]
 pub fn response(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
@@ -27,13 +29,13 @@ pub fn response(body: Body) -> Response<Body> {
     response
 }
 
-/// An answer of one framed message.
+/// Returns a successful response with one framed message.
 #[must_use]
-pub fn response_whole(framed: Bytes) -> Response<Body> {
-    response(Body::Whole { data: Some(framed), trailer: Some(&status::WENT_WELL) })
+pub fn unary_response(framed: Bytes) -> Response<Body> {
+    response(Body::Full { data: Some(framed), trailer: Some(&status::OK_TRAILER) })
 }
 
-/// An answer that has nothing but a status.
+/// Returns a response that has only a status.
 #[must_use]
 pub fn response_status(status: &Status) -> Response<Body> {
     let mut response = response(Body::empty());
@@ -41,10 +43,10 @@ pub fn response_status(status: &Status) -> Response<Body> {
     response
 }
 
-/// What a request that is not gRPC gets on a gRPC path.
+/// Returns the response to a non-gRPC request on a gRPC path.
 #[must_use]
 pub fn response_not_grpc() -> Response<Body> {
-    reply(StatusCode::UNSUPPORTED_MEDIA_TYPE, TEXT, "this path speaks gRPC\n")
+    reply(StatusCode::UNSUPPORTED_MEDIA_TYPE, TEXT, "this path requires gRPC\n")
 }
 
 #[cfg(test)]
@@ -54,10 +56,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_grpc_is_taken_for_grpc() {
-        let with = |kind: &'static str| {
+    fn only_grpc_content_types_are_recognized() {
+        let with = |content_type: &'static str| {
             let mut headers = HeaderMap::new();
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
             is_grpc(&headers)
         };
         assert!(with("application/grpc") && with("application/grpc+proto") && with("application/grpc; a=b"));

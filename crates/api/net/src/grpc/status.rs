@@ -1,22 +1,22 @@
-//! How a call ended: gRPC's codes, and the trailers that carry them.
+//! gRPC status codes, and the trailers that carry them.
 
 use std::borrow::Cow;
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 
-use crate::listener::BodyFault;
+use crate::listener::BodyError;
 
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
-/// What is escaped in a message, beside all that is not ASCII.
+/// The ASCII characters that are percent-encoded in a status message. Non-ASCII bytes always are.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
-/// What stands behind the answer of a call that went well.
-pub(super) static WENT_WELL: (HeaderName, HeaderValue) = (GRPC_STATUS, HeaderValue::from_static("0"));
+/// The trailer of a successful call.
+pub(super) static OK_TRAILER: (HeaderName, HeaderValue) = (GRPC_STATUS, HeaderValue::from_static("0"));
 
 macro_rules! codes {
     ($($code:ident = $number:literal $name:literal,)*) => {
-        /// gRPC's codes.
+        /// A gRPC status code.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(u8)]
         pub enum Code {
@@ -31,7 +31,7 @@ macro_rules! codes {
                 }
             }
 
-            /// The name that servers in Go give it, in metrics and logs.
+            /// Returns the name that Go servers use for the code in metrics and logs.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -62,7 +62,7 @@ codes! {
     Unauthenticated = 16 "Unauthenticated",
 }
 
-/// How a call ended, other than well.
+/// The status of a failed call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub code: Code,
@@ -81,17 +81,17 @@ impl Status {
     }
 }
 
-impl From<BodyFault> for Status {
-    fn from(fault: BodyFault) -> Self {
-        let code = match fault {
-            BodyFault::Broken(_) => Code::Canceled,
-            BodyFault::TooLong { .. } | BodyFault::NoRoom { .. } => Code::ResourceExhausted,
+impl From<BodyError> for Status {
+    fn from(error: BodyError) -> Self {
+        let code = match error {
+            BodyError::Incomplete(_) => Code::Canceled,
+            BodyError::TooLong { .. } | BodyError::OverBudget { .. } => Code::ResourceExhausted,
         };
-        Self::with(code, format!("grpc: {fault}"))
+        Self::with(code, format!("grpc: {error}"))
     }
 }
 
-/// How a call ended, where these headers or trailers say so.
+/// Returns a call's result, if these headers or trailers contain its status.
 #[must_use]
 pub fn status_of(headers: &HeaderMap) -> Option<Result<(), Status>> {
     let code = headers.get(GRPC_STATUS)?.to_str().ok()?.parse().ok().and_then(Code::from_number);
@@ -103,15 +103,15 @@ pub fn status_of(headers: &HeaderMap) -> Option<Result<(), Status>> {
     })
 }
 
-/// The trailers of a call that went well.
+/// Returns the trailers of a successful call.
 #[must_use]
 pub fn trailers_ok() -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(1);
-    trailers.insert(GRPC_STATUS, WENT_WELL.1.clone());
+    trailers.insert(GRPC_STATUS, OK_TRAILER.1.clone());
     trailers
 }
 
-/// The trailers of a call that failed.
+/// Returns the trailers of a failed call.
 #[must_use]
 pub fn trailers(status: &Status) -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(2);

@@ -1,6 +1,7 @@
-//! What goes back to a client: nothing, one piece, or a queue of pieces that a task fills.
+//! Response bodies: empty, a single buffer, or a queue of chunks that a task fills.
 //!
-//! Invariant: a queue's bytes are counted until the connection takes them, so that who fills it can stop at a bound.
+//! Invariant: a queue counts its bytes until the connection consumes them, so that the producer can apply
+//! backpressure.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -12,93 +13,96 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::{Frame, SizeHint};
 use tokio::sync::Notify;
 
-use crate::traces::Open;
+use crate::traces::ActiveSpan;
 
-/// An answer broke off: the stream is reset, so that the client does not take the part for the whole.
+/// The error of an aborted response. The stream is reset, so that the client does not mistake a partial
+/// response for a complete one.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("the answer broke off: {0}")]
-pub struct BodyBroken(pub String);
+#[error("the response was aborted: {0}")]
+pub struct BodyAborted(pub String);
 
-/// The body of an answer.
+/// The body of a response.
 pub enum Body {
-    /// One piece, and perhaps one header behind it, which costs no map.
-    Whole {
+    /// A single buffer and an optional static trailer, which avoids allocating a header map.
+    Full {
         data: Option<Bytes>,
         trailer: Option<&'static (HeaderName, HeaderValue)>,
     },
-    Queue(Arc<Queue>),
+    Streamed(Arc<ChunkQueue>),
 }
 
 impl Body {
     #[must_use]
     pub fn empty() -> Self {
-        Self::Whole { data: None, trailer: None }
+        Self::Full { data: None, trailer: None }
     }
 
     #[must_use]
-    pub fn whole(data: Bytes) -> Self {
-        Self::Whole { data: Some(data), trailer: None }
+    pub fn full(data: Bytes) -> Self {
+        Self::Full { data: Some(data), trailer: None }
     }
 }
 
+/// The chunks of a streamed response, shared between its producer and the connection.
 #[derive(Default)]
-pub struct Queue {
-    state: Mutex<State>,
-    /// The connection took something, or went away.
-    taken: Notify,
-    /// It went away. Apart from `taken`, so that who only waits for this is not woken by each piece.
-    gone: Notify,
+pub struct ChunkQueue {
+    state: Mutex<QueueState>,
+    /// Notified when the connection consumes a chunk or closes.
+    consumed: Notify,
+    /// Notified when the connection closes. It is separate from `consumed`, so that a task that waits only
+    /// for this is not woken by every chunk.
+    closed: Notify,
 }
 
 #[derive(Default)]
-struct State {
-    pieces: VecDeque<Bytes>,
+struct QueueState {
+    chunks: VecDeque<Bytes>,
     bytes: usize,
-    end: Option<End>,
+    end: Option<BodyEnd>,
     reader: Option<Waker>,
-    /// The connection is gone.
+    /// Whether the connection has dropped the body.
     dropped: bool,
-    span: Option<Box<Open>>,
+    span: Option<Box<ActiveSpan>>,
 }
 
-enum End {
+enum BodyEnd {
     Trailers(HeaderMap),
-    Broken(BodyBroken),
-    Nothing,
+    Aborted(BodyAborted),
+    Complete,
 }
 
-impl Queue {
-    /// The span ends when the connection is done with the answer.
-    pub(super) fn keep(&self, span: Box<Open>) {
+impl ChunkQueue {
+    /// Attaches a span that ends when the connection is done with the response.
+    pub(super) fn attach_span(&self, span: Box<ActiveSpan>) {
         self.lock().span = Some(span);
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, QueueState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The filling end of a queue. Dropped without an end, the answer breaks off.
-pub struct Outgoing {
-    queue: Arc<Queue>,
+/// The producer's end of a streamed body. If it is dropped before the body is ended, the response is aborted.
+pub struct BodySender {
+    queue: Arc<ChunkQueue>,
 }
 
-/// A queue that a task fills, and the body that a connection drains.
+/// Creates a streamed body. A task fills it through the sender, and the connection drains it.
 #[must_use]
-pub fn outgoing() -> (Outgoing, Body) {
-    let queue = Arc::new(Queue::default());
-    (Outgoing { queue: Arc::clone(&queue) }, Body::Queue(queue))
+pub fn body_channel() -> (BodySender, Body) {
+    let queue = Arc::new(ChunkQueue::default());
+    (BodySender { queue: Arc::clone(&queue) }, Body::Streamed(queue))
 }
 
-impl Outgoing {
-    /// Adds a piece. False: the client is gone.
-    pub fn push(&self, piece: Bytes) -> bool {
+impl BodySender {
+    /// Appends a chunk. Returns `false` if the client has disconnected or the body has ended.
+    pub fn push(&self, chunk: Bytes) -> bool {
         let mut state = self.queue.lock();
         if state.dropped || state.end.is_some() {
             return false;
         }
-        state.bytes += piece.len();
-        state.pieces.push_back(piece);
+        state.bytes += chunk.len();
+        state.chunks.push_back(chunk);
         let waker = state.reader.take();
         drop(state);
         if let Some(waker) = waker {
@@ -107,23 +111,23 @@ impl Outgoing {
         true
     }
 
-    /// Bytes that wait for the connection.
+    /// Returns the number of bytes that the connection has not consumed yet.
     #[must_use]
     pub fn queued_bytes(&self) -> usize {
         self.queue.lock().bytes
     }
 
     #[must_use]
-    pub fn is_gone(&self) -> bool {
+    pub fn is_disconnected(&self) -> bool {
         self.queue.lock().dropped
     }
 
-    /// Waits until fewer than `bytes` wait. False: the client is gone.
-    pub async fn below(&self, bytes: usize) -> bool {
+    /// Waits until fewer than `bytes` bytes are queued. Returns `false` if the client has disconnected.
+    pub async fn wait_until_below(&self, bytes: usize) -> bool {
         loop {
-            let taken = self.queue.taken.notified();
-            tokio::pin!(taken);
-            // Registered before the look, so that nothing is missed in between.
+            let consumed = self.queue.consumed.notified();
+            tokio::pin!(consumed);
+            // Register before checking the state, so that no notification is missed in between.
             taken.as_mut().enable();
             {
                 let state = self.queue.lock();
@@ -138,35 +142,35 @@ impl Outgoing {
         }
     }
 
-    /// Waits until the client is gone.
-    pub async fn gone(&self) {
+    /// Waits until the client disconnects.
+    pub async fn disconnected(&self) {
         loop {
-            let gone = self.queue.gone.notified();
-            tokio::pin!(gone);
+            let disconnected = self.queue.closed.notified();
+            tokio::pin!(disconnected);
             gone.as_mut().enable();
-            if self.is_gone() {
+            if self.is_disconnected() {
                 return;
             }
             gone.await;
         }
     }
 
-    /// Ends the answer with these trailers.
+    /// Ends the response with `trailers`.
     pub fn finish(&self, trailers: HeaderMap) {
-        self.end(End::Trailers(trailers));
+        self.end(BodyEnd::Trailers(trailers));
     }
 
-    /// Ends the answer.
+    /// Ends the response without trailers.
     pub fn close(&self) {
-        self.end(End::Nothing);
+        self.end(BodyEnd::Complete);
     }
 
-    /// Breaks the answer off.
-    pub fn break_off(&self, reason: String) {
-        self.end(End::Broken(BodyBroken(reason)));
+    /// Aborts the response.
+    pub fn abort(&self, reason: String) {
+        self.end(BodyEnd::Aborted(BodyAborted(reason)));
     }
 
-    fn end(&self, end: End) {
+    fn end(&self, end: BodyEnd) {
         let mut state = self.queue.lock();
         if state.end.is_some() {
             return;
@@ -180,37 +184,37 @@ impl Outgoing {
     }
 }
 
-impl Drop for Outgoing {
+impl Drop for BodySender {
     fn drop(&mut self) {
-        self.end(End::Broken(BodyBroken("its task ended".to_owned())));
+        self.end(BodyEnd::Aborted(BodyAborted("its task exited".to_owned())));
     }
 }
 
 impl Drop for Body {
     fn drop(&mut self) {
-        if let Self::Queue(queue) = self {
+        if let Self::Streamed(queue) = self {
             let mut state = queue.lock();
             state.dropped = true;
             state.span = None;
-            state.pieces.clear();
+            state.chunks.clear();
             state.bytes = 0;
             drop(state);
-            queue.taken.notify_waiters();
-            queue.gone.notify_waiters();
+            queue.consumed.notify_waiters();
+            queue.closed.notify_waiters();
         }
     }
 }
 
 impl http_body::Body for Body {
     type Data = Bytes;
-    type Error = BodyBroken;
+    type Error = BodyAborted;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyBroken>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyAborted>>> {
         match &mut *self {
-            Self::Whole { data, trailer } => {
+            Self::Full { data, trailer } => {
                 if let Some(data) = data.take() {
                     return Poll::Ready(Some(Ok(Frame::data(data))));
                 }
@@ -220,28 +224,28 @@ impl http_body::Body for Body {
                         .map(|trailer| Ok(Frame::trailers(HeaderMap::from_iter([trailer.clone()])))),
                 )
             }
-            Self::Queue(queue) => {
+            Self::Streamed(queue) => {
                 let mut state = queue.lock();
-                if let Some(piece) = state.pieces.pop_front() {
-                    state.bytes -= piece.len();
+                if let Some(chunk) = state.chunks.pop_front() {
+                    state.bytes -= chunk.len();
                     drop(state);
-                    queue.taken.notify_waiters();
-                    return Poll::Ready(Some(Ok(Frame::data(piece))));
+                    queue.consumed.notify_waiters();
+                    return Poll::Ready(Some(Ok(Frame::data(chunk))));
                 }
                 match state.end.as_mut() {
                     None => {
                         state.reader = Some(context.waker().clone());
                         Poll::Pending
                     }
-                    Some(end) => Poll::Ready(match std::mem::replace(end, End::Nothing) {
-                        End::Trailers(trailers) => {
+                    Some(end) => Poll::Ready(match std::mem::replace(end, BodyEnd::Complete) {
+                        BodyEnd::Trailers(trailers) => {
                             if let Some(span) = &mut state.span {
-                                super::traced::note_status(span, &trailers);
+                                super::traced::record_grpc_status(span, &trailers);
                             }
                             Some(Ok(Frame::trailers(trailers)))
                         }
-                        End::Broken(broken) => Some(Err(broken)),
-                        End::Nothing => None,
+                        BodyEnd::Aborted(error) => Some(Err(error)),
+                        BodyEnd::Complete => None,
                     }),
                 }
             }
@@ -249,15 +253,15 @@ impl http_body::Body for Body {
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(self, Self::Whole { data: None, trailer: None })
+        matches!(self, Self::Full { data: None, trailer: None })
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole { data, .. } => {
+            Self::Full { data, .. } => {
                 SizeHint::with_exact(data.as_ref().map_or(0, |data| data.len() as u64))
             }
-            Self::Queue(_) => SizeHint::default(),
+            Self::Streamed(_) => SizeHint::default(),
         }
     }
 }

@@ -1,74 +1,78 @@
-//! The memory for what a face puts together before it goes on, of all its clients: answers, messages of WebSockets.
+//! A memory budget, shared by all clients, for data that an API assembles before passing it on, such as
+//! responses and WebSocket messages.
 //!
-//! Who finds none is refused at once; what clients send in bodies waits for some ([`BodyBudget`](super::BodyBudget)). What
-//! goes piece by piece holds next to nothing, and does not count. Invariant: what is taken never exceeds the bound, and
-//! comes back when its [`Taken`] is dropped.
+//! A reservation that does not fit is rejected immediately. Request bodies wait for memory instead (see
+//! [`BodyBudget`](super::BodyBudget)). Streamed data holds almost no memory and is not counted.
+//!
+//! Invariant: the reserved total never exceeds the limit, and a reservation is released when its
+//! [`MemoryReservation`] is dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-/// What is smaller costs no accounting.
-pub(super) const FREE_BYTES: usize = 64 * 1024;
+/// Reservations up to this size are not counted.
+pub(super) const UNCOUNTED_BYTES_MAX: usize = 64 * 1024;
 
-/// So many bytes of memory.
-pub struct Budget {
+/// A memory budget with a fixed limit in bytes.
+pub struct MemoryBudget {
     bytes_max: usize,
     bytes: Arc<AtomicUsize>,
 }
 
-/// Bytes taken from the budget.
+/// A reservation in a memory budget, which is released on drop.
 #[derive(Debug)]
-pub struct Taken {
-    taken: usize,
+pub struct MemoryReservation {
+    reserved: usize,
     bytes: Arc<AtomicUsize>,
 }
 
-/// There is no memory left for something.
+/// The error for a reservation that does not fit in the budget.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the answer of {bytes} bytes does not fit the memory for answers of {bytes_max} bytes; ask for less, or again later"
+    "a response of {bytes} bytes does not fit in the response memory budget of {bytes_max} bytes; \
+     request less data or retry later"
 )]
-pub struct NoRoom {
+pub struct BudgetExceeded {
     pub bytes: usize,
     pub bytes_max: usize,
 }
 
-impl Budget {
+impl MemoryBudget {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         Self { bytes_max, bytes: Arc::default() }
     }
 
-    /// Takes memory for `bytes`; refused where all together would have too much.
-    pub fn take(&self, bytes: usize) -> Result<Taken, NoRoom> {
-        let taken = if bytes <= FREE_BYTES { 0 } else { bytes };
-        let add = |now: usize| now.checked_add(taken).filter(|sum| *sum <= self.bytes_max);
-        if taken > 0 && self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
-            return Err(NoRoom { bytes, bytes_max: self.bytes_max });
+    /// Reserves `bytes` bytes. Fails if the total would exceed the limit.
+    pub fn reserve(&self, bytes: usize) -> Result<MemoryReservation, BudgetExceeded> {
+        let reserved = if bytes <= UNCOUNTED_BYTES_MAX { 0 } else { bytes };
+        let add = |current: usize| current.checked_add(reserved).filter(|sum| *sum <= self.bytes_max);
+        if reserved > 0 && self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+            return Err(BudgetExceeded { bytes, bytes_max: self.bytes_max });
         }
-        Ok(Taken { taken, bytes: Arc::clone(&self.bytes) })
+        Ok(MemoryReservation { reserved, bytes: Arc::clone(&self.bytes) })
     }
 }
 
-impl Taken {
-    /// The same bytes, which hold this memory until the connection has taken them.
+impl MemoryReservation {
+    /// Returns `bytes` wrapped so that this reservation is held until the connection has consumed them.
     #[must_use]
-    pub fn holding(self, bytes: Bytes) -> Bytes {
-        struct Held(Bytes, #[expect(dead_code, reason = "given back when it is dropped")] Taken);
-        impl AsRef<[u8]> for Held {
+    pub fn attach_to(self, bytes: Bytes) -> Bytes {
+        struct ReservedBytes(Bytes, #[expect(dead_code, reason = "the reservation is released when this is dropped")] MemoryReservation);
+        impl AsRef<[u8]> for ReservedBytes {
             fn as_ref(&self) -> &[u8] {
                 &self.0
             }
         }
-        if bytes.len() > FREE_BYTES { Bytes::from_owner(Held(bytes, self)) } else { bytes }
+        if bytes.len() > UNCOUNTED_BYTES_MAX { Bytes::from_owner(ReservedBytes(bytes, self)) } else { bytes }
     }
 }
 
-impl Drop for Taken {
+impl Drop for MemoryReservation {
     fn drop(&mut self) {
-        self.bytes.fetch_sub(self.taken, Ordering::Relaxed);
+        self.bytes.fetch_sub(self.reserved, Ordering::Relaxed);
     }
 }
 
@@ -77,17 +81,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_taken_comes_back_and_never_exceeds_the_bound() {
-        let budget = Budget::new(300_000);
-        let first = budget.take(200_000).expect("there is room");
+    fn reservations_are_released_and_never_exceed_the_limit() {
+        let budget = MemoryBudget::new(300_000);
+        let first = budget.reserve(200_000).expect("the budget has room");
         assert_eq!(
-            budget.take(200_000).expect_err("too much"),
-            NoRoom { bytes: 200_000, bytes_max: 300_000 }
+            budget.reserve(200_000).expect_err("the reservation exceeds the limit"),
+            BudgetExceeded { bytes: 200_000, bytes_max: 300_000 }
         );
-        let small = budget.take(FREE_BYTES).expect("small ones always fit");
+        let small = budget.reserve(UNCOUNTED_BYTES_MAX).expect("small reservations always fit");
         drop(first);
-        let again = budget.take(300_000).expect("all of it is back");
+        let again = budget.reserve(300_000).expect("the whole budget is available again");
         drop((small, again));
-        assert!(budget.take(usize::MAX).is_err());
+        assert!(budget.reserve(usize::MAX).is_err());
     }
 }

@@ -1,21 +1,26 @@
-//! The one place that binds client ports.
+//! The listener, which is the only code that binds client ports.
 //!
-//! One thread accepts and hands connections round-robin to the net threads, each with its own single-threaded runtime.
-//! A connection's first bytes say what it speaks: HTTP/2, HTTP/1 or neither, and all faces share both. On a port with TLS
-//! they do so inside of it. Each port names the faces that it shows ([`Faces`]).
+//! One thread accepts connections and distributes them round-robin to the network threads, each of which has
+//! its own single-threaded runtime. A connection's first bytes identify its protocol as HTTP/2, HTTP/1 or
+//! neither, and every API is available over both HTTP versions. On a TLS port, this detection happens inside
+//! TLS. Each port lists the APIs that it serves (see [`ApiSet`]).
 //!
-//! Connections that come faster than net threads take them wait: first in a queue for each thread, then in the system's.
+//! Connections that arrive faster than the network threads accept them wait in a per-thread queue, and then
+//! in the kernel's backlog.
 //!
-//! Invariants: connections, header sizes and the time until a connection has said what it speaks are bounded; what is
-//! beyond a bound is closed with a line in the log. Nothing is answered in plain text on a port with TLS but that it has
-//! TLS. [`Serving::stop`] returns within its bound.
+//! Invariants:
+//!
+//! - The number of connections, the size of headers and the time to identify the protocol are limited. A
+//!   connection that exceeds a limit is closed and logged.
+//! - A TLS port sends no plaintext, except for an error that says that it requires TLS.
+//! - [`Serving::stop`] returns within its timeout.
 
 mod body;
 mod budget;
 mod connection;
-mod faces;
-mod first_bytes;
-mod handed;
+mod api_set;
+mod detect;
+mod handoff;
 mod http2;
 mod open_files;
 mod port;
@@ -23,7 +28,7 @@ mod protocol;
 mod rebinding;
 mod request_body;
 mod response;
-mod stopping;
+mod shutdown;
 mod threads;
 mod traced;
 mod web;
@@ -39,43 +44,46 @@ use std::time::Duration;
 use http::{Request, Response};
 use quorate_member::{ListenAddress, LogRateLimiter};
 
-pub use body::{Body, BodyBroken, Outgoing, outgoing};
-pub use budget::{Budget, NoRoom, Taken};
-pub use faces::Faces;
-pub use handed::Handed;
+pub use body::{Body, BodyAborted, BodySender, body_channel};
+pub use budget::{MemoryBudget, BudgetExceeded, MemoryReservation};
+pub use api_set::ApiSet;
+pub use handoff::HandoffServer;
 #[doc(hidden)]
 pub use http2::fuzzing;
-pub use port::{ListenPort, Only};
-pub use protocol::{Connection, Protocol, Serving as ServingConnection, Spoken};
-pub use rebinding::ByOwnNames;
-pub use rebinding::is_own;
-pub use request_body::whole;
-pub use request_body::{BODIES_BYTES_MAX, BodyBudget, BodyFault, RequestBody, RequestBroken, Share};
-pub use response::{JSON, TEXT, head_of, not_allowed, not_found, reply};
-pub use stopping::Stopping;
-pub use threads::{LocalPort, Serving};
+pub use port::{ListenPort, RequestFilter};
+pub use protocol::{Connection, Protocol, ConnectionFuture as ServingConnection, ProtocolSlot};
+pub use rebinding::HostGuard;
+pub use rebinding::is_trusted_host;
+pub use request_body::read_full_body;
+pub use request_body::{BODIES_BYTES_MAX, BodyBudget, BodyError, RequestBody, RequestAborted, BodyReservation};
+pub use response::{JSON, TEXT, into_head_response, not_allowed, not_found, reply};
+pub use shutdown::ShutdownSignal;
+pub use threads::{LocalPort, RunningListener};
 pub use traced::SpanName;
 pub use web::host;
 pub use web::{WebRules, is_grpc};
 
-/// What a net thread does with a request.
-pub type Answering = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+/// The future with which a network thread handles a request.
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
-/// A protocol, as the listener sees it.
-pub trait Face: Send + Sync + 'static {
-    /// Called once on each net thread, in its runtime: what serves that thread's requests. Answers that go on until the
-    /// client leaves end once a stop has begun, so that it need not wait for them.
-    fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace>;
+/// An API that the listener serves.
+pub trait Api: Send + Sync + 'static {
+    /// Creates the handler for one network thread. It is called once per thread, on that thread's runtime.
+    ///
+    /// Responses that last until the client disconnects must end once `stopping` signals a shutdown, so that
+    /// the shutdown need not wait for them.
+    fn thread_handler(&self, stopping: &ShutdownSignal) -> Arc<dyn ApiHandler>;
 
-    /// What the pages of a console may use it as.
-    fn api(&self) -> Option<Api> {
+    /// Returns the kind of API that the web console may use this as, if any.
+    fn kind(&self) -> Option<ApiKind> {
         None
     }
 }
 
-/// The protocols that the pages of a console speak. The first one that a member has says who may see its cluster.
+/// The APIs that the web console can use. The first one that a member serves controls access to the cluster
+/// overview.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Api {
+pub enum ApiKind {
     Etcd3,
     EventStore,
     Balsa,
@@ -83,78 +91,81 @@ pub enum Api {
     Colonies,
 }
 
-/// A face on one net thread.
-pub trait ThreadFace: Send + Sync + 'static {
-    /// Whether requests for this path are this face's. The first face that says yes gets the request.
-    fn takes(&self, path: &str) -> bool;
+/// An API's request handler on one network thread.
+pub trait ApiHandler: Send + Sync + 'static {
+    /// Returns whether this API handles `path`. A request goes to the first API that does.
+    fn handles_path(&self, path: &str) -> bool;
 
-    /// Answers a request. Dropped where the client goes away.
-    fn call(&self, request: Request<RequestBody>) -> Answering;
+    /// Handles a request. The future is dropped if the client disconnects.
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture;
 
-    /// What it is called in the spans that the listener makes of its requests. `None`: it makes its own, or has none.
-    fn traced_as(&self) -> Option<&'static str> {
+    /// Returns the API's name in the spans that the listener creates for its requests. `None` means that the
+    /// API creates its own spans, or none.
+    fn trace_name(&self) -> Option<&'static str> {
         None
     }
 }
 
-/// The common names in the certificate that a client has shown: an extension of each of its requests.
+/// The common names in a client's certificate. They are attached to each of its requests as an extension.
 #[derive(Clone, Debug)]
-pub struct ClientNames(pub Arc<[String]>);
+pub struct ClientCertNames(pub Arc<[String]>);
 
-/// An extension of requests that a console hands on: no page of another site made them, and they follow no redirect.
+/// A request extension that marks requests forwarded by the web console. Such a request cannot originate from
+/// another site, and its sender does not follow redirects.
 #[derive(Clone, Copy, Debug)]
 pub struct FromConsole;
 
-/// The protocols offered in a TLS handshake, best first.
+/// The protocols offered in a TLS handshake, in order of preference.
 pub const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
-/// What to listen on, and the bounds.
+/// The ports and limits of the listener.
 #[derive(Clone, Debug)]
 pub struct ListenConfig {
-    /// [`Serving::places`] says which were taken.
+    /// The ports to listen on. [`Serving::listen_addresses`] returns the addresses that were actually bound.
     pub ports: Vec<ListenPort>,
-    /// What programs in the same process are shown ([`Serving::local`]).
-    pub local: Faces,
-    /// 0: one for each core.
+    /// The APIs served to in-process clients (see [`Serving::local`]).
+    pub local: ApiSet,
+    /// The number of network threads. 0 means one per core.
     pub net_threads: usize,
-    /// Connections open at a time; one more is closed at once. Where the limit on open files is lower, less what others
-    /// than clients need, that is the bound.
+    /// The maximum number of open connections. Further ones are closed immediately. The limit is lowered if
+    /// the limit on open files, minus a reserve for other uses, is smaller.
     pub connections_max: usize,
-    /// Requests that one HTTP/2 connection may have open at a time.
+    /// The maximum number of concurrent requests on one HTTP/2 connection.
     pub streams_max: u32,
-    /// All headers of one request.
+    /// The maximum total size of a request's headers.
     pub header_bytes_max: usize,
-    /// What requests hold that have not come whole. Give the faces the same one, and it bounds the whole member.
+    /// The memory budget for partially received requests. If the APIs share it, it limits the whole member.
     pub bodies: BodyBudget,
-    /// How long a connection may take to say what it speaks, and an HTTP/1 client to send its headers.
+    /// The time that a connection may take to identify its protocol, and an HTTP/1 client to send its
+    /// headers.
     pub handshake_timeout: Duration,
-    /// An idle HTTP/2 connection is asked for a sign of life this often.
+    /// The interval between keep-alive pings on an idle HTTP/2 connection.
     pub keepalive_interval: Duration,
-    /// It is closed if none comes within this time.
+    /// How long to wait for the response to a keep-alive ping before closing the connection.
     pub keepalive_timeout: Duration,
-    /// How long [`Serving::stop`] lets requests finish.
+    /// How long [`Serving::stop`] waits for in-flight requests.
     pub stop_timeout: Duration,
     pub reuse_port: bool,
-    /// Where traces of requests go; `None`: nothing is traced.
-    pub traces: Option<crate::traces::Traces>,
-    /// What whoever connects could have written to the log.
-    pub(crate) seldom: Arc<LogRateLimiter>,
+    /// The tracer for requests. `None` disables tracing.
+    pub traces: Option<crate::traces::Tracer>,
+    /// The rate limiter for log lines that any client can trigger.
+    pub(crate) log_limiter: Arc<LogRateLimiter>,
 }
 
 impl ListenConfig {
-    /// The defaults, for ports that are all alike.
+    /// Returns the default configuration for plaintext ports that all serve the same APIs.
     #[must_use]
-    pub fn new(addrs: Vec<SocketAddr>, faces: &Faces) -> Self {
-        let port = |addr| ListenPort::plain(ListenAddress::Tcp(addr), faces.clone());
-        Self::of(addrs.into_iter().map(port).collect())
+    pub fn new(addrs: Vec<SocketAddr>, apis: &ApiSet) -> Self {
+        let port = |addr| ListenPort::plain(ListenAddress::Tcp(addr), apis.clone());
+        Self::with_ports(addrs.into_iter().map(port).collect())
     }
 
-    /// The defaults, for these ports.
+    /// Returns the default configuration for the given ports.
     #[must_use]
-    pub fn of(ports: Vec<ListenPort>) -> Self {
+    pub fn with_ports(ports: Vec<ListenPort>) -> Self {
         Self {
             ports,
-            local: Faces::default(),
+            local: ApiSet::default(),
             net_threads: 0,
             connections_max: 10_000,
             streams_max: 16_384,
@@ -166,28 +177,28 @@ impl ListenConfig {
             stop_timeout: Duration::from_secs(7),
             reuse_port: false,
             traces: None,
-            seldom: Arc::default(),
+            log_limiter: Arc::default(),
         }
     }
 }
 
-/// Why the listener did not start.
+/// The reason why the listener failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
-    #[error("can't listen on {place}: {error}; another program may use this port")]
-    Bind { place: ListenAddress, error: io::Error },
-    #[error("no address to listen on was given")]
+    #[error("cannot listen on {address}: {error}; another process may be using this port")]
+    Bind { address: ListenAddress, error: io::Error },
+    #[error("no listen address is configured")]
     NoAddress,
-    #[error("can't start a net thread: {0}")]
+    #[error("cannot start a network thread: {0}")]
     Thread(io::Error),
 }
 
-/// Binds the ports and serves their faces until [`Serving::stop`].
-pub fn serve(config: ListenConfig) -> Result<Serving, ListenError> {
-    let bound = config.ports.iter().map(|port| port::Bound::new(port.clone(), &config));
+/// Binds the ports and serves their APIs until [`Serving::stop`] is called.
+pub fn serve(config: ListenConfig) -> Result<RunningListener, ListenError> {
+    let bound = config.ports.iter().map(|port| port::BoundPort::new(port.clone(), &config));
     let ports = bound.collect::<Result<Vec<_>, ListenError>>()?;
     if ports.is_empty() {
         return Err(ListenError::NoAddress);
     }
-    Serving::start(config, ports).map_err(ListenError::Thread)
+    RunningListener::start(config, ports).map_err(ListenError::Thread)
 }

@@ -1,27 +1,27 @@
-//! How many connections the process's limit on open files has room for.
+//! Derives the connection limit from the process's limit on open files.
 //!
-//! Invariant: clients' connections alone never take the last file descriptor: the log, the store, the other members and
-//! whatever else runs in this process keep a share.
+//! Invariant: client connections alone never exhaust the file descriptors. A share is reserved for the log,
+//! the store, peer connections and everything else in the process.
 
 use rustix::io::Errno;
 
-/// What is kept for everything but clients' connections, where the limit allows that much.
-const KEPT: usize = 512;
+/// The number of file descriptors reserved for other uses, if the limit allows it.
+const RESERVED_FDS: usize = 512;
 
-/// Connections for which there is room.
+/// Returns the number of client connections that the limit on open files allows.
 pub(super) fn connections_max() -> usize {
     if let Some(limit) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
-        return room(usize::try_from(limit).unwrap_or(usize::MAX));
+        return connection_capacity(usize::try_from(limit).unwrap_or(usize::MAX));
     }
     usize::MAX
 }
 
-fn room(open_files_max: usize) -> usize {
-    open_files_max - KEPT.min(open_files_max / 2)
+fn connection_capacity(open_files_max: usize) -> usize {
+    open_files_max - RESERVED_FDS.min(open_files_max / 2)
 }
 
-/// Whether a call failed because no file descriptor was left.
-pub(super) fn none_left(error: &std::io::Error) -> bool {
+/// Returns whether an error means that no file descriptor was available.
+pub(super) fn is_fd_exhaustion(error: &std::io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
@@ -30,10 +30,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_is_kept_under_any_limit() {
-        assert_eq!(room(1 << 20), (1 << 20) - KEPT);
-        assert_eq!(room(1024), 512);
-        assert_eq!(room(64), 32);
-        assert_eq!(room(0), 0);
+    fn descriptors_are_reserved_under_any_limit() {
+        assert_eq!(connection_capacity(1 << 20), (1 << 20) - RESERVED_FDS);
+        assert_eq!(connection_capacity(1024), 512);
+        assert_eq!(connection_capacity(64), 32);
+        assert_eq!(connection_capacity(0), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Ports: where they are, whether they have TLS, and what they show.
+//! Client ports: their addresses, TLS settings and APIs.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -8,47 +8,49 @@ use std::sync::Arc;
 use quorate_member::{ListenAddress, SocketFile, listen_on_unix};
 use quorate_tls::Acceptor;
 
-use super::protocol::Spoken;
-use super::{Faces, ListenConfig, ListenError, WebRules};
+use super::protocol::ProtocolSlot;
+use super::{ApiSet, ListenConfig, ListenError, WebRules};
 
-/// As many connections as may come in one burst before the accepting thread runs; the system may allow fewer (somaxconn).
+/// The listen backlog, which bounds a burst of connections before the accept thread runs. The kernel may
+/// lower it (`somaxconn`).
 const BACKLOG: i32 = 4096;
 
-/// The requests of a port, where gRPC has one of its own.
+/// The kind of requests that a port accepts when gRPC has a separate port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Only {
+pub enum RequestFilter {
     Grpc,
-    /// All others.
+    /// Everything except gRPC.
     Web,
 }
 
-/// One port.
+/// The configuration of one port.
 #[derive(Clone, Debug)]
 pub struct ListenPort {
-    pub place: ListenAddress,
+    pub address: ListenAddress,
     pub tls: Option<Arc<Acceptor>>,
-    pub faces: Faces,
-    /// What it takes; the rest is not found. `None`: everything.
-    pub only: Option<Only>,
-    /// What holds for requests of the web, whichever face answers them; `None`: each face has rules of its own.
+    pub apis: ApiSet,
+    /// Restricts the port to one kind of request; the others get 404. `None` accepts all.
+    pub only: Option<RequestFilter>,
+    /// The CORS and host rules for non-gRPC requests to any of the port's APIs. With `None`, each API applies
+    /// its own rules.
     pub web: Option<WebRules>,
-    /// What it speaks in place of HTTP.
-    pub spoken: Option<Spoken>,
-    /// Connections that it may have beyond [`ListenConfig::connections_max`]: who looks after a member has to reach it when
-    /// clients fill it.
-    pub reserve: usize,
+    /// The protocol that the port serves instead of HTTP, if any.
+    pub raw_protocol: Option<ProtocolSlot>,
+    /// The number of connections allowed beyond [`ListenConfig::connections_max`], so that operators can
+    /// reach a member whose clients have exhausted the limit.
+    pub reserved_connections: usize,
 }
 
 impl ListenPort {
-    /// A port without TLS that takes everything.
+    /// Returns a plaintext port that accepts all requests.
     #[must_use]
-    pub fn plain(place: ListenAddress, faces: Faces) -> Self {
-        Self { place, tls: None, faces, only: None, web: None, spoken: None, reserve: 0 }
+    pub fn plain(address: ListenAddress, apis: ApiSet) -> Self {
+        Self { address, tls: None, apis, only: None, web: None, raw_protocol: None, reserved_connections: 0 }
     }
 }
 
-/// A port that is listened on.
-pub(super) struct Bound {
+/// A port with its listening socket.
+pub(super) struct BoundPort {
     pub listener: Listener,
     pub port: ListenPort,
 }
@@ -58,27 +60,27 @@ pub(super) enum Listener {
     Unix(UnixListener, SocketFile),
 }
 
-impl Bound {
-    /// Binds a port; its place says what was taken.
+impl BoundPort {
+    /// Binds a port and updates its address to the one that was actually bound.
     pub fn new(mut port: ListenPort, config: &ListenConfig) -> Result<Self, ListenError> {
-        let listener = match &port.place {
-            ListenAddress::Tcp(addr) => tcp(*addr, config).map(Listener::Tcp),
+        let listener = match &port.address {
+            ListenAddress::Tcp(addr) => bind_tcp(*addr, config).map(Listener::Tcp),
             ListenAddress::Unix(path) => listen_on_unix(path).map(|(listener, file)| Listener::Unix(listener, file)),
         };
         let bound = listener.and_then(|listener| {
             if let Listener::Tcp(listener) = &listener {
-                port.place = ListenAddress::Tcp(listener.local_addr()?);
+                port.address = ListenAddress::Tcp(listener.local_addr()?);
             }
             Ok(listener)
         });
         match bound {
             Ok(listener) => Ok(Self { listener, port }),
-            Err(error) => Err(ListenError::Bind { place: port.place, error }),
+            Err(error) => Err(ListenError::Bind { address: port.address, error }),
         }
     }
 }
 
-fn tcp(addr: SocketAddr, config: &ListenConfig) -> io::Result<TcpListener> {
+fn bind_tcp(addr: SocketAddr, config: &ListenConfig) -> io::Result<TcpListener> {
     use socket2::{Domain, Protocol, Socket, Type};
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;

@@ -1,4 +1,4 @@
-//! Protocols that have connections to themselves, without HTTP.
+//! Support for non-HTTP protocols, which handle raw connections.
 
 use std::fmt;
 use std::future::Future;
@@ -7,27 +7,27 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::Stopping;
+use super::ShutdownSignal;
 
-/// Something to read from and write to, with TLS where its port has it.
+/// A bidirectional byte stream, with TLS if its port uses it.
 pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Connection for S {}
 
-/// A connection that is being served, to its end.
-pub type Serving = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// The future that serves a connection until it closes.
+pub type ConnectionFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Serves connections on a net thread, so it must not block.
+/// A non-HTTP protocol. It serves connections on a network thread, so it must not block.
 pub trait Protocol: Send + Sync + 'static {
-    fn serve(&self, connection: Box<dyn Connection>, stopping: Stopping) -> Serving;
+    fn serve(&self, connection: Box<dyn Connection>, stopping: ShutdownSignal) -> ConnectionFuture;
 }
 
-/// What a port speaks in place of HTTP: nothing, until it is said. Clones are of the same.
+/// The non-HTTP protocol of a port. It is empty until a protocol is set. Clones share their state.
 #[derive(Clone, Default)]
-pub struct Spoken(Arc<RwLock<Option<Arc<dyn Protocol>>>>);
+pub struct ProtocolSlot(Arc<RwLock<Option<Arc<dyn Protocol>>>>);
 
-impl Spoken {
-    /// Connections from now on are served by this one.
+impl ProtocolSlot {
+    /// Sets the protocol for all later connections.
     pub fn replace(&self, protocol: Arc<dyn Protocol>) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(protocol);
     }
@@ -37,8 +37,8 @@ impl Spoken {
     }
 }
 
-impl fmt::Debug for Spoken {
+impl fmt::Debug for ProtocolSlot {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("Spoken")
+        out.write_str("ProtocolSlot")
     }
 }

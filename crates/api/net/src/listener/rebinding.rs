@@ -1,6 +1,7 @@
-//! Keeps out pages that had the name of their own site lead to a port without TLS (DNS rebinding).
+//! Protects ports without TLS against DNS rebinding, in which a site points its own name at the port.
 //!
-//! Programs call a node by any name that their network has for it, so browsers alone are held to names that no stranger can have.
+//! Programs may reach a node under any name that their network has for it, so only browsers are restricted to
+//! names that an attacker cannot control.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,56 +9,60 @@ use std::sync::Arc;
 use http::header::{ACCEPT_LANGUAGE, ORIGIN};
 use http::{Request, StatusCode};
 
-use super::{Answering, Api, Face, FromConsole, RequestBody, Stopping, TEXT, ThreadFace, host, reply};
+use super::{ResponseFuture, ApiKind, Api, FromConsole, RequestBody, ShutdownSignal, TEXT, ApiHandler, host, reply};
 
-/// A face that browsers reach by addresses, as `localhost`, and by `names` alone.
-pub struct ByOwnNames<F: ?Sized = dyn Face> {
-    pub face: Arc<F>,
+/// Wraps an API so that browsers can reach it only by IP address, as `localhost`, or by one of `names`.
+pub struct HostGuard<F: ?Sized = dyn Api> {
+    pub inner: Arc<F>,
     pub names: Vec<String>,
 }
 
-/// Whether no stranger decides where `host` leads.
-pub fn is_own(names: &[String], host: &str) -> bool {
+/// Returns whether `host` is a name that an attacker cannot point at this port.
+pub fn is_trusted_host(names: &[String], host: &str) -> bool {
     let mut names = names.iter().map(String::as_str).chain(["localhost"]);
     host.parse::<IpAddr>().is_ok() || names.any(|name| name.eq_ignore_ascii_case(host))
 }
 
-/// Without TLS browsers speak HTTP/1. They name an origin with all but `GET` and `HEAD`, and a language always. Node's `fetch`
-/// names a language too, but also its mode, which browsers tell no such site and let no page tell.
-fn is_of_browser(request: &Request<RequestBody>) -> bool {
+/// Returns whether a request appears to come from a browser.
+///
+/// Without TLS, browsers use HTTP/1. They send `Origin` with every method except `GET` and `HEAD`, and always
+/// send `Accept-Language`. Node's `fetch` also sends `Accept-Language`, but adds `Sec-Fetch-Mode`, which
+/// browsers do not send to such a site and do not let pages set.
+fn is_from_browser(request: &Request<RequestBody>) -> bool {
     let headers = request.headers();
     matches!(request.body(), RequestBody::Http1(_))
         && (headers.contains_key(ORIGIN)
             || (headers.contains_key(ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode")))
 }
 
-impl Face for ByOwnNames {
-    fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
-        Arc::new(ByOwnNames { face: self.face.on_thread(stopping), names: self.names.clone() })
+impl Api for HostGuard {
+    fn thread_handler(&self, stopping: &ShutdownSignal) -> Arc<dyn ApiHandler> {
+        Arc::new(HostGuard { inner: self.inner.thread_handler(stopping), names: self.names.clone() })
     }
 
-    fn api(&self) -> Option<Api> {
-        self.face.api()
+    fn kind(&self) -> Option<ApiKind> {
+        self.inner.kind()
     }
 }
 
-impl ThreadFace for ByOwnNames<dyn ThreadFace> {
-    fn takes(&self, path: &str) -> bool {
-        self.face.takes(path)
+impl ApiHandler for HostGuard<dyn ApiHandler> {
+    fn handles_path(&self, path: &str) -> bool {
+        self.inner.handles_path(path)
     }
 
-    fn traced_as(&self) -> Option<&'static str> {
-        self.face.traced_as()
+    fn trace_name(&self) -> Option<&'static str> {
+        self.inner.trace_name()
     }
 
-    fn call(&self, request: Request<RequestBody>) -> Answering {
-        if !is_of_browser(&request)
-            || is_own(&self.names, host(&request))
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
+        if !is_from_browser(&request)
+            || is_trusted_host(&self.names, host(&request))
             || request.extensions().get::<FromConsole>().is_some()
         {
-            return self.face.call(request);
+            return self.inner.call(request);
         }
-        let why = "against DNS rebinding, browsers may not call this node by that name: use its address, or add the name to --host-whitelist\n";
-        Box::pin(std::future::ready(reply(StatusCode::MISDIRECTED_REQUEST, TEXT, why)))
+        let message = "to prevent DNS rebinding, browsers may not use this host name; use the node's IP address, \
+             or add the name to --host-whitelist\n";
+        Box::pin(std::future::ready(reply(StatusCode::MISDIRECTED_REQUEST, TEXT, message)))
     }
 }

@@ -1,9 +1,14 @@
-//! What clients send in the bodies of their requests, and the memory that it holds, of all requests of a member together.
+//! Request bodies, and the memory budget that the bodies of all of a member's requests share.
 //!
-//! A request takes a [`Share`] of a [`BodyBudget`] as its body comes in, and gives it back once it is answered. At the
-//! bound a body is not read on until there is room; where there is none for long, the request is refused. Invariants: the
-//! shares never exceed the budget; a client that sends nothing holds nothing; none waits for ever, so shares that wait for
-//! one another come free.
+//! A request takes a [`BodyReservation`] of a [`BodyBudget`] as its body arrives, and releases it once it has
+//! been handled. When the budget is exhausted, reading pauses until memory is free. If none becomes free in
+//! time, the request is rejected.
+//!
+//! Invariants:
+//!
+//! - The shares never exceed the budget.
+//! - A client that sends nothing holds nothing.
+//! - No request waits forever, so requests that wait for each other's memory cannot deadlock.
 
 use std::fmt;
 use std::pin::Pin;
@@ -17,30 +22,30 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::http2::Arriving;
+use super::http2::Http2Body;
 
-/// What the bodies of all requests of a member may hold, if nothing else is said: twice the largest.
+/// The default budget for all request bodies of a member, which is twice the largest body.
 pub const BODIES_BYTES_MAX: usize = 128 << 20;
-/// How long a body waits for room.
-const ROOM_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes beyond a request's bound that are still taken, and thrown away: a client that is cut off while it sends may never
-/// read why.
+/// How long a body waits for memory by default.
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of bytes beyond a request's limit that are still read and discarded. A client that is
+/// disconnected while sending may never read the error.
 const DISCARDED_BYTES_MAX: usize = 32 << 20;
 
-/// The body of a request, as it comes in.
+/// The body of an incoming request.
 pub enum RequestBody {
     Http1(Incoming),
-    Http2(Arriving),
-    /// Pieces from within the process.
-    Handed(mpsc::Receiver<Bytes>),
+    Http2(Http2Body),
+    /// Chunks sent from within this process.
+    InProcess(mpsc::Receiver<Bytes>),
 }
 
-/// A request broke off.
+/// The error of a request body that was interrupted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct RequestBroken(String);
+pub struct RequestAborted(String);
 
-impl RequestBroken {
+impl RequestAborted {
     pub(super) fn new(reason: impl Into<String>) -> Self {
         Self(reason.into())
     }
@@ -48,18 +53,18 @@ impl RequestBroken {
 
 impl http_body::Body for RequestBody {
     type Data = Bytes;
-    type Error = RequestBroken;
+    type Error = RequestAborted;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, RequestBroken>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, RequestAborted>>> {
         match self.get_mut() {
             Self::Http1(body) => {
-                Pin::new(body).poll_frame(context).map_err(|error| RequestBroken::new(error.to_string()))
+                Pin::new(body).poll_frame(context).map_err(|error| RequestAborted::new(error.to_string()))
             }
             Self::Http2(body) => body.poll(context),
-            Self::Handed(pieces) => pieces.poll_recv(context).map(|piece| Some(Ok(Frame::data(piece?)))),
+            Self::InProcess(chunks) => chunks.poll_recv(context).map(|chunk| Some(Ok(Frame::data(chunk?)))),
         }
     }
 
@@ -67,22 +72,22 @@ impl http_body::Body for RequestBody {
         match self {
             Self::Http1(body) => body.is_end_stream(),
             Self::Http2(body) => body.is_end(),
-            Self::Handed(pieces) => pieces.is_closed() && pieces.is_empty(),
+            Self::InProcess(chunks) => chunks.is_closed() && chunks.is_empty(),
         }
     }
 }
 
-/// The memory for bodies. Clones are of the same.
+/// The memory budget for request bodies. Clones share the same budget.
 #[derive(Clone)]
 pub struct BodyBudget {
-    room: Arc<Semaphore>,
+    semaphore: Arc<Semaphore>,
     bytes_max: usize,
     timeout: Duration,
 }
 
 impl fmt::Debug for BodyBudget {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "BodyBudget({} of {} bytes left)", self.room.available_permits(), self.bytes_max)
+        write!(out, "BodyBudget({} of {} bytes left)", self.semaphore.available_permits(), self.bytes_max)
     }
 }
 
@@ -93,60 +98,60 @@ impl Default for BodyBudget {
 }
 
 impl BodyBudget {
-    /// A budget of so many bytes, 4 GiB at most.
+    /// Creates a budget of `bytes_max` bytes, capped at 4 GiB.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         let bytes_max = bytes_max.min(u32::MAX as usize);
-        Self { room: Arc::new(Semaphore::new(bytes_max)), bytes_max, timeout: ROOM_TIMEOUT }
+        Self { semaphore: Arc::new(Semaphore::new(bytes_max)), bytes_max, timeout: RESERVE_TIMEOUT }
     }
 
-    /// How long a body waits for room.
+    /// Sets how long a body waits for memory.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
 
-    /// For how much more there is room.
+    /// Returns the number of bytes that are currently available.
     #[must_use]
     pub fn bytes_left(&self) -> usize {
-        self.room.available_permits()
+        self.semaphore.available_permits()
     }
 
-    /// Takes memory for `bytes`, if there is any.
-    pub(super) fn try_take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.room).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
+    /// Reserves `bytes` bytes if they are available immediately.
+    pub(super) fn try_reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.semaphore).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
     }
 
-    /// What one request takes of it: nothing yet.
+    /// Returns an empty share for one request.
     #[must_use]
-    pub fn share(&self) -> Share {
-        Share { budget: self.clone(), taken: Arc::default() }
+    pub fn reservation(&self) -> BodyReservation {
+        BodyReservation { budget: self.clone(), permit: Arc::default() }
     }
 }
 
-/// What one request holds, until its last clone is dropped.
+/// The memory that one request holds in the budget. It is released when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub struct Share {
+pub struct BodyReservation {
     budget: BodyBudget,
-    taken: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
+    permit: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
 }
 
-impl Share {
-    /// Takes memory for `bytes` more.
-    async fn take(&self, bytes: usize) -> Result<(), BodyFault> {
-        let more = match self.budget.try_take(bytes) {
-            Some(more) => more,
+impl BodyReservation {
+    /// Grows the share by `bytes` bytes, waiting for memory if necessary.
+    async fn grow_by(&self, bytes: usize) -> Result<(), BodyError> {
+        let additional = match self.budget.try_reserve(bytes) {
+            Some(additional) => additional,
             None => self.wait_for(bytes).await?,
         };
-        self.keep(more);
+        self.add_permit(additional);
         Ok(())
     }
 
-    fn keep(&self, more: OwnedSemaphorePermit) {
-        let mut taken = self.lock();
-        match taken.as_mut() {
-            Some(taken) => taken.merge(more),
-            None => *taken = Some(more),
+    fn add_permit(&self, additional: OwnedSemaphorePermit) {
+        let mut permit = self.lock();
+        match permit.as_mut() {
+            Some(permit) => permit.merge(additional),
+            None => *permit = Some(additional),
         }
     }
 
@@ -154,62 +159,63 @@ impl Share {
         self.lock().as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
     }
 
-    async fn wait_for(&self, bytes: usize) -> Result<OwnedSemaphorePermit, BodyFault> {
-        let full = || BodyFault::NoRoom { bytes_max: self.budget.bytes_max };
-        let count = u32::try_from(bytes).ok().filter(|_| bytes <= self.budget.bytes_max).ok_or_else(full)?;
-        let room = Arc::clone(&self.budget.room).acquire_many_owned(count);
-        let more = tokio::time::timeout(self.budget.timeout, room).await.map_err(|_| full())?;
+    async fn wait_for(&self, bytes: usize) -> Result<OwnedSemaphorePermit, BodyError> {
+        let exhausted = || BodyError::OverBudget { bytes_max: self.budget.bytes_max };
+        let count = u32::try_from(bytes).ok().filter(|_| bytes <= self.budget.bytes_max).ok_or_else(exhausted)?;
+        let acquire = Arc::clone(&self.budget.semaphore).acquire_many_owned(count);
+        let additional = tokio::time::timeout(self.budget.timeout, acquire).await.map_err(|_| exhausted())?;
         // The semaphore is never closed.
-        more.map_err(|_| full())
+        additional.map_err(|_| exhausted())
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<OwnedSemaphorePermit>> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+        self.permit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sees to it that the share is of `bytes` at least.
-    pub async fn grow_to(&self, bytes: usize) -> Result<(), BodyFault> {
+    /// Grows the share to at least `bytes` bytes, waiting for memory if necessary.
+    pub async fn grow_to(&self, bytes: usize) -> Result<(), BodyError> {
         let held = self.bytes();
-        if bytes > held { self.take(bytes - held).await } else { Ok(()) }
+        if bytes > held { self.grow_by(bytes - held).await } else { Ok(()) }
     }
 
-    /// The same, if there is room at once: who waits for much keeps all waiting that come after it.
-    pub fn try_grow_to(&self, bytes: usize) -> Result<(), BodyFault> {
-        let more = self.budget.try_take(bytes.saturating_sub(self.bytes()));
-        self.keep(more.ok_or(BodyFault::NoRoom { bytes_max: self.budget.bytes_max })?);
+    /// Grows the share to at least `bytes` bytes without waiting. A large waiting reservation would block all
+    /// later ones.
+    pub fn try_grow_to(&self, bytes: usize) -> Result<(), BodyError> {
+        let additional = self.budget.try_reserve(bytes.saturating_sub(self.bytes()));
+        self.add_permit(additional.ok_or(BodyError::OverBudget { bytes_max: self.budget.bytes_max })?);
         Ok(())
     }
 
-    /// Gives back what it has beyond `bytes`.
+    /// Releases whatever the share holds beyond `bytes` bytes.
     pub fn shrink_to(&self, bytes: usize) {
-        if let Some(taken) = self.lock().as_mut() {
-            drop(taken.split(taken.num_permits().saturating_sub(bytes)));
+        if let Some(permit) = self.lock().as_mut() {
+            drop(permit.split(permit.num_permits().saturating_sub(bytes)));
         }
     }
 
-    /// Gives all of it back: the request goes on with nothing that counts.
-    pub fn give_back(&self) {
+    /// Releases the whole share. The request continues without holding budgeted memory.
+    pub fn release(&self) {
         *self.lock() = None;
     }
 }
 
-/// Why a body was not read.
+/// The reason why a request body could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BodyFault {
-    #[error("the body did not come whole: {0}")]
-    Broken(String),
-    #[error("the body has more than {bytes_max} bytes")]
+pub enum BodyError {
+    #[error("the request body is incomplete: {0}")]
+    Incomplete(String),
+    #[error("the request body is larger than {bytes_max} bytes")]
     TooLong { bytes_max: usize },
-    /// Nothing was done; it may be tried again.
+    /// The budget is exhausted. Nothing was changed, so the request can be retried.
     #[error(
-        "the requests in hand take up all the memory for bodies ({bytes_max} bytes); nothing was done, try again in a \
-         moment"
+        "in-flight requests have exhausted the memory budget for request bodies ({bytes_max} bytes); \
+         nothing was changed, try again shortly"
     )]
-    NoRoom { bytes_max: usize },
+    OverBudget { bytes_max: usize },
 }
 
-/// The whole body, if it has at most `bytes_max` bytes. Its memory is counted in `share`.
-pub async fn whole<B>(body: B, bytes_max: usize, share: &Share) -> Result<Bytes, BodyFault>
+/// Reads a complete body of at most `bytes_max` bytes, and charges its memory to `reservation`.
+pub async fn read_full_body<B>(body: B, bytes_max: usize, reservation: &BodyReservation) -> Result<Bytes, BodyError>
 where
     B: http_body::Body + Send,
     B::Data: Send,
@@ -218,12 +224,12 @@ where
     let mut body = std::pin::pin!(body);
     let (mut collected, mut len) = (BytesMut::new(), 0usize);
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| BodyFault::Broken(error.to_string()))?;
-        // Trailers have no meaning here.
+        let frame = frame.map_err(|error| BodyError::Incomplete(error.to_string()))?;
+        // Trailers are ignored.
         let Ok(data) = frame.into_data() else { continue };
         len = len.saturating_add(data.remaining());
         if len <= bytes_max {
-            share.take(data.remaining()).await?;
+            reservation.grow_by(data.remaining()).await?;
             collected.put(data);
         } else {
             collected = BytesMut::new();
@@ -232,7 +238,7 @@ where
             break;
         }
     }
-    if len > bytes_max { Err(BodyFault::TooLong { bytes_max }) } else { Ok(collected.freeze()) }
+    if len > bytes_max { Err(BodyError::TooLong { bytes_max }) } else { Ok(collected.freeze()) }
 }
 
 #[cfg(test)]
@@ -244,30 +250,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_does_not_fit_waits_for_room_and_is_refused_where_none_comes() {
+    async fn body_waits_for_memory_and_is_rejected_on_timeout() {
         let budget = BodyBudget::new(100).with_timeout(Duration::from_millis(50));
-        let (first, second) = (budget.share(), budget.share());
-        assert_eq!(whole(body(80), 1000, &first).await.map(|body| body.len()), Ok(80));
-        let refused = whole(body(30), 1000, &second).await;
-        assert_eq!(refused, Err(BodyFault::NoRoom { bytes_max: 100 }));
-        assert_eq!(whole(body(20), 1000, &second).await.map(|body| body.len()), Ok(20));
+        let (first, second) = (budget.reservation(), budget.reservation());
+        assert_eq!(read_full_body(body(80), 1000, &first).await.map(|body| body.len()), Ok(80));
+        let rejected = read_full_body(body(30), 1000, &second).await;
+        assert_eq!(rejected, Err(BodyError::OverBudget { bytes_max: 100 }));
+        assert_eq!(read_full_body(body(20), 1000, &second).await.map(|body| body.len()), Ok(20));
         drop(second);
 
-        let patient = budget.clone().with_timeout(Duration::from_secs(60));
-        let third = patient.share();
+        let long_timeout = budget.clone().with_timeout(Duration::from_secs(60));
+        let third = long_timeout.reservation();
         let waiting =
-            tokio::spawn(async move { whole(body(100), 1000, &third).await.map(|body| body.len()) });
+            tokio::spawn(async move { read_full_body(body(100), 1000, &third).await.map(|body| body.len()) });
         drop(first);
-        assert_eq!(waiting.await.expect("it ends"), Ok(100));
-        assert_eq!(budget.room.available_permits(), 100, "all of it is back");
+        assert_eq!(waiting.await.expect("the task does not panic"), Ok(100));
+        assert_eq!(budget.semaphore.available_permits(), 100, "the whole budget is available again");
     }
 
     #[tokio::test]
-    async fn what_is_too_long_for_any_request_takes_no_more_than_a_request_may() {
+    async fn oversized_body_reserves_no_more_than_the_request_limit() {
         let budget = BodyBudget::new(100);
-        let share = budget.share();
-        assert_eq!(whole(body(81), 80, &share).await, Err(BodyFault::TooLong { bytes_max: 80 }));
-        assert_eq!(budget.room.available_permits(), 100);
-        assert_eq!(whole(body(101), 1000, &share).await, Err(BodyFault::NoRoom { bytes_max: 100 }));
+        let reservation = budget.reservation();
+        assert_eq!(read_full_body(body(81), 80, &reservation).await, Err(BodyError::TooLong { bytes_max: 80 }));
+        assert_eq!(budget.semaphore.available_permits(), 100);
+        assert_eq!(read_full_body(body(101), 1000, &reservation).await, Err(BodyError::OverBudget { bytes_max: 100 }));
     }
 }

@@ -1,4 +1,4 @@
-//! Whole answers in HTTP, as servers in Go word them: clients and people's scripts know them.
+//! Complete HTTP responses, worded as Go servers word them, because clients and scripts depend on that.
 
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
@@ -10,12 +10,12 @@ use super::Body;
 pub const TEXT: &str = "text/plain; charset=utf-8";
 pub const JSON: &str = "application/json";
 
-/// An answer of this type.
+/// Returns a response with the given status, content type and body.
 #[must_use]
-pub fn reply(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response<Body> {
-    let mut response = Response::new(Body::whole(body.into()));
+pub fn reply(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Body> {
+    let mut response = Response::new(Body::full(body.into()));
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
@@ -24,7 +24,7 @@ pub fn not_found() -> Response<Body> {
     reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n")
 }
 
-/// `methods`: those that the path has.
+/// Returns a 405 response. `methods` lists the methods that the path allows.
 #[must_use]
 pub fn not_allowed(methods: &'static str) -> Response<Body> {
     let mut response = reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
@@ -32,9 +32,9 @@ pub fn not_allowed(methods: &'static str) -> Response<Body> {
     response
 }
 
-/// What `HEAD` gets: the headers of what `GET` would.
+/// Converts a `GET` response to the corresponding `HEAD` response, which has only the headers.
 #[must_use]
-pub fn head_of(mut response: Response<Body>) -> Response<Body> {
+pub fn into_head_response(mut response: Response<Body>) -> Response<Body> {
     if let Some(len) = response.body().size_hint().exact() {
         response.headers_mut().insert(CONTENT_LENGTH, len.into());
     }

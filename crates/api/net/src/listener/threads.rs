@@ -1,4 +1,4 @@
-//! The threads: one that accepts, and the net threads.
+//! The accept thread and the network threads.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -12,39 +12,40 @@ use quorate_member::{RemoteAddress, ListenAddress, LogRateLimiter, enable_inline
 use tokio::io::DuplexStream;
 use tokio::sync::{mpsc, watch};
 
-use super::connection::Served;
-use super::faces::Shown;
+use super::connection::ConnectionHandler;
+use super::api_set::ThreadApiCache;
 use super::open_files;
-use super::port::{Bound, Listener};
-use super::{ListenConfig, ListenPort, Stopping};
+use super::port::{BoundPort, Listener};
+use super::{ListenConfig, ListenPort, ShutdownSignal};
 
-/// Accepted connections that wait for one net thread; more wait in the system's queue of the port.
-const HANDED_OVER_MAX: usize = 256;
-/// Between two looks whether a net thread takes one more.
-const HAND_OVER_RETRY: Duration = Duration::from_millis(1);
-/// After a failed accept (no file descriptors left, mostly).
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
-/// What a thread may take to end beyond the time that requests have.
+/// The maximum number of accepted connections queued for one network thread. Further ones wait in the port's
+/// backlog.
+const QUEUED_CONNECTIONS_MAX: usize = 256;
+/// The delay before retrying when the queues of all network threads are full.
+const HANDOFF_RETRY_INTERVAL: Duration = Duration::from_millis(1);
+/// The delay after a failed `accept`, which usually means that no file descriptor is available.
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The time that a thread may take to exit, in addition to the time allowed for in-flight requests.
 const JOIN_MARGIN: Duration = Duration::from_millis(500);
 
-/// What may be under way, in each direction, on a connection within the process.
+/// The buffer size of an in-process connection, in each direction.
 const LOCAL_BUFFER_BYTES: usize = 256 * 1024;
 
-/// A connection on its way to a net thread.
-enum Accepted {
+/// A connection that is being passed to a network thread.
+enum AcceptedConnection {
     Socket(Socket, RemoteAddress, Arc<ListenPort>),
     Local(DuplexStream),
 }
 
-/// A connection that the system accepted.
+/// An accepted socket.
 enum Socket {
     Tcp(TcpStream),
     Unix(UnixStream),
 }
 
-/// Listening ports. Dropped, it stops.
-pub struct Serving {
-    places: Vec<ListenAddress>,
+/// A running listener. Dropping it stops the listener.
+pub struct RunningListener {
+    listen_addresses: Vec<ListenAddress>,
     addrs: Vec<SocketAddr>,
     stop: watch::Sender<bool>,
     stop_timeout: Duration,
@@ -52,33 +53,35 @@ pub struct Serving {
     local: LocalPort,
 }
 
-/// Where programs in the same process connect, without a socket. It does not keep anything running.
+/// The endpoint to which in-process clients connect without a socket. It does not keep the listener running.
 #[derive(Clone)]
-pub struct LocalPort(Weak<Acceptor>);
+pub struct LocalPort(Weak<ConnectionAcceptor>);
 
 impl LocalPort {
-    /// A new connection, to speak HTTP on as over a socket. Fails with [`io::ErrorKind::NotConnected`] once the ports
-    /// are closed, otherwise where no more connections are taken.
+    /// Opens a connection that carries HTTP, just like a socket.
+    ///
+    /// Fails with [`io::ErrorKind::NotConnected`] after the listener has stopped, and with
+    /// [`io::ErrorKind::ConnectionRefused`] if it accepts no more connections.
     pub fn connect(&self) -> io::Result<DuplexStream> {
-        let gone = || io::Error::new(io::ErrorKind::NotConnected, "the member has stopped");
-        let acceptor = self.0.upgrade().ok_or_else(gone)?;
-        let (ours, theirs) = tokio::io::duplex(LOCAL_BUFFER_BYTES);
-        let refused = |why| io::Error::new(io::ErrorKind::ConnectionRefused, why);
-        let counted = acceptor.count(0).map_err(refused)?;
-        match acceptor.offer((Accepted::Local(theirs), counted)) {
-            None => Ok(ours),
-            Some(_) => Err(refused("its net threads are too busy to take it".to_owned())),
+        let stopped = || io::Error::new(io::ErrorKind::NotConnected, "the member has stopped");
+        let acceptor = self.0.upgrade().ok_or_else(stopped)?;
+        let (client_end, server_end) = tokio::io::duplex(LOCAL_BUFFER_BYTES);
+        let refused = |reason| io::Error::new(io::ErrorKind::ConnectionRefused, reason);
+        let slot = acceptor.take_slot(0).map_err(refused)?;
+        match acceptor.try_enqueue((AcceptedConnection::Local(server_end), slot)) {
+            None => Ok(client_end),
+            Some(_) => Err(refused("the network threads are too busy to accept the connection".to_owned())),
         }
     }
 }
 
-impl Serving {
-    pub(super) fn start(config: ListenConfig, ports: Vec<Bound>) -> io::Result<Self> {
-        let places: Vec<ListenAddress> = ports.iter().map(|bound| bound.port.place.clone()).collect();
+impl RunningListener {
+    pub(super) fn start(config: ListenConfig, ports: Vec<BoundPort>) -> io::Result<Self> {
+        let listen_addresses: Vec<ListenAddress> = ports.iter().map(|bound| bound.port.address.clone()).collect();
         let (stop, stopping) = watch::channel(false);
-        let mut serving = Self {
-            addrs: places.iter().filter_map(ListenAddress::addr).collect(),
-            places,
+        let mut listener = Self {
+            addrs: listen_addresses.iter().filter_map(ListenAddress::addr).collect(),
+            listen_addresses,
             stop,
             stop_timeout: config.stop_timeout,
             threads: Vec::new(),
@@ -87,82 +90,84 @@ impl Serving {
         let config = Arc::new(config);
         let connections_max = config.connections_max.min(open_files::connections_max());
         if connections_max < config.connections_max {
-            let wanted = config.connections_max;
-            tracing::info!(connections_max, wanted, "the limit on open files bounds clients' connections");
+            let configured = config.connections_max;
+            tracing::info!(connections_max, configured, "the limit on open files lowers the client connection limit");
         }
         let cores = || std::thread::available_parallelism().map_or(1, usize::from);
         let count = if config.net_threads == 0 { cores() } else { config.net_threads };
-        let mut hand_over = Vec::with_capacity(count);
+        let mut queues = Vec::with_capacity(count);
         for number in 0..count {
-            let (sender, accepted) = mpsc::channel(HANDED_OVER_MAX);
+            let (sender, accepted) = mpsc::channel(QUEUED_CONNECTIONS_MAX);
             let net = NetThread { config: Arc::clone(&config), stopping: stopping.clone() };
             let runtime = runtime()?;
             let thread = std::thread::Builder::new().name(format!("quorate-net-{number}"));
-            serving.threads.push(thread.spawn(with_current_subscriber(move || net.run(&runtime, accepted)))?);
-            hand_over.push(sender);
+            listener.threads.push(thread.spawn(with_current_subscriber(move || net.run(&runtime, accepted)))?);
+            queues.push(sender);
         }
-        let acceptor = Arc::new(Acceptor {
+        let acceptor = Arc::new(ConnectionAcceptor {
             connections_max,
             connections: Arc::default(),
-            seldom: Arc::clone(&config.seldom),
-            hand_over: hand_over.into(),
+            log_limiter: Arc::clone(&config.log_limiter),
+            queues: queues.into(),
             next: AtomicUsize::new(0),
         });
-        serving.local = LocalPort(Arc::downgrade(&acceptor));
+        listener.local = LocalPort(Arc::downgrade(&acceptor));
         let runtime = runtime()?;
         let thread = std::thread::Builder::new().name("quorate-accept".to_owned());
         let run = with_current_subscriber(move || acceptor.run(&runtime, ports, stopping));
-        serving.threads.push(thread.spawn(run)?);
-        Ok(serving)
+        listener.threads.push(thread.spawn(run)?);
+        Ok(listener)
     }
 
-    /// Where each of [`ListenConfig::ports`] is, in their order.
+    /// Returns the bound address of each of [`ListenConfig::ports`], in the same order.
     #[must_use]
-    pub fn places(&self) -> &[ListenAddress] {
-        &self.places
+    pub fn listen_addresses(&self) -> &[ListenAddress] {
+        &self.listen_addresses
     }
 
-    /// The addresses among them, with the ports that were taken.
+    /// Returns the bound TCP addresses.
     #[must_use]
     pub fn addrs(&self) -> &[SocketAddr] {
         &self.addrs
     }
 
-    /// The way in for programs in the same process; [`ListenConfig::local`] says what they are shown.
+    /// Returns the endpoint for in-process clients, which serves the APIs of [`ListenConfig::local`].
     #[must_use]
     pub fn local(&self) -> LocalPort {
         self.local.clone()
     }
 
-    /// Takes no more connections, lets requests finish within [`ListenConfig::stop_timeout`], and closes what is left.
+    /// Stops accepting connections, lets in-flight requests finish within [`ListenConfig::stop_timeout`], and
+    /// closes the remaining connections.
     pub fn stop(self) {
-        self.stop_while(|| ());
+        self.stop_with(|| ());
     }
 
-    /// The same; `look` is called again and again while requests are waited for.
-    pub fn stop_while(mut self, look: impl FnMut()) {
-        self.end(look);
+    /// Works like [`Self::stop`], and calls `on_wait` repeatedly while waiting for requests.
+    pub fn stop_with(mut self, on_wait: impl FnMut()) {
+        self.shut_down(on_wait);
     }
 
-    fn end(&mut self, mut look: impl FnMut()) {
+    fn shut_down(&mut self, mut on_wait: impl FnMut()) {
         self.stop.send_replace(true);
         let deadline = Instant::now() + self.stop_timeout + JOIN_MARGIN;
         for thread in self.threads.drain(..) {
-            // A thread is not waited for beyond the bound: its runtime ends with it or with the process.
+            // Do not wait for a thread past the deadline. Its runtime ends when the thread or the process
+            // exits.
             while !thread.is_finished() && Instant::now() < deadline {
-                look();
+                on_wait();
                 std::thread::sleep(Duration::from_millis(2));
             }
             if thread.is_finished() && thread.join().is_err() {
-                tracing::error!("a net thread had panicked");
+                tracing::error!("a network thread panicked");
             }
         }
     }
 }
 
-impl Drop for Serving {
+impl Drop for RunningListener {
     fn drop(&mut self) {
-        self.end(|| ());
+        self.shut_down(|| ());
     }
 }
 
@@ -175,39 +180,40 @@ struct NetThread {
     stopping: watch::Receiver<bool>,
 }
 
-/// Counts a connection for as long as it lives.
-struct Counted(Arc<AtomicUsize>);
+/// A guard that counts a connection as open until it is dropped.
+struct ConnectionSlot(Arc<AtomicUsize>);
 
-impl Drop for Counted {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl NetThread {
-    fn run(self, runtime: &tokio::runtime::Runtime, mut accepted: mpsc::Receiver<(Accepted, Counted)>) {
+    fn run(self, runtime: &tokio::runtime::Runtime, mut accepted: mpsc::Receiver<(AcceptedConnection, ConnectionSlot)>) {
         enable_inline_stages();
         runtime.block_on(async {
-            let mut shown = Shown::new(Stopping::new(self.stopping.clone()));
-            // What faces do beside all requests begins before the first one.
+            let mut handlers = ThreadApiCache::new(ShutdownSignal::new(self.stopping.clone()));
+            // Create the handlers now, so that the APIs' background tasks start before the first request.
             for port in &self.config.ports {
-                shown.here(&port.faces);
+                handlers.get_or_create(&port.apis);
             }
             let mut tasks = tokio::task::JoinSet::new();
             loop {
                 tokio::select! {
                     next = accepted.recv() => {
-                        let Some((next, counted)) = next else { break };
-                        self.serve(next, counted, &mut shown, &mut tasks);
+                        let Some((next, slot)) = next else { break };
+                        self.serve(next, slot, &mut handlers, &mut tasks);
                     }
-                    Some(ended) = tasks.join_next() => {
-                        if let Err(error) = ended {
+                    Some(result) = tasks.join_next() => {
+                        if let Err(error) = result {
                             tracing::error!(%error, "serving a connection failed");
                         }
                     }
                 }
             }
-            // The acceptor is gone: a stop. What does not end in time is dropped.
+            // The channel is closed, which means shutdown. Connections that do not finish in time are
+            // dropped.
             let all = async { while tasks.join_next().await.is_some() {} };
             let _ = tokio::time::timeout(self.config.stop_timeout, all).await;
         });
@@ -215,40 +221,40 @@ impl NetThread {
 
     fn serve(
         &self,
-        accepted: Accepted,
-        counted: Counted,
-        shown: &mut Shown,
+        accepted: AcceptedConnection,
+        slot: ConnectionSlot,
+        handlers: &mut ThreadApiCache,
         tasks: &mut tokio::task::JoinSet<()>,
     ) {
-        let served = |faces, port| Served {
+        let connection = |apis, port| ConnectionHandler {
             config: Arc::clone(&self.config),
-            faces,
+            apis,
             stopping: self.stopping.clone(),
             port,
         };
         match accepted {
-            Accepted::Socket(socket, peer, port) => {
-                let served = served(shown.here(&port.faces), Some(port));
-                // In the runtime, which the sockets are given to.
+            AcceptedConnection::Socket(socket, peer, port) => {
+                let connection = connection(handlers.get_or_create(&port.apis), Some(port));
+                // Convert the sockets inside the task, because they register with the current runtime.
                 tasks.spawn(async move {
                     match socket {
                         Socket::Tcp(stream) => match tokio::net::TcpStream::from_std(stream) {
-                            Ok(stream) => served.run(stream, peer).await,
+                            Ok(stream) => connection.run(stream, peer).await,
                             Err(error) => cannot_serve(peer, &error),
                         },
                         Socket::Unix(stream) => match tokio::net::UnixStream::from_std(stream) {
-                            Ok(stream) => served.run(stream, peer).await,
+                            Ok(stream) => connection.run(stream, peer).await,
                             Err(error) => cannot_serve(peer, &error),
                         },
                     }
-                    drop(counted);
+                    drop(slot);
                 });
             }
-            Accepted::Local(stream) => {
-                let served = served(shown.here(&self.config.local), None);
+            AcceptedConnection::Local(stream) => {
+                let connection = connection(handlers.get_or_create(&self.config.local), None);
                 tasks.spawn(async move {
-                    served.run_local(stream).await;
-                    drop(counted);
+                    connection.run_local(stream).await;
+                    drop(slot);
                 });
             }
         }
@@ -256,30 +262,31 @@ impl NetThread {
 }
 
 fn cannot_serve(peer: RemoteAddress, error: &io::Error) {
-    tracing::warn!(%peer, %error, "can't serve a connection");
+    tracing::warn!(%peer, %error, "cannot serve a connection");
 }
 
-struct Acceptor {
+/// Accepts connections on all ports and distributes them to the network threads.
+struct ConnectionAcceptor {
     connections_max: usize,
     connections: Arc<AtomicUsize>,
-    hand_over: Box<[mpsc::Sender<(Accepted, Counted)>]>,
+    queues: Box<[mpsc::Sender<(AcceptedConnection, ConnectionSlot)>]>,
     next: AtomicUsize,
-    seldom: Arc<LogRateLimiter>,
+    log_limiter: Arc<LogRateLimiter>,
 }
 
-impl Acceptor {
+impl ConnectionAcceptor {
     fn run(
         self: Arc<Self>,
         runtime: &tokio::runtime::Runtime,
-        ports: Vec<Bound>,
+        ports: Vec<BoundPort>,
         mut stopping: watch::Receiver<bool>,
     ) {
         runtime.block_on(async {
             let mut tasks = tokio::task::JoinSet::new();
-            for Bound { listener, port } in ports {
+            for BoundPort { listener, port } in ports {
                 tasks.spawn(Arc::clone(&self).accept(listener, Arc::new(port)));
             }
-            // An error says that the sender is gone, which is a stop as well.
+            // An error means that the sender was dropped, which also counts as a shutdown.
             let _ = stopping.wait_for(|stopping| *stopping).await;
         });
     }
@@ -292,84 +299,84 @@ impl Acceptor {
                         let _ = stream.set_nodelay(true);
                         Ok((Socket::Tcp(stream.into_std()?), RemoteAddress::Tcp(peer)))
                     });
-                    self.take(accepted, &port).await;
+                    self.handle_accept(accepted, &port).await;
                 },
-                Err(error) => tracing::error!(%error, "can't accept connections on a port"),
+                Err(error) => tracing::error!(%error, "cannot accept connections on a port"),
             },
-            // The socket's file goes with this task.
+            // The socket file is removed when this task ends.
             Listener::Unix(listener, _file) => match tokio::net::UnixListener::from_std(listener) {
                 Ok(listener) => loop {
                     let accepted = listener.accept().await.and_then(|(stream, _)| stream.into_std());
-                    self.take(accepted.map(|stream| (Socket::Unix(stream), RemoteAddress::Unix)), &port).await;
+                    self.handle_accept(accepted.map(|stream| (Socket::Unix(stream), RemoteAddress::Unix)), &port).await;
                 },
-                Err(error) => tracing::error!(%error, "can't accept connections on a Unix socket"),
+                Err(error) => tracing::error!(%error, "cannot accept connections on a Unix socket"),
             },
         }
     }
 
-    async fn take(&self, accepted: io::Result<(Socket, RemoteAddress)>, port: &Arc<ListenPort>) {
+    async fn handle_accept(&self, accepted: io::Result<(Socket, RemoteAddress)>, port: &Arc<ListenPort>) {
         match accepted {
-            Ok((socket, peer)) => self.hand_over(socket, peer, port).await,
+            Ok((socket, peer)) => self.queues(socket, peer, port).await,
             Err(error) => {
-                self.note_failure(&error);
-                tokio::time::sleep(ACCEPT_RETRY).await;
+                self.log_accept_failure(&error);
+                tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
             }
         }
     }
 
-    fn note_failure(&self, error: &io::Error) {
-        let Some(untold) = self.seldom.permit("accept") else { return };
-        if open_files::none_left(error) {
+    fn log_accept_failure(&self, error: &io::Error) {
+        let Some(suppressed) = self.log_limiter.permit("accept") else { return };
+        if open_files::is_fd_exhaustion(error) {
             tracing::warn!(
-                untold,
-                "no file descriptor is left for another client's connection; it waits: raise the limit on open files \
-                 (ulimit -n, LimitNOFILE)"
+                suppressed,
+                "no file descriptor is available, so new client connections are waiting; raise the limit \
+                 on open files (ulimit -n, LimitNOFILE)"
             );
         } else {
-            tracing::warn!(%error, untold, "accepting a connection failed");
+            tracing::warn!(%error, suppressed, "accepting a connection failed");
         }
     }
 
-    /// A place among the connections that may be open, and `reserve` more; else why there is none.
-    fn count(&self, reserve: usize) -> Result<Counted, String> {
-        let counted = Counted(Arc::clone(&self.connections));
+    /// Takes a connection slot, allowing `reserve` slots beyond the limit. On failure, returns the reason.
+    fn take_slot(&self, reserve: usize) -> Result<ConnectionSlot, String> {
+        let slot = ConnectionSlot(Arc::clone(&self.connections));
         let open = self.connections.fetch_add(1, Ordering::Relaxed);
         if open < self.connections_max.saturating_add(reserve) {
-            return Ok(counted);
+            return Ok(slot);
         }
-        Err(format!("as many as allowed are open (connections_max={})", self.connections_max))
+        Err(format!("the connection limit is reached (connections_max={})", self.connections_max))
     }
 
-    /// Gives a connection to the net thread whose turn it is, or to another one that has room in its queue; waits where
-    /// none has. A connection too many is closed.
-    async fn hand_over(&self, socket: Socket, peer: RemoteAddress, port: &Arc<ListenPort>) {
-        let counted = match self.count(port.reserve) {
-            Ok(counted) => counted,
-            Err(why) => {
-                if let Some(untold) = self.seldom.permit("no place") {
-                    tracing::warn!(%peer, untold, "closed a connection: {why}");
+    /// Passes a connection to the next network thread whose queue has room, and waits if none has. A
+    /// connection over the limit is closed.
+    async fn queues(&self, socket: Socket, peer: RemoteAddress, port: &Arc<ListenPort>) {
+        let slot = match self.take_slot(port.reserved_connections) {
+            Ok(slot) => slot,
+            Err(reason) => {
+                if let Some(suppressed) = self.log_limiter.permit("connection limit") {
+                    tracing::warn!(%peer, suppressed, "closed a connection: {reason}");
                 }
                 return;
             }
         };
-        let mut waiting = (Accepted::Socket(socket, peer, Arc::clone(port)), counted);
-        while let Some(back) = self.offer(waiting) {
-            waiting = back;
-            tokio::time::sleep(HAND_OVER_RETRY).await;
+        let mut pending = (AcceptedConnection::Socket(socket, peer, Arc::clone(port)), slot);
+        while let Some(returned) = self.try_enqueue(pending) {
+            pending = returned;
+            tokio::time::sleep(HANDOFF_RETRY_INTERVAL).await;
         }
     }
 
-    /// Puts a connection into a net thread's queue. It comes back where all are full.
-    fn offer(&self, mut offered: (Accepted, Counted)) -> Option<(Accepted, Counted)> {
+    /// Tries to queue a connection for a network thread. Returns the connection if all queues are full.
+    fn try_enqueue(&self, mut connection: (AcceptedConnection, ConnectionSlot)) -> Option<(AcceptedConnection, ConnectionSlot)> {
         use mpsc::error::TrySendError;
         let first = self.next.fetch_add(1, Ordering::Relaxed);
-        for number in 0..self.hand_over.len() {
-            let to = (first + number) % self.hand_over.len();
-            match self.hand_over[to].try_send(offered) {
+        for number in 0..self.queues.len() {
+            let index = (first + number) % self.queues.len();
+            match self.queues[index].try_send(connection) {
                 Ok(()) => return None,
-                Err(TrySendError::Full(back) | TrySendError::Closed(back)) => offered = back,
+                Err(TrySendError::Full(returned) | TrySendError::Closed(returned)) => connection = returned,
             }
         }
-        Some(offered)
+        Some(connection)
     }
 }

@@ -1,61 +1,63 @@
-//! A span for a request of any face, by OpenTelemetry's conventions for HTTP and gRPC. It lasts to the end of the answer.
+//! Creates a span for a request to any API, following OpenTelemetry's conventions for HTTP and gRPC. The span
+//! lasts until the response ends.
 //!
-//! Invariant: queries, headers and bodies, where values and passwords are, get into no span.
+//! Invariant: no span contains query strings, headers or bodies, which may hold values and passwords.
 
 use std::sync::{Arc, OnceLock};
 
 use http::{HeaderMap, Request};
 
-use super::{Answering, Body, RequestBody, ThreadFace, is_grpc};
+use super::{ResponseFuture, Body, RequestBody, ApiHandler, is_grpc};
 use crate::grpc::{Code, status_of};
-use crate::traces::{Open, Traces, Value};
+use crate::traces::{ActiveSpan, Tracer, SpanValue};
 
-/// An extension of requests that are traced: a face whose paths don't tell what is called says it here.
+/// An extension of traced requests. An API whose paths do not identify the operation sets the span's name
+/// here.
 #[derive(Clone, Default)]
 pub struct SpanName(pub Arc<OnceLock<String>>);
 
-pub(super) fn call(traces: &Traces, face: &dyn ThreadFace, mut request: Request<RequestBody>) -> Answering {
-    let begun = face.traced_as().and_then(|api| Some((api, traces.begin(request.headers())?)));
-    let Some((api, mut span)) = begun else { return face.call(request) };
-    span.set_text("quorate.face", api);
+pub(super) fn call_traced(traces: &Tracer, handler: &dyn ApiHandler, mut request: Request<RequestBody>) -> ResponseFuture {
+    let started = handler.trace_name().and_then(|api| Some((api, traces.start_span(request.headers())?)));
+    let Some((api, mut span)) = started else { return handler.call(request) };
+    span.set_text("quorate.api", api);
     let path = request.uri().path();
     match path.trim_start_matches('/').split_once('/').filter(|_| is_grpc(request.headers())) {
-        Some((service, method)) => span.calls("grpc", service, method),
+        Some((service, method)) => span.set_rpc("grpc", service, method),
         None => {
-            span.name(&format!("{} {}", request.method(), route(path)));
+            span.set_name(&format!("{} {}", request.method(), route(path)));
             span.set_text("http.request.method", request.method().as_str());
             span.set_text("url.path", path);
         }
     }
     let name = SpanName::default();
     request.extensions_mut().insert(name.clone());
-    let answering = face.call(request);
+    let response_future = handler.call(request);
     Box::pin(async move {
-        let response = answering.await;
+        let response = response_future.await;
         if let Some(name) = name.0.get() {
-            span.name(name);
+            span.set_name(name);
         }
-        span.set("http.response.status_code", Value::Number(response.status().as_u16().into()));
+        span.set("http.response.status_code", SpanValue::Number(response.status().as_u16().into()));
         if response.status().is_server_error() {
             span.fail(response.status().as_str());
         }
-        note_status(&mut span, response.headers());
+        record_grpc_status(&mut span, response.headers());
         match response.body() {
-            Body::Whole { trailer, .. } => note_status(&mut span, &trailer.cloned().into_iter().collect()),
-            Body::Queue(queue) => queue.keep(span),
+            Body::Full { trailer, .. } => record_grpc_status(&mut span, &trailer.cloned().into_iter().collect()),
+            Body::Streamed(queue) => queue.attach_span(span),
         }
         response
     })
 }
 
-/// Notes gRPC's status, if these headers or trailers have one.
-pub(super) fn note_status(span: &mut Open, headers: &HeaderMap) {
+/// Records the gRPC status in the span, if these headers or trailers have one.
+pub(super) fn record_grpc_status(span: &mut ActiveSpan, headers: &HeaderMap) {
     if let Some(status) = status_of(headers) {
-        span.answered(status.map_or_else(|status| status.code, |()| Code::Ok));
+        span.set_grpc_status(status.map_or_else(|status| status.code, |()| Code::Ok));
     }
 }
 
-/// A path without the names of keys and streams.
+/// Returns a path without the names of keys or streams.
 fn route(path: &str) -> &str {
     let parts = if path.starts_with("/v1/") || path.starts_with("/v2/") { 2 } else { 1 };
     path.match_indices('/').nth(parts).map_or(path, |(end, _)| &path[..end])

@@ -1,9 +1,9 @@
-//! What holds for all requests but gRPC's, whichever face answers them: which pages of the web may call, and by which names
-//! a port without TLS may be called.
+//! The rules for all non-gRPC requests, regardless of their API: which origins CORS allows, and which host
+//! names a port without TLS accepts.
 //!
-//! A page that a browser has loaded from elsewhere can call a member that only the browser's machine reaches, if the name of
-//! its own host is made to lead there (DNS rebinding, CVE-2018-5702). The names that are allowed keep it out; with TLS the
-//! certificate does.
+//! A page from another site can reach a member that only the browser's machine can reach, by pointing its own
+//! host name at the member (DNS rebinding, CVE-2018-5702). The list of allowed hosts prevents that. With TLS,
+//! the certificate does.
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE,
@@ -18,47 +18,48 @@ const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, 
 const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
 const ALL: &str = "*";
 
-/// The allowed origins and host names.
+/// The allowed CORS origins and host names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WebRules {
-    /// Origins of the pages that may call; none, or `*` among them: all.
+    /// The origins that CORS allows. An empty list or `*` allows all.
     pub origins: Vec<String>,
-    /// Names and addresses by which ports without TLS may be called; none, or `*` among them: all.
+    /// The host names and addresses accepted on ports without TLS. An empty list or `*` allows all.
     pub hosts: Vec<String>,
 }
 
-/// Whether a request is a gRPC call.
+/// Returns whether a request is a gRPC call.
 #[must_use]
 pub fn is_grpc(headers: &HeaderMap) -> bool {
-    let Some(kind) = headers.get(CONTENT_TYPE) else { return false };
-    let rest = kind.as_bytes().strip_prefix(b"application/grpc");
+    let Some(content_type) = headers.get(CONTENT_TYPE) else { return false };
+    let rest = content_type.as_bytes().strip_prefix(b"application/grpc");
     rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
 impl WebRules {
-    /// The answer to a request that no face needs to see.
-    pub(super) fn answer<B>(
+    /// Returns the response to a request that need not reach an API: a disallowed host or an `OPTIONS`
+    /// request.
+    pub(super) fn intercept<B>(
         &self,
         request: &Request<B>,
         has_tls: bool,
-        seldom: &LogRateLimiter,
+        log_limiter: &LogRateLimiter,
     ) -> Option<Response<Body>> {
         if !has_tls && !allows(&self.hosts, host(request)) {
             let host = host(request);
-            if let Some(untold) = seldom.permit("host-whitelist") {
+            if let Some(suppressed) = log_limiter.permit("host-whitelist") {
                 tracing::warn!(
                     host,
-                    untold,
-                    "refused a request that calls this member by a name that host-whitelist does not have"
+                    suppressed,
+                    "rejected a request whose host name is not in host-whitelist"
                 );
             }
-            return Some(reply(StatusCode::MISDIRECTED_REQUEST, TEXT, misdirected(host)));
+            return Some(reply(StatusCode::MISDIRECTED_REQUEST, TEXT, misdirected_message(host)));
         }
-        // Browsers ask so before they let a page call, and load balancers to see whether anybody is there.
+        // Browsers send `OPTIONS` as a CORS preflight, and load balancers as a health check.
         (request.method() == Method::OPTIONS).then(|| Response::new(Body::empty()))
     }
 
-    /// What a browser has to be told of who may call; `None`: not this one.
+    /// Returns the `Access-Control-Allow-Origin` value for a request, or `None` if its origin is not allowed.
     pub(super) fn origin(&self, request: &HeaderMap) -> Option<HeaderValue> {
         if allows(&self.origins, ALL) {
             return Some(HeaderValue::from_static(ALL));
@@ -68,17 +69,17 @@ impl WebRules {
     }
 }
 
-/// Adds what [`WebRules::origin`] says to an answer, where its face did not do so.
-pub(super) fn tell(origin: HeaderValue, answer: &mut HeaderMap) {
-    if !answer.contains_key(ACCESS_CONTROL_ALLOW_ORIGIN) {
-        answer.insert(ACCESS_CONTROL_ALLOW_METHODS, METHODS);
-        answer.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        answer.insert(ACCESS_CONTROL_ALLOW_HEADERS, HEADERS);
+/// Adds the CORS headers for the result of [`WebRules::origin`], unless the API has set its own.
+pub(super) fn add_cors_headers(origin: HeaderValue, headers: &mut HeaderMap) {
+    if !headers.contains_key(ACCESS_CONTROL_ALLOW_ORIGIN) {
+        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, METHODS);
+        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HEADERS);
     }
 }
 
-/// etcd's words, which its users look for.
-fn misdirected(host: &str) -> String {
+/// Returns etcd's message for a disallowed host, which its users search for.
+fn misdirected_message(host: &str) -> String {
     format!(
         "\netcd received your request, but the Host header was unrecognized.\n\nTo fix this, choose one of the following \
          options:\n- Enable TLS, then any HTTPS request will be allowed.\n- Add the hostname you want to use to the whitelist \
@@ -91,14 +92,14 @@ fn allows(allowed: &[String], name: &str) -> bool {
     allowed.is_empty() || allowed.iter().any(|allowed| allowed == ALL || allowed == name)
 }
 
-/// The host that a request is addressed to, without its port.
+/// Returns the host that a request is addressed to, without the port.
 pub fn host<B>(request: &Request<B>) -> &str {
-    let named = request.headers().get(HOST).and_then(|host| host.to_str().ok());
-    let named = named.or_else(|| request.uri().authority().map(http::uri::Authority::as_str)).unwrap_or("");
-    let bare = match named.rsplit_once(':') {
-        // The last colon of an IPv6 address is none before a port.
+    let authority = request.headers().get(HOST).and_then(|host| host.to_str().ok());
+    let authority = authority.or_else(|| request.uri().authority().map(http::uri::Authority::as_str)).unwrap_or("");
+    let bare = match authority.rsplit_once(':') {
+        // The last colon of a bare IPv6 address does not introduce a port.
         Some((host, _)) if !host.contains(':') || host.ends_with(']') => host,
-        _ => named,
+        _ => authority,
     };
     bare.strip_prefix('[').and_then(|bare| bare.strip_suffix(']')).unwrap_or(bare)
 }
@@ -107,8 +108,8 @@ pub fn host<B>(request: &Request<B>) -> &str {
 mod tests {
     use super::*;
 
-    fn asked(method: &str, host: &'static str) -> Request<()> {
-        Request::builder().method(method).uri("/health").header(HOST, host).body(()).expect("a request")
+    fn request(method: &str, host: &'static str) -> Request<()> {
+        Request::builder().method(method).uri("/health").header(HOST, host).body(()).expect("the request is valid")
     }
 
     fn texts(texts: &[&str]) -> Vec<String> {
@@ -116,31 +117,31 @@ mod tests {
     }
 
     #[test]
-    fn a_port_without_tls_is_called_by_its_names_alone() {
+    fn port_without_tls_accepts_only_allowed_hosts() {
         let rules = WebRules { hosts: texts(&["localhost", "::1"]), ..WebRules::default() };
-        for known in ["localhost", "localhost:2379", "[::1]:2379", "::1"] {
-            assert!(rules.answer(&asked("GET", known), false, &LogRateLimiter::default()).is_none(), "{known}");
+        for allowed_host in ["localhost", "localhost:2379", "[::1]:2379", "::1"] {
+            assert!(rules.intercept(&request("GET", allowed_host), false, &LogRateLimiter::default()).is_none(), "{allowed_host}");
         }
-        let refusal =
-            rules.answer(&asked("OPTIONS", "evil.example:2379"), false, &LogRateLimiter::default()).expect("refused");
-        assert_eq!(refusal.status(), 421);
-        assert!(misdirected("evil.example").contains("--host-whitelist \"evil.example\"\n"));
+        let rejection =
+            rules.intercept(&request("OPTIONS", "evil.example:2379"), false, &LogRateLimiter::default()).expect("refused");
+        assert_eq!(rejection.status(), 421);
+        assert!(misdirected_message("evil.example").contains("--host-whitelist \"evil.example\"\n"));
         assert!(
-            rules.answer(&asked("GET", "evil.example"), true, &LogRateLimiter::default()).is_none(),
-            "its certificate says who it is"
+            rules.intercept(&request("GET", "evil.example"), true, &LogRateLimiter::default()).is_none(),
+            "with TLS, the certificate restricts the host name"
         );
-        assert!(WebRules::default().answer(&asked("GET", "any"), false, &LogRateLimiter::default()).is_none());
+        assert!(WebRules::default().intercept(&request("GET", "any"), false, &LogRateLimiter::default()).is_none());
     }
 
     #[test]
-    fn options_are_answered_whatever_is_asked_for() {
-        let answer =
-            WebRules::default().answer(&asked("OPTIONS", "h"), false, &LogRateLimiter::default()).expect("an answer");
-        assert_eq!(answer.status(), 200);
+    fn options_request_succeeds_for_any_path() {
+        let response =
+            WebRules::default().intercept(&request("OPTIONS", "h"), false, &LogRateLimiter::default()).expect("OPTIONS gets a response");
+        assert_eq!(response.status(), 200);
     }
 
     #[test]
-    fn only_origins_that_may_call_are_told_so() {
+    fn only_allowed_origins_get_cors_headers() {
         let origin = |origins: &[&str], from: Option<&'static str>| {
             let mut headers = HeaderMap::new();
             if let Some(from) = from {

@@ -1,8 +1,8 @@
-//! Frames of HTTP/2 as bytes (RFC 9113, sections 4, 6 and 7).
+//! The wire format of HTTP/2 frames (RFC 9113, sections 4, 6 and 7).
 
-/// What stands before each frame's payload: its length, kind, flags and stream.
-pub(super) const HEAD_BYTES: usize = 9;
-/// The largest payload that either side may send where nothing else was agreed on; we never ask for more.
+/// The size of a frame header, which holds the length, type, flags and stream ID.
+pub(super) const FRAME_HEADER_BYTES: usize = 9;
+/// The default maximum payload size. This server never advertises a larger one.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 16_384;
 
 pub(super) const DATA: u8 = 0;
@@ -16,11 +16,11 @@ pub(super) const GOAWAY: u8 = 7;
 pub(super) const WINDOW_UPDATE: u8 = 8;
 pub(super) const CONTINUATION: u8 = 9;
 
-/// Of DATA and HEADERS.
+/// A flag of DATA and HEADERS frames.
 pub(super) const END_STREAM: u8 = 0x1;
-/// Of SETTINGS and PING.
+/// A flag of SETTINGS and PING frames.
 pub(super) const ACK: u8 = 0x1;
-/// Of HEADERS and CONTINUATION.
+/// A flag of HEADERS and CONTINUATION frames.
 pub(super) const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const WITH_PRIORITY: u8 = 0x20;
@@ -33,29 +33,29 @@ pub(super) const SETTING_WINDOW_BYTES: u16 = 4;
 pub(super) const SETTING_PAYLOAD_BYTES: u16 = 5;
 pub(super) const SETTING_HEADER_BYTES: u16 = 6;
 
-/// Why a stream or a connection ends.
+/// The HTTP/2 error code with which a stream or connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reason {
-    None = 0,
+pub(super) enum ErrorCode {
+    NoError = 0,
     Protocol = 1,
     Internal = 2,
     FlowControl = 3,
     StreamClosed = 5,
     FrameSize = 6,
-    /// Nothing was done: the client may ask again.
-    Refused = 7,
+    /// The request was not processed, so the client may retry it.
+    RefusedStream = 7,
     Compression = 9,
     EnhanceYourCalm = 11,
 }
 
-/// What a client did wrong, and what it costs it.
+/// A client's protocol violation, which ends either one stream or the whole connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
-    Stream(u32, Reason),
-    Connection(Reason, &'static str),
+pub(super) enum ProtocolError {
+    Stream(u32, ErrorCode),
+    Connection(ErrorCode, &'static str),
 }
 
-/// One frame that came whole.
+/// A complete frame.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Frame<'a> {
     pub kind: u8,
@@ -65,71 +65,72 @@ pub(super) struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// The frame at the start of `bytes`, and what is behind it. `None`: it is not whole yet.
-    pub(super) fn first(bytes: &'a [u8]) -> Result<Option<(Self, &'a [u8])>, Fault> {
-        let Some((head, rest)) = bytes.split_first_chunk::<HEAD_BYTES>() else { return Ok(None) };
-        let len = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
+    /// Parses the frame at the start of `bytes`, and returns it with the remaining bytes. Returns `None` if
+    /// the frame is incomplete.
+    pub(super) fn parse(bytes: &'a [u8]) -> Result<Option<(Self, &'a [u8])>, ProtocolError> {
+        let Some((header, rest)) = bytes.split_first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(None) };
+        let len = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
         if len > PAYLOAD_BYTES_MAX {
-            return Err(Fault::Connection(Reason::FrameSize, "a frame is larger than was agreed on"));
+            return Err(ProtocolError::Connection(ErrorCode::FrameSize, "frame exceeds the maximum frame size"));
         }
         let Some((payload, rest)) = rest.split_at_checked(len) else { return Ok(None) };
-        let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]) & 0x7fff_ffff;
-        Ok(Some((Self { kind: head[3], flags: head[4], stream, payload }, rest)))
+        let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]) & 0x7fff_ffff;
+        Ok(Some((Self { kind: header[3], flags: header[4], stream, payload }, rest)))
     }
 
     pub(super) fn has(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 
-    /// The payload of DATA and HEADERS without what pads it.
-    pub(super) fn unpadded(&self) -> Result<&'a [u8], Fault> {
-        const TOO_MUCH: Fault = Fault::Connection(Reason::Protocol, "a frame has more padding than payload");
+    /// Returns the payload of a DATA or HEADERS frame without its padding.
+    pub(super) fn unpadded(&self) -> Result<&'a [u8], ProtocolError> {
+        const EXCESS_PADDING: ProtocolError = ProtocolError::Connection(ErrorCode::Protocol, "padding is longer than the payload");
         if !self.has(PADDED) {
             return Ok(self.payload);
         }
-        let (padding, rest) = self.payload.split_first().ok_or(TOO_MUCH)?;
-        let len = rest.len().checked_sub(usize::from(*padding)).ok_or(TOO_MUCH)?;
+        let (padding, rest) = self.payload.split_first().ok_or(EXCESS_PADDING)?;
+        let len = rest.len().checked_sub(usize::from(*padding)).ok_or(EXCESS_PADDING)?;
         Ok(&rest[..len])
     }
 
-    /// The part of a header block in HEADERS.
-    pub(super) fn header_block(&self) -> Result<&'a [u8], Fault> {
+    /// Returns the header block fragment of a HEADERS frame.
+    pub(super) fn header_block(&self) -> Result<&'a [u8], ProtocolError> {
         let payload = self.unpadded()?;
         if !self.has(WITH_PRIORITY) {
             return Ok(payload);
         }
         let (priority, block) = payload
             .split_first_chunk::<PRIORITY_BYTES>()
-            .ok_or(Fault::Connection(Reason::FrameSize, "HEADERS is too short for its priority"))?;
+            .ok_or(ProtocolError::Connection(ErrorCode::FrameSize, "HEADERS frame is too short for its priority fields"))?;
         check_priority(self.stream, priority)?;
         Ok(block)
     }
 
-    /// A PRIORITY frame says nothing that we follow, but it has to be one.
-    pub(super) fn check_priority(&self) -> Result<(), Fault> {
+    /// Validates a PRIORITY frame. Its contents are otherwise ignored.
+    pub(super) fn check_priority(&self) -> Result<(), ProtocolError> {
         if self.stream == 0 {
-            return Err(Fault::Connection(Reason::Protocol, "PRIORITY is for no stream"));
+            return Err(ProtocolError::Connection(ErrorCode::Protocol, "PRIORITY frame on stream 0"));
         }
         let priority = self.payload.try_into();
         let priority = priority
-            .map_err(|_| Fault::Connection(Reason::FrameSize, "PRIORITY does not have its length"))?;
+            .map_err(|_| ProtocolError::Connection(ErrorCode::FrameSize, "PRIORITY frame has an invalid length"))?;
         check_priority(self.stream, priority)
     }
 
-    /// The number that RST_STREAM and WINDOW_UPDATE carry.
-    pub(super) fn number(&self) -> Result<u32, Fault> {
+    /// Returns the 32-bit payload of an RST_STREAM or WINDOW_UPDATE frame.
+    pub(super) fn u32_payload(&self) -> Result<u32, ProtocolError> {
         let bytes = self.payload.try_into();
         bytes
             .map(u32::from_be_bytes)
-            .map_err(|_| Fault::Connection(Reason::FrameSize, "a frame does not have the length of its kind"))
+            .map_err(|_| ProtocolError::Connection(ErrorCode::FrameSize, "frame has an invalid length for its type"))
     }
 
-    /// The settings in SETTINGS.
-    pub(super) fn settings(&self) -> Result<impl Iterator<Item = (u16, u32)> + use<'a>, Fault> {
+    /// Returns the identifier-value pairs of a SETTINGS frame.
+    pub(super) fn settings(&self) -> Result<impl Iterator<Item = (u16, u32)> + use<'a>, ProtocolError> {
         const SETTING_BYTES: usize = 6;
         let (settings, rest) = self.payload.as_chunks::<SETTING_BYTES>();
         if !rest.is_empty() || (self.has(ACK) && !settings.is_empty()) {
-            return Err(Fault::Connection(Reason::FrameSize, "SETTINGS has a length that it can't have"));
+            return Err(ProtocolError::Connection(ErrorCode::FrameSize, "SETTINGS frame has an invalid length"));
         }
         Ok(settings
             .iter()
@@ -137,47 +138,47 @@ impl<'a> Frame<'a> {
     }
 }
 
-fn check_priority(stream: u32, priority: &[u8; PRIORITY_BYTES]) -> Result<(), Fault> {
+fn check_priority(stream: u32, priority: &[u8; PRIORITY_BYTES]) -> Result<(), ProtocolError> {
     let [a, b, c, d, _weight] = *priority;
     let depends_on = u32::from_be_bytes([a, b, c, d]) & 0x7fff_ffff;
     if depends_on == stream {
-        return Err(Fault::Connection(Reason::Protocol, "a stream depends on itself"));
+        return Err(ProtocolError::Connection(ErrorCode::Protocol, "a stream depends on itself"));
     }
     Ok(())
 }
 
-/// Puts the head of a frame.
-pub(super) fn put_head(out: &mut Vec<u8>, len: usize, kind: u8, flags: u8, stream: u32) {
+/// Appends a frame header.
+pub(super) fn put_frame_header(out: &mut Vec<u8>, len: usize, kind: u8, flags: u8, stream: u32) {
     debug_assert!(len <= PAYLOAD_BYTES_MAX, "a frame of {len} bytes");
     let [_, a, b, c] = (len as u32).to_be_bytes();
     let [d, e, f, g] = stream.to_be_bytes();
     out.extend_from_slice(&[a, b, c, kind, flags, d, e, f, g]);
 }
 
-pub(super) fn put_reset(out: &mut Vec<u8>, stream: u32, reason: Reason) {
-    put_head(out, 4, RST_STREAM, 0, stream);
+pub(super) fn put_reset(out: &mut Vec<u8>, stream: u32, reason: ErrorCode) {
+    put_frame_header(out, 4, RST_STREAM, 0, stream);
     out.extend_from_slice(&(reason as u32).to_be_bytes());
 }
 
 pub(super) fn put_window_update(out: &mut Vec<u8>, stream: u32, bytes: u32) {
-    put_head(out, 4, WINDOW_UPDATE, 0, stream);
+    put_frame_header(out, 4, WINDOW_UPDATE, 0, stream);
     out.extend_from_slice(&bytes.to_be_bytes());
 }
 
 pub(super) fn put_ping(out: &mut Vec<u8>, flags: u8, payload: &[u8; 8]) {
-    put_head(out, payload.len(), PING, flags, 0);
+    put_frame_header(out, payload.len(), PING, flags, 0);
     out.extend_from_slice(payload);
 }
 
-pub(super) fn put_go_away(out: &mut Vec<u8>, last: u32, reason: Reason, why: &str) {
-    put_head(out, 8 + why.len(), GOAWAY, 0, 0);
+pub(super) fn put_go_away(out: &mut Vec<u8>, last: u32, reason: ErrorCode, debug_data: &str) {
+    put_frame_header(out, 8 + debug_data.len(), GOAWAY, 0, 0);
     out.extend_from_slice(&last.to_be_bytes());
     out.extend_from_slice(&(reason as u32).to_be_bytes());
-    out.extend_from_slice(why.as_bytes());
+    out.extend_from_slice(debug_data.as_bytes());
 }
 
 pub(super) fn put_settings(out: &mut Vec<u8>, settings: &[(u16, u32)]) {
-    put_head(out, settings.len() * 6, SETTINGS, 0, 0);
+    put_frame_header(out, settings.len() * 6, SETTINGS, 0, 0);
     for (name, value) in settings {
         out.extend_from_slice(&name.to_be_bytes());
         out.extend_from_slice(&value.to_be_bytes());

@@ -1,12 +1,12 @@
-//! HTTP/2, as far as a server of many small calls needs it (RFC 9113).
+//! The subset of HTTP/2 (RFC 9113) that a server for many small calls needs.
 //!
-//! [`session`] is a connection without its socket: a state machine that takes frames and puts frames out. [`drive`] gives it
-//! a socket and the time, [`turns`] says which of its calls can go on. A call runs on the task of its connection, and all
-//! answers of a turn go out as one write.
+//! [`session`] is a connection without I/O: a state machine that consumes and produces frames. [`driver`]
+//! connects it to a socket and timers, and [`ready_queue`] tracks which of its calls can make progress. A
+//! call runs on its connection's task, and all responses of one iteration are sent in one write.
 //!
-//! Why this is not a library: docs/decisions/0020-a-layer-for-http2.md.
+//! `docs/decisions/0020-a-layer-for-http2.md` explains why this is not a library.
 
-mod drive;
+mod driver;
 mod frames;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -16,7 +16,7 @@ mod sending;
 mod session;
 #[cfg(test)]
 mod tests;
-mod turns;
+mod ready_queue;
 
-pub(super) use drive::serve;
-pub use turns::Arriving;
+pub(super) use driver::serve;
+pub use ready_queue::Http2Body;

@@ -1,4 +1,4 @@
-//! An answer on its way to the client.
+//! Sends a response to the client frame by frame.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,50 +11,50 @@ use http::{HeaderValue, Response};
 use http_body::Body as _;
 
 use super::frames::{
-    self, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEAD_BYTES, HEADERS, PAYLOAD_BYTES_MAX,
+    self, CONTINUATION, DATA, END_HEADERS, END_STREAM, FRAME_HEADER_BYTES, HEADERS, PAYLOAD_BYTES_MAX,
 };
-use super::hpack::Encoder;
-use super::turns::Line;
+use super::hpack::HpackEncoder;
+use super::ready_queue::StreamShared;
 use crate::listener::Body;
 
-/// What is left of an answer.
-pub(super) struct Sending {
+/// The unsent remainder of a response.
+pub(super) struct ResponseWriter {
     stream: u32,
     body: Body,
-    /// Taken from the body and not sent yet.
-    piece: Bytes,
-    /// The piece is all there was in a body that came whole.
-    whole: bool,
+    /// Data taken from the body but not sent yet.
+    chunk: Bytes,
+    /// Whether `chunk` is the entire data of a non-streamed body.
+    is_buffered: bool,
 }
 
-/// What one step put out.
-pub(super) enum Sent {
+/// The result of one send step.
+pub(super) enum SendProgress {
     Data(usize),
-    /// With it the answer is out.
+    /// This step completed the response.
     LastData(usize),
     /// There is nothing to send until the stream is woken.
-    Nothing,
-    /// The client has to allow more first.
+    Pending,
+    /// The flow-control window is exhausted.
     NoWindow,
-    /// The answer broke off.
-    Broken,
+    /// The response was aborted.
+    Aborted,
 }
 
-impl Sending {
-    /// Puts out the headers. `None`: that was all.
+impl ResponseWriter {
+    /// Writes the response headers. Returns `None` if there is no body to send.
     pub(super) fn begin(
         stream: u32,
         response: Response<Body>,
         head_only: bool,
-        encoder: &mut Encoder,
+        encoder: &mut HpackEncoder,
         out: &mut Vec<u8>,
     ) -> Option<Self> {
         let (head, mut body) = response.into_parts();
         let ends = head_only || body.is_end_stream();
-        put_block(out, stream, ends, |out| {
+        put_header_block(out, stream, ends, |out| {
             encoder.put_status(out, head.status);
             encoder.put(out, &head.headers);
-            // gRPC has no use for these.
+            // gRPC needs neither `Content-Length` nor `Date`.
             if head
                 .headers
                 .get(CONTENT_TYPE)
@@ -64,98 +64,98 @@ impl Sending {
                     && !head.headers.contains_key(CONTENT_LENGTH)
                     && !head.status.is_informational()
                 {
-                    encoder.put_one(out, &CONTENT_LENGTH, &HeaderValue::from(bytes));
+                    encoder.put_header(out, &CONTENT_LENGTH, &HeaderValue::from(bytes));
                 }
                 if !head.headers.contains_key(DATE)
                     && let Ok(now) = HeaderValue::from_str(&httpdate::fmt_http_date(SystemTime::now()))
                 {
-                    encoder.put_one(out, &DATE, &now);
+                    encoder.put_header(out, &DATE, &now);
                 }
             }
         });
         if ends {
             return None;
         }
-        let piece = if let Body::Whole { data, .. } = &mut body { data.take() } else { None };
-        let whole = piece.is_some();
-        Some(Self { stream, body, piece: piece.unwrap_or_default(), whole })
+        let chunk = if let Body::Full { data, .. } = &mut body { data.take() } else { None };
+        let is_buffered = chunk.is_some();
+        Some(Self { stream, body, chunk: chunk.unwrap_or_default(), is_buffered })
     }
 
-    /// What a body that came whole still holds.
-    pub(super) fn whole_bytes(&self) -> usize {
-        if self.whole { self.piece.len() } else { 0 }
+    /// Returns the unsent bytes of a non-streamed body, or 0 for a streamed one.
+    pub(super) fn buffered_bytes(&self) -> usize {
+        if self.is_buffered { self.chunk.len() } else { 0 }
     }
 
-    /// Puts out one frame of data, at most `window` bytes of it, or the end.
+    /// Writes one DATA frame of at most `window` bytes, or the end of the response.
     pub(super) fn step(
         &mut self,
-        line: &Arc<Line>,
+        stream_state: &Arc<StreamShared>,
         window: i64,
-        encoder: &mut Encoder,
+        encoder: &mut HpackEncoder,
         out: &mut Vec<u8>,
-    ) -> Sent {
-        if self.piece.is_empty() && !self.whole {
-            let waker = Waker::from(Arc::clone(line));
+    ) -> SendProgress {
+        if self.chunk.is_empty() && !self.is_buffered {
+            let waker = Waker::from(Arc::clone(stream_state));
             match Pin::new(&mut self.body).poll_frame(&mut Context::from_waker(&waker)) {
-                Poll::Pending => return Sent::Nothing,
+                Poll::Pending => return SendProgress::Pending,
                 Poll::Ready(None) => {
-                    frames::put_head(out, 0, DATA, END_STREAM, self.stream);
-                    return Sent::LastData(0);
+                    frames::put_frame_header(out, 0, DATA, END_STREAM, self.stream);
+                    return SendProgress::LastData(0);
                 }
-                Poll::Ready(Some(Err(_))) => return Sent::Broken,
+                Poll::Ready(Some(Err(_))) => return SendProgress::Aborted,
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
-                    Ok(piece) => self.piece = piece,
+                    Ok(chunk) => self.chunk = chunk,
                     Err(frame) => {
                         let trailers = frame.into_trailers().unwrap_or_default();
-                        put_block(out, self.stream, true, |out| {
+                        put_header_block(out, self.stream, true, |out| {
                             encoder.begin(out);
                             encoder.put(out, &trailers);
                         });
-                        return Sent::LastData(0);
+                        return SendProgress::LastData(0);
                     }
                 },
             }
         }
-        let len = self.piece.len().min(PAYLOAD_BYTES_MAX).min(usize::try_from(window).unwrap_or(0));
-        if len == 0 && !self.piece.is_empty() {
-            return Sent::NoWindow;
+        let len = self.chunk.len().min(PAYLOAD_BYTES_MAX).min(usize::try_from(window).unwrap_or(0));
+        if len == 0 && !self.chunk.is_empty() {
+            return SendProgress::NoWindow;
         }
-        let last = self.whole && len == self.piece.len();
+        let last = self.is_buffered && len == self.chunk.len();
         let trailer = match &mut self.body {
-            Body::Whole { trailer, .. } if last => trailer.take(),
+            Body::Full { trailer, .. } if last => trailer.take(),
             _ => None,
         };
         let flags = if last && trailer.is_none() { END_STREAM } else { 0 };
-        frames::put_head(out, len, DATA, flags, self.stream);
-        out.extend_from_slice(&self.piece[..len]);
-        self.piece.advance(len);
+        frames::put_frame_header(out, len, DATA, flags, self.stream);
+        out.extend_from_slice(&self.chunk[..len]);
+        self.chunk.advance(len);
         if let Some((name, value)) = trailer {
-            put_block(out, self.stream, true, |out| {
+            put_header_block(out, self.stream, true, |out| {
                 encoder.begin(out);
-                encoder.put_one(out, name, value);
+                encoder.put_header(out, name, value);
             });
         }
-        if last { Sent::LastData(len) } else { Sent::Data(len) }
+        if last { SendProgress::LastData(len) } else { SendProgress::Data(len) }
     }
 }
 
-/// Puts out a block of headers, in as many frames as it needs.
-fn put_block(out: &mut Vec<u8>, stream: u32, ends_stream: bool, put: impl FnOnce(&mut Vec<u8>)) {
+/// Writes a header block, split into as many frames as necessary.
+fn put_header_block(out: &mut Vec<u8>, stream: u32, ends_stream: bool, put: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     let flags = if ends_stream { END_STREAM } else { 0 };
-    frames::put_head(out, 0, HEADERS, flags | END_HEADERS, stream);
+    frames::put_frame_header(out, 0, HEADERS, flags | END_HEADERS, stream);
     put(out);
-    let len = out.len() - start - HEAD_BYTES;
+    let len = out.len() - start - FRAME_HEADER_BYTES;
     if len <= PAYLOAD_BYTES_MAX {
         out[start..start + 3].copy_from_slice(&(len as u32).to_be_bytes()[1..]);
         return;
     }
-    let block = out.split_off(start + HEAD_BYTES);
+    let block = out.split_off(start + FRAME_HEADER_BYTES);
     out.truncate(start);
     let last = len.div_ceil(PAYLOAD_BYTES_MAX) - 1;
-    for (at, part) in block.chunks(PAYLOAD_BYTES_MAX).enumerate() {
-        let (kind, flags) = if at == 0 { (HEADERS, flags) } else { (CONTINUATION, 0) };
-        frames::put_head(out, part.len(), kind, flags | if at == last { END_HEADERS } else { 0 }, stream);
+    for (index, part) in block.chunks(PAYLOAD_BYTES_MAX).enumerate() {
+        let (kind, flags) = if index == 0 { (HEADERS, flags) } else { (CONTINUATION, 0) };
+        frames::put_frame_header(out, part.len(), kind, flags | if index == last { END_HEADERS } else { 0 }, stream);
         out.extend_from_slice(part);
     }
 }

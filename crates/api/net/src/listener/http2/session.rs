@@ -1,13 +1,13 @@
-//! One connection's state without its socket: frames in, frames out, and the calls between them.
+//! The state of one HTTP/2 connection, without I/O. It consumes frames, runs the calls, and produces frames.
 //!
-//! Whatever a client sends costs time by its length and no more, so there is no count of resets, pings or settings beyond
-//! which an honest client would be cut off. What bounds the memory:
+//! The cost of any client input is proportional to its length. There is therefore no limit on the number of
+//! resets, pings or settings, which could disconnect a legitimate client. Memory is bounded as follows:
 //!
-//! - A request that is reset before its turn is never carried out, and one that is reset later is dropped.
-//! - What a client sends of requests that are not whole counts in the budget for bodies, beyond a little for each
-//!   connection. Where it is used up, a new request is refused, which clients take for "ask again".
-//! - A client that does not take its answers gets no new ones ([`UNSENT_BYTES_MAX`]), and is not read once what it is owed
-//!   for frames alone has grown too long (see `drive`).
+//! - A request that is reset before it starts is never executed. One that is reset later is dropped.
+//! - Incomplete requests are charged to the body budget, beyond a small allowance per connection. When the
+//!   budget is exhausted, new streams are refused, which clients treat as retryable.
+//! - A client that does not read its responses gets no new ones (see [`UNSENT_BYTES_MAX`]). It is no longer
+//!   read from once its pending control frames alone exceed a limit (see `drive`).
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -17,74 +17,75 @@ use http::{Method, Request, Response, StatusCode};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::frames::{
-    self, ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, Fault, Frame, GOAWAY, HEADERS, PING, PRIORITY,
-    PUSH_PROMISE, RST_STREAM, Reason, SETTINGS, WINDOW_UPDATE,
+    self, ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, ProtocolError, Frame, GOAWAY, HEADERS, PING, PRIORITY,
+    PUSH_PROMISE, RST_STREAM, ErrorCode, SETTINGS, WINDOW_UPDATE,
 };
-use super::head::{Head, NoRequest};
-use super::hpack::{Decoder, Encoder};
-use super::sending::{Sending, Sent};
-use super::turns::{Arriving, Line, Turns, poll_on};
-use crate::listener::connection::Service;
-use crate::listener::request_body::{RequestBody, RequestBroken};
-use crate::listener::{Answering, Body};
+use super::head::{RequestHeadBuilder, RequestHeadError};
+use super::hpack::{HpackDecoder, HpackEncoder};
+use super::sending::{ResponseWriter, SendProgress};
+use super::ready_queue::{Http2Body, StreamShared, ReadyQueue, poll_on};
+use crate::listener::connection::RequestRouter;
+use crate::listener::request_body::{RequestBody, RequestAborted};
+use crate::listener::{ResponseFuture, Body};
 
-/// Bytes that a client may send on one stream, and on all of a connection, before we have read them.
+/// The receive window of one stream. The next constant is that of the connection.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-/// What a window is before anything was agreed on.
+/// The initial window size defined by the protocol.
 const WINDOW_BYTES_DEFAULT: u32 = 65_535;
 const WINDOW_BYTES_MAX: i64 = 0x7fff_ffff;
-/// Frames that one request's headers may come in.
+/// The maximum number of frames in one request's header block.
 const HEADER_FRAMES_MAX: usize = 64;
-/// Requests of one connection that may be unfinished without counting in the budget for bodies.
+/// The number of incomplete requests per connection that are not charged to the body budget.
 const UNFINISHED_FREE: usize = 16;
-/// What each further one counts: its headers, and what is kept to answer it.
+/// The charge for each further incomplete request, which covers its headers and handler state.
 const UNFINISHED_BYTES: usize = 8 << 10;
-/// Whole answers that a client has not taken; it waits for further ones beyond.
+/// The limit on buffered response bytes that the client has not read. Beyond it, no new requests are started.
 const UNSENT_BYTES_MAX: usize = 4 << 20;
-/// Frames are put out until so much waits for the socket.
+/// The amount of buffered output at which no more DATA frames are produced.
 pub(super) const OUT_BYTES_MAX: usize = 128 << 10;
-/// Streams for which there is room in the lists of a connection that has none.
-const LISTS_REST_MAX: usize = 16;
-/// Answered streams whose requests may still end by themselves; further ones are reset.
+/// The capacity to which the stream collections shrink when the connection is idle.
+const IDLE_CAPACITY: usize = 16;
+/// The maximum number of completed streams whose remaining request data is drained. Further ones are reset.
 const DRAINING_MAX: usize = 16;
-/// What the ping asks whose answer says that all requests from before a stop have come.
-const LEAVING_PING: [u8; 8] = *b"leaving!";
-const ALIVE_PING: [u8; 8] = *b"alive?!?";
+/// The payload of the shutdown ping. Its acknowledgment proves that all requests sent before the GOAWAY have
+/// arrived.
+const SHUTDOWN_PING: [u8; 8] = *b"leaving!";
+const KEEPALIVE_PING: [u8; 8] = *b"alive?!?";
 
-struct Stream {
-    line: Arc<Line>,
-    state: State,
-    /// HEAD: the answer's body is not sent.
+struct Http2Stream {
+    shared: Arc<StreamShared>,
+    state: StreamPhase,
+    /// Whether this is a `HEAD` request, whose response has no body.
     head_only: bool,
-    /// The client has not ended its request.
-    arriving: bool,
-    /// What is missing of the body, where its length was told.
-    missing_bytes: Option<u64>,
-    /// Bytes that the client may still send.
+    /// Whether the client is still sending the request.
+    is_receiving: bool,
+    /// The number of body bytes still expected, if `Content-Length` was given.
+    remaining_bytes: Option<u64>,
+    /// The remaining receive window, in bytes.
     window_in: i64,
-    /// What the client has allowed beyond the window that all streams begin with, less what was sent.
+    /// The send window minus the initial window size: the client's window updates minus the bytes sent.
     credit: i64,
-    /// In the list of those that have something to send.
-    sends: bool,
-    /// The share of a request that takes long to come.
-    held: Option<OwnedSemaphorePermit>,
+    /// Whether the stream is in the send queue.
+    is_queued: bool,
+    /// The body budget reserved for a request that is still arriving.
+    reservation: Option<OwnedSemaphorePermit>,
 }
 
-enum State {
-    Begun(Option<Box<Request<RequestBody>>>),
-    Answering(Answering),
-    Sending(Sending),
+enum StreamPhase {
+    Received(Option<Box<Request<RequestBody>>>),
+    Handling(ResponseFuture),
+    Sending(ResponseWriter),
 }
 
-impl Drop for Stream {
+impl Drop for Http2Stream {
     fn drop(&mut self) {
-        self.line.end(Err(RequestBroken::new("the client gave the request up")));
+        self.shared.end(Err(RequestAborted::new("the client canceled the request")));
     }
 }
 
-/// Headers that have not come whole.
-struct Block {
+/// An incomplete header block.
+struct PartialHeaderBlock {
     stream: u32,
     ends_stream: bool,
     bytes: Vec<u8>,
@@ -92,49 +93,49 @@ struct Block {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Leaving {
-    No,
-    /// The client was told to send no more requests; some may be on their way.
-    Told,
-    /// Later requests than this one are not answered.
+enum ShutdownState {
+    Open,
+    /// The first GOAWAY has been sent. Requests may still be in flight.
+    Announced,
+    /// The final GOAWAY has been sent. Streams after this ID are refused.
     After(u32),
 }
 
-pub(super) struct Session {
-    service: Service,
-    turns: Arc<Turns>,
-    decoder: Decoder,
-    pub(super) encoder: Encoder,
-    streams: HashMap<u32, Stream>,
-    /// Begun and not carried out yet.
-    begun: VecDeque<u32>,
-    /// Streams that have something to send, each once.
+pub(super) struct Http2Session {
+    service: RequestRouter,
+    ready: Arc<ReadyQueue>,
+    decoder: HpackDecoder,
+    pub(super) encoder: HpackEncoder,
+    streams: HashMap<u32, Http2Stream>,
+    /// The streams whose requests have been received but not started.
+    unstarted: VecDeque<u32>,
+    /// The streams that have data to send. Each appears at most once.
     senders: VecDeque<u32>,
     woken: Vec<u32>,
-    /// Answered while a short rest of the request was on its way, which is thrown away.
+    /// Completed streams whose remaining request data is being discarded.
     draining: VecDeque<u32>,
-    /// The newest stream.
-    last: u32,
-    block: Option<Block>,
-    greeted: bool,
-    /// What came on all streams since the client was last allowed to send more.
-    arrived_bytes: u32,
+    /// The highest stream ID that the client has opened.
+    last_stream_id: u32,
+    block: Option<PartialHeaderBlock>,
+    received_settings: bool,
+    /// The bytes received on all streams since the last connection-level window update.
+    received_bytes: u32,
     unfinished: usize,
     window_out: i64,
-    /// What the client lets each stream begin with.
+    /// The initial send window of each stream, as set by the client.
     stream_window_out: i64,
-    /// It has grown: streams that waited for it may go on.
+    /// Whether that initial window has grown, so that blocked streams may continue.
     window_grew: bool,
-    /// Whole answers that wait to be sent.
+    /// The bytes of buffered responses that have not been sent.
     unsent_bytes: usize,
-    leaving: Leaving,
-    asked_alive: bool,
-    /// What goes to the client.
+    shutdown: ShutdownState,
+    is_ping_outstanding: bool,
+    /// The encoded frames to write to the socket.
     pub(super) out: Vec<u8>,
 }
 
-impl Session {
-    pub(super) fn new(service: Service) -> Self {
+impl Http2Session {
+    pub(super) fn new(service: RequestRouter) -> Self {
         let config = &service.config;
         let mut out = Vec::with_capacity(128);
         let settings = [
@@ -146,60 +147,60 @@ impl Session {
         frames::put_window_update(&mut out, 0, CONNECTION_WINDOW_BYTES - WINDOW_BYTES_DEFAULT);
         Self {
             service,
-            turns: Arc::default(),
-            decoder: Decoder::new(),
-            encoder: Encoder::new(),
+            ready: Arc::default(),
+            decoder: HpackDecoder::new(),
+            encoder: HpackEncoder::new(),
             streams: HashMap::new(),
-            begun: VecDeque::new(),
+            unstarted: VecDeque::new(),
             senders: VecDeque::new(),
             woken: Vec::new(),
             draining: VecDeque::new(),
-            last: 0,
+            last_stream_id: 0,
             block: None,
-            greeted: false,
-            arrived_bytes: 0,
+            received_settings: false,
+            received_bytes: 0,
             unfinished: 0,
             window_out: i64::from(WINDOW_BYTES_DEFAULT),
             stream_window_out: i64::from(WINDOW_BYTES_DEFAULT),
             window_grew: false,
             unsent_bytes: 0,
-            leaving: Leaving::No,
-            asked_alive: false,
+            shutdown: ShutdownState::Open,
+            is_ping_outstanding: false,
             out,
         }
     }
 
-    /// Takes the whole frames at the start of `bytes`; returns how long they are.
-    pub(super) fn receive(&mut self, bytes: &[u8]) -> Result<usize, (Reason, &'static str)> {
-        let mut rest = bytes;
+    /// Processes the complete frames at the start of `bytes`, and returns the number of bytes consumed.
+    pub(super) fn receive(&mut self, bytes: &[u8]) -> Result<usize, (ErrorCode, &'static str)> {
+        let mut park = bytes;
         loop {
-            let fault = match Frame::first(rest) {
-                Ok(None) => return Ok(bytes.len() - rest.len()),
-                Ok(Some((frame, behind))) => {
-                    rest = behind;
+            let error = match Frame::parse(park) {
+                Ok(None) => return Ok(bytes.len() - park.len()),
+                Ok(Some((frame, tail))) => {
+                    park = tail;
                     self.frame(&frame).err()
                 }
-                Err(fault) => Some(fault),
+                Err(error) => Some(error),
             };
-            match fault {
+            match error {
                 None => {}
-                Some(Fault::Stream(stream, reason)) => self.reset(stream, reason),
-                Some(Fault::Connection(reason, why)) => return Err((reason, why)),
+                Some(ProtocolError::Stream(stream, reason)) => self.reset(stream, reason),
+                Some(ProtocolError::Connection(reason, message)) => return Err((reason, message)),
             }
         }
     }
 
-    fn frame(&mut self, frame: &Frame<'_>) -> Result<(), Fault> {
-        let wrong = |why| Err(Fault::Connection(Reason::Protocol, why));
+    fn frame(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
+        let protocol_error = |message| Err(ProtocolError::Connection(ErrorCode::Protocol, message));
         if self.block.is_some() && frame.kind != CONTINUATION {
-            return wrong("headers were interrupted by another frame");
+            return protocol_error("a header block was interrupted by another frame");
         }
-        if !std::mem::replace(&mut self.greeted, true) && (frame.kind != SETTINGS || frame.has(ACK)) {
-            return wrong("the first frame is not SETTINGS");
+        if !std::mem::replace(&mut self.received_settings, true) && (frame.kind != SETTINGS || frame.has(ACK)) {
+            return protocol_error("the first frame is not SETTINGS");
         }
         match (frame.kind, frame.stream) {
-            (DATA | HEADERS | RST_STREAM | CONTINUATION, 0) => wrong("a frame that needs a stream has none"),
-            (SETTINGS | PING | GOAWAY, 1..) => wrong("a frame for the connection names a stream"),
+            (DATA | HEADERS | RST_STREAM | CONTINUATION, 0) => protocol_error("stream-level frame on stream 0"),
+            (SETTINGS | PING | GOAWAY, 1..) => protocol_error("connection-level frame on a nonzero stream"),
             (DATA, _) => self.data(frame),
             (HEADERS, _) => {
                 let (ends_stream, block) = (frame.has(END_STREAM), frame.header_block()?);
@@ -207,87 +208,88 @@ impl Session {
                     return self.headers(frame.stream, ends_stream, block);
                 }
                 let bytes = block.to_vec();
-                self.block = Some(Block { stream: frame.stream, ends_stream, bytes, frames: 1 });
+                self.block = Some(PartialHeaderBlock { stream: frame.stream, ends_stream, bytes, frames: 1 });
                 Ok(())
             }
             (CONTINUATION, _) => self.continuation(frame),
             (PRIORITY, _) => frame.check_priority(),
             (RST_STREAM, stream) => {
-                frame.number()?;
-                if stream > self.last {
-                    return wrong("a stream that never was is reset");
+                frame.u32_payload()?;
+                if stream > self.last_stream_id {
+                    return protocol_error("RST_STREAM on an idle stream");
                 }
                 self.draining.retain(|id| *id != stream);
                 self.remove(stream);
                 Ok(())
             }
             (SETTINGS, _) => self.settings(frame),
-            (PUSH_PROMISE, _) => wrong("a client promised a push"),
+            (PUSH_PROMISE, _) => protocol_error("a client must not send PUSH_PROMISE"),
             (PING, _) => self.ping(frame),
-            (WINDOW_UPDATE, stream) => self.window_update(stream, frame.number()?),
-            // GOAWAY: the client ends the connection once it has its answers. And kinds that are not known.
+            (WINDOW_UPDATE, stream) => self.window_update(stream, frame.u32_payload()?),
+            // Ignore unknown frame types, and GOAWAY, after which the client closes the connection once it
+            // has its responses.
             _ => Ok(()),
         }
     }
 
-    fn data(&mut self, frame: &Frame<'_>) -> Result<(), Fault> {
+    fn data(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
         let len = frame.payload.len() as u32;
         let data = frame.unpadded()?;
-        self.arrived_bytes += len;
-        if self.arrived_bytes > CONNECTION_WINDOW_BYTES {
-            return Err(Fault::Connection(Reason::FlowControl, "more data came than was allowed"));
+        self.received_bytes += len;
+        if self.received_bytes > CONNECTION_WINDOW_BYTES {
+            return Err(ProtocolError::Connection(ErrorCode::FlowControl, "DATA exceeds the connection window"));
         }
-        // Of the whole connection, a client may send on at once: what it holds here is bounded by other means, and no call
-        // that reads slowly keeps others from being read.
-        if self.arrived_bytes >= CONNECTION_WINDOW_BYTES / 2 {
-            frames::put_window_update(&mut self.out, 0, std::mem::take(&mut self.arrived_bytes));
+        // Replenish the connection window immediately. Memory is bounded by other means, and a call that
+        // reads slowly must not block the others.
+        if self.received_bytes >= CONNECTION_WINDOW_BYTES / 2 {
+            frames::put_window_update(&mut self.out, 0, std::mem::take(&mut self.received_bytes));
         }
         let Some(stream) = self.streams.get_mut(&frame.stream) else {
-            if frame.stream > self.last {
-                return Err(Fault::Connection(Reason::Protocol, "data came before its request"));
+            if frame.stream > self.last_stream_id {
+                return Err(ProtocolError::Connection(ErrorCode::Protocol, "DATA on an idle stream"));
             }
-            let place = self.draining.iter().position(|id| *id == frame.stream);
-            let place = place.ok_or(Fault::Stream(frame.stream, Reason::StreamClosed))?;
+            let index = self.draining.iter().position(|id| *id == frame.stream);
+            let index = index.ok_or(ProtocolError::Stream(frame.stream, ErrorCode::StreamClosed))?;
             if frame.has(END_STREAM) {
-                self.draining.remove(place);
+                self.draining.remove(index);
             }
             return Ok(());
         };
-        if !stream.arriving {
-            return Err(Fault::Stream(frame.stream, Reason::StreamClosed));
+        if !stream.is_receiving {
+            return Err(ProtocolError::Stream(frame.stream, ErrorCode::StreamClosed));
         }
         stream.window_in -= i64::from(len);
         if stream.window_in < 0 {
-            return Err(Fault::Stream(frame.stream, Reason::FlowControl));
+            return Err(ProtocolError::Stream(frame.stream, ErrorCode::FlowControl));
         }
-        if let Some(missing) = &mut stream.missing_bytes {
-            let rest = missing.checked_sub(data.len() as u64);
-            *missing = rest.ok_or(Fault::Stream(frame.stream, Reason::Protocol))?;
+        if let Some(remaining) = &mut stream.remaining_bytes {
+            let park = remaining.checked_sub(data.len() as u64);
+            *remaining = park.ok_or(ProtocolError::Stream(frame.stream, ErrorCode::Protocol))?;
         }
-        if len > 0 && !stream.line.push(data, len - data.len() as u32, &self.service.config.bodies) {
-            return Err(Fault::Stream(frame.stream, Reason::EnhanceYourCalm));
+        if len > 0 && !stream.shared.push(data, len - data.len() as u32, &self.service.config.bodies) {
+            return Err(ProtocolError::Stream(frame.stream, ErrorCode::EnhanceYourCalm));
         }
         if frame.has(END_STREAM) { self.end_request(frame.stream) } else { Ok(()) }
     }
 
-    /// The client has sent all of a request.
-    fn end_request(&mut self, id: u32) -> Result<(), Fault> {
+    /// Handles the end of a request's body.
+    fn end_request(&mut self, id: u32) -> Result<(), ProtocolError> {
         let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
-        if stream.missing_bytes.is_some_and(|missing| missing > 0) {
-            return Err(Fault::Stream(id, Reason::Protocol));
+        if stream.remaining_bytes.is_some_and(|remaining| remaining > 0) {
+            return Err(ProtocolError::Stream(id, ErrorCode::Protocol));
         }
-        stream.arriving = false;
-        if stream.held.take().is_some() {
+        stream.is_receiving = false;
+        if stream.reservation.take().is_some() {
             self.unfinished -= 1;
         }
-        stream.line.end(Ok(()));
+        stream.shared.end(Ok(()));
         Ok(())
     }
 
-    fn continuation(&mut self, frame: &Frame<'_>) -> Result<(), Fault> {
+    fn continuation(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
         let block = self.block.take().filter(|block| block.stream == frame.stream);
         let Some(mut block) = block else {
-            return Err(Fault::Connection(Reason::Protocol, "headers go on that were not begun"));
+            return Err(ProtocolError::Connection(ErrorCode::Protocol, "CONTINUATION without a header block"));
         };
         block.bytes.extend_from_slice(frame.payload);
         block.frames += 1;
@@ -295,351 +297,354 @@ impl Session {
             return self.headers(block.stream, block.ends_stream, &block.bytes);
         }
         if block.bytes.len() > self.service.config.header_bytes_max || block.frames > HEADER_FRAMES_MAX {
-            return Err(Fault::Connection(Reason::EnhanceYourCalm, "headers that have no end"));
+            return Err(ProtocolError::Connection(ErrorCode::EnhanceYourCalm, "the header block is too large"));
         }
         self.block = Some(block);
         Ok(())
     }
 
-    /// Headers that came whole: of a new request, or behind a body.
-    fn headers(&mut self, id: u32, ends_stream: bool, block: &[u8]) -> Result<(), Fault> {
-        let mut head = Head::new(self.service.config.header_bytes_max);
-        // Read in any case: the tables of both sides have to stay the same.
+    /// Handles a complete header block, which either starts a request or contains its trailers.
+    fn headers(&mut self, id: u32, ends_stream: bool, block: &[u8]) -> Result<(), ProtocolError> {
+        let mut head = RequestHeadBuilder::new(self.service.config.header_bytes_max);
+        // Always decode the block, because the HPACK tables of both sides must stay in sync.
         self.decoder
-            .decode(block, |field, bytes| head.take(field, bytes))
-            .map_err(|_| Fault::Connection(Reason::Compression, "headers can't be unpacked"))?;
+            .decode(block, |field, bytes| head.add_field(field, bytes))
+            .map_err(|_| ProtocolError::Connection(ErrorCode::Compression, "cannot decode the header block"))?;
         if let Some(stream) = self.streams.get(&id) {
-            if !stream.arriving {
-                return Err(Fault::Stream(id, Reason::StreamClosed));
+            if !stream.is_receiving {
+                return Err(ProtocolError::Stream(id, ErrorCode::StreamClosed));
             }
             if !ends_stream || !head.is_trailers() {
-                return Err(Fault::Stream(id, Reason::Protocol));
+                return Err(ProtocolError::Stream(id, ErrorCode::Protocol));
             }
             return self.end_request(id);
         }
-        if id == self.last {
-            return Err(Fault::Connection(Reason::StreamClosed, "a request's stream is closed"));
+        if id == self.last_stream_id {
+            return Err(ProtocolError::Connection(ErrorCode::StreamClosed, "HEADERS on a closed stream"));
         }
-        if id < self.last || id.is_multiple_of(2) {
-            return Err(Fault::Connection(Reason::Protocol, "a request has a stream that it can't have"));
+        if id < self.last_stream_id || id.is_multiple_of(2) {
+            return Err(ProtocolError::Connection(ErrorCode::Protocol, "invalid stream ID for a new request"));
         }
-        self.last = id;
-        if matches!(self.leaving, Leaving::After(last) if id > last)
+        self.last_stream_id = id;
+        if matches!(self.shutdown, ShutdownState::After(last_stream_id) if id > last_stream_id)
             || self.streams.len() >= self.service.config.streams_max as usize
         {
-            return Err(Fault::Stream(id, Reason::Refused));
+            return Err(ProtocolError::Stream(id, ErrorCode::RefusedStream));
         }
-        self.begin(id, ends_stream, head)
+        self.open_stream(id, ends_stream, head)
     }
 
-    fn begin(&mut self, id: u32, ends_stream: bool, head: Head) -> Result<(), Fault> {
-        let missing_bytes = head.body_bytes().map_err(|_| Fault::Stream(id, Reason::Protocol))?;
-        if ends_stream && missing_bytes.is_some_and(|missing| missing > 0) {
-            return Err(Fault::Stream(id, Reason::Protocol));
+    fn open_stream(&mut self, id: u32, ends_stream: bool, head: RequestHeadBuilder) -> Result<(), ProtocolError> {
+        let remaining_bytes = head.content_length().map_err(|_| ProtocolError::Stream(id, ErrorCode::Protocol))?;
+        if ends_stream && remaining_bytes.is_some_and(|remaining| remaining > 0) {
+            return Err(ProtocolError::Stream(id, ErrorCode::Protocol));
         }
-        let line = Line::new(id, Arc::clone(&self.turns));
+        let shared = StreamShared::new(id, Arc::clone(&self.ready));
         if ends_stream {
-            line.end(Ok(()));
+            shared.end(Ok(()));
         }
-        let body = RequestBody::Http2(Arriving { line: Arc::clone(&line) });
+        let body = RequestBody::Http2(Http2Body { shared: Arc::clone(&shared) });
         let mut head_only = false;
-        let state = match head.request(body) {
+        let state = match head.build(body) {
             Ok(request) => {
                 head_only = request.method() == Method::HEAD;
-                State::Begun(Some(Box::new(request)))
+                StreamPhase::Received(Some(Box::new(request)))
             }
-            Err(NoRequest::Wrong) => return Err(Fault::Stream(id, Reason::Protocol)),
-            Err(NoRequest::TooLarge) => {
-                let mut response = Response::new(Body::whole("the request has too many headers\n".into()));
+            Err(RequestHeadError::Malformed) => return Err(ProtocolError::Stream(id, ErrorCode::Protocol)),
+            Err(RequestHeadError::TooLarge) => {
+                let mut response = Response::new(Body::full("the request has too many headers\n".into()));
                 *response.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-                State::Answering(Box::pin(std::future::ready(response)))
+                StreamPhase::Handling(Box::pin(std::future::ready(response)))
             }
         };
-        let stream = Stream {
-            line,
+        let stream = Http2Stream {
+            shared,
             state,
             head_only,
-            arriving: !ends_stream,
-            missing_bytes,
+            is_receiving: !ends_stream,
+            remaining_bytes,
             window_in: i64::from(STREAM_WINDOW_BYTES),
             credit: 0,
-            sends: false,
-            held: None,
+            is_queued: false,
+            reservation: None,
         };
         self.streams.insert(id, stream);
-        self.begun.push_back(id);
+        self.unstarted.push_back(id);
         Ok(())
     }
 
-    fn settings(&mut self, frame: &Frame<'_>) -> Result<(), Fault> {
+    fn settings(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
         for (name, value) in frame.settings()? {
             match (name, value) {
                 (frames::SETTING_TABLE_BYTES, bytes_max) => self.encoder.set_table_bytes_max(bytes_max),
                 (frames::SETTING_PUSH, 2..) => {
-                    return Err(Fault::Connection(Reason::Protocol, "a setting is neither on nor off"));
+                    return Err(ProtocolError::Connection(ErrorCode::Protocol, "SETTINGS_ENABLE_PUSH must be 0 or 1"));
                 }
                 (frames::SETTING_WINDOW_BYTES, bytes) => {
                     if i64::from(bytes) > WINDOW_BYTES_MAX {
-                        return Err(Fault::Connection(Reason::FlowControl, "a window is larger than any"));
+                        return Err(ProtocolError::Connection(ErrorCode::FlowControl, "the initial window size is too large"));
                     }
                     self.window_grew |= i64::from(bytes) > self.stream_window_out;
                     self.stream_window_out = i64::from(bytes);
                 }
                 (frames::SETTING_PAYLOAD_BYTES, ..=0x3fff | 0x100_0000..) => {
-                    return Err(Fault::Connection(
-                        Reason::Protocol,
-                        "frames have a length that they can't have",
+                    return Err(ProtocolError::Connection(
+                        ErrorCode::Protocol,
+                        "SETTINGS_MAX_FRAME_SIZE is out of range",
                     ));
                 }
                 _ => {}
             }
         }
         if !frame.has(ACK) {
-            frames::put_head(&mut self.out, 0, SETTINGS, ACK, 0);
+            frames::put_frame_header(&mut self.out, 0, SETTINGS, ACK, 0);
         }
         Ok(())
     }
 
-    fn ping(&mut self, frame: &Frame<'_>) -> Result<(), Fault> {
+    fn ping(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
         let payload: &[u8; 8] = frame
             .payload
             .try_into()
-            .map_err(|_| Fault::Connection(Reason::FrameSize, "PING does not have its length"))?;
+            .map_err(|_| ProtocolError::Connection(ErrorCode::FrameSize, "PING frame has an invalid length"))?;
         if !frame.has(ACK) {
             frames::put_ping(&mut self.out, ACK, payload);
-        } else if *payload == LEAVING_PING && self.leaving == Leaving::Told {
-            self.leaving = Leaving::After(self.last);
-            frames::put_go_away(&mut self.out, self.last, Reason::None, "");
+        } else if *payload == SHUTDOWN_PING && self.shutdown == ShutdownState::Announced {
+            self.shutdown = ShutdownState::After(self.last_stream_id);
+            frames::put_go_away(&mut self.out, self.last_stream_id, ErrorCode::NoError, "");
         }
         Ok(())
     }
 
-    fn window_update(&mut self, id: u32, bytes: u32) -> Result<(), Fault> {
+    fn window_update(&mut self, id: u32, bytes: u32) -> Result<(), ProtocolError> {
         let bytes = i64::from(bytes & 0x7fff_ffff);
         if id == 0 {
             self.window_out += bytes;
             return match bytes {
-                0 => Err(Fault::Connection(Reason::Protocol, "a window grows by nothing")),
+                0 => Err(ProtocolError::Connection(ErrorCode::Protocol, "WINDOW_UPDATE with an increment of 0")),
                 _ if self.window_out > WINDOW_BYTES_MAX => {
-                    Err(Fault::Connection(Reason::FlowControl, "a window is larger than any"))
+                    Err(ProtocolError::Connection(ErrorCode::FlowControl, "the connection window is too large"))
                 }
                 _ => Ok(()),
             };
         }
-        if id > self.last {
-            return Err(Fault::Connection(Reason::Protocol, "a window grows before its request"));
+        if id > self.last_stream_id {
+            return Err(ProtocolError::Connection(ErrorCode::Protocol, "WINDOW_UPDATE on an idle stream"));
         }
         if bytes == 0 {
-            return Err(Fault::Stream(id, Reason::Protocol));
+            return Err(ProtocolError::Stream(id, ErrorCode::Protocol));
         }
-        // One that is closed has sent what it had, and has the window that all begin with.
+        // A closed stream has nothing left to send, so validate its update against the initial window.
         let mut closed = 0;
         let credit = self.streams.get_mut(&id).map_or(&mut closed, |stream| &mut stream.credit);
         *credit += bytes;
         if *credit + self.stream_window_out > WINDOW_BYTES_MAX {
-            return Err(Fault::Stream(id, Reason::FlowControl));
+            return Err(ProtocolError::Stream(id, ErrorCode::FlowControl));
         }
-        self.send_soon(id);
+        self.schedule_send(id);
         Ok(())
     }
 
-    fn send_soon(&mut self, id: u32) {
+    fn schedule_send(&mut self, id: u32) {
         if let Some(stream) = self.streams.get_mut(&id)
-            && matches!(stream.state, State::Sending(_))
-            && !std::mem::replace(&mut stream.sends, true)
+            && matches!(stream.state, StreamPhase::Sending(_))
+            && !std::mem::replace(&mut stream.is_queued, true)
         {
             self.senders.push_back(id);
         }
     }
 
-    fn reset(&mut self, id: u32, reason: Reason) {
+    fn reset(&mut self, id: u32, reason: ErrorCode) {
         self.remove(id);
         frames::put_reset(&mut self.out, id, reason);
     }
 
-    /// Forgets a stream, and drops its call where it has not ended.
+    /// Removes a stream, and drops its call if that is still running.
     fn remove(&mut self, id: u32) {
         let Some(stream) = self.streams.remove(&id) else { return };
-        if stream.held.is_some() {
+        if stream.reservation.is_some() {
             self.unfinished -= 1;
         }
-        if let State::Sending(sending) = &stream.state {
-            self.unsent_bytes -= sending.whole_bytes();
+        if let StreamPhase::Sending(sending) = &stream.state {
+            self.unsent_bytes -= sending.buffered_bytes();
         }
     }
 
-    /// Gives each stream its turn that has something to do, and puts out what can be sent.
+    /// Polls each stream that can make progress, and produces the frames that can be sent.
     pub(super) fn run(&mut self) {
         let mut woken = std::mem::take(&mut self.woken);
-        self.turns.take(&mut woken);
+        self.ready.drain_into(&mut woken);
         for id in woken.drain(..) {
-            self.turn(id);
+            self.poll_stream(id);
         }
         self.woken = woken;
         while self.unsent_bytes <= UNSENT_BYTES_MAX
-            && let Some(id) = self.begun.pop_front()
+            && let Some(id) = self.unstarted.pop_front()
         {
-            self.turn(id);
-            self.hold(id);
+            self.poll_stream(id);
+            self.charge_unfinished(id);
         }
         if std::mem::take(&mut self.window_grew) {
-            let waiting = self.streams.iter().filter(|(_, stream)| matches!(stream.state, State::Sending(_)));
+            let waiting = self.streams.iter().filter(|(_, stream)| matches!(stream.state, StreamPhase::Sending(_)));
             let mut waiting: Vec<u32> = waiting.map(|(id, _)| *id).collect();
             waiting.sort_unstable();
-            waiting.into_iter().for_each(|id| self.send_soon(id));
+            waiting.into_iter().for_each(|id| self.schedule_send(id));
         }
         self.send();
     }
 
-    /// A request that did not come whole at once, and has no answer yet, counts in the budget for bodies.
-    fn hold(&mut self, id: u32) {
+    /// Charges a request that is still arriving and has no response yet to the body budget. Refuses the
+    /// stream if the budget is exhausted.
+    fn charge_unfinished(&mut self, id: u32) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        if !stream.arriving || matches!(stream.state, State::Sending(_)) {
+        if !stream.is_receiving || matches!(stream.state, StreamPhase::Sending(_)) {
             return;
         }
         let bytes = if self.unfinished < UNFINISHED_FREE { 0 } else { UNFINISHED_BYTES };
-        match self.service.config.bodies.try_take(bytes) {
-            Some(held) => {
-                stream.held = Some(held);
+        match self.service.config.bodies.try_reserve(bytes) {
+            Some(reservation) => {
+                stream.reservation = Some(reservation);
                 self.unfinished += 1;
             }
-            None => self.reset(id, Reason::Refused),
+            None => self.reset(id, ErrorCode::RefusedStream),
         }
     }
 
-    fn turn(&mut self, id: u32) {
+    fn poll_stream(&mut self, id: u32) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        stream.line.begin_turn();
-        if stream.arriving
-            && let Some(bytes) = stream.line.more_wanted()
+        stream.shared.mark_dequeued();
+        if stream.is_receiving
+            && let Some(bytes) = stream.shared.take_window_increment()
         {
             stream.window_in += i64::from(bytes);
             frames::put_window_update(&mut self.out, id, bytes);
         }
-        if let State::Begun(request) = &mut stream.state {
+        if let StreamPhase::Received(request) = &mut stream.state {
             let Some(request) = request.take() else { return };
-            stream.state = State::Answering(self.service.call(*request));
+            stream.state = StreamPhase::Handling(self.service.call(*request));
         }
         match &mut stream.state {
-            State::Answering(answering) => {
-                if let Poll::Ready(response) = poll_on(&stream.line, answering.as_mut()) {
+            StreamPhase::Handling(response_future) => {
+                if let Poll::Ready(response) = poll_on(&stream.shared, response_future.as_mut()) {
                     self.respond(id, response);
                 }
             }
-            _ => self.send_soon(id),
+            _ => self.schedule_send(id),
         }
     }
 
-    /// Puts out an answer's headers; its body follows as the client takes it.
+    /// Writes a response's headers. Its body follows as flow control allows.
     fn respond(&mut self, id: u32, response: Response<Body>) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        if stream.held.take().is_some() {
+        if stream.reservation.take().is_some() {
             self.unfinished -= 1;
         }
-        match Sending::begin(id, response, stream.head_only, &mut self.encoder, &mut self.out) {
+        match ResponseWriter::begin(id, response, stream.head_only, &mut self.encoder, &mut self.out) {
             Some(sending) => {
-                self.unsent_bytes += sending.whole_bytes();
-                stream.state = State::Sending(sending);
-                self.send_soon(id);
+                self.unsent_bytes += sending.buffered_bytes();
+                stream.state = StreamPhase::Sending(sending);
+                self.schedule_send(id);
             }
             None => self.finish(id),
         }
     }
 
-    /// An answer is out.
+    /// Finishes a stream whose response is complete.
     fn finish(&mut self, id: u32) {
-        if let Some(stream) = self.streams.get(&id).filter(|stream| stream.arriving) {
-            // The rest of the request is not wanted. But curl 7.88 drops the answer at a reset: who can end without one gets none.
+        if let Some(stream) = self.streams.get(&id).filter(|stream| stream.is_receiving) {
+            // The rest of the request is not needed. But curl 7.88 discards the response if the stream is
+            // reset, so avoid the reset if the client can finish within its window.
             let can_end =
-                stream.missing_bytes.is_some_and(|bytes| i128::from(bytes) <= i128::from(stream.window_in));
+                stream.remaining_bytes.is_some_and(|bytes| i128::from(bytes) <= i128::from(stream.window_in));
             if can_end && self.draining.len() < DRAINING_MAX {
                 self.draining.push_back(id);
             } else {
-                frames::put_reset(&mut self.out, id, Reason::None);
+                frames::put_reset(&mut self.out, id, ErrorCode::NoError);
             }
         }
         self.remove(id);
     }
 
-    /// One frame for each stream that has something to send, again and again, while the client and the socket take them.
+    /// Sends one frame per ready stream in round-robin order, while flow control and the output buffer allow.
     fn send(&mut self) {
         while self.out.len() < OUT_BYTES_MAX {
             let Some(id) = self.senders.pop_front() else { return };
             let Some(stream) = self.streams.get_mut(&id) else { continue };
-            let State::Sending(sending) = &mut stream.state else { continue };
+            let StreamPhase::Sending(sending) = &mut stream.state else { continue };
             let window = self.window_out.min(self.stream_window_out + stream.credit);
-            let before = sending.whole_bytes();
-            let sent = sending.step(&stream.line, window, &mut self.encoder, &mut self.out);
-            self.unsent_bytes -= before - sending.whole_bytes();
+            let before = sending.buffered_bytes();
+            let sent = sending.step(&stream.shared, window, &mut self.encoder, &mut self.out);
+            self.unsent_bytes -= before - sending.buffered_bytes();
             match sent {
-                Sent::Data(bytes) => {
+                SendProgress::Data(bytes) => {
                     self.window_out -= bytes as i64;
                     stream.credit -= bytes as i64;
                     self.senders.push_back(id);
                 }
-                Sent::LastData(bytes) => {
+                SendProgress::LastData(bytes) => {
                     self.window_out -= bytes as i64;
                     self.finish(id);
                 }
-                Sent::Nothing => stream.sends = false,
-                Sent::NoWindow if self.window_out <= 0 => {
+                SendProgress::Pending => stream.is_queued = false,
+                SendProgress::NoWindow if self.window_out <= 0 => {
                     self.senders.push_front(id);
                     return;
                 }
-                Sent::NoWindow => stream.sends = false,
-                Sent::Broken => self.reset(id, Reason::Internal),
+                SendProgress::NoWindow => stream.is_queued = false,
+                SendProgress::Aborted => self.reset(id, ErrorCode::Internal),
             }
         }
     }
 
-    /// Whether more could be put out at once.
+    /// Returns whether more output could be produced immediately.
     pub(super) fn has_more(&self) -> bool {
         (!self.senders.is_empty() && self.window_out > 0)
-            || (!self.begun.is_empty() && self.unsent_bytes <= UNSENT_BYTES_MAX)
+            || (!self.unstarted.is_empty() && self.unsent_bytes <= UNSENT_BYTES_MAX)
     }
 
-    /// Rests until a stream is woken, with as little memory as it needs. False: one was already.
-    pub(super) fn rest(&mut self, waker: &Waker) -> bool {
+    /// Registers `waker` to be woken by any stream, and releases spare memory. Returns `false` if a stream
+    /// has already been woken.
+    pub(super) fn park(&mut self, waker: &Waker) -> bool {
         if self.streams.is_empty() {
-            self.streams.shrink_to(LISTS_REST_MAX);
-            self.begun.shrink_to(LISTS_REST_MAX);
-            self.senders.shrink_to(LISTS_REST_MAX);
-            self.woken.shrink_to(LISTS_REST_MAX);
+            self.streams.shrink_to(IDLE_CAPACITY);
+            self.unstarted.shrink_to(IDLE_CAPACITY);
+            self.senders.shrink_to(IDLE_CAPACITY);
+            self.woken.shrink_to(IDLE_CAPACITY);
         }
-        self.turns.rest(waker)
+        self.ready.park(waker)
     }
 
-    /// Asks the client for a sign of life. False: the last one was not answered.
-    pub(super) fn ask_alive(&mut self) -> bool {
-        if std::mem::replace(&mut self.asked_alive, true) {
+    /// Sends a keep-alive ping. Returns `false` if nothing has been received since the previous one.
+    pub(super) fn send_keepalive_ping(&mut self) -> bool {
+        if std::mem::replace(&mut self.is_ping_outstanding, true) {
             return false;
         }
-        frames::put_ping(&mut self.out, 0, &ALIVE_PING);
+        frames::put_ping(&mut self.out, 0, &KEEPALIVE_PING);
         true
     }
 
-    /// Something came from the client.
-    pub(super) fn heard(&mut self) {
-        self.asked_alive = false;
+    /// Records that data was received from the client.
+    pub(super) fn record_activity(&mut self) {
+        self.is_ping_outstanding = false;
     }
 
-    /// No more requests are taken; those that are on their way are answered.
-    pub(super) fn leave(&mut self) {
-        if self.leaving == Leaving::No {
-            self.leaving = Leaving::Told;
-            frames::put_go_away(&mut self.out, WINDOW_BYTES_MAX as u32, Reason::None, "");
-            frames::put_ping(&mut self.out, 0, &LEAVING_PING);
+    /// Starts a graceful shutdown. New requests are refused, and those already in flight are completed.
+    pub(super) fn start_shutdown(&mut self) {
+        if self.shutdown == ShutdownState::Open {
+            self.shutdown = ShutdownState::Announced;
+            frames::put_go_away(&mut self.out, WINDOW_BYTES_MAX as u32, ErrorCode::NoError, "");
+            frames::put_ping(&mut self.out, 0, &SHUTDOWN_PING);
         }
     }
 
-    /// All that was asked before a stop is answered.
-    pub(super) fn has_left(&self) -> bool {
-        matches!(self.leaving, Leaving::After(_)) && self.streams.is_empty()
+    /// Returns whether all requests accepted before the shutdown have been completed.
+    pub(super) fn is_shutdown_complete(&self) -> bool {
+        matches!(self.shutdown, ShutdownState::After(_)) && self.streams.is_empty()
     }
 
-    /// The client broke the protocol: it is told so, and that is the last.
-    pub(super) fn fail(&mut self, reason: Reason, why: &str) {
+    /// Fails the connection after a protocol error: drops all streams and sends a final GOAWAY.
+    pub(super) fn fail(&mut self, reason: ErrorCode, message: &str) {
         self.streams.clear();
-        frames::put_go_away(&mut self.out, self.last, reason, why);
+        frames::put_go_away(&mut self.out, self.last_stream_id, reason, message);
     }
 }

@@ -1,6 +1,7 @@
-//! What WebSockets hold of messages that are not whole yet, all of them together.
+//! Memory accounting for partially received WebSocket messages, across all sockets.
 //!
-//! Invariant: a socket whose message would exceed the bound can't be read any more, which ends it. Small messages always fit.
+//! Invariant: if a message would exceed the budget, reading from its socket fails, which closes the socket.
+//! Small messages always fit.
 
 use std::io;
 use std::pin::Pin;
@@ -9,70 +10,70 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, ReadBuf};
 
-use super::super::budget::{Budget, FREE_BYTES, Taken};
+use super::super::budget::{MemoryBudget, UNCOUNTED_BYTES_MAX, MemoryReservation};
 
-/// Of one socket. Clones stand for the same.
+/// Tracks the memory used by the incoming message of one socket. Clones share the same state.
 #[derive(Clone)]
-pub struct Held {
-    budget: Arc<Budget>,
-    message: Arc<Mutex<Message>>,
+pub struct MessageMemoryTracker {
+    budget: Arc<MemoryBudget>,
+    message: Arc<Mutex<PartialMessage>>,
 }
 
 #[derive(Default)]
-struct Message {
+struct PartialMessage {
     bytes: usize,
-    /// For how many bytes there is a share of the budget.
-    covered: usize,
-    share: Option<Taken>,
+    /// The number of bytes reserved in the budget.
+    reserved_bytes: usize,
+    reservation: Option<MemoryReservation>,
 }
 
-impl Held {
-    pub fn new(budget: Arc<Budget>) -> Self {
+impl MessageMemoryTracker {
+    pub fn new(budget: Arc<MemoryBudget>) -> Self {
         Self { budget, message: Arc::default() }
     }
 
-    /// So many more bytes came.
+    /// Accounts for `bytes` more received bytes. Fails if the budget is exhausted.
     fn grow(&self, bytes: usize) -> io::Result<()> {
         let mut message = self.message.lock().unwrap_or_else(PoisonError::into_inner);
         message.bytes = message.bytes.saturating_add(bytes);
-        if message.bytes > FREE_BYTES.max(message.covered) {
-            // In steps that double, so that the budget is not asked for each piece.
-            message.covered = message.bytes.saturating_mul(2);
-            message.share = None;
-            let share = self.budget.take(message.covered);
-            let full = |_| io::Error::other("the messages of WebSockets take up all the memory for them");
-            message.share = Some(share.map_err(full)?);
+        if message.bytes > UNCOUNTED_BYTES_MAX.max(message.reserved_bytes) {
+            // Double the reservation, to avoid going to the budget for every chunk.
+            message.reserved_bytes = message.bytes.saturating_mul(2);
+            message.reservation = None;
+            let reservation = self.budget.reserve(message.reserved_bytes);
+            let to_io_error = |_| io::Error::other("the memory budget for incoming WebSocket messages is exhausted");
+            message.reservation = Some(reservation.map_err(to_io_error)?);
         }
         Ok(())
     }
 
-    /// The message is whole, and somebody else's.
-    pub fn passed_on(&self) {
-        *self.message.lock().unwrap_or_else(PoisonError::into_inner) = Message::default();
+    /// Releases the reservation once the message is complete and has been handed to the caller.
+    pub fn release(&self) {
+        *self.message.lock().unwrap_or_else(PoisonError::into_inner) = PartialMessage::default();
     }
 }
 
-/// A socket whose bytes are counted as they come.
-pub struct Counted<S> {
+/// A reader that charges the bytes it receives to the memory budget.
+pub struct MeteredReader<S> {
     stream: S,
-    held: Held,
+    memory: MessageMemoryTracker,
 }
 
-impl<S> Counted<S> {
-    pub fn new(stream: S, held: Held) -> Self {
-        Self { stream, held }
+impl<S> MeteredReader<S> {
+    pub fn new(stream: S, memory: MessageMemoryTracker) -> Self {
+        Self { stream, memory }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for MeteredReader<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = into.filled().len();
-        match Pin::new(&mut self.stream).poll_read(context, into) {
-            Poll::Ready(Ok(())) => Poll::Ready(self.held.grow(into.filled().len() - before)),
+        let before = buffer.filled().len();
+        match Pin::new(&mut self.stream).poll_read(context, buffer) {
+            Poll::Ready(Ok(())) => Poll::Ready(self.memory.grow(buffer.filled().len() - before)),
             other => other,
         }
     }
@@ -83,16 +84,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_messages_share_one_bound_and_small_ones_need_none() {
-        let budget = Arc::new(Budget::new(1 << 20));
-        let [one, two, small] = [(); 3].map(|()| Held::new(Arc::clone(&budget)));
-        one.grow(400_000).expect("room");
-        assert!(two.grow(400_000).is_err(), "the first has most of it");
-        small.grow(FREE_BYTES).expect("always");
-        one.passed_on();
-        two.passed_on();
-        two.grow(400_000).expect("room again");
-        drop(two);
-        one.grow(400_000).expect("what is dropped holds nothing");
+    fn large_messages_share_one_budget_and_small_ones_are_exempt() {
+        let budget = Arc::new(MemoryBudget::new(1 << 20));
+        let [first, second, small] = [(); 3].map(|()| MessageMemoryTracker::new(Arc::clone(&budget)));
+        first.grow(400_000).expect("the budget has capacity");
+        assert!(second.grow(400_000).is_err(), "the first socket has reserved most of the budget");
+        small.grow(UNCOUNTED_BYTES_MAX).expect("small messages always fit");
+        first.release();
+        second.release();
+        second.grow(400_000).expect("the budget has capacity again");
+        drop(second);
+        first.grow(400_000).expect("dropping a tracker releases its reservation");
     }
 }

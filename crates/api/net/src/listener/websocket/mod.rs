@@ -1,6 +1,8 @@
-//! WebSockets (RFC 6455), for faces whose clients ask for one: messages come whole, and go as text.
+//! WebSocket support (RFC 6455) for the APIs that need it. Incoming messages are reassembled before delivery.
+//! Outgoing messages are sent as text frames.
 //!
-//! Invariant: sockets open at a time are bounded, and so is what their messages hold, each and all together.
+//! Invariant: the number of open sockets is limited, and so is the memory for incoming messages, both per
+//! socket and in total.
 
 mod incoming;
 
@@ -23,53 +25,56 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{Mutex, Semaphore};
 
-use self::incoming::{Counted, Held};
-use super::{Body, Budget, TEXT, reply};
+use self::incoming::{MeteredReader, MessageMemoryTracker};
+use super::{Body, MemoryBudget, TEXT, reply};
 
-/// Sockets open at a time: they no longer count among the listener's connections.
+/// The maximum number of open WebSockets. An upgraded connection does not count against the listener's
+/// connection limit.
 const SOCKETS_MAX: usize = 1024;
-/// What the messages hold that are not whole yet, all of them together.
+/// The memory budget for partially received messages, across all sockets.
 const INCOMING_BYTES_MAX: usize = 64 << 20;
-/// How a socket ends that nothing is wrong with.
+/// The close code for a normal shutdown.
 const NORMAL_CLOSURE: u16 = 1000;
-/// What RFC 6455 appends to a client's key.
+/// The GUID that RFC 6455 appends to the client's key.
 const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
-/// Whether a request asks for a WebSocket.
+/// Returns whether the headers request a WebSocket upgrade.
 #[must_use]
-pub fn is_asked_for(headers: &HeaderMap) -> bool {
-    let names = |name, wanted: &str| {
+pub fn is_upgrade_request(headers: &HeaderMap) -> bool {
+    let has_token = |name, token: &str| {
         let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-        values.flat_map(|value| value.split(',')).any(|value| value.trim().eq_ignore_ascii_case(wanted))
+        values.flat_map(|value| value.split(',')).any(|value| value.trim().eq_ignore_ascii_case(token))
     };
-    names(CONNECTION, "upgrade") && names(UPGRADE, "websocket")
+    has_token(CONNECTION, "upgrade") && has_token(UPGRADE, "websocket")
 }
 
-/// The room that a face has for WebSockets, and for what they send.
-pub struct Sockets {
-    places: Arc<Semaphore>,
-    incoming: Arc<Budget>,
+/// Accepts an API's WebSockets, and limits their number and the memory for their incoming messages.
+pub struct WebSocketAcceptor {
+    permits: Arc<Semaphore>,
+    incoming_budget: Arc<MemoryBudget>,
 }
 
-impl Default for Sockets {
+impl Default for WebSocketAcceptor {
     fn default() -> Self {
         Self {
-            places: Arc::new(Semaphore::new(SOCKETS_MAX)),
-            incoming: Arc::new(Budget::new(INCOMING_BYTES_MAX)),
+            permits: Arc::new(Semaphore::new(SOCKETS_MAX)),
+            incoming_budget: Arc::new(MemoryBudget::new(INCOMING_BYTES_MAX)),
         }
     }
 }
 
-impl Sockets {
-    /// Says yes to a request that asks for a WebSocket, and lets `serve` serve it; the socket ends with that. `protocol` is
-    /// the one that was chosen of those that the client names. A client that sends a message of more than
-    /// `message_bytes_max` is not heard any more.
+impl WebSocketAcceptor {
+    /// Accepts a WebSocket upgrade request and runs `serve` on the socket, which is closed when `serve`
+    /// returns.
+    ///
+    /// `protocol` is the subprotocol chosen from those that the client offered. Reading stops if the client
+    /// sends a message larger than `message_bytes_max`.
     pub fn accept<B, S>(
         &self,
         mut request: Request<B>,
         protocol: Option<HeaderValue>,
         message_bytes_max: usize,
-        serve: impl FnOnce(FromClient, ToClient) -> S + Send + 'static,
+        serve: impl FnOnce(WebSocketReceiver, WebSocketSender) -> S + Send + 'static,
     ) -> Response<Body>
     where
         B: Send + 'static,
@@ -79,34 +84,34 @@ impl Sockets {
         let key = headers.get(SEC_WEBSOCKET_KEY).filter(|key| !key.is_empty());
         let version = headers.get(SEC_WEBSOCKET_VERSION).map(HeaderValue::as_bytes);
         let (Some(key), Some(b"13")) = (key, version) else {
-            let refusal = "a WebSocket needs a key, and version 13\n";
-            let mut response = reply(StatusCode::BAD_REQUEST, TEXT, refusal);
+            let message = "a WebSocket upgrade requires Sec-WebSocket-Key and Sec-WebSocket-Version: 13\n";
+            let mut response = reply(StatusCode::BAD_REQUEST, TEXT, message);
             response.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
             return response;
         };
-        let accepted = accepted(key.as_bytes());
-        let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+        let accept_value = accept_key(key.as_bytes());
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "too many WebSockets are open\n");
         };
-        let held = Held::new(Arc::clone(&self.incoming));
+        let memory = MessageMemoryTracker::new(Arc::clone(&self.incoming_budget));
         let upgrade = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
             match upgrade.await {
                 Ok(stream) => {
-                    let (from_client, to_client) = opened(stream, held, message_bytes_max);
-                    serve(from_client, to_client).await;
+                    let (receiver, sender) = split_socket(stream, memory, message_bytes_max);
+                    serve(receiver, sender).await;
                 }
-                Err(error) => tracing::debug!(%error, "a connection did not become a WebSocket"),
+                Err(error) => tracing::debug!(%error, "WebSocket upgrade failed"),
             }
-            drop(place);
+            drop(permit);
         });
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         let headers = response.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
-        if let Ok(accepted) = HeaderValue::from_str(&accepted) {
-            headers.insert(SEC_WEBSOCKET_ACCEPT, accepted);
+        if let Ok(accept_value) = HeaderValue::from_str(&accept_value) {
+            headers.insert(SEC_WEBSOCKET_ACCEPT, accept_value);
         }
         if let Some(protocol) = protocol {
             headers.insert(SEC_WEBSOCKET_PROTOCOL, protocol);
@@ -115,80 +120,82 @@ impl Sockets {
     }
 }
 
-/// What proves that the server has read the key.
-fn accepted(key: &[u8]) -> String {
+/// Computes the `Sec-WebSocket-Accept` value for the client's key.
+fn accept_key(key: &[u8]) -> String {
     STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, &[key, KEY_SUFFIX.as_bytes()].concat()))
 }
 
 type Stream = TokioIo<Upgraded>;
 
-fn opened(stream: Upgraded, held: Held, message_bytes_max: usize) -> (FromClient, ToClient) {
+fn split_socket(stream: Upgraded, memory: MessageMemoryTracker, message_bytes_max: usize) -> (WebSocketReceiver, WebSocketSender) {
     let (read, write) = tokio::io::split(TokioIo::new(stream));
-    let read = Counted::new(read, held.clone());
+    let read = MeteredReader::new(read, memory.clone());
     let (mut read, write) = after_handshake_split(read, write, Role::Server);
     read.set_max_message_size(message_bytes_max);
-    let back = ToClient(Arc::new(Mutex::new(write)));
-    (FromClient { read, back: back.clone(), held, message_bytes_max }, back)
+    let sender = WebSocketSender(Arc::new(Mutex::new(write)));
+    (WebSocketReceiver { read, sender: sender.clone(), memory, message_bytes_max }, sender)
 }
 
-/// What a client sends.
-pub struct FromClient {
-    read: WebSocketRead<Counted<ReadHalf<Stream>>>,
-    /// Where that goes which the protocol asks for.
-    back: ToClient,
-    held: Held,
+/// The receiving half of a WebSocket.
+pub struct WebSocketReceiver {
+    read: WebSocketRead<MeteredReader<ReadHalf<Stream>>>,
+    /// Sends the control frames that the protocol requires in reply.
+    sender: WebSocketSender,
+    memory: MessageMemoryTracker,
     message_bytes_max: usize,
 }
 
-impl FromClient {
-    /// The next message, put together; `None`: there is none, or it is too long. Given up, the socket can't be read on.
+impl WebSocketReceiver {
+    /// Returns the next complete message, or `None` if the socket is closed or the message is too long.
+    ///
+    /// This method is not cancel-safe: if the future is dropped, the socket cannot be read any further.
     pub async fn next(&mut self) -> Option<Bytes> {
         let mut message = Vec::new();
         loop {
-            let back = &self.back;
-            let piece = self.read.read_frame(&mut |piece| back.send(piece)).await.ok()?;
-            match piece.opcode {
+            let sender = &self.sender;
+            let frame = self.read.read_frame(&mut |frame| sender.send(frame)).await.ok()?;
+            match frame.opcode {
                 OpCode::Close => return None,
                 OpCode::Ping | OpCode::Pong => continue,
                 OpCode::Text | OpCode::Binary | OpCode::Continuation => {}
             }
-            if message.len().saturating_add(piece.payload.len()) > self.message_bytes_max {
+            if message.len().saturating_add(frame.payload.len()) > self.message_bytes_max {
                 return None;
             }
-            message.extend_from_slice(&piece.payload);
-            if piece.fin {
-                self.held.passed_on();
+            message.extend_from_slice(&frame.payload);
+            if frame.fin {
+                self.memory.release();
                 return Some(message.into());
             }
         }
     }
 }
 
-/// The client is gone.
+/// The error for sending to a client that has disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the client of a WebSocket is gone")]
-pub struct ClientGone;
+#[error("the WebSocket client has disconnected")]
+pub struct ClientDisconnected;
 
-/// The way back to a client. Clones lead to the same.
+/// The sending half of a WebSocket. Clones write to the same socket.
 #[derive(Clone)]
-pub struct ToClient(Arc<Mutex<WebSocketWrite<WriteHalf<Stream>>>>);
+pub struct WebSocketSender(Arc<Mutex<WebSocketWrite<WriteHalf<Stream>>>>);
 
-impl ToClient {
-    /// Sends a message; waits until the connection has taken it.
-    pub async fn text(&self, text: &[u8]) -> Result<(), ClientGone> {
-        self.send(Frame::text(Payload::Borrowed(text))).await.map_err(|_| ClientGone)
+impl WebSocketSender {
+    /// Sends a text message and waits until it has been written to the connection.
+    pub async fn send_text(&self, send_text: &[u8]) -> Result<(), ClientDisconnected> {
+        self.send(Frame::text(Payload::Borrowed(send_text))).await.map_err(|_| ClientDisconnected)
     }
 
-    /// Tells the client that this is the end, and that nothing is wrong.
+    /// Sends a close frame that indicates a normal shutdown.
     pub async fn close(&self) {
-        // Who is gone need not be told.
+        // A client that has already disconnected needs no close frame.
         let _ = self.send(Frame::close(NORMAL_CLOSURE, b"")).await;
     }
 
-    async fn send(&self, piece: Frame<'_>) -> Result<(), WebSocketError> {
-        let mut to = self.0.lock().await;
-        to.write_frame(piece).await?;
-        to.flush().await
+    async fn send(&self, frame: Frame<'_>) -> Result<(), WebSocketError> {
+        let mut writer = self.0.lock().await;
+        writer.write_frame(frame).await?;
+        writer.flush().await
     }
 }
 
@@ -197,18 +204,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_accepted_as_the_standard_says() {
-        assert_eq!(accepted(b"dGhlIHNhbXBsZSBub25jZQ=="), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+    fn accept_key_matches_rfc_example() {
+        assert_eq!(accept_key(b"dGhlIHNhbXBsZSBub25jZQ=="), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
     }
 
     #[test]
-    fn only_an_upgrade_is_one() {
+    fn only_websocket_upgrades_are_recognized() {
         let headers = |connection, upgrade| {
             let values = [(CONNECTION, connection), (UPGRADE, upgrade)];
             let values = values.map(|(name, value)| (name, HeaderValue::from_static(value)));
             values.into_iter().collect::<HeaderMap>()
         };
-        assert!(is_asked_for(&headers("keep-alive, Upgrade", "WebSocket")));
-        assert!(!is_asked_for(&headers("Upgrade", "h2c")) && !is_asked_for(&headers("close", "websocket")));
+        assert!(is_upgrade_request(&headers("keep-alive, Upgrade", "WebSocket")));
+        assert!(!is_upgrade_request(&headers("Upgrade", "h2c")) && !is_upgrade_request(&headers("close", "websocket")));
     }
 }

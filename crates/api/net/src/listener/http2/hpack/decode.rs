@@ -1,6 +1,10 @@
-//! Reading header blocks.
+//! Decoding of HPACK header blocks.
 //!
-//! Invariants: the table never holds more than was agreed on; a block costs time by its length, whatever it refers to.
+//! Invariants:
+//!
+//! - The dynamic table never exceeds the negotiated size.
+//! - Decoding time is proportional to the length of the block, regardless of which table entries it
+//!   references.
 
 use std::collections::VecDeque;
 
@@ -8,171 +12,172 @@ use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderName, HeaderValue, Method};
 
-use super::known::KNOWN;
-use super::{ENTRY_BYTES, Malformed, TABLE_BYTES_MAX, huffman};
+use super::static_table::STATIC_TABLE;
+use super::{ENTRY_OVERHEAD_BYTES, MalformedHeaderBlock, TABLE_BYTES_MAX, huffman};
 
-/// One header of a request.
+/// A parsed request header.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in super::super) enum Field {
+pub(in super::super) enum HeaderField {
     Method(Method),
     Scheme,
     Authority(HeaderValue),
     Path(PathAndQuery),
     Header(HeaderName, HeaderValue),
-    /// What no request may have: an unknown name with a colon, a capital letter, a line's end in a value.
-    Wrong(Name),
+    /// A header that is not allowed in a request: an unknown pseudo-header, an uppercase letter in the name,
+    /// or a line break in the value.
+    Invalid(FieldName),
 }
 
-/// What a header is called.
+/// A parsed header name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in super::super) enum Name {
+pub(in super::super) enum FieldName {
     Method,
     Scheme,
     Authority,
     Path,
     Header(HeaderName),
-    Wrong,
+    Invalid,
 }
 
-impl Name {
+impl FieldName {
     fn parse(name: &[u8]) -> Self {
         match name {
             b":method" => Self::Method,
             b":scheme" => Self::Scheme,
             b":authority" => Self::Authority,
             b":path" => Self::Path,
-            // Refuses capital letters, and colons.
-            name => HeaderName::from_lowercase(name).map_or(Self::Wrong, Self::Header),
+            // `from_lowercase` rejects uppercase letters and colons.
+            name => HeaderName::from_lowercase(name).map_or(Self::Invalid, Self::Header),
         }
     }
 
-    fn with(self, value: &[u8]) -> Field {
+    fn with_value(self, value: &[u8]) -> HeaderField {
         let text = |value: &[u8]| HeaderValue::from_maybe_shared(Bytes::copy_from_slice(value)).ok();
         let field = match &self {
-            Self::Method => Method::from_bytes(value).ok().map(Field::Method),
-            Self::Scheme => (!value.is_empty()).then_some(Field::Scheme),
-            Self::Authority => text(value).map(Field::Authority),
+            Self::Method => Method::from_bytes(value).ok().map(HeaderField::Method),
+            Self::Scheme => (!value.is_empty()).then_some(HeaderField::Scheme),
+            Self::Authority => text(value).map(HeaderField::Authority),
             Self::Path if value.starts_with(b"/") || value == b"*" => {
-                PathAndQuery::from_maybe_shared(Bytes::copy_from_slice(value)).ok().map(Field::Path)
+                PathAndQuery::from_maybe_shared(Bytes::copy_from_slice(value)).ok().map(HeaderField::Path)
             }
-            Self::Header(name) => text(value).map(|value| Field::Header(name.clone(), value)),
-            Self::Path | Self::Wrong => None,
+            Self::Header(name) => text(value).map(|value| HeaderField::Header(name.clone(), value)),
+            Self::Path | Self::Invalid => None,
         };
-        field.unwrap_or(Field::Wrong(self))
+        field.unwrap_or(HeaderField::Invalid(self))
     }
 }
 
-impl Field {
-    fn name(&self) -> Name {
+impl HeaderField {
+    fn name(&self) -> FieldName {
         match self {
-            Self::Method(_) => Name::Method,
-            Self::Scheme => Name::Scheme,
-            Self::Authority(_) => Name::Authority,
-            Self::Path(_) => Name::Path,
-            Self::Header(name, _) => Name::Header(name.clone()),
-            Self::Wrong(name) => name.clone(),
+            Self::Method(_) => FieldName::Method,
+            Self::Scheme => FieldName::Scheme,
+            Self::Authority(_) => FieldName::Authority,
+            Self::Path(_) => FieldName::Path,
+            Self::Header(name, _) => FieldName::Header(name.clone()),
+            Self::Invalid(name) => name.clone(),
         }
     }
 }
 
-struct Entry {
-    field: Field,
+struct TableEntry {
+    field: HeaderField,
     name_len: usize,
     bytes: usize,
 }
 
-/// What one client's header blocks are read with.
-pub(in super::super) struct Decoder {
-    /// The newest first.
-    table: VecDeque<Entry>,
+/// The HPACK decoder of one connection.
+pub(in super::super) struct HpackDecoder {
+    /// The dynamic table, newest entry first.
+    table: VecDeque<TableEntry>,
     table_bytes: usize,
     table_bytes_max: usize,
-    /// Texts that were packed are unpacked here.
+    /// Scratch buffer for Huffman-decoded strings.
     text: Vec<u8>,
 }
 
-impl Decoder {
+impl HpackDecoder {
     pub(in super::super) fn new() -> Self {
         let table = VecDeque::new();
         Self { table, table_bytes: 0, table_bytes_max: TABLE_BYTES_MAX, text: Vec::new() }
     }
 
-    /// Reads a whole block; `take` gets each header, and the bytes that it counts.
+    /// Decodes a complete header block. Calls `on_field` with each header and its size as HPACK defines it.
     pub(in super::super) fn decode(
         &mut self,
         mut block: &[u8],
-        mut take: impl FnMut(&Field, usize),
-    ) -> Result<(), Malformed> {
-        let mut begun = false;
+        mut on_field: impl FnMut(&HeaderField, usize),
+    ) -> Result<(), MalformedHeaderBlock> {
+        let mut has_headers = false;
         while let Some(&first) = block.first() {
             if first & 0x80 != 0 {
-                let index = number(&mut block, 7)?;
-                self.at(index, &mut take)?;
+                let index = read_integer(&mut block, 7)?;
+                self.decode_indexed(index, &mut on_field)?;
             } else if first & 0xe0 == 0x20 {
-                // A new bound for the table stands before all headers.
-                let bytes_max = number(&mut block, 5)?;
-                if begun || bytes_max > TABLE_BYTES_MAX {
-                    return Err(Malformed);
+                // A dynamic table size update must precede all headers in the block.
+                let bytes_max = read_integer(&mut block, 5)?;
+                if has_headers || bytes_max > TABLE_BYTES_MAX {
+                    return Err(MalformedHeaderBlock);
                 }
                 self.table_bytes_max = bytes_max;
                 self.evict(0);
                 continue;
             } else {
-                let kept = first & 0x40 != 0;
-                let index = number(&mut block, if kept { 6 } else { 4 })?;
-                let entry = self.literal(index, &mut block)?;
-                take(&entry.field, entry.bytes);
-                if kept {
-                    self.keep(entry);
+                let add_to_table = first & 0x40 != 0;
+                let index = read_integer(&mut block, if add_to_table { 6 } else { 4 })?;
+                let entry = self.decode_literal(index, &mut block)?;
+                on_field(&entry.field, entry.bytes);
+                if add_to_table {
+                    self.insert(entry);
                 }
             }
-            begun = true;
+            has_headers = true;
         }
         self.text.shrink_to(TABLE_BYTES_MAX);
         Ok(())
     }
 
-    /// A header that a table has.
-    fn at(&self, index: usize, take: &mut impl FnMut(&Field, usize)) -> Result<(), Malformed> {
-        if let Some((name, value)) = index.checked_sub(1).and_then(|at| KNOWN.get(at)) {
+    /// Decodes an indexed header, which refers to the static or the dynamic table.
+    fn decode_indexed(&self, index: usize, on_field: &mut impl FnMut(&HeaderField, usize)) -> Result<(), MalformedHeaderBlock> {
+        if let Some((name, value)) = index.checked_sub(1).and_then(|decode_indexed| STATIC_TABLE.get(decode_indexed)) {
             let field = match index {
-                2 => Field::Method(Method::GET),
-                3 => Field::Method(Method::POST),
-                _ => Name::parse(name.as_bytes()).with(value.as_bytes()),
+                2 => HeaderField::Method(Method::GET),
+                3 => HeaderField::Method(Method::POST),
+                _ => FieldName::parse(name.as_bytes()).with_value(value.as_bytes()),
             };
-            take(&field, name.len() + value.len() + ENTRY_BYTES);
+            on_field(&field, name.len() + value.len() + ENTRY_OVERHEAD_BYTES);
             return Ok(());
         }
         let entry = self.entry(index)?;
-        take(&entry.field, entry.bytes);
+        on_field(&entry.field, entry.bytes);
         Ok(())
     }
 
-    fn entry(&self, index: usize) -> Result<&Entry, Malformed> {
-        index.checked_sub(KNOWN.len() + 1).and_then(|at| self.table.get(at)).ok_or(Malformed)
+    fn entry(&self, index: usize) -> Result<&TableEntry, MalformedHeaderBlock> {
+        index.checked_sub(STATIC_TABLE.len() + 1).and_then(|decode_indexed| self.table.get(decode_indexed)).ok_or(MalformedHeaderBlock)
     }
 
-    /// A header whose value stands in the block, and its name, too, where the index is 0.
-    fn literal(&mut self, index: usize, block: &mut &[u8]) -> Result<Entry, Malformed> {
+    /// Decodes a header with a literal value. If `index` is 0, the name is also a literal.
+    fn decode_literal(&mut self, index: usize, block: &mut &[u8]) -> Result<TableEntry, MalformedHeaderBlock> {
         let (name, name_len) = if index == 0 {
             let name = self.text(block)?;
-            (Name::parse(name), name.len())
-        } else if let Some((name, _)) = KNOWN.get(index - 1) {
-            (Name::parse(name.as_bytes()), name.len())
+            (FieldName::parse(name), name.len())
+        } else if let Some((name, _)) = STATIC_TABLE.get(index - 1) {
+            (FieldName::parse(name.as_bytes()), name.len())
         } else {
             let entry = self.entry(index)?;
             (entry.field.name(), entry.name_len)
         };
         let value = self.text(block)?;
-        Ok(Entry { bytes: name_len + value.len() + ENTRY_BYTES, field: name.with(value), name_len })
+        Ok(TableEntry { bytes: name_len + value.len() + ENTRY_OVERHEAD_BYTES, field: name.with_value(value), name_len })
     }
 
-    /// The name or value that comes next, unpacked.
-    fn text<'a, 'b: 'a>(&'a mut self, block: &mut &'b [u8]) -> Result<&'a [u8], Malformed> {
-        let packed = block.first().ok_or(Malformed)? & 0x80 != 0;
-        let len = number(block, 7)?;
-        let text = block.split_off(..len).ok_or(Malformed)?;
-        if !packed {
+    /// Reads the next string literal, and decompresses it if it is Huffman-coded.
+    fn text<'a, 'b: 'a>(&'a mut self, block: &mut &'b [u8]) -> Result<&'a [u8], MalformedHeaderBlock> {
+        let is_huffman_coded = block.first().ok_or(MalformedHeaderBlock)? & 0x80 != 0;
+        let len = read_integer(block, 7)?;
+        let text = block.split_off(..len).ok_or(MalformedHeaderBlock)?;
+        if !is_huffman_coded {
             return Ok(text);
         }
         self.text.clear();
@@ -180,16 +185,16 @@ impl Decoder {
         Ok(&self.text)
     }
 
-    fn keep(&mut self, entry: Entry) {
+    fn insert(&mut self, entry: TableEntry) {
         self.evict(entry.bytes);
-        // One that is larger than the table empties it, and that is all.
+        // An entry that is larger than the table empties the table and is not inserted.
         if entry.bytes <= self.table_bytes_max {
             self.table_bytes += entry.bytes;
             self.table.push_front(entry);
         }
     }
 
-    /// Makes room for `bytes`.
+    /// Evicts the oldest entries until `bytes` more bytes fit in the table.
     fn evict(&mut self, bytes: usize) {
         while self.table_bytes + bytes > self.table_bytes_max {
             let Some(oldest) = self.table.pop_back() else { return };
@@ -198,21 +203,21 @@ impl Decoder {
     }
 }
 
-/// A number whose first part is in the lower `bits` of the first byte.
-fn number(block: &mut &[u8], bits: u32) -> Result<usize, Malformed> {
-    /// More than any length or index that makes sense.
+/// Reads an HPACK integer whose prefix is the low `bits` bits of the first byte.
+fn read_integer(block: &mut &[u8], bits: u32) -> Result<usize, MalformedHeaderBlock> {
+    /// Large enough for any plausible length or index.
     const SHIFT_MAX: u32 = 21;
     let mask = (1usize << bits) - 1;
-    let mut number = usize::from(*block.split_off_first().ok_or(Malformed)?) & mask;
-    if number < mask {
-        return Ok(number);
+    let mut value = usize::from(*block.split_off_first().ok_or(MalformedHeaderBlock)?) & mask;
+    if value < mask {
+        return Ok(value);
     }
     for shift in (0..=SHIFT_MAX).step_by(7) {
-        let byte = block.split_off_first().ok_or(Malformed)?;
-        number += usize::from(byte & 0x7f) << shift;
+        let byte = block.split_off_first().ok_or(MalformedHeaderBlock)?;
+        value += usize::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
-            return Ok(number);
+            return Ok(value);
         }
     }
-    Err(Malformed)
+    Err(MalformedHeaderBlock)
 }

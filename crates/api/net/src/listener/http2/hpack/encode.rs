@@ -1,97 +1,99 @@
-//! Writing header blocks.
+//! Encoding of HPACK header blocks.
 //!
-//! The few headers that each answer has are put into the table of the client once; after that they cost a byte. Nothing is
-//! ever evicted: what does not fit is written out each time.
+//! The few headers that every response has are added to the client's dynamic table once, and take one byte
+//! each after that. Entries are never evicted: a header that does not fit in the table is sent as a literal
+//! every time.
 
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 
-use super::known::{KNOWN, status_index};
-use super::{ENTRY_BYTES, TABLE_BYTES_MAX};
+use super::static_table::{STATIC_TABLE, status_index};
+use super::{ENTRY_OVERHEAD_BYTES, TABLE_BYTES_MAX};
 
-/// Headers that have few values.
-const KEPT: [HeaderName; 2] = [CONTENT_TYPE, HeaderName::from_static("grpc-status")];
+/// The headers that are added to the dynamic table, because they have few distinct values.
+const INDEXED_HEADERS: [HeaderName; 2] = [CONTENT_TYPE, HeaderName::from_static("grpc-status")];
 
-pub(in super::super) struct Encoder {
-    /// What we put into the client's table, the oldest first.
+pub(in super::super) struct HpackEncoder {
+    /// The entries that this encoder has added to the client's dynamic table, oldest first.
     table: Vec<(HeaderName, HeaderValue)>,
     table_bytes: usize,
-    /// What the client lets us use of its table.
+    /// The table size that the client allows.
     table_bytes_max: usize,
-    /// The client wants a smaller table and has to be told that it is.
-    shrunk: bool,
+    /// True if the client has reduced the table size and the next block must start with a size update.
+    size_update_pending: bool,
 }
 
-impl Encoder {
+impl HpackEncoder {
     pub(in super::super) fn new() -> Self {
-        Self { table: Vec::new(), table_bytes: 0, table_bytes_max: TABLE_BYTES_MAX, shrunk: false }
+        Self { table: Vec::new(), table_bytes: 0, table_bytes_max: TABLE_BYTES_MAX, size_update_pending: false }
     }
 
-    /// The client has a table of so many bytes.
+    /// Applies the table size from the client's SETTINGS frame.
     pub(in super::super) fn set_table_bytes_max(&mut self, bytes_max: u32) {
         if (bytes_max as usize) < self.table_bytes_max {
-            // Rare; then it has none.
-            (self.table_bytes_max, self.table_bytes, self.shrunk) = (0, 0, true);
+            // This is rare, so stop using the dynamic table altogether.
+            (self.table_bytes_max, self.table_bytes, self.size_update_pending) = (0, 0, true);
             self.table.clear();
         }
     }
 
-    /// Begins an answer's headers.
+    /// Starts the header block of a response and writes its status.
     pub(in super::super) fn put_status(&mut self, out: &mut Vec<u8>, status: StatusCode) {
         const STATUS_INDEX: usize = 8;
         self.begin(out);
         match status_index(status.as_u16()) {
             Some(index) => out.push(0x80 | index),
             None => {
-                put_number(out, 0, 4, STATUS_INDEX);
-                put_text(out, status.as_str().as_bytes());
+                put_integer(out, 0, 4, STATUS_INDEX);
+                put_string(out, status.as_str().as_bytes());
             }
         }
     }
 
-    /// Begins a block: a status or trailers.
+    /// Starts a header block (response headers or trailers) by writing any pending table size update.
     pub(in super::super) fn begin(&mut self, out: &mut Vec<u8>) {
-        if std::mem::take(&mut self.shrunk) {
-            put_number(out, 0x20, 5, 0);
+        if std::mem::take(&mut self.size_update_pending) {
+            put_integer(out, 0x20, 5, 0);
         }
     }
 
     pub(in super::super) fn put(&mut self, out: &mut Vec<u8>, headers: &HeaderMap) {
         for (name, value) in headers {
-            self.put_one(out, name, value);
+            self.put_header(out, name, value);
         }
     }
 
-    pub(in super::super) fn put_one(&mut self, out: &mut Vec<u8>, name: &HeaderName, value: &HeaderValue) {
-        let kept = KEPT.contains(name);
-        if kept && let Some(at) = self.table.iter().position(|(known, has)| known == name && has == value) {
-            // The newest has the lowest index.
-            return put_number(out, 0x80, 7, KNOWN.len() + self.table.len() - at);
+    pub(in super::super) fn put_header(&mut self, out: &mut Vec<u8>, name: &HeaderName, value: &HeaderValue) {
+        let use_table = INDEXED_HEADERS.contains(name);
+        if use_table && let Some(position) = self.table.iter().position(|(entry_name, entry_value)| entry_name == name && entry_value == value) {
+            // The newest entry has the lowest index.
+            return put_integer(out, 0x80, 7, STATIC_TABLE.len() + self.table.len() - position);
         }
-        let bytes = name.as_str().len() + value.len() + ENTRY_BYTES;
-        let kept = kept && self.table_bytes + bytes <= self.table_bytes_max;
-        let index = KNOWN.iter().position(|(known, _)| known == name).map_or(0, |at| at + 1);
-        if kept {
-            put_number(out, 0x40, 6, index);
+        let bytes = name.as_str().len() + value.len() + ENTRY_OVERHEAD_BYTES;
+        let use_table = use_table && self.table_bytes + bytes <= self.table_bytes_max;
+        let index = STATIC_TABLE.iter().position(|(entry_name, _)| entry_name == name).map_or(0, |position| position + 1);
+        if use_table {
+            put_integer(out, 0x40, 6, index);
             self.table.push((name.clone(), value.clone()));
             self.table_bytes += bytes;
         } else {
-            put_number(out, 0, 4, index);
+            put_integer(out, 0, 4, index);
         }
         if index == 0 {
-            put_text(out, name.as_str().as_bytes());
+            put_string(out, name.as_str().as_bytes());
         }
-        put_text(out, value.as_bytes());
+        put_string(out, value.as_bytes());
     }
 }
 
-fn put_text(out: &mut Vec<u8>, text: &[u8]) {
-    put_number(out, 0, 7, text.len());
+fn put_string(out: &mut Vec<u8>, text: &[u8]) {
+    put_integer(out, 0, 7, text.len());
     out.extend_from_slice(text);
 }
 
-/// A number whose first part has the lower `bits` of a byte; `flags` has the upper ones.
-fn put_number(out: &mut Vec<u8>, flags: u8, bits: u32, number: usize) {
+/// Writes an HPACK integer whose prefix is the low `bits` bits of the first byte. `flags` supplies the high
+/// bits.
+fn put_integer(out: &mut Vec<u8>, flags: u8, bits: u32, number: usize) {
     let mask = (1usize << bits) - 1;
     if number < mask {
         return out.push(flags | number as u8);

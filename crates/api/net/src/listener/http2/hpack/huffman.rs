@@ -1,14 +1,15 @@
-//! The Huffman code of HPACK (RFC 7541, appendix B). It is canonical: the lengths of the codes say what they are.
+//! The Huffman code of HPACK (RFC 7541, appendix B). The code is canonical, so the code lengths determine the
+//! codes.
 
-use super::Malformed;
+use super::MalformedHeaderBlock;
 
 const LENGTH_MAX: usize = 30;
-/// The symbol that no text holds.
-const END: usize = 256;
+/// The end-of-string (EOS) symbol, which must not appear in a string.
+const EOS: usize = 256;
 
 /// The length of each symbol's code, in bits.
 #[rustfmt::skip]
-const LENGTHS: [u8; END + 1] = [
+const LENGTHS: [u8; EOS + 1] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28,
     28, 28, 28, 28, 28, 28, 28, 28, 6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6,
     5, 5, 5, 6, 6, 6, 6, 6, 6, 6, 7, 8, 15, 6, 12, 10, 13, 6, 7, 7, 7, 7, 7, 7,
@@ -22,35 +23,35 @@ const LENGTHS: [u8; END + 1] = [
     26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26, 30,
 ];
 
-/// The codes, by length.
-struct Codes {
-    /// Symbols in the order of their codes.
-    symbols: [u16; END + 1],
-    /// For each length, the place of its first symbol.
-    places: [u16; LENGTH_MAX + 1],
-    /// For each length, its first code, and the first code beyond it, as the upper bits of 32.
-    firsts: [u32; LENGTH_MAX + 1],
+/// Decoding tables, indexed by code length.
+struct DecodeTables {
+    /// The symbols, sorted by code.
+    symbols: [u16; EOS + 1],
+    /// For each length, the index in `symbols` of the first symbol with that length.
+    first_indexes: [u16; LENGTH_MAX + 1],
+    /// For each length, the first code and (in `ends`) the code after the last one, left-aligned in 32 bits.
+    first_codes: [u32; LENGTH_MAX + 1],
     ends: [u64; LENGTH_MAX + 1],
 }
 
-const CODES: Codes = codes();
+const CODES: DecodeTables = codes();
 
-const fn codes() -> Codes {
-    let mut codes = Codes {
-        symbols: [0; END + 1],
-        places: [0; LENGTH_MAX + 1],
-        firsts: [0; LENGTH_MAX + 1],
+const fn codes() -> DecodeTables {
+    let mut codes = DecodeTables {
+        symbols: [0; EOS + 1],
+        first_indexes: [0; LENGTH_MAX + 1],
+        first_codes: [0; LENGTH_MAX + 1],
         ends: [0; LENGTH_MAX + 1],
     };
-    let (mut place, mut next, mut length) = (0, 0u64, 1);
+    let (mut index, mut next, mut length) = (0, 0u64, 1);
     while length <= LENGTH_MAX {
-        codes.places[length] = place as u16;
-        codes.firsts[length] = next as u32;
+        codes.first_indexes[length] = index as u16;
+        codes.first_codes[length] = next as u32;
         let mut symbol = 0;
-        while symbol <= END {
+        while symbol <= EOS {
             if LENGTHS[symbol] as usize == length {
-                codes.symbols[place] = symbol as u16;
-                place += 1;
+                codes.symbols[index] = symbol as u16;
+                index += 1;
                 next += 1 << (32 - length);
             }
             symbol += 1;
@@ -61,40 +62,40 @@ const fn codes() -> Codes {
     codes
 }
 
-/// Decodes a text and appends it.
-pub(super) fn decode(coded: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
-    /// The shortest code.
+/// Decodes a Huffman-coded string and appends it to `out`.
+pub(super) fn decode(encoded: &[u8], out: &mut Vec<u8>) -> Result<(), MalformedHeaderBlock> {
+    /// The length of the shortest code, in bits.
     const LENGTH_MIN: usize = 5;
-    // Bits that were taken from `coded` and not yet used: the upper `held` of them.
-    let (mut bits, mut held) = (0u64, 0usize);
-    let mut coded = coded.iter();
+    // The high `bit_count` bits of `bits` have been read from `encoded` but not yet decoded.
+    let (mut bits, mut bit_count) = (0u64, 0usize);
+    let mut encoded = encoded.iter();
     loop {
-        while held <= 56 {
-            let Some(byte) = coded.next() else { break };
-            bits |= u64::from(*byte) << (56 - held);
-            held += 8;
+        while bit_count <= 56 {
+            let Some(byte) = encoded.next() else { break };
+            bits |= u64::from(*byte) << (56 - bit_count);
+            bit_count += 8;
         }
-        // What is beyond the text is padded with ones, which begin no short code.
-        let next = ((bits | u64::MAX.checked_shr(held as u32).unwrap_or(0)) >> 32) as u32;
+        // Pad past the end of the input with ones. No short code consists only of ones.
+        let next = ((bits | u64::MAX.checked_shr(bit_count as u32).unwrap_or(0)) >> 32) as u32;
         let mut length = LENGTH_MIN;
         while u64::from(next) >= CODES.ends[length] {
             length += 1;
             if length > LENGTH_MAX {
-                return Err(Malformed);
+                return Err(MalformedHeaderBlock);
             }
         }
-        if length > held {
-            // The padding: fewer than eight bits, all of them ones.
-            let ones = held < 8 && bits.leading_ones() as usize >= held;
-            return if ones { Ok(()) } else { Err(Malformed) };
+        if length > bit_count {
+            // The remaining bits are padding, which must be fewer than eight bits, all ones.
+            let is_valid_padding = bit_count < 8 && bits.leading_ones() as usize >= bit_count;
+            return if is_valid_padding { Ok(()) } else { Err(MalformedHeaderBlock) };
         }
-        let place =
-            usize::from(CODES.places[length]) + ((next - CODES.firsts[length]) >> (32 - length)) as usize;
-        match CODES.symbols[place] {
-            symbol if usize::from(symbol) == END => return Err(Malformed),
+        let index =
+            usize::from(CODES.first_indexes[length]) + ((next - CODES.first_codes[length]) >> (32 - length)) as usize;
+        match CODES.symbols[index] {
+            symbol if usize::from(symbol) == EOS => return Err(MalformedHeaderBlock),
             symbol => out.push(symbol as u8),
         }
         bits <<= length;
-        held -= length;
+        bit_count -= length;
     }
 }

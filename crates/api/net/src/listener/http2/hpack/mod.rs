@@ -1,22 +1,24 @@
-//! HPACK, which packs the headers of HTTP/2 (RFC 7541).
+//! HPACK, the header compression format of HTTP/2 (RFC 7541).
 //!
-//! What a client sends again and again is parsed once: the decoder's table holds headers as requests have them.
+//! The decoder's dynamic table stores headers in parsed form, so a header that a client repeats is parsed
+//! only once.
 
 mod decode;
 mod encode;
 mod huffman;
-mod known;
+mod static_table;
 #[cfg(test)]
 mod tests;
 
-pub(super) use decode::{Decoder, Field};
-pub(super) use encode::Encoder;
+pub(super) use decode::{HpackDecoder, HeaderField};
+pub(super) use encode::HpackEncoder;
 
-/// What a table may hold where nothing else was agreed on; we never ask for more.
+/// The default size limit of the dynamic table. This server never advertises a larger one.
 const TABLE_BYTES_MAX: usize = 4096;
-/// What an entry counts beyond its name and value.
-const ENTRY_BYTES: usize = 32;
+/// The overhead that a table entry counts in addition to its name and value.
+const ENTRY_OVERHEAD_BYTES: usize = 32;
 
-/// A header block that can't be read. The tables of both sides differ from here on: the connection is over.
+/// The error for a header block that cannot be decoded. The dynamic tables of client and server are out of
+/// sync afterwards, so the connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Malformed;
+pub(super) struct MalformedHeaderBlock;

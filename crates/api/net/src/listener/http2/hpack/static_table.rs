@@ -1,7 +1,7 @@
-//! The table that both sides have from the start (RFC 7541, appendix A).
+//! The HPACK static table (RFC 7541, appendix A).
 
-/// Names and values, from index 1.
-pub(super) const KNOWN: [(&str, &str); 61] = [
+/// Header names and values. The first element has HPACK index 1.
+pub(super) const STATIC_TABLE: [(&str, &str); 61] = [
     (":authority", ""),
     (":method", "GET"),
     (":method", "POST"),
@@ -65,7 +65,7 @@ pub(super) const KNOWN: [(&str, &str); 61] = [
     ("www-authenticate", ""),
 ];
 
-/// The index of `:status` with this value, if it has one.
+/// Returns the static table index of `:status` with this value, if there is one.
 pub(super) fn status_index(status: u16) -> Option<u8> {
     Some(match status {
         200 => 8,
