@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_dns::{Record, Resolver, SrvError};
+use quorate_dns::{SrvRecord, Resolver, SrvError};
 use quorate_http::system_cas;
 use quorate_tls::{Connector, Port, Settings};
 use tokio::net::TcpStream;
@@ -35,10 +35,10 @@ pub async fn clients(
     suffix: &str,
     resolver: &Resolver,
     trust: &EndpointTrust,
-) -> Result<Vec<Record>, DiscoveryError> {
+) -> Result<Vec<SrvRecord>, DiscoveryError> {
     let service = |name: &str| if suffix.is_empty() { name.to_owned() } else { format!("{name}-{suffix}") };
     let empty_if_missing = |result| match result {
-        Err(SrvError::None(_)) => Ok(Vec::new()),
+        Err(SrvError::NoRecords(_)) => Ok(Vec::new()),
         result => result,
     };
     let secure = empty_if_missing(resolver.look_up(&service("etcd-client-ssl"), domain).await)?;
@@ -69,7 +69,7 @@ pub async fn clients(
     Ok(verified)
 }
 
-async fn verify_endpoint(connector: &Connector, record: &Record) -> Result<(), String> {
+async fn verify_endpoint(connector: &Connector, record: &SrvRecord) -> Result<(), String> {
     let dial = TcpStream::connect((record.host.as_str(), record.port));
     let stream =
         tokio::time::timeout(VERIFY_TIMEOUT, dial).await.map_err(|_| "the connection timed out".to_owned())?;

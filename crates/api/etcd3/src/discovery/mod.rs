@@ -19,7 +19,7 @@ use quorate_tls::TlsError;
 use crate::server::Config;
 
 pub use clients::{EndpointTrust, clients};
-pub use quorate_dns::{Record, Resolver, SrvError};
+pub use quorate_dns::{SrvRecord, Resolver, SrvError};
 pub use quorate_http::system_cas;
 pub use service::DiscoveryService;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use quorate_dns::{Record, Resolver};
+use quorate_dns::{SrvRecord, Resolver};
 use quorate_server::url::Url;
 
 use super::{DiscoveryError, SrvError};
@@ -22,7 +22,7 @@ pub(super) async fn complete(
         let service = if suffix.is_empty() { service.to_owned() } else { format!("{service}-{suffix}") };
         match resolver.look_up(&service, domain).await {
             Ok(records) => members.extend(records.into_iter().map(|record| (scheme, record))),
-            Err(error @ SrvError::None(_)) => not_found = not_found.or(Some(error)),
+            Err(error @ SrvError::NoRecords(_)) => not_found = not_found.or(Some(error)),
             // Fail on any other error: bootstrapping from only some of the records would create a different
             // cluster.
             Err(error) => return Err(error.into()),
@@ -45,7 +45,7 @@ pub(super) async fn complete(
     Err(DiscoveryError::NotAmongRecords { domain: domain.to_owned(), own_urls, record_urls })
 }
 
-fn record_url(scheme: &str, record: &Record) -> String {
+fn record_url(scheme: &str, record: &SrvRecord) -> String {
     format!("{scheme}://{}:{}", record.host, record.port)
 }
 

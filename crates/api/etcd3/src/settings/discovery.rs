@@ -36,7 +36,7 @@ pub(super) fn from_values(values: &FlagValues) -> Result<Option<Discovery>, Disc
             Some("discovery-srv") => Some(Discovery::Records {
                 domain: values.text("discovery-srv"),
                 suffix: values.text("discovery-srv-name"),
-                resolver: Resolver::of_system(),
+                resolver: Resolver::from_system(),
             }),
             Some("discovery-endpoints") => Some(Discovery::Service(service(values)?)),
             _ => None,

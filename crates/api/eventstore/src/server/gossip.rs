@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_dns::{Record, Resolver};
+use quorate_dns::{SrvRecord, Resolver};
 use quorate_http::Ask;
 use quorate_net::listener::{self, ApiSet, ListenError};
 use quorate_server::plan::Plan;
@@ -80,7 +80,7 @@ impl GossipSeeds {
         };
         let resolved = if name.starts_with('_') {
             let records = resolver.look_up_name(name.trim_end_matches('.')).await;
-            let seed = |record: Record| Seed::from(format!("{}:{}", record.host, record.port));
+            let seed = |record: SrvRecord| Seed::from(format!("{}:{}", record.host, record.port));
             records.map(|records| records.into_iter().map(seed).collect()).map_err(|error| error.to_string())
         } else {
             let addresses = tokio::net::lookup_host((name.as_str(), port)).await;
@@ -127,7 +127,7 @@ pub(crate) async fn discover_cluster(settings: &Settings, seeds: &GossipSeeds, v
     let mut config = listen_config(validated, acceptor.as_ref(), &ApiSet::of(status_api.clone()));
     (config.net_threads, config.stop_timeout) = (1, Duration::ZERO);
     let serving = listener::serve(config)?;
-    let resolver = Resolver::of_system();
+    let resolver = Resolver::from_system();
     let mut last_logged_at = None;
     let result = loop {
         let requests: Vec<_> = seeds

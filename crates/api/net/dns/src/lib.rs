@@ -1,4 +1,5 @@
-//! A resolver for DNS SRV records, which the etcd v3 and Event Store APIs use to discover the members of a cluster.
+//! A resolver for DNS SRV records, which the etcd v3 and Event Store APIs use to discover the members of a
+//! cluster.
 
 #![forbid(unsafe_code)]
 
@@ -6,4 +7,4 @@ mod srv;
 #[cfg(any(test, feature = "test-server"))]
 pub mod test_server;
 
-pub use srv::{Record, Resolver, SrvError};
+pub use srv::{SrvRecord, Resolver, SrvError};

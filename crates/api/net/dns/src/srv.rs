@@ -1,7 +1,10 @@
-//! DNS SRV records: which hosts serve something in a domain.
+//! A resolver for DNS SRV records, which list the hosts that provide a service in a domain.
 //!
-//! Invariants: an answer counts only if it is to the question that was asked; what does not fit a datagram is asked for again
-//! over TCP; each server has a bounded time.
+//! Invariants:
+//!
+//! - A response is accepted only if it belongs to the query that was sent.
+//! - A query with a truncated UDP response is repeated over TCP.
+//! - Each query to a server has a timeout.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -11,157 +14,175 @@ use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 
-/// Where systems say which name servers there are.
+/// The file that lists the system's name servers.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
-/// What one server has for an answer; each is asked twice.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout for one query to one server. Each server is tried twice.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const ROUNDS: usize = 2;
-/// What a datagram without extensions holds at most; some servers send more.
+/// The size of the receive buffer. It exceeds the limit for DNS without extensions, because some servers send
+/// more.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 4096;
 
-/// One record: a host, and when to prefer it.
+/// An SRV record: a host and port with their priority and weight.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
-    /// Without the dot at its end.
+pub struct SrvRecord {
+    /// The target host, without the trailing dot.
     pub host: String,
+    /// The port of the service.
     pub port: u16,
-    /// The lowest goes first.
+    /// The priority. Lower values are preferred.
     pub priority: u16,
-    /// Of those with the same priority: how often, in proportion.
+    /// The relative share of traffic among records with the same priority.
     pub weight: u16,
 }
 
-/// Why there are no records.
+/// The reason why an SRV lookup returned no records.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SrvError {
-    #[error("{0:?} can't be a name in DNS")]
+    /// The name is not a valid DNS name.
+    #[error("{0:?} is not a valid DNS name")]
     Name(String),
-    #[error("{name}: no name server gave an answer: {last}")]
-    Unanswered { name: String, last: String },
-    #[error("{0}: there are no SRV records")]
-    None(String),
+    /// No name server responded successfully.
+    #[error("{name}: no name server responded successfully: {last_error}")]
+    NoResponse { name: String, last_error: String },
+    /// The name has no SRV records.
+    #[error("{0}: no SRV records found")]
+    NoRecords(String),
 }
 
-/// The name servers that are asked, and the domains in which short names are looked for.
+/// The name servers to query and the search domains for short names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolver {
+    /// The name servers, tried in order.
     pub servers: Vec<SocketAddr>,
+    /// The domains appended to a name that has no records of its own.
     pub search: Vec<String>,
 }
 
 impl Resolver {
-    /// Those of this machine.
+    /// Returns the system's resolver, read from `/etc/resolv.conf`. If no name server is listed there, it
+    /// uses 127.0.0.1.
     #[must_use]
-    pub fn of_system() -> Self {
+    pub fn from_system() -> Self {
         Self::parse(&std::fs::read_to_string(RESOLV_CONF).unwrap_or_default())
     }
 
     fn parse(text: &str) -> Self {
-        let mut found = Self { servers: Vec::new(), search: Vec::new() };
+        let mut resolver = Self { servers: Vec::new(), search: Vec::new() };
         for line in text.lines() {
             let mut words = line.split_whitespace();
             match words.next() {
                 Some("nameserver") => {
-                    // An address may have a zone behind it (fe80::1%eth0), which only the system could resolve.
+                    // Addresses with a zone, such as `fe80::1%eth0`, are skipped because only the system can
+                    // resolve the zone.
                     let ip = words.next().and_then(|ip| ip.parse::<IpAddr>().ok());
-                    found.servers.extend(ip.map(|ip| SocketAddr::new(ip, DNS_PORT)));
+                    resolver.servers.extend(ip.map(|ip| SocketAddr::new(ip, DNS_PORT)));
                 }
-                // The last one counts.
-                Some("search" | "domain") => found.search = words.map(str::to_owned).collect(),
+                // The last such line wins.
+                Some("search" | "domain") => resolver.search = words.map(str::to_owned).collect(),
                 _ => {}
             }
         }
-        if found.servers.is_empty() {
-            found.servers.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), DNS_PORT));
+        if resolver.servers.is_empty() {
+            resolver.servers.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), DNS_PORT));
         }
-        found
+        resolver
     }
 
-    /// The records of `_service._tcp.domain`.
-    pub async fn look_up(&self, service: &str, domain: &str) -> Result<Vec<Record>, SrvError> {
+    /// Looks up the SRV records of `_service._tcp.domain`.
+    ///
+    /// # Errors
+    /// The same as for [`Resolver::look_up_name`].
+    pub async fn look_up(&self, service: &str, domain: &str) -> Result<Vec<SrvRecord>, SrvError> {
         self.look_up_name(&format!("_{service}._tcp.{}", domain.trim_end_matches('.'))).await
     }
 
-    /// The records of a whole name, without a dot at its end.
-    pub async fn look_up_name(&self, name: &str) -> Result<Vec<Record>, SrvError> {
-        let in_search = self.search.iter().map(|search| format!("{name}.{}", search.trim_end_matches('.')));
-        for name in std::iter::once(name.to_owned()).chain(in_search) {
+    /// Looks up the SRV records of `name`, which must not end with a dot. If it has none, each search domain
+    /// is tried in turn. The records are sorted by priority, host and port.
+    ///
+    /// # Errors
+    /// - [`SrvError::Name`]: the name is invalid; correct it.
+    /// - [`SrvError::NoResponse`]: no name server responded successfully; it is safe to retry.
+    /// - [`SrvError::NoRecords`]: the name has no SRV records; check the DNS zone.
+    pub async fn look_up_name(&self, name: &str) -> Result<Vec<SrvRecord>, SrvError> {
+        let search_names = self.search.iter().map(|search| format!("{name}.{}", search.trim_end_matches('.')));
+        for name in std::iter::once(name.to_owned()).chain(search_names) {
             let records = self.records(&name).await?;
             if !records.is_empty() {
                 return Ok(records);
             }
         }
-        Err(SrvError::None(name.to_owned()))
+        Err(SrvError::NoRecords(name.to_owned()))
     }
 
-    async fn records(&self, name: &str) -> Result<Vec<Record>, SrvError> {
-        let mut last = "there is none".to_owned();
+    async fn records(&self, name: &str) -> Result<Vec<SrvRecord>, SrvError> {
+        let mut last_error = "no name server is configured".to_owned();
         for server in std::iter::repeat_n(&self.servers, ROUNDS).flatten() {
-            let asked = tokio::time::timeout(ANSWER_TIMEOUT, ask(*server, name)).await;
-            match asked.unwrap_or(Err(Failure::Late)) {
+            let result = tokio::time::timeout(QUERY_TIMEOUT, query_server(*server, name)).await;
+            match result.unwrap_or(Err(DnsQueryError::Timeout)) {
                 Ok(records) => return Ok(records),
-                Err(Failure::Name) => return Err(SrvError::Name(name.to_owned())),
-                Err(error) => last = format!("{server}: {error}"),
+                Err(DnsQueryError::Name) => return Err(SrvError::Name(name.to_owned())),
+                Err(error) => last_error = format!("{server}: {error}"),
             }
         }
-        Err(SrvError::Unanswered { name: name.to_owned(), last })
+        Err(SrvError::NoResponse { name: name.to_owned(), last_error })
     }
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Failure {
-    #[error("the name is none")]
+enum DnsQueryError {
+    #[error("invalid name")]
     Name,
-    #[error("no answer within {} s", ANSWER_TIMEOUT.as_secs())]
-    Late,
+    #[error("no response within {} s", QUERY_TIMEOUT.as_secs())]
+    Timeout,
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    #[error("an answer that makes no sense: {0}")]
+    #[error("malformed response: {0}")]
     Malformed(simple_dns::SimpleDnsError),
-    #[error("it answered with {0:?}")]
-    Refused(RCODE),
+    #[error("the server responded with {0:?}")]
+    ErrorCode(RCODE),
 }
 
-async fn ask(server: SocketAddr, name: &str) -> Result<Vec<Record>, Failure> {
-    // Nobody can guess it who does not see the question.
+async fn query_server(server: SocketAddr, name: &str) -> Result<Vec<SrvRecord>, DnsQueryError> {
+    // A random ID cannot be guessed by an attacker who does not see the query.
     let id = quorate_tls::random() as u16;
-    let mut question = Packet::new_query(id);
-    question.set_flags(PacketFlag::RECURSION_DESIRED);
-    let asked = Name::new(name).map_err(|_| Failure::Name)?;
-    question.questions.push(Question::new(asked, TYPE::SRV.into(), CLASS::IN.into(), false));
-    let question = question.build_bytes_vec().map_err(|_| Failure::Name)?;
-    let here = if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-    let socket = UdpSocket::bind(here).await?;
-    // Takes answers of this server alone.
+    let mut query = Packet::new_query(id);
+    query.set_flags(PacketFlag::RECURSION_DESIRED);
+    let query_name = Name::new(name).map_err(|_| DnsQueryError::Name)?;
+    query.questions.push(Question::new(query_name, TYPE::SRV.into(), CLASS::IN.into(), false));
+    let query = query.build_bytes_vec().map_err(|_| DnsQueryError::Name)?;
+    let local_addr = if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let socket = UdpSocket::bind(local_addr).await?;
+    // Connecting makes the socket accept datagrams only from this server.
     socket.connect(server).await?;
-    socket.send(&question).await?;
-    let mut answer = vec![0; DATAGRAM_BYTES_MAX];
+    socket.send(&query).await?;
+    let mut response = vec![0; DATAGRAM_BYTES_MAX];
     loop {
-        let len = socket.recv(&mut answer).await?;
-        match Packet::parse(&answer[..len]) {
+        let len = socket.recv(&mut response).await?;
+        match Packet::parse(&response[..len]) {
             Ok(packet) if packet.id() != id => {}
             Ok(packet) if packet.has_flags(PacketFlag::TRUNCATION) => break,
             Ok(packet) => return records_in(&packet),
-            Err(error) => return Err(Failure::Malformed(error)),
+            Err(error) => return Err(DnsQueryError::Malformed(error)),
         }
     }
     let mut stream = TcpStream::connect(server).await?;
-    let len = u16::try_from(question.len()).map_err(|_| Failure::Name)?;
-    stream.write_all(&[&len.to_be_bytes(), question.as_slice()].concat()).await?;
-    let mut answer = vec![0; usize::from(stream.read_u16().await?)];
-    stream.read_exact(&mut answer).await?;
-    records_in(&Packet::parse(&answer).map_err(Failure::Malformed)?)
+    let len = u16::try_from(query.len()).map_err(|_| DnsQueryError::Name)?;
+    stream.write_all(&[&len.to_be_bytes(), query.as_slice()].concat()).await?;
+    let mut response = vec![0; usize::from(stream.read_u16().await?)];
+    stream.read_exact(&mut response).await?;
+    records_in(&Packet::parse(&response).map_err(DnsQueryError::Malformed)?)
 }
 
-fn records_in(packet: &Packet<'_>) -> Result<Vec<Record>, Failure> {
+fn records_in(packet: &Packet<'_>) -> Result<Vec<SrvRecord>, DnsQueryError> {
     match packet.rcode() {
         RCODE::NoError => {}
         RCODE::NameError => return Ok(Vec::new()),
-        refused => return Err(Failure::Refused(refused)),
+        code => return Err(DnsQueryError::ErrorCode(code)),
     }
     let record = |data: &RData<'_>| match data {
-        RData::SRV(record) => Some(Record {
+        RData::SRV(record) => Some(SrvRecord {
             host: record.target.to_string().trim_end_matches('.').to_owned(),
             port: record.port,
             priority: record.priority,
@@ -169,8 +190,8 @@ fn records_in(packet: &Packet<'_>) -> Result<Vec<Record>, Failure> {
         }),
         _ => None,
     };
-    let mut records: Vec<Record> = packet.answers.iter().filter_map(|answer| record(&answer.rdata)).collect();
-    // Servers answer in an order that changes.
+    let mut records: Vec<SrvRecord> = packet.answers.iter().filter_map(|response| record(&response.rdata)).collect();
+    // Servers return records in varying order, so sort them.
     records.sort_by(|a, b| (a.priority, &a.host, a.port).cmp(&(b.priority, &b.host, b.port)));
     Ok(records)
 }
@@ -187,43 +208,43 @@ mod tests {
     ];
 
     #[tokio::test]
-    async fn records_come_by_datagram_and_where_they_are_cut_by_stream() {
-        for cuts in [false, true] {
-            let resolver = name_server(RECORDS, cuts).await;
+    async fn lookup_uses_udp_and_falls_back_to_tcp_when_truncated() {
+        for truncate_udp in [false, true] {
+            let resolver = name_server(RECORDS, truncate_udp).await;
             let records = resolver.look_up("etcd-server", "example.com.").await.expect("records");
             let hosts: Vec<&str> = records.iter().map(|record| record.host.as_str()).collect();
-            assert_eq!(hosts, ["a.example.com", "b.example.com"], "cut: {cuts}");
+            assert_eq!(hosts, ["a.example.com", "b.example.com"], "truncated: {truncate_udp}");
             assert_eq!(records[0].port, 2380);
         }
     }
 
     #[tokio::test]
-    async fn short_domains_are_looked_for_where_the_system_says() {
+    async fn short_names_are_resolved_in_search_domains() {
         let mut resolver = name_server(RECORDS, false).await;
         let missing = resolver.look_up("etcd-client", "short").await;
-        assert_eq!(missing, Err(SrvError::None("_etcd-client._tcp.short".to_owned())));
+        assert_eq!(missing, Err(SrvError::NoRecords("_etcd-client._tcp.short".to_owned())));
         resolver.search = vec!["ns.cluster.local".to_owned(), "cluster.local.".to_owned()];
         let records = resolver.look_up("etcd-client", "short").await.expect("records");
         assert_eq!(records[0].host, "c.cluster.local");
     }
 
     #[tokio::test]
-    async fn a_server_that_is_not_there_is_named() {
-        // A port that was free a moment ago.
-        let gone =
-            UdpSocket::bind("127.0.0.1:0").await.and_then(|socket| socket.local_addr()).expect("a port");
-        let resolver = Resolver { servers: vec![gone], search: Vec::new() };
-        let error = resolver.look_up("etcd-server", "example.com").await.expect_err("nobody answers");
-        assert!(error.to_string().contains(&gone.to_string()), "{error}");
+    async fn error_names_the_unreachable_server() {
+        // Use a port that was just released.
+        let closed_addr =
+            UdpSocket::bind("127.0.0.1:0").await.and_then(|socket| socket.local_addr()).expect("a port is free");
+        let resolver = Resolver { servers: vec![closed_addr], search: Vec::new() };
+        let error = resolver.look_up("etcd-server", "example.com").await.expect_err("no server responds");
+        assert!(error.to_string().contains(&closed_addr.to_string()), "{error}");
     }
 
     #[test]
-    fn the_systems_file_is_read() {
+    fn resolv_conf_is_parsed() {
         let text =
             "# made by hand\nnameserver 10.0.0.1\nnameserver ::1 \ndomain a\nsearch b.c d\noptions ndots:5\n";
         let resolver = Resolver::parse(text);
-        let servers = ["10.0.0.1:53", "[::1]:53"].map(|addr| addr.parse().expect("an address"));
+        let servers = ["10.0.0.1:53", "[::1]:53"].map(|addr| addr.parse().expect("the socket is bound"));
         assert_eq!(resolver, Resolver { servers: servers.to_vec(), search: vec!["b.c".into(), "d".into()] });
-        assert_eq!(Resolver::parse("").servers, ["127.0.0.1:53".parse().expect("an address")]);
+        assert_eq!(Resolver::parse("").servers, ["127.0.0.1:53".parse().expect("the socket is bound")]);
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Parser, Subcommand};
-use quorate_api_etcd3::discovery::{Record, Resolver, EndpointTrust, clients};
+use quorate_api_etcd3::discovery::{SrvRecord, Resolver, EndpointTrust, clients};
 use quorate_command::command_line;
 use quorate_command::logging::{self, Format};
 use quorate_command::process::{self, StopSignals};
@@ -107,14 +107,14 @@ fn run(start: &Start) -> anyhow::Result<ExitCode> {
 }
 
 /// Those that the domain names, else those that were given.
-async fn members(start: &Start) -> anyhow::Result<Vec<Record>> {
+async fn members(start: &Start) -> anyhow::Result<Vec<SrvRecord>> {
     if !start.discovery_srv.is_empty() {
         let trust = match start.insecure_discovery {
             true => EndpointTrust::Anything,
             false => EndpointTrust::Certificates(start.trusted_ca_file.clone()),
         };
         let (domain, suffix) = (&start.discovery_srv, &start.discovery_srv_name);
-        let found = clients(domain, suffix, &Resolver::of_system(), &trust).await?;
+        let found = clients(domain, suffix, &Resolver::from_system(), &trust).await?;
         ensure!(
             !found.is_empty(),
             "--discovery-srv: no endpoint of {domain} can be used; those without TLS need --insecure-discovery"
@@ -124,7 +124,7 @@ async fn members(start: &Start) -> anyhow::Result<Vec<Record>> {
     start.endpoints.iter().map(|text| endpoint(text)).collect()
 }
 
-fn endpoint(text: &str) -> anyhow::Result<Record> {
+fn endpoint(text: &str) -> anyhow::Result<SrvRecord> {
     let bare = text.trim().split_once("://").map_or(text.trim(), |(_, rest)| rest).trim_end_matches('/');
     let (host, port) = match bare.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (
@@ -135,7 +135,7 @@ fn endpoint(text: &str) -> anyhow::Result<Record> {
     };
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
     ensure!(!host.is_empty(), "--endpoints: {text:?} names no host");
-    Ok(Record { host, port, priority: 0, weight: 0 })
+    Ok(SrvRecord { host, port, priority: 0, weight: 0 })
 }
 
 #[cfg(test)]

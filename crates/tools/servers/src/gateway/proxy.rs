@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_api_etcd3::discovery::Record;
+use quorate_api_etcd3::discovery::SrvRecord;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tracing::{debug, info, warn};
@@ -20,7 +20,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 struct Remote {
-    record: Record,
+    record: SrvRecord,
     is_down: AtomicBool,
 }
 
@@ -43,7 +43,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    pub fn new(members: Vec<Record>, retry_delay: Duration) -> Arc<Self> {
+    pub fn new(members: Vec<SrvRecord>, retry_delay: Duration) -> Arc<Self> {
         let remote = |record| Remote { record, is_down: AtomicBool::new(false) };
         // A pause of zero would never let go of the processor.
         let retry_delay = retry_delay.max(Duration::from_millis(10));
@@ -155,7 +155,7 @@ mod tests {
 
     fn remotes(records: &[(u16, u16)]) -> Vec<Remote> {
         let remote = |(priority, weight): &(u16, u16)| Remote {
-            record: Record { host: "h".into(), port: 1, priority: *priority, weight: *weight },
+            record: SrvRecord { host: "h".into(), port: 1, priority: *priority, weight: *weight },
             is_down: AtomicBool::new(false),
         };
         records.iter().map(remote).collect()
@@ -190,7 +190,7 @@ mod tests {
         let (dead, ended) = member(b"dead").await;
         ended.abort();
         let _ = ended.await;
-        let record = |port| Record { host: "127.0.0.1".into(), port, priority: 0, weight: 0 };
+        let record = |port| SrvRecord { host: "127.0.0.1".into(), port, priority: 0, weight: 0 };
         let proxy = Proxy::new(vec![record(dead), record(alive)], Duration::from_millis(10));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let addr = listener.local_addr().expect("an address");
