@@ -7,7 +7,7 @@
 use quorate_protogen::ProtoCrate;
 
 #[test]
-fn generated_code_is_what_the_definitions_say() {
+fn generated_code_matches_proto_definitions() {
     ProtoCrate {
         name: env!("CARGO_PKG_NAME"),
         dir: env!("CARGO_MANIFEST_DIR"),
