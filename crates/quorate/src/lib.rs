@@ -88,5 +88,5 @@ pub use quorate_server::traces::TraceSettings;
 pub use quorate_server::url::{Url, UrlError};
 #[cfg(feature = "snet")]
 pub use quorate_snet_storage as storage;
-pub use quorate_tls::{Settings as TlsSettings, TlsError, Version as TlsVersion, Versions as TlsVersions};
+pub use quorate_tls::{TlsSettings as TlsSettings, TlsError, TlsVersion as TlsVersion, TlsVersionRange as TlsVersions};
 pub use server::Server;

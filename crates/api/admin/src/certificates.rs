@@ -7,19 +7,19 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGaugeVec, Opts};
 use quorate_member::MemberHandle;
-use quorate_tls::Acceptor;
+use quorate_tls::TlsAcceptor;
 
 /// A collector that queries the ports on each scrape, so that a renewed certificate is reported as soon as it
 /// is in use.
 #[derive(Clone)]
 pub struct CertificateExpiryCollector {
     gauges: IntGaugeVec,
-    ports: [(&'static str, Vec<Arc<Acceptor>>); 2],
+    ports: [(&'static str, Vec<Arc<TlsAcceptor>>); 2],
 }
 
 impl CertificateExpiryCollector {
     #[must_use]
-    pub fn new(clients: Vec<Arc<Acceptor>>, peers: Option<Arc<Acceptor>>) -> Self {
+    pub fn new(clients: Vec<Arc<TlsAcceptor>>, peers: Option<Arc<TlsAcceptor>>) -> Self {
         let opts = Opts::new(
             "quorate_certificate_expiry_timestamp_seconds",
             "Earliest expiry of the certificates served on these ports, in seconds since the Unix epoch.",

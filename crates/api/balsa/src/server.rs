@@ -20,7 +20,7 @@ use quorate_server::ports::listen_config;
 use quorate_server::server::{Composition, Server, SharedApis, StartError};
 use quorate_server::tls;
 use quorate_server::traces::Exporter;
-use quorate_tls::Settings as TlsSettings;
+use quorate_tls::TlsSettings as TlsSettings;
 
 use crate::{BalsaApi, BalsaConsole, ConsoleSink};
 

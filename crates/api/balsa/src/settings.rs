@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use quorate_tls::Settings as TlsSettings;
+use quorate_tls::TlsSettings as TlsSettings;
 use tracing::level_filters::LevelFilter;
 
 use crate::server::Settings;

@@ -8,7 +8,7 @@ use quorate_server::config::ServerConfig;
 use quorate_server::plan::ConfigError;
 use quorate_server::ports::FacePort;
 use quorate_server::server::{self, MemberStopped};
-use quorate_tls::Settings as TlsSettings;
+use quorate_tls::TlsSettings as TlsSettings;
 
 use crate::{Colonies, BootstrapError, NoncePolicy, ServerPorts, ClusterSettings, bootstrap};
 

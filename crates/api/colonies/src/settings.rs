@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_member::InitialState;
-use quorate_tls::Settings as TlsSettings;
+use quorate_tls::TlsSettings as TlsSettings;
 
 use crate::server::Settings;
 use crate::{NoncePolicy, ServerPorts, ClusterSettings};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_net::listener::WebRules;
-use quorate_tls::Settings as TlsSettings;
+use quorate_tls::TlsSettings as TlsSettings;
 
 use crate::ports::FacePort;
 use crate::traces::TraceSettings;

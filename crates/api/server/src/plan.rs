@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_member::{LOCK_FILE, PeerTls};
 use quorate_models::tree::HISTORY_EVENTS_MAX;
 use quorate_net::listener::{BODIES_BYTES_MAX, BodyBudget};
-use quorate_tls::{Port, TlsError};
+use quorate_tls::{PortKind, TlsError};
 
 use crate::cluster::{self, Founder};
 use crate::config::ServerConfig;
@@ -137,14 +137,14 @@ impl ServerConfig {
         let plan = Plan {
             config: self.clone(),
             listen_client: Listen::check(
-                Port::Client,
+                PortKind::Client,
                 "listen-client-urls",
                 &listen_client,
                 &self.client_tls,
             )?,
             listen_http: self.further("listen-client-http-urls", &self.listen_client_http_urls)?,
             listen_metrics: self.further("listen-metrics-urls", &self.listen_metrics_urls)?,
-            listen_peer: Listen::check(Port::Peer, "listen-peer-urls", &listen_peer, &self.peer_tls)?,
+            listen_peer: Listen::check(PortKind::Peer, "listen-peer-urls", &listen_peer, &self.peer_tls)?,
             advertise_client,
             advertise_peer,
             cluster,
@@ -160,12 +160,12 @@ impl ServerConfig {
         if texts.is_empty() {
             return Ok(Places::new());
         }
-        tls::places(Port::Client, setting, &parse_all(setting, texts)?, &self.client_tls)
+        tls::places(PortKind::Client, setting, &parse_all(setting, texts)?, &self.client_tls)
     }
 
     fn check_face_ports(&self) -> Result<Vec<Places>, ConfigError> {
         let places = |FacePort { setting, urls, tls, .. }: &FacePort| match tls {
-            Some(own) => tls::places(Port::Client, setting, &parse_all(setting, urls)?, own),
+            Some(own) => tls::places(PortKind::Client, setting, &parse_all(setting, urls)?, own),
             None => self.further(setting, urls),
         };
         self.face_ports.iter().map(places).collect()

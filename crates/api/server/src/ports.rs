@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_member::{MemberHandle, ListenAddress};
 use quorate_net::listener::{BodyBudget, Api, ApiSet, ListenConfig, ListenPort};
-use quorate_tls::{Acceptor, TlsError};
+use quorate_tls::{TlsAcceptor, TlsError};
 
 use crate::plan::Plan;
 use crate::tls::{self, Places};
@@ -26,7 +26,7 @@ pub struct FacePort {
     pub(crate) setting: &'static str,
     pub(crate) urls: Vec<String>,
     /// `None`: that of the other client ports.
-    pub(crate) tls: Option<tls::Settings>,
+    pub(crate) tls: Option<tls::TlsSettings>,
     face: Arc<MakeFace>,
 }
 
@@ -50,7 +50,7 @@ impl FacePort {
 
     /// TLS of its own, in place of that of the other client ports.
     #[must_use]
-    pub fn tls(self, settings: tls::Settings) -> Self {
+    pub fn tls(self, settings: tls::TlsSettings) -> Self {
         Self { tls: Some(settings), ..self }
     }
 }
@@ -71,7 +71,7 @@ impl AdditionalPorts {
     /// Appends the ports to `config`. Those without TLS settings of their own use `tls`.
     pub fn add(
         plan: &Plan,
-        tls: Option<&Arc<Acceptor>>,
+        tls: Option<&Arc<TlsAcceptor>>,
         config: &mut ListenConfig,
     ) -> Result<Self, TlsError> {
         let mut groups = Vec::new();
@@ -118,7 +118,7 @@ impl Addrs {
 
 /// Returns a listener port for each address.
 #[must_use]
-pub fn ports(places: &Places, tls: Option<&Arc<Acceptor>>, faces: &ApiSet) -> Vec<ListenPort> {
+pub fn ports(places: &Places, tls: Option<&Arc<TlsAcceptor>>, faces: &ApiSet) -> Vec<ListenPort> {
     let port = |(place, has_tls): &(ListenAddress, bool)| ListenPort {
         tls: tls.filter(|_| *has_tls).cloned(),
         ..ListenPort::plain(place.clone(), faces.clone())
@@ -127,7 +127,7 @@ pub fn ports(places: &Places, tls: Option<&Arc<Acceptor>>, faces: &ApiSet) -> Ve
 }
 
 /// The ports of `listen-client-urls`, and the bounds of all.
-pub fn listen_config(plan: &Plan, tls: Option<&Arc<Acceptor>>, faces: &ApiSet) -> ListenConfig {
+pub fn listen_config(plan: &Plan, tls: Option<&Arc<TlsAcceptor>>, faces: &ApiSet) -> ListenConfig {
     let mut config = ListenConfig::with_ports(ports(&plan.listen_client.places, tls, faces));
     config.local = faces.clone();
     config.bodies = plan.bodies.clone();

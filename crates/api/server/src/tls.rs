@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use quorate_member::{PeerTls, ListenAddress};
 use quorate_net::listener::ALPN;
-use quorate_tls::{Acceptor, Connector, Identity, Port, TlsError};
+use quorate_tls::{TlsAcceptor, TlsConnector, TlsIdentity, PortKind, TlsError};
 
 use crate::plan::{ConfigError, Plan};
 use crate::url::Url;
 
-pub use quorate_tls::Settings;
+pub use quorate_tls::TlsSettings;
 
 /// The folder of certificates made at start, in the data folder, as in etcd.
 pub const MADE_FOLDER: &str = "fixtures";
@@ -24,20 +24,20 @@ pub type Places = Vec<(ListenAddress, bool)>;
 #[derive(Clone, Debug, Default)]
 pub struct Listen {
     pub places: Places,
-    pub settings: Settings,
+    pub settings: TlsSettings,
 }
 
 impl Listen {
     /// Checks that the URLs of a port have what they need.
     pub fn check(
-        port: Port,
+        port: PortKind,
         setting: &'static str,
         urls: &[Url],
-        settings: &Settings,
+        settings: &TlsSettings,
     ) -> Result<Self, ConfigError> {
         let places = places(port, setting, urls, settings)?;
         // What an http:// port is given and does not use is not looked at; peers may be dialled with it all the same.
-        if port == Port::Peer || has_tls(&places) {
+        if port == PortKind::Peer || has_tls(&places) {
             settings.check(port)?;
         }
         Ok(Self { places, settings: settings.clone() })
@@ -54,12 +54,12 @@ impl Listen {
     }
 
     /// Logs what of the settings has no effect, and what has less than it may seem.
-    fn notice(&self, port: Port) {
+    fn notice(&self, port: PortKind) {
         let (cert, auto) = (port.setting("cert-file"), port.setting("auto-tls"));
         let unused = [
             (self.settings.has_certificate(), format!("{cert} and {auto} are")),
-            (self.settings.client_cert_auth, format!("{} is", port.demanding())),
-            (self.settings.crl_file.is_some(), format!("{} is", port.crl())),
+            (self.settings.client_cert_auth, format!("{} is", port.client_cert_auth_setting())),
+            (self.settings.crl_file.is_some(), format!("{} is", port.crl_setting())),
             (!self.settings.cipher_suites.is_empty(), "cipher-suites is".to_owned()),
         ];
         for place in self.places_with(false) {
@@ -67,10 +67,10 @@ impl Listen {
                 tracing::warn!(%place, "this port is plain text (http://): {what} not used on it");
             }
         }
-        if self.settings.auto && !self.settings.is_self_signed() {
+        if self.settings.auto_tls && !self.settings.is_self_signed() {
             tracing::warn!("{auto} is ignored, because {cert} is given");
         }
-        if self.settings.is_self_signed() && port == Port::Peer && self.has_tls() {
+        if self.settings.is_self_signed() && port == PortKind::Peer && self.has_tls() {
             tracing::warn!(
                 "{auto} encrypts what peers say and checks nobody: whoever reaches the peer port is taken for a peer"
             );
@@ -79,7 +79,7 @@ impl Listen {
 }
 
 /// Peers at `https://` URLs can only be dialled by who can check them.
-pub fn check_dialling(settings: &Settings, peers: &[&Url]) -> Result<(), ConfigError> {
+pub fn check_dialling(settings: &TlsSettings, peers: &[&Url]) -> Result<(), ConfigError> {
     match peers.iter().find(|url| url.is_tls()) {
         Some(url) if settings.trusted_ca_file.is_none() && !settings.is_self_signed() => {
             Err(ConfigError::NoPeerCa { url: url.to_string() })
@@ -94,10 +94,10 @@ pub fn has_tls(places: &[(ListenAddress, bool)]) -> bool {
 
 /// The places that URLs name; those with TLS need a certificate.
 pub fn places(
-    port: Port,
+    port: PortKind,
     setting: &'static str,
     urls: &[Url],
-    settings: &Settings,
+    settings: &TlsSettings,
 ) -> Result<Places, ConfigError> {
     if let Some(url) = urls.iter().find(|url| url.is_tls()).filter(|_| !settings.has_certificate()) {
         return Err(ConfigError::NoCertificate {
@@ -116,9 +116,9 @@ pub fn places(
 }
 
 /// TLS of the ports that clients use; `None` where none has it.
-pub fn client(plan: &Plan) -> Result<Option<Arc<Acceptor>>, TlsError> {
+pub fn client(plan: &Plan) -> Result<Option<Arc<TlsAcceptor>>, TlsError> {
     let listen = &plan.listen_client;
-    listen.notice(Port::Client);
+    listen.notice(PortKind::Client);
     let all = [&listen.places, &plan.listen_http, &plan.listen_metrics];
     let sharing =
         plan.config.face_ports.iter().zip(&plan.listen_faces).filter(|(port, _)| port.tls.is_none());
@@ -130,46 +130,46 @@ pub fn client(plan: &Plan) -> Result<Option<Arc<Acceptor>>, TlsError> {
 }
 
 /// TLS of a port for clients.
-pub fn acceptor(plan: &Plan, listen: &Listen) -> Result<Arc<Acceptor>, TlsError> {
-    let identity = identity(plan, Port::Client, listen, plan.advertise_client.as_deref())?;
-    let identity = identity.ok_or_else(|| missing(Port::Client))?;
-    Ok(Arc::new(Acceptor::new(Port::Client, &listen.settings, &identity, &ALPN)?))
+pub fn acceptor(plan: &Plan, listen: &Listen) -> Result<Arc<TlsAcceptor>, TlsError> {
+    let identity = identity(plan, PortKind::Client, listen, plan.advertise_client.as_deref())?;
+    let identity = identity.ok_or_else(|| missing(PortKind::Client))?;
+    Ok(Arc::new(TlsAcceptor::new(PortKind::Client, &listen.settings, &identity, &ALPN)?))
 }
 
 /// TLS between this member and its peers, in both directions.
 pub fn peers(plan: &Plan) -> Result<PeerTls, TlsError> {
     let listen = &plan.listen_peer;
-    listen.notice(Port::Peer);
+    listen.notice(PortKind::Peer);
     let settings = &listen.settings;
     let listens = listen.has_tls();
     let identity = match settings.cert_file.is_some() || listens {
-        true => identity(plan, Port::Peer, listen, plan.advertise_peer.as_deref())?,
+        true => identity(plan, PortKind::Peer, listen, plan.advertise_peer.as_deref())?,
         false => None,
     };
     let acceptor = match (&identity, listens) {
-        (Some(identity), true) => Some(Arc::new(Acceptor::new(Port::Peer, settings, identity, &[])?)),
-        (None, true) => return Err(missing(Port::Peer)),
+        (Some(identity), true) => Some(Arc::new(TlsAcceptor::new(PortKind::Peer, settings, identity, &[])?)),
+        (None, true) => return Err(missing(PortKind::Peer)),
         (_, false) => None,
     };
     let can_check = settings.trusted_ca_file.is_some() || settings.is_self_signed();
     let connector = match can_check {
-        true => Some(Arc::new(Connector::new(Port::Peer, settings, identity.as_ref(), &[])?)),
+        true => Some(Arc::new(TlsConnector::new(PortKind::Peer, settings, identity.as_ref(), &[])?)),
         false => None,
     };
     Ok(PeerTls { listen: listen.places_with(true), acceptor, connector })
 }
 
-fn missing(port: Port) -> TlsError {
+fn missing(port: PortKind) -> TlsError {
     TlsError::Setup(format!("{} is missing", port.setting("cert-file")))
 }
 
 fn identity(
     plan: &Plan,
-    port: Port,
+    port: PortKind,
     listen: &Listen,
     advertised: Option<&[Url]>,
-) -> Result<Option<Identity>, TlsError> {
-    let own = if port == Port::Peer { "peer" } else { "client" };
+) -> Result<Option<TlsIdentity>, TlsError> {
+    let own = if port == PortKind::Peer { "peer" } else { "client" };
     let folder = plan.config.member.data_dir.as_ref().map(|data_dir| data_dir.join(MADE_FOLDER).join(own));
     // A certificate made at start is for every name under which the member may be called.
     let mut hosts: BTreeSet<String> = ["localhost".to_owned(), "127.0.0.1".to_owned()].into();

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_tls::{taking_anyone, taking_own};
+use quorate_tls::{insecure_verifier, verifier_accepting_trusted_ca_certs};
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
@@ -100,12 +100,12 @@ impl ClientTls {
             .with_safe_default_protocol_versions()
             .map_err(|error| Error::config(format!("TLS: {error}")))?;
         let verifier = if self.trust_anyone {
-            taking_anyone()
+            insecure_verifier()
         } else {
             let (roots, trusted) = self.roots()?;
             let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
             // A self-signed certificate is a CA's, too, where openssl made it.
-            taking_own(verifier.map_err(|error| Error::config(format!("TLS: {error}")))?, trusted)
+            verifier_accepting_trusted_ca_certs(verifier.map_err(|error| Error::config(format!("TLS: {error}")))?, trusted)
         };
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match &self.certificate {

@@ -9,7 +9,7 @@ use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use quorate_tls::{Connector, Port, Settings, Stream, TlsError};
+use quorate_tls::{TlsConnector, PortKind, TlsSettings, MaybeTlsStream, TlsError};
 use tokio::net::TcpStream;
 
 use crate::connection::{BodyError, read_body, send};
@@ -37,9 +37,9 @@ pub fn system_cas() -> Result<&'static Path, TlsError> {
 }
 
 /// For services that prove themselves to everybody.
-pub fn system_connector() -> Result<Connector, TlsError> {
-    let settings = Settings { trusted_ca_file: Some(system_cas()?.into()), ..Settings::default() };
-    Connector::new(Port::Client, &settings, None, &[])
+pub fn system_connector() -> Result<TlsConnector, TlsError> {
+    let settings = TlsSettings { trusted_ca_file: Some(system_cas()?.into()), ..TlsSettings::default() };
+    TlsConnector::new(PortKind::Client, &settings, None, &[])
 }
 
 /// What a request came to.
@@ -100,7 +100,7 @@ impl Ask {
     }
 
     /// Asks, and follows redirects. `tls` is for `https://` URLs.
-    pub async fn send(mut self, tls: Option<&Connector>) -> Result<Answer, WebError> {
+    pub async fn send(mut self, tls: Option<&TlsConnector>) -> Result<Answer, WebError> {
         let first = self.url.clone();
         let failed = |reason: String| WebError { url: first.clone(), reason };
         let all = async {
@@ -116,7 +116,7 @@ impl Ask {
         outcome.map_err(|_| failed(format!("no answer within {} s", REQUEST_TIMEOUT.as_secs())))?
     }
 
-    async fn once(&self, tls: Option<&Connector>) -> Result<Once, Failure> {
+    async fn once(&self, tls: Option<&TlsConnector>) -> Result<Once, Failure> {
         let uri: Uri = self.url.parse().map_err(|_| Failure::Url)?;
         let host = uri.host().ok_or(Failure::Url)?;
         let secure = match uri.scheme_str() {
@@ -131,8 +131,8 @@ impl Ask {
             proxy if secure => tunnel(proxy, host, port).await?,
             proxy => TcpStream::connect(proxy).await?,
         };
-        let stream: Stream<TcpStream> = match (secure, tls) {
-            (false, _) => Stream::Plain(stream),
+        let stream: MaybeTlsStream<TcpStream> = match (secure, tls) {
+            (false, _) => MaybeTlsStream::Plain(stream),
             (true, Some(tls)) => {
                 let name = self.proven_name.as_deref().unwrap_or(bare);
                 tls.connect(name, stream, REQUEST_TIMEOUT).await?.into()

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_disk::MemoryDisk;
 use quorate_replica::joining::JoinPolicy;
 use quorate_store::StoreConfig;
-use quorate_tls::{Acceptor, Connector};
+use quorate_tls::{TlsAcceptor, TlsConnector};
 
 use crate::observer::Observer;
 use crate::shell::PeerHttp;
@@ -62,9 +62,9 @@ impl JoinConfig {
 pub struct PeerTls {
     /// Addresses to listen on with TLS, in addition to [`Config::listen_peer`]. Requires `acceptor`.
     pub listen: Vec<ListenAddress>,
-    pub acceptor: Option<Arc<Acceptor>>,
+    pub acceptor: Option<Arc<TlsAcceptor>>,
     /// The connector for peers whose URLs start with `https://`.
-    pub connector: Option<Arc<Connector>>,
+    pub connector: Option<Arc<TlsConnector>>,
 }
 
 /// The settings of one member. [`Config::new`] supplies the defaults.

@@ -23,7 +23,7 @@ use quorate_replica::{
     AppliedResult, MemberIdentity, LogView, MembershipRejection, ProposalResult, RequestError, ReplicationStatistics, ReplicaStatus, VisibleState,
 };
 use quorate_store::{BodyError, BodyLocation, Store};
-use quorate_tls::Connector;
+use quorate_tls::TlsConnector;
 use tokio::sync::{broadcast, oneshot, watch};
 
 use crate::large_commands::LargeCommandLimits;
@@ -72,7 +72,7 @@ pub(crate) struct SharedMemberState {
     pub election_timeout: Duration,
     pub join_policy: JoinPolicy,
     /// The connector for peers that use TLS.
-    pub connector: Option<Arc<Connector>>,
+    pub connector: Option<Arc<TlsConnector>>,
     /// The number of admissions of joining members that this member is currently running.
     pub active_admissions: AtomicUsize,
     /// The tokens that authenticate this member to its peers.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_server::cluster::{self, Founder};
 use quorate_server::url::Url;
-use quorate_tls::Settings as PortTls;
+use quorate_tls::TlsSettings as PortTls;
 use tracing::level_filters::LevelFilter;
 
 use super::document::{Findings, Section, SettingsError};

@@ -177,7 +177,7 @@ async fn members_on_one_machine_reach_each_other_by_unix_sockets() {
             .data_dir(folder.path().join(name))
             .listen_client_urls(["http://127.0.0.1:0"])
             .listen_peer_urls([url(name)])
-            .peer_tls(TlsSettings { auto: true, ..TlsSettings::default() })
+            .peer_tls(TlsSettings { auto_tls: true, ..TlsSettings::default() })
             .initial_cluster(&cluster);
         Server::start(config).expect("a member")
     };

@@ -9,7 +9,7 @@ use quorate_models::tree::HISTORY_EVENTS_MAX;
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
 use quorate_server::plan;
-use quorate_tls::Settings as TlsSettings;
+use quorate_tls::TlsSettings as TlsSettings;
 
 use super::addresses::{HostPort, AddressError, peer_url};
 use crate::peer::ClusterSettings;

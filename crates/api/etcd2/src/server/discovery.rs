@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use quorate_http::{Answer, Ask, WebError, system_connector};
-use quorate_tls::{Connector, TlsError};
+use quorate_tls::{TlsConnector, TlsError};
 use serde_json::Value;
 
 use crate::peer::percent_encoded;
@@ -54,7 +54,7 @@ pub(crate) struct DiscoveryClient {
     base: String,
     name: String,
     peer_url: String,
-    tls: Option<Connector>,
+    tls: Option<TlsConnector>,
 }
 
 impl DiscoveryClient {

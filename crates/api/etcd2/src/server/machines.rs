@@ -10,7 +10,7 @@ use quorate_member::MemberHandle;
 use quorate_replica::{Member, MembershipRequest};
 use quorate_server::background::Background;
 use quorate_server::marker::{ETCD2_PROTOCOL, Marker};
-use quorate_tls::Connector;
+use quorate_tls::TlsConnector;
 use tokio::sync::watch;
 
 use super::config::ValidatedMachineConfig;
@@ -28,7 +28,7 @@ pub(crate) struct MachineContext {
     pub validated: ValidatedMachineConfig,
     /// The peers given at startup or stored by an earlier run.
     pub peers: Vec<String>,
-    pub tls: Option<Arc<Connector>>,
+    pub tls: Option<Arc<TlsConnector>>,
     pub discovery: Option<DiscoveryClient>,
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_dns::{SrvRecord, Resolver, SrvError};
 use quorate_http::system_cas;
-use quorate_tls::{Connector, Port, Settings};
+use quorate_tls::{TlsConnector, PortKind, TlsSettings};
 use tokio::net::TcpStream;
 
 use super::DiscoveryError;
@@ -50,8 +50,8 @@ pub async fn clients(
         EndpointTrust::Certificates(Some(file)) => file.clone(),
         EndpointTrust::Certificates(None) => system_cas()?.to_owned(),
     };
-    let settings = Settings { trusted_ca_file: Some(ca), ..Settings::default() };
-    let connector = Connector::new(Port::Client, &settings, None, &[b"h2"])?;
+    let settings = TlsSettings { trusted_ca_file: Some(ca), ..TlsSettings::default() };
+    let connector = TlsConnector::new(PortKind::Client, &settings, None, &[b"h2"])?;
     let mut verified = Vec::new();
     for record in secure {
         match verify_endpoint(&connector, &record).await {
@@ -69,7 +69,7 @@ pub async fn clients(
     Ok(verified)
 }
 
-async fn verify_endpoint(connector: &Connector, record: &SrvRecord) -> Result<(), String> {
+async fn verify_endpoint(connector: &TlsConnector, record: &SrvRecord) -> Result<(), String> {
     let dial = TcpStream::connect((record.host.as_str(), record.port));
     let stream =
         tokio::time::timeout(VERIFY_TIMEOUT, dial).await.map_err(|_| "the connection timed out".to_owned())?;
@@ -94,8 +94,8 @@ mod tests {
         let all = clients("example.com", "", &resolver, &EndpointTrust::Anything).await.expect("records");
         assert_eq!(all.iter().map(|record| record.port).collect::<Vec<_>>(), [1, 2379]);
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
-        let settings = Settings { auto: true, ..Settings::default() };
-        settings.identity(Port::Client, Some(dir.path()), &["localhost".to_owned()]).expect("made");
+        let settings = TlsSettings { auto_tls: true, ..TlsSettings::default() };
+        settings.identity(PortKind::Client, Some(dir.path()), &["localhost".to_owned()]).expect("made");
         let trust = EndpointTrust::Certificates(Some(dir.path().join("cert.pem")));
         let verified = clients("example.com", "", &resolver, &trust).await.expect("records");
         assert_eq!(verified, [], "no endpoint listens with TLS");

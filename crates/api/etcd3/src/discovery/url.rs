@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use quorate_http::{Answer, Ask, system_connector};
-use quorate_tls::Connector;
+use quorate_tls::TlsConnector;
 use serde_json::Value;
 
 use super::{DiscoveryError, Registration, select_initial_members, parse_size};
@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct DiscoveryDirectory {
     base: String,
     proxy: String,
-    tls: Option<Connector>,
+    tls: Option<TlsConnector>,
 }
 
 impl DiscoveryDirectory {

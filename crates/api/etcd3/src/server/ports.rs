@@ -9,7 +9,7 @@ use quorate_net::traces::Tracer;
 use quorate_server::plan;
 use quorate_server::ports::{AdditionalPorts, listen_config, ports};
 use quorate_server::server::Shows;
-use quorate_tls::{Acceptor, TlsError};
+use quorate_tls::{TlsAcceptor, TlsError};
 
 use super::config::with_default_options;
 use super::validation::ValidatedConfig;
@@ -38,7 +38,7 @@ pub struct ClientPortApis {
 /// `traces`: where traces of calls go.
 pub(super) fn etcd_ports(
     validated: &ValidatedConfig,
-    tls: Option<&Arc<Acceptor>>,
+    tls: Option<&Arc<TlsAcceptor>>,
     traces: Option<Tracer>,
     others: ClientPortApis,
 ) -> Result<(ListenConfig, Box<dyn Shows>), TlsError> {

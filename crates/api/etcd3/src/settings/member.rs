@@ -9,7 +9,7 @@ use quorate_net::listener::WebRules;
 use quorate_server::plan::ConfigError;
 use quorate_server::settings::Notice;
 use quorate_server::traces::TraceSettings;
-use quorate_tls::{Settings as TlsSettings, TlsError, Version as TlsVersion, Versions as TlsVersions};
+use quorate_tls::{TlsSettings as TlsSettings, TlsError, TlsVersion as TlsVersion, TlsVersionRange as TlsVersions};
 use tracing::level_filters::LevelFilter;
 
 use super::auth_token::{self, AuthTokenError};
@@ -203,7 +203,7 @@ fn tls(values: &FlagValues, prefix: &str) -> Result<TlsSettings, TlsError> {
         client_key_file: path("client-key-file").filter(|_| peer),
         trusted_ca_file: path("trusted-ca-file"),
         client_cert_auth: values.bool(&format!("{prefix}client-cert-auth")),
-        auto: values.bool(&format!("{prefix}auto-tls")),
+        auto_tls: values.bool(&format!("{prefix}auto-tls")),
         allowed_common_names: if peer { values.list("peer-cert-allowed-cn") } else { Vec::new() },
         allowed_hostnames: values
             .list(&format!("{}-cert-allowed-hostname", if peer { "peer" } else { "client" })),
@@ -215,7 +215,7 @@ fn tls(values: &FlagValues, prefix: &str) -> Result<TlsSettings, TlsError> {
             max: version("tls-max-version", TlsVersion::Tls13)?,
         },
         self_signed_years: u32::try_from(values.uint("self-signed-cert-validity")).unwrap_or(u32::MAX),
-        takes_no_certificate: false,
+        client_cert_optional: false,
     })
 }
 

@@ -7,7 +7,7 @@ use hyper_util::rt::TokioIo;
 use quorate_etcd3_wire::etcdserverpb::kv_client::KvClient;
 use quorate_etcd3_wire::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_net::listener::ALPN;
-use quorate_tls::{Acceptor, Connector, Port, Settings};
+use quorate_tls::{TlsAcceptor, TlsConnector, PortKind, TlsSettings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
@@ -18,21 +18,21 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts a cluster with a self-signed certificate generated in `dir`. Returns it with client settings that
 /// trust the certificate.
-async fn start(dir: &Path) -> (Cluster, Settings) {
-    let settings = Settings { auto: true, ..Settings::default() };
+async fn start(dir: &Path) -> (Cluster, TlsSettings) {
+    let settings = TlsSettings { auto_tls: true, ..TlsSettings::default() };
     let hosts = ["localhost".to_owned(), "127.0.0.1".to_owned()];
-    let identity = settings.identity(Port::Client, Some(dir), &hosts).expect("the certificate can be generated").expect("an identity is configured");
-    let acceptor = Acceptor::new(Port::Client, &settings, &identity, &ALPN).expect("the TLS settings are valid");
+    let identity = settings.identity(PortKind::Client, Some(dir), &hosts).expect("the certificate can be generated").expect("an identity is configured");
+    let acceptor = TlsAcceptor::new(PortKind::Client, &settings, &identity, &ALPN).expect("the TLS settings are valid");
     let cluster = Cluster::with(|_, listen| {
         listen.ports[0].tls = Some(Arc::new(acceptor));
     })
     .await;
-    let client_settings = Settings { trusted_ca_file: Some(dir.join("cert.pem")), ..Settings::default() };
+    let client_settings = TlsSettings { trusted_ca_file: Some(dir.join("cert.pem")), ..TlsSettings::default() };
     (cluster, client_settings)
 }
 
-fn connector(settings: &Settings, alpn: &[&[u8]]) -> Arc<Connector> {
-    Arc::new(Connector::new(Port::Client, settings, None, alpn).expect("the TLS settings are valid"))
+fn connector(settings: &TlsSettings, alpn: &[&[u8]]) -> Arc<TlsConnector> {
+    Arc::new(TlsConnector::new(PortKind::Client, settings, None, alpn).expect("the TLS settings are valid"))
 }
 
 #[tokio::test]
@@ -102,9 +102,9 @@ async fn plaintext_on_tls_port_gets_only_an_error() {
 async fn tls_on_a_plain_port_is_closed() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let cluster = Cluster::start().await;
-    let settings = Settings { auto: true, ..Settings::default() };
-    settings.identity(Port::Client, Some(dir.path()), &["localhost".to_owned()]).expect("the certificate can be generated");
-    let client_settings = Settings { trusted_ca_file: Some(dir.path().join("cert.pem")), ..Settings::default() };
+    let settings = TlsSettings { auto_tls: true, ..TlsSettings::default() };
+    settings.identity(PortKind::Client, Some(dir.path()), &["localhost".to_owned()]).expect("the certificate can be generated");
+    let client_settings = TlsSettings { trusted_ca_file: Some(dir.path().join("cert.pem")), ..TlsSettings::default() };
     let stream = TcpStream::connect(cluster.addr).await.expect("connected");
     let error = connector(&client_settings, &[]).connect("localhost", stream, TIMEOUT).await.expect_err("plain");
     assert!(error.to_string().contains("it may not be using TLS"), "{error}");

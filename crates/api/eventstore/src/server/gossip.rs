@@ -12,7 +12,7 @@ use quorate_net::listener::{self, ApiSet, ListenError};
 use quorate_server::plan::Plan;
 use quorate_server::ports::listen_config;
 use quorate_server::tls;
-use quorate_tls::{Connector, TlsError};
+use quorate_tls::{TlsConnector, TlsError};
 
 use super::{Settings, bootstrap_vote};
 use crate::bootstrap::{BootstrapState, BootstrapStep, DiscoveryError, PATH, BootstrapApi};
@@ -95,7 +95,7 @@ impl GossipSeeds {
 }
 
 /// Fetches another node's bootstrap status. If `tls` is given, the node's certificate is verified.
-async fn fetch_status(seed: Seed, tls: Option<&Connector>) -> Option<BootstrapState> {
+async fn fetch_status(seed: Seed, tls: Option<&TlsConnector>) -> Option<BootstrapState> {
     let scheme = if tls.is_some() { "https" } else { "http" };
     let request = Ask::get(format!("{scheme}://{}{PATH}", seed.address));
     let request = Ask { proven_name: seed.tls_server_name, ..request };
@@ -135,7 +135,7 @@ pub(crate) async fn discover_cluster(settings: &Settings, seeds: &GossipSeeds, v
             .await
             .into_iter()
             .map(|seed| {
-                let connector: Option<Arc<Connector>> = connector.clone();
+                let connector: Option<Arc<TlsConnector>> = connector.clone();
                 tokio::spawn(async move { fetch_status(seed, connector.as_deref()).await })
             })
             .collect();

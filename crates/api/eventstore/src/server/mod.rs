@@ -110,22 +110,22 @@ pub struct Certificates {
 }
 
 impl Certificates {
-    fn base_tls(&self) -> tls::Settings {
-        tls::Settings {
+    fn base_tls(&self) -> tls::TlsSettings {
+        tls::TlsSettings {
             cert_file: Some(self.cert_file.clone()),
             key_file: Some(self.key_file.clone()),
             trusted_ca_file: Some(self.trusted_ca.clone()),
-            ..tls::Settings::default()
+            ..tls::TlsSettings::default()
         }
     }
 
     /// Returns the TLS settings of the client ports. A client certificate is optional and can replace a
     /// password.
-    fn client_tls(&self) -> tls::Settings {
-        tls::Settings { takes_no_certificate: true, ..self.base_tls() }
+    fn client_tls(&self) -> tls::TlsSettings {
+        tls::TlsSettings { client_cert_optional: true, ..self.base_tls() }
     }
 
-    fn peer_tls(&self) -> Result<tls::Settings, TlsError> {
+    fn peer_tls(&self) -> Result<tls::TlsSettings, TlsError> {
         let names = match &self.node_common_name {
             Some(name) => vec![name.clone()],
             None => quorate_tls::common_names_in("certificate-file", &self.cert_file)?,
@@ -139,7 +139,7 @@ impl Certificates {
                 reason: reason.to_owned(),
             });
         }
-        Ok(tls::Settings { client_cert_auth: true, allowed_common_names: names, ..self.base_tls() })
+        Ok(tls::TlsSettings { client_cert_auth: true, allowed_common_names: names, ..self.base_tls() })
     }
 }
 
@@ -480,7 +480,7 @@ pub fn port(
 
 #[cfg(test)]
 mod tests {
-    use quorate_tls::{Connector, Port};
+    use quorate_tls::{TlsConnector, PortKind};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpStream;
 
@@ -514,8 +514,8 @@ mod tests {
         let node = start(&settings, NO_SHARED_APIS).await.expect("started");
         let rejection = async |name: &str| {
             let settings = certificates(name).peer_tls().expect("the certificate files are readable");
-            let identity = settings.identity(Port::Peer, None, &[]).expect("the certificate is valid");
-            let connector = Connector::new(Port::Peer, &settings, identity.as_ref(), &[]).expect("the CA is valid");
+            let identity = settings.identity(PortKind::Peer, None, &[]).expect("the certificate is valid");
+            let connector = TlsConnector::new(PortKind::Peer, &settings, identity.as_ref(), &[]).expect("the CA is valid");
             let stream = TcpStream::connect(("127.0.0.1", peer_port)).await.expect("the port is open");
             let stream = connector.connect("127.0.0.1", stream, Duration::from_secs(30)).await;
             let mut stream = stream.expect("the server presents a node certificate");

@@ -10,7 +10,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_member::RemoteAddress;
-use quorate_tls::{Acceptor, TlsStream};
+use quorate_tls::{TlsAcceptor, TlsStream};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream};
 use tokio::sync::watch;
 
@@ -87,7 +87,7 @@ impl ConnectionHandler {
     }
 
     /// Performs the TLS handshake. Returns `None` if the client was rejected or the server is shutting down.
-    async fn tls_handshake<S>(&self, tls: &Acceptor, stream: S, peer: RemoteAddress) -> Option<TlsStream<S>>
+    async fn tls_handshake<S>(&self, tls: &TlsAcceptor, stream: S, peer: RemoteAddress) -> Option<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 
 use quorate_member::{ListenAddress, SocketFile, listen_on_unix};
-use quorate_tls::Acceptor;
+use quorate_tls::TlsAcceptor;
 
 use super::protocol::ProtocolSlot;
 use super::{ApiSet, ListenConfig, ListenError, WebRules};
@@ -27,7 +27,7 @@ pub enum RequestFilter {
 #[derive(Clone, Debug)]
 pub struct ListenPort {
     pub address: ListenAddress,
-    pub tls: Option<Arc<Acceptor>>,
+    pub tls: Option<Arc<TlsAcceptor>>,
     pub apis: ApiSet,
     /// Restricts the port to one kind of request; the others get 404. `None` accepts all.
     pub only: Option<RequestFilter>,

@@ -1,4 +1,4 @@
-//! The side that is connected to.
+//! The server side of TLS connections.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -15,201 +15,202 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_rustls::server::TlsStream;
 
 use crate::address;
-use crate::allowed::{Allowed, AllowedClients};
-use crate::exact::Exact;
-use crate::explain::Names;
+use crate::verifiers::{AllowedNames, ClientVerifier};
+use crate::exact_trust::ExactTrust;
+use crate::explain::HandshakeErrorContext;
 use crate::pem;
-use crate::reload::Reloading;
-use crate::{AddressError, HandshakeError, Identity, Port, Settings, Stream, TlsError, ciphers, provider};
+use crate::reload::Reloadable;
+use crate::{AddressError, HandshakeError, TlsIdentity, PortKind, TlsSettings, MaybeTlsStream, TlsError, ciphers, provider};
 
-/// What a refused side may still send: pieces, and time.
+/// The limits, in reads and in time, on draining a connection after a failed handshake.
 const LINGER_READS_MAX: usize = 64;
 const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Makes TLS connections of those that a port accepted.
-pub struct Acceptor {
-    config: Reloading<Loaded>,
-    names: Names,
+/// Performs the TLS handshake on connections that a listener has accepted.
+pub struct TlsAcceptor {
+    config: Reloadable<LoadedServerConfig>,
+    names: HandshakeErrorContext,
     checks_addresses: bool,
 }
 
-/// What was made of the files.
-struct Loaded {
+/// The server configuration built from the certificate files.
+struct LoadedServerConfig {
     config: Arc<ServerConfig>,
     expiry: Option<SystemTime>,
 }
 
-impl fmt::Debug for Acceptor {
+impl fmt::Debug for TlsAcceptor {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("Acceptor").field("names", &self.names).finish_non_exhaustive()
     }
 }
 
-impl Acceptor {
-    /// An acceptor that shows `identity`, and offers the protocols `alpn`, best first.
+impl TlsAcceptor {
+    /// Creates an acceptor that presents `identity` and offers the protocols in `alpn`, most preferred first.
     pub fn new(
-        port: Port,
-        settings: &Settings,
-        identity: &Identity,
+        port: PortKind,
+        settings: &TlsSettings,
+        identity: &TlsIdentity,
         alpn: &[&[u8]],
     ) -> Result<Self, TlsError> {
-        let demands = settings.demands_certificates();
+        let requires_client_cert = settings.requires_client_certs();
         let mut files = identity.paths();
-        let ca = settings.trusted_ca_file.clone().filter(|_| demands);
+        let ca = settings.trusted_ca_file.clone().filter(|_| requires_client_cert);
         files.extend(ca.clone());
-        files.extend(settings.crl_file.clone().filter(|_| demands));
-        let names = Names {
-            ca: ca.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
-            own: identity.shown(),
-            demanding: if settings.client_cert_auth {
-                port.demanding()
+        files.extend(settings.crl_file.clone().filter(|_| requires_client_cert));
+        let names = HandshakeErrorContext {
+            ca_file: ca.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
+            own_certificate: identity.display_name(),
+            client_auth_setting: if settings.client_cert_auth {
+                port.client_cert_auth_setting()
             } else {
                 port.setting("trusted-ca-file")
             },
         };
-        let checks_addresses = demands && settings.check_addresses;
+        let checks_addresses = requires_client_cert && settings.check_addresses;
         let (settings, identity) = (settings.clone(), identity.clone());
         let alpn: Vec<Vec<u8>> = alpn.iter().map(|name| name.to_vec()).collect();
         let make = move || server_config(port, &settings, &identity, &alpn);
-        Ok(Self { config: Reloading::new(files, make)?, names, checks_addresses })
+        Ok(Self { config: Reloadable::new(files, make)?, names, checks_addresses })
     }
 
-    /// When the first certificate expires of those that a handshake would show now.
+    /// Returns the earliest expiry time in the certificate chain that is currently presented.
     #[must_use]
     pub fn expiry(&self) -> Option<SystemTime> {
         self.config.current().expiry
     }
 
-    /// The handshake, which may take as long as `within`. Who is refused is told why before the connection ends.
+    /// Performs the handshake with the timeout `timeout`. A rejected client receives a TLS alert with the
+    /// reason before the connection is closed.
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<TlsStream<S>, HandshakeError> {
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(&self.config.current().config));
-        match tokio::time::timeout(within, acceptor.accept(stream).into_fallible()).await {
+        match tokio::time::timeout(timeout, acceptor.accept(stream).into_fallible()).await {
             Ok(Ok(stream)) => Ok(stream),
             Ok(Err((error, stream))) => {
                 linger(stream).await;
-                Err(self.names.handshake(&error))
+                Err(self.names.handshake_error(&error))
             }
-            Err(_) => Err(HandshakeError::Timeout(within)),
+            Err(_) => Err(HandshakeError::Timeout(timeout)),
         }
     }
 
-    /// Where the settings ask for it: whether the certificate that was shown is for the address that its connection
-    /// comes from. Names in it are looked up, for a few seconds at most.
-    pub async fn check_address<S>(&self, stream: &Stream<S>, from: IpAddr) -> Result<(), AddressError> {
-        let Stream::Tls(stream) = stream else { return Ok(()) };
+    /// Checks that the client's certificate is valid for the source address `from`, if the settings require
+    /// it. DNS lookups for the certificate's names take at most a few seconds.
+    pub async fn check_address<S>(&self, stream: &MaybeTlsStream<S>, source: IpAddr) -> Result<(), AddressError> {
+        let MaybeTlsStream::Tls(stream) = stream else { return Ok(()) };
         match stream.get_ref().1.peer_certificates().and_then(<[_]>::first) {
-            Some(certificate) if self.checks_addresses => address::check(certificate, from).await,
+            Some(certificate) if self.checks_addresses => address::check(certificate, source).await,
             _ => Ok(()),
         }
     }
 }
 
-/// The common names in the certificate that the other side has shown, which the handshake has checked; none where it
-/// showed none.
+/// Returns the common names of the client's certificate, which the handshake has verified. The result is
+/// empty if the client presented no certificate.
 #[must_use]
 pub fn common_names_of<S>(stream: &TlsStream<S>) -> Vec<String> {
-    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    shown.map(pem::common_names).unwrap_or_default()
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    certificate.map(pem::common_names).unwrap_or_default()
 }
 
-/// The common names in the certificate of a file, the first one there.
+/// Returns the common names of the first certificate in `file`.
 pub fn common_names_in(setting: &str, file: &Path) -> Result<Vec<String>, TlsError> {
-    Ok(pem::certificates(setting, file)?.first().map(pem::common_names).unwrap_or_default())
+    Ok(pem::read_certificates(setting, file)?.first().map(pem::common_names).unwrap_or_default())
 }
 
-/// Ends a connection whose handshake failed, and takes what the other side still sends, within bounds: closing on
-/// unread bytes would reset the connection and could cost the other side the reason.
+/// Closes a connection whose handshake failed, and drains a limited amount of remaining input. Closing with
+/// unread data would reset the connection, and the client might not receive the alert.
 async fn linger<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S) {
-    let rest = async {
+    let drain = async {
         stream.shutdown().await?;
-        let mut sent = [0; 1024];
+        let mut buffer = [0; 1024];
         for _ in 0..LINGER_READS_MAX {
-            if stream.read(&mut sent).await? == 0 {
+            if stream.read(&mut buffer).await? == 0 {
                 break;
             }
         }
         Ok::<(), std::io::Error>(())
     };
-    // What fails here, or takes long, is a connection that is over.
-    let _ = tokio::time::timeout(LINGER_TIMEOUT, rest).await;
+    // The connection is being closed, so errors and timeouts do not matter.
+    let _ = tokio::time::timeout(LINGER_TIMEOUT, drain).await;
 }
 
 fn server_config(
-    port: Port,
-    settings: &Settings,
-    identity: &Identity,
+    port: PortKind,
+    settings: &TlsSettings,
+    identity: &TlsIdentity,
     alpn: &[Vec<u8>],
-) -> Result<Loaded, TlsError> {
-    let setup = |error: rustls::Error| TlsError::Setup(error.to_string());
-    let key = identity.load_to_show()?;
-    let expiry = pem::expiry_of(&key.cert);
-    let builder = ServerConfig::builder_with_provider(ciphers::limited_by(settings)?)
+) -> Result<LoadedServerConfig, TlsError> {
+    let setup_error = |error: rustls::Error| TlsError::Setup(error.to_string());
+    let key = identity.load_for_handshake()?;
+    let expiry = pem::chain_expiry(&key.cert);
+    let builder = ServerConfig::builder_with_provider(ciphers::provider_for(settings)?)
         .with_protocol_versions(&settings.versions.supported())
-        .map_err(setup)?;
-    let demands = settings.demands_certificates();
-    let builder = if demands {
+        .map_err(setup_error)?;
+    let requires_client_cert = settings.requires_client_certs();
+    let builder = if requires_client_cert {
         builder.with_client_cert_verifier(client_verifier(port, settings)?)
     } else {
         builder.with_no_client_auth()
     };
     let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
     config.alpn_protocols = alpn.to_vec();
-    if demands {
-        // A resumed session would skip the check of the certificate.
+    if requires_client_cert {
+        // A resumed session would skip certificate verification.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
     }
-    Ok(Loaded { config: Arc::new(config), expiry })
+    Ok(LoadedServerConfig { config: Arc::new(config), expiry })
 }
 
 pub(crate) fn client_verifier(
-    port: Port,
-    settings: &Settings,
+    port: PortKind,
+    settings: &TlsSettings,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     let setting = port.setting("trusted-ca-file");
     let Some(path) = &settings.trusted_ca_file else {
-        return Err(TlsError::NoCa { demanding: port.demanding(), missing: setting });
+        return Err(TlsError::MissingCa { required_by: port.client_cert_auth_setting(), missing: setting });
     };
-    let roots = Arc::new(pem::roots(&setting, path)?);
-    let exact = exact(port, settings, path)?;
+    let roots = Arc::new(pem::read_root_store(&setting, path)?);
+    let exact = load_exact_trust(port, settings, path)?;
     let mut builder = WebPkiClientVerifier::builder_with_provider(roots, provider());
     if settings.crl_file.is_some() {
-        // Certificates of CAs that have no list are not on any.
+        // A certificate whose CA has no revocation list is treated as not revoked.
         builder = builder.with_crls(exact.revoked.clone()).allow_unknown_revocation_status();
     }
-    if settings.takes_no_certificate {
+    if settings.client_cert_optional {
         builder = builder.allow_unauthenticated();
     }
-    let inner = builder.build().map_err(|error| unusable(port, settings, path, &error))?;
-    Ok(Arc::new(AllowedClients { inner, exact, allowed: allowed(port, settings)? }))
+    let inner = builder.build().map_err(|error| verifier_error(port, settings, path, &error))?;
+    Ok(Arc::new(ClientVerifier { inner, exact, allowed: allowed_names(port, settings)? }))
 }
 
-/// The certificates that are trusted as they are, and what is revoked.
-pub(crate) fn exact(port: Port, settings: &Settings, ca: &Path) -> Result<Exact, TlsError> {
-    let revoked = settings.crl_file.as_ref().map(|crl| pem::revoked(port.crl(), crl)).transpose()?;
-    let trusted = pem::trusted(&port.setting("trusted-ca-file"), ca)?;
-    Ok(Exact { trusted, revoked: revoked.unwrap_or_default() })
+/// Loads the certificates that are trusted by exact match, and the revocation lists.
+pub(crate) fn load_exact_trust(port: PortKind, settings: &TlsSettings, ca: &Path) -> Result<ExactTrust, TlsError> {
+    let revoked = settings.crl_file.as_ref().map(|crl| pem::read_crls(port.crl_setting(), crl)).transpose()?;
+    let trusted = pem::read_trusted(&port.setting("trusted-ca-file"), ca)?;
+    Ok(ExactTrust { trusted, revoked: revoked.unwrap_or_default() })
 }
 
-/// Which of the files a verifier could not be made from.
-pub(crate) fn unusable(port: Port, settings: &Settings, ca: &Path, error: &VerifierBuilderError) -> TlsError {
+/// Converts a verifier builder error to a `TlsError` that names the file at fault.
+pub(crate) fn verifier_error(port: PortKind, settings: &TlsSettings, ca: &Path, error: &VerifierBuilderError) -> TlsError {
     match (error, &settings.crl_file) {
-        (VerifierBuilderError::InvalidCrl(_), Some(crl)) => pem::unusable(port.crl(), crl, error),
+        (VerifierBuilderError::InvalidCrl(_), Some(crl)) => pem::unusable(port.crl_setting(), crl, error),
         _ => pem::unusable(&port.setting("trusted-ca-file"), ca, error),
     }
 }
 
-pub(crate) fn allowed(port: Port, settings: &Settings) -> Result<Allowed, TlsError> {
+pub(crate) fn allowed_names(port: PortKind, settings: &TlsSettings) -> Result<AllowedNames, TlsError> {
     let hostnames = settings.allowed_hostnames.iter().map(|name| {
         ServerName::try_from(name.clone()).map_err(|_| {
-            TlsError::Setup(format!("{}: {name:?} is no host name", port.cert_names("hostname")))
+            TlsError::Setup(format!("{}: {name:?} is not a valid host name", port.allowed_names_setting("hostname")))
         })
     });
-    Ok(Allowed {
+    Ok(AllowedNames {
         common_names: settings.allowed_common_names.clone(),
         hostnames: hostnames.collect::<Result<_, _>>()?,
     })

@@ -1,50 +1,51 @@
-//! Which cipher suites are offered, by the names that etcd's flag takes.
+//! Selection of cipher suites by the names that etcd's `--cipher-suites` flag accepts.
 
 use std::sync::Arc;
 
 use rustls::SupportedCipherSuite;
 use rustls::crypto::CryptoProvider;
 
-use crate::{Settings, TlsError, Version, provider};
+use crate::{TlsSettings, TlsError, TlsVersion, provider};
 
-/// Go's older names lack what the newer ones and IANA's end with.
-const OLDER_ENDING: &str = "CHACHA20_POLY1305";
-const NEWER_ENDING: &str = "CHACHA20_POLY1305_SHA256";
+/// Go's legacy names for the ChaCha20 suites lack the `_SHA256` suffix of the IANA names.
+const LEGACY_SUFFIX: &str = "CHACHA20_POLY1305";
+const IANA_SUFFIX: &str = "CHACHA20_POLY1305_SHA256";
 
-/// A suite's IANA name.
+/// Returns the IANA name of a cipher suite.
 fn name(suite: SupportedCipherSuite) -> String {
     let name = suite.suite().as_str().unwrap_or_default();
     name.strip_prefix("TLS13_").map_or_else(|| name.to_owned(), |rest| format!("TLS_{rest}"))
 }
 
-fn is_of_tls13(suite: SupportedCipherSuite) -> bool {
+fn is_tls13(suite: SupportedCipherSuite) -> bool {
     suite.tls13().is_some()
 }
 
-/// The provider with the suites that the settings name, in the provider's order; with all where they name none.
-pub(crate) fn limited_by(settings: &Settings) -> Result<Arc<CryptoProvider>, TlsError> {
+/// Returns a provider that is limited to the configured cipher suites, in the provider's order of preference.
+/// If none are configured, the provider has all of them.
+pub(crate) fn provider_for(settings: &TlsSettings) -> Result<Arc<CryptoProvider>, TlsError> {
     let all = provider();
     if settings.cipher_suites.is_empty() {
         return Ok(all);
     }
-    if settings.versions.min == Version::Tls13 {
-        return Err(TlsError::CiphersOfTls13);
+    if settings.versions.min == TlsVersion::Tls13 {
+        return Err(TlsError::CipherSuitesWithTls13);
     }
     let mut chosen: Vec<SupportedCipherSuite> = Vec::new();
-    for given in &settings.cipher_suites {
-        let wanted = match given.strip_suffix(OLDER_ENDING) {
-            Some(start) => format!("{start}{NEWER_ENDING}"),
-            None => given.clone(),
+    for configured in &settings.cipher_suites {
+        let iana_name = match configured.strip_suffix(LEGACY_SUFFIX) {
+            Some(start) => format!("{start}{IANA_SUFFIX}"),
+            None => configured.clone(),
         };
-        let found = all.cipher_suites.iter().find(|suite| name(**suite) == wanted);
-        let found = found.ok_or_else(|| TlsError::NoCipherSuite {
-            name: given.clone(),
-            known: all.cipher_suites.iter().map(|suite| name(*suite)).collect::<Vec<_>>().join(", "),
+        let matching = all.cipher_suites.iter().find(|suite| name(**suite) == iana_name);
+        let matching = matching.ok_or_else(|| TlsError::UnknownCipherSuite {
+            name: configured.clone(),
+            supported: all.cipher_suites.iter().map(|suite| name(*suite)).collect::<Vec<_>>().join(", "),
         })?;
-        chosen.push(*found);
+        chosen.push(*matching);
     }
-    let tls13_is_chosen = chosen.iter().any(|suite| is_of_tls13(*suite));
+    let tls13_is_chosen = chosen.iter().any(|suite| is_tls13(*suite));
     let mut limited: CryptoProvider = CryptoProvider::clone(&all);
-    limited.cipher_suites.retain(|suite| chosen.contains(suite) || (!tls13_is_chosen && is_of_tls13(*suite)));
+    limited.cipher_suites.retain(|suite| chosen.contains(suite) || (!tls13_is_chosen && is_tls13(*suite)));
     Ok(Arc::new(limited))
 }

@@ -1,4 +1,4 @@
-//! The side that dials.
+//! The client side of TLS connections.
 
 use std::fmt;
 use std::io;
@@ -13,109 +13,115 @@ use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::client::TlsStream;
 
-use crate::accept::{allowed, exact, unusable};
-use crate::allowed::{Allowed, AllowedServers};
-use crate::exact::Exact;
-use crate::explain::Names;
-use crate::reload::Reloading;
-use crate::{HandshakeError, Identity, Port, Settings, TlsError, ciphers, pem, provider};
+use crate::accept::{allowed_names, load_exact_trust, verifier_error};
+use crate::verifiers::{AllowedNames, ServerVerifier};
+use crate::exact_trust::ExactTrust;
+use crate::explain::HandshakeErrorContext;
+use crate::reload::Reloadable;
+use crate::{HandshakeError, TlsIdentity, PortKind, TlsSettings, TlsError, ciphers, pem, provider};
 
-/// Makes TLS connections of those that were dialled.
-pub struct Connector {
-    config: Reloading<ClientConfig>,
-    names: Names,
+/// Performs the TLS handshake on outgoing connections.
+pub struct TlsConnector {
+    config: Reloadable<ClientConfig>,
+    names: HandshakeErrorContext,
 }
 
-impl fmt::Debug for Connector {
+impl fmt::Debug for TlsConnector {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("Connector").field("names", &self.names).finish_non_exhaustive()
     }
 }
 
-impl Connector {
-    /// A connector that checks servers against the trusted CAs and shows `client_cert_file`, or else `identity`.
-    /// Without trusted CAs it is refused, unless certificates are made at start: then any server is taken.
+impl TlsConnector {
+    /// Creates a connector that verifies servers against the trusted CAs. It presents `client_cert_file` if
+    /// that is set, and `identity` otherwise.
+    ///
+    /// Fails if no trusted CA is configured. The exception is auto TLS, with which any server is accepted.
     pub fn new(
-        port: Port,
-        settings: &Settings,
-        identity: Option<&Identity>,
+        port: PortKind,
+        settings: &TlsSettings,
+        identity: Option<&TlsIdentity>,
         alpn: &[&[u8]],
     ) -> Result<Self, TlsError> {
-        let shown = settings.dialling_files(port).or_else(|| identity.cloned());
-        let mut files = shown.as_ref().map(Identity::paths).unwrap_or_default();
+        let client_identity = settings.client_identity(port).or_else(|| identity.cloned());
+        let mut files = client_identity.as_ref().map(TlsIdentity::paths).unwrap_or_default();
         if !settings.is_self_signed() {
             files.extend(settings.trusted_ca_file.clone());
             files.extend(settings.crl_file.clone());
         }
-        let names = Names {
-            ca: settings.trusted_ca_file.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
-            own: shown.as_ref().map(Identity::shown).unwrap_or_default(),
-            demanding: port.demanding(),
+        let names = HandshakeErrorContext {
+            ca_file: settings.trusted_ca_file.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
+            own_certificate: client_identity.as_ref().map(TlsIdentity::display_name).unwrap_or_default(),
+            client_auth_setting: port.client_cert_auth_setting(),
         };
         let settings = settings.clone();
         let alpn: Vec<Vec<u8>> = alpn.iter().map(|name| name.to_vec()).collect();
-        let make = move || client_config(port, &settings, shown.as_ref(), &alpn);
-        Ok(Self { config: Reloading::new(files, make)?, names })
+        let make = move || client_config(port, &settings, client_identity.as_ref(), &alpn);
+        Ok(Self { config: Reloadable::new(files, make)?, names })
     }
 
-    /// The handshake with the server called `host` (a name or an IP address, without brackets), which may take as long
-    /// as `within`.
+    /// Performs the handshake with the timeout `timeout`. `host` is the server's DNS name or IP address,
+    /// without brackets.
     pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         host: &str,
         stream: S,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<TlsStream<S>, HandshakeError> {
         let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| HandshakeError::Failed(format!("{host:?} is no host name")))?;
+            .map_err(|_| HandshakeError::Failed(format!("{host:?} is not a valid host name")))?;
         let connector = tokio_rustls::TlsConnector::from(self.config.current());
-        match tokio::time::timeout(within, connector.connect(name, stream)).await {
+        match tokio::time::timeout(timeout, connector.connect(name, stream)).await {
             Ok(Ok(stream)) => Ok(stream),
-            Ok(Err(error)) => Err(self.names.handshake(&error)),
-            Err(_) => Err(HandshakeError::Timeout(within)),
+            Ok(Err(error)) => Err(self.names.handshake_error(&error)),
+            Err(_) => Err(HandshakeError::Timeout(timeout)),
         }
     }
 
-    /// What a TLS error on a connection means; `None` if it is none. With TLS 1.3 a server refuses a certificate only
-    /// after the dialling side's handshake is over, so that its refusal comes with the first read.
+    /// Describes the TLS error inside `error`, or returns `None` if it is not a TLS error.
+    ///
+    /// With TLS 1.3 the client completes its handshake before the server verifies the client certificate, so
+    /// a rejection shows up on the first read.
     #[must_use]
     pub fn explain(&self, error: &io::Error) -> Option<String> {
         self.names.explain_io(error)
     }
 }
 
-/// `inner`, which checks servers against these trusted certificates, and beyond that takes a CA's certificate that a server
-/// shows as its own where it is one of them: the library never does.
+/// Wraps `inner`, which verifies servers against the `trusted` certificates. The result also accepts a server
+/// that presents one of those CA certificates as its own, which rustls never does.
 #[must_use]
-pub fn taking_own(
+pub fn verifier_accepting_trusted_ca_certs(
     inner: Arc<WebPkiServerVerifier>,
     trusted: Vec<CertificateDer<'static>>,
 ) -> Arc<dyn ServerCertVerifier> {
-    AllowedServers::new(Some(inner), Exact { trusted, revoked: Vec::new() }, Allowed::default())
+    ServerVerifier::new(Some(inner), ExactTrust { trusted, revoked: Vec::new() }, AllowedNames::default())
 }
 
-/// Takes any server that holds the key of the certificate that it shows. Only for peers whose certificates are made at
-/// start, where there is nothing to check those against, and for clients that are told to trust anyone.
+/// Returns a verifier that accepts any server that holds the key of its certificate.
+///
+/// Use it only for peers with automatically generated certificates, which cannot be verified, and for clients
+/// that are configured to skip verification.
 #[must_use]
-pub fn taking_anyone() -> Arc<dyn ServerCertVerifier> {
-    AllowedServers::new(None, Exact::default(), Allowed::default())
+pub fn insecure_verifier() -> Arc<dyn ServerCertVerifier> {
+    ServerVerifier::new(None, ExactTrust::default(), AllowedNames::default())
 }
 
 fn client_config(
-    port: Port,
-    settings: &Settings,
-    shown: Option<&Identity>,
+    port: PortKind,
+    settings: &TlsSettings,
+    client_identity: Option<&TlsIdentity>,
     alpn: &[Vec<u8>],
 ) -> Result<ClientConfig, TlsError> {
-    let setup = |error: rustls::Error| TlsError::Setup(error.to_string());
-    let builder = ClientConfig::builder_with_provider(ciphers::limited_by(settings)?)
+    let setup_error = |error: rustls::Error| TlsError::Setup(error.to_string());
+    let builder = ClientConfig::builder_with_provider(ciphers::provider_for(settings)?)
         .with_protocol_versions(&settings.versions.supported())
-        .map_err(setup)?
+        .map_err(setup_error)?
         .dangerous()
         .with_custom_certificate_verifier(server_verifier(port, settings)?);
-    let mut config = match shown {
+    let mut config = match client_identity {
         Some(identity) => {
-            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.load_to_show()?)))
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.load_for_handshake()?)))
         }
         None => builder.with_no_client_auth(),
     };
@@ -124,20 +130,20 @@ fn client_config(
     Ok(config)
 }
 
-fn server_verifier(port: Port, settings: &Settings) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
+fn server_verifier(port: PortKind, settings: &TlsSettings) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
     if settings.is_self_signed() {
-        return Ok(taking_anyone());
+        return Ok(insecure_verifier());
     }
     let setting = port.setting("trusted-ca-file");
     let Some(path) = &settings.trusted_ca_file else {
-        return Err(TlsError::NoCa { demanding: "dialling an https:// URL".to_owned(), missing: setting });
+        return Err(TlsError::MissingCa { required_by: "connecting to an https:// URL".to_owned(), missing: setting });
     };
-    let roots = Arc::new(pem::roots(&setting, path)?);
-    let exact = exact(port, settings, path)?;
+    let roots = Arc::new(pem::read_root_store(&setting, path)?);
+    let exact = load_exact_trust(port, settings, path)?;
     let mut builder = WebPkiServerVerifier::builder_with_provider(roots, provider());
     if settings.crl_file.is_some() {
         builder = builder.with_crls(exact.revoked.clone()).allow_unknown_revocation_status();
     }
-    let inner = builder.build().map_err(|error| unusable(port, settings, path, &error))?;
-    Ok(AllowedServers::new(Some(inner), exact, allowed(port, settings)?))
+    let inner = builder.build().map_err(|error| verifier_error(port, settings, path, &error))?;
+    Ok(ServerVerifier::new(Some(inner), exact, allowed_names(port, settings)?))
 }

@@ -1,55 +1,56 @@
-//! What can be wrong with TLS settings, and how a handshake fails.
+//! Errors for invalid TLS settings and failed handshakes.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Why TLS settings can't be used. Settings are named as the flags are.
+/// An error in the TLS settings or in the files that they name. Messages refer to settings by their flag
+/// names.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
     #[error("{setting}: cannot read {}: {reason}", .path.display())]
     Unreadable { setting: String, path: PathBuf, reason: String },
-    #[error("{setting}: {} holds no certificate; PEM with BEGIN CERTIFICATE is expected", .path.display())]
+    #[error("{setting}: {} contains no certificate; expected PEM with BEGIN CERTIFICATE", .path.display())]
     NoCertificate { setting: String, path: PathBuf },
     #[error(
-        "{setting}: {} holds no private key that can be used; PEM without a passphrase is expected", .path.display()
+        "{setting}: {} contains no usable private key; expected PEM without a passphrase", .path.display()
     )]
     NoKey { setting: String, path: PathBuf },
     #[error("{setting}: {}: {reason}", .path.display())]
     Unusable { setting: String, path: PathBuf, reason: String },
     #[error(
-        "{}: this key does not belong to the certificate in {}; give the two files that were made together",
+        "{}: this key does not match the certificate in {}; specify a matching certificate and key",
         .key.display(), .cert.display()
     )]
-    Mismatch { cert: PathBuf, key: PathBuf },
-    #[error("{given} is given without {missing}; a certificate and its key are needed together")]
-    Half { given: String, missing: String },
-    #[error("{demanding} needs {missing}: the CA that has to have signed the certificates")]
-    NoCa { demanding: String, missing: String },
-    #[error("{one} and {other} exclude each other; give one of them")]
-    Exclusive { one: String, other: String },
-    #[error("tls-min-version {min} is above tls-max-version {max}")]
-    VersionsCrossed { min: String, max: String },
-    #[error("{setting}: {text:?} is no TLS version: TLS1.2 or TLS1.3 is expected")]
-    NoVersion { setting: &'static str, text: String },
-    #[error("cipher-suites: {name:?} is none that is known here; the names are: {known}")]
-    NoCipherSuite { name: String, known: String },
-    #[error("cipher-suites: only those of TLS 1.2 can be chosen, and tls-min-version is TLS1.3")]
-    CiphersOfTls13,
-    #[error("self-signed-cert-validity: must be from 1 to 100 years")]
-    Validity,
-    #[error("cannot make a certificate for {setting}: {reason}")]
-    NotMade { setting: String, reason: String },
-    #[error("TLS cannot be set up: {0}")]
+    KeyMismatch { cert: PathBuf, key: PathBuf },
+    #[error("{given} is set without {missing}; a certificate and its key must be set together")]
+    IncompletePair { given: String, missing: String },
+    #[error("{required_by} requires {missing}, the CA to verify certificates against")]
+    MissingCa { required_by: String, missing: String },
+    #[error("{first} and {second} are mutually exclusive; set only one of them")]
+    MutuallyExclusive { first: String, second: String },
+    #[error("tls-min-version {min} is greater than tls-max-version {max}")]
+    InvalidVersionRange { min: String, max: String },
+    #[error("{setting}: {text:?} is not a supported TLS version; expected TLS1.2 or TLS1.3")]
+    UnknownVersion { setting: &'static str, text: String },
+    #[error("cipher-suites: {name:?} is not a supported cipher suite; the supported suites are: {supported}")]
+    UnknownCipherSuite { name: String, supported: String },
+    #[error("cipher-suites cannot be set when tls-min-version is TLS1.3, because it selects TLS 1.2 suites")]
+    CipherSuitesWithTls13,
+    #[error("self-signed-cert-validity: must be between 1 and 100 years")]
+    InvalidValidityPeriod,
+    #[error("cannot generate a certificate for {setting}: {reason}")]
+    GenerationFailed { setting: String, reason: String },
+    #[error("cannot set up TLS: {0}")]
     Setup(String),
 }
 
-/// Why a connection did not become a TLS connection.
+/// The reason why a TLS handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
-    #[error("no TLS handshake within {0:?}")]
+    #[error("the TLS handshake timed out after {0:?}")]
     Timeout(Duration),
-    #[error("it closed the connection during the TLS handshake; perhaps it speaks plain text")]
+    #[error("the remote side closed the connection during the TLS handshake; it may not be using TLS")]
     Closed,
-    #[error("TLS handshake: {0}")]
+    #[error("TLS handshake with the remote side failed: {0}")]
     Failed(String),
 }

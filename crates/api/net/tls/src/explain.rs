@@ -1,115 +1,118 @@
-//! A failed handshake in words that say what to look at.
+//! Turns handshake failures into messages that tell the operator what to check. In these messages, "it" is
+//! the remote side.
 
 use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error};
 
 use crate::HandshakeError;
-use crate::allowed::NotAllowed;
-use crate::exact::NotItself;
+use crate::verifiers::NameNotAllowed;
+use crate::exact_trust::UntrustedCaCertificate;
 
-/// What messages name.
+/// The file and setting names that handshake error messages refer to.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Names {
-    /// The CA file that the other side is checked against.
-    pub ca: String,
-    /// The certificate that this side shows.
-    pub own: String,
-    /// The setting that demands certificates.
-    pub demanding: String,
+pub(crate) struct HandshakeErrorContext {
+    /// The CA file against which the remote certificate is verified.
+    pub ca_file: String,
+    /// The certificate that this side presents.
+    pub own_certificate: String,
+    /// The setting that requires client certificates.
+    pub client_auth_setting: String,
 }
 
-impl Names {
-    pub(crate) fn handshake(&self, error: &io::Error) -> HandshakeError {
-        match tls(error) {
+impl HandshakeErrorContext {
+    pub(crate) fn handshake_error(&self, error: &io::Error) -> HandshakeError {
+        match as_tls_error(error) {
             Some(error) => HandshakeError::Failed(self.explain(error)),
-            None if is_close(error) => HandshakeError::Closed,
+            None if is_connection_closed(error) => HandshakeError::Closed,
             None => HandshakeError::Failed(error.to_string()),
         }
     }
 
-    /// What the TLS error inside `error` means, if there is one.
+    /// Describes the TLS error inside `error`, if there is one.
     pub(crate) fn explain_io(&self, error: &io::Error) -> Option<String> {
-        tls(error).map(|error| self.explain(error))
+        as_tls_error(error).map(|error| self.explain(error))
     }
 
     fn explain(&self, error: &Error) -> String {
         match error {
-            Error::InvalidCertificate(error) => self.certificate(error),
+            Error::InvalidCertificate(error) => self.explain_certificate_error(error),
             Error::NoCertificatesPresented => {
-                format!("it shows no certificate, and {} demands one", self.demanding)
+                format!("it presented no certificate, but {} requires one", self.client_auth_setting)
             }
-            Error::AlertReceived(alert) => self.alert(*alert),
-            Error::InvalidMessage(_) => format!("it does not speak TLS ({error})"),
-            Error::PeerIncompatible(_) => format!("it has no TLS version or cipher that we have ({error})"),
+            Error::AlertReceived(explain_alert) => self.explain_alert(*explain_alert),
+            Error::InvalidMessage(_) => format!("it is not using TLS ({error})"),
+            Error::PeerIncompatible(_) => format!("it has no TLS version or cipher suite in common with us ({error})"),
             _ => error.to_string(),
         }
     }
 
-    fn certificate(&self, error: &CertificateError) -> String {
+    fn explain_certificate_error(&self, error: &CertificateError) -> String {
         match error {
             CertificateError::UnknownIssuer => {
-                format!("its certificate was not signed by a CA in {}", self.ca)
+                format!("its certificate was not signed by a CA in {}", self.ca_file)
             }
             CertificateError::BadSignature => {
-                format!("its certificate carries a signature that no CA in {} has made", self.ca)
+                format!("its certificate's signature does not match any CA in {}", self.ca_file)
             }
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                format!("its certificate has expired ({error}); it needs a new one")
+                format!("its certificate has expired ({error}); issue a new one")
             }
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                format!("its certificate is not valid yet ({error}); compare the clocks")
+                format!("its certificate is not valid yet ({error}); check the clocks on both hosts")
             }
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
                 format!(
-                    "its certificate may not be used in this direction ({error}): see its extended key usage"
+                    "its certificate is not valid for this purpose ({error}); check its extended key usage"
                 )
             }
             CertificateError::Revoked => {
-                "its certificate is refused: it has been revoked, and needs a new one".to_owned()
+                "its certificate was rejected: it has been revoked; issue a new one".to_owned()
             }
-            CertificateError::Other(other) if other.0.is::<NotAllowed>() => other.0.to_string(),
-            CertificateError::Other(other) if other.0.is::<NotItself>() => {
+            CertificateError::Other(other) if other.0.is::<NameNotAllowed>() => other.0.to_string(),
+            CertificateError::Other(other) if other.0.is::<UntrustedCaCertificate>() => {
                 format!(
-                    "its certificate is that of a CA, and not itself in {}: put it there, or give it one that is no CA's",
-                    self.ca
+                    "its certificate is a CA certificate that is not itself in {}; add it there, or use \
+                     a certificate that is not a CA certificate",
+                    self.ca_file
                 )
             }
-            _ => format!("its certificate is refused: {error}"),
+            _ => format!("its certificate was rejected: {error}"),
         }
     }
 
-    fn alert(&self, alert: AlertDescription) -> String {
-        let own = if self.own.is_empty() { "(none)" } else { &self.own };
-        match alert {
+    fn explain_alert(&self, explain_alert: AlertDescription) -> String {
+        let own_certificate = if self.own_certificate.is_empty() { "(none)" } else { &self.own_certificate };
+        match explain_alert {
             AlertDescription::UnknownCA
             | AlertDescription::BadCertificate
             | AlertDescription::CertificateUnknown
             | AlertDescription::UnsupportedCertificate
             | AlertDescription::DecryptError
             | AlertDescription::AccessDenied => {
-                format!("it refuses our certificate {own} ({alert:?}): does it trust our CA?")
+                format!("it rejected our certificate {own_certificate} ({explain_alert:?}); check that it \
+                     trusts our CA")
             }
-            AlertDescription::CertificateRevoked => format!("it refuses our certificate {own}: revoked"),
+            AlertDescription::CertificateRevoked => format!("it rejected our certificate {own_certificate}: revoked"),
             AlertDescription::CertificateExpired => {
-                format!("it refuses our certificate {own}: expired, or a clock is wrong")
+                format!("it rejected our certificate {own_certificate}: expired, or a clock is wrong")
             }
             AlertDescription::CertificateRequired => {
-                "it demands a certificate, and none was shown".to_owned()
+                "it requires a client certificate, but none was presented".to_owned()
             }
             AlertDescription::ProtocolVersion => {
-                "it speaks no TLS version that we speak, or it speaks plain text".to_owned()
+                "it has no TLS version in common with us, or it is not using TLS".to_owned()
             }
-            other => format!("it broke the handshake off ({other:?})"),
+            other => format!("it aborted the handshake ({other:?})"),
         }
     }
 }
 
-fn tls(error: &io::Error) -> Option<&Error> {
+fn as_tls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref().and_then(|inner| inner.downcast_ref::<Error>())
 }
 
-fn is_close(error: &io::Error) -> bool {
+fn is_connection_closed(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe

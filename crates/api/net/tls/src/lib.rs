@@ -1,26 +1,27 @@
-//! TLS for the ports of a member and for what it dials: certificates from files, demanded of others where asked, read
-//! again when the files change.
+//! TLS for a member's listeners and outgoing connections. This crate loads certificates from files, reloads
+//! them when the files change, and requires client certificates if configured to.
 //!
 //! Invariants:
 //!
-//! - One cryptographic provider (`ring`), handed to every configuration; nothing process-wide is installed.
-//! - A port starts only with a certificate that belongs to its key. Files that turn bad later change nothing: what was
-//!   read last goes on, and an error is logged.
-//! - Where certificates are demanded, each connection shows one that is valid at that moment: there are no tickets that
-//!   would skip the check.
-//! - A handshake is bounded in time by its caller.
+//! - Every configuration is given the `ring` cryptographic provider explicitly. No process-wide provider is
+//!   installed.
+//! - A listener starts only if its certificate matches its key. If the files become invalid later, an error
+//!   is logged and the last valid configuration stays in use.
+//! - When client certificates are required, every connection presents one that is valid at that time. Session
+//!   resumption, which would skip the check, is disabled.
+//! - The caller sets a timeout for every handshake.
 
 #![forbid(unsafe_code)]
 
 mod accept;
 mod address;
-mod allowed;
+mod verifiers;
 mod ciphers;
 mod connect;
 mod error;
-mod exact;
+mod exact_trust;
 mod explain;
-mod made;
+mod self_signed;
 mod pem;
 mod reload;
 mod settings;
@@ -30,26 +31,26 @@ use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 
-pub use accept::{Acceptor, common_names_in, common_names_of};
+pub use accept::{TlsAcceptor, common_names_in, common_names_of};
 pub use address::AddressError;
-pub use connect::{Connector, taking_anyone, taking_own};
+pub use connect::{TlsConnector, insecure_verifier, verifier_accepting_trusted_ca_certs};
 pub use error::{HandshakeError, TlsError};
-pub use pem::{expiry_in, expiry_of};
-pub use reload::LOOK_INTERVAL;
-pub use settings::{Identity, Port, Settings, Version, Versions};
-pub use stream::Stream;
-/// What [`Acceptor::accept`] makes.
+pub use pem::{file_expiry, chain_expiry};
+pub use reload::RELOAD_CHECK_INTERVAL;
+pub use settings::{TlsIdentity, PortKind, TlsSettings, TlsVersion, TlsVersionRange};
+pub use stream::MaybeTlsStream;
+/// The stream type that [`TlsAcceptor::accept`] returns.
 pub use tokio_rustls::server::TlsStream;
 
-/// The first byte of every TLS connection: a record of the handshake.
-pub const FIRST_BYTE: u8 = 0x16;
+/// The first byte of every TLS connection: the content type of a handshake record.
+pub const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 
-/// A number that nobody can guess.
+/// Returns a cryptographically secure random number.
 #[must_use]
 pub fn random() -> u128 {
     let mut bytes = [0; 16];
-    // The system's generator; a system without one runs no TLS either.
-    provider().secure_random.fill(&mut bytes).expect("the system gives random numbers");
+    // This uses the system's random number generator. TLS cannot work without it either.
+    provider().secure_random.fill(&mut bytes).expect("the system random number generator works");
     u128::from_le_bytes(bytes)
 }
 

@@ -1,4 +1,4 @@
-//! Certificates, keys and CAs out of PEM files.
+//! Loading of certificates, keys and CAs from PEM files.
 
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -8,11 +8,11 @@ use rustls::{Error, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
-use crate::made::SelfSigned;
+use crate::self_signed::SelfSignedCertificate;
 use crate::{TlsError, provider};
 
 const PEM_START: &[u8] = b"-----BEGIN ";
-/// A file longer than this is no certificate or key.
+/// The size limit for certificate and key files.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 fn unreadable(setting: &str, path: &Path, reason: impl ToString) -> TlsError {
@@ -24,20 +24,20 @@ pub(crate) fn unusable(setting: &str, path: &Path, reason: impl ToString) -> Tls
 }
 
 fn read(setting: &str, path: &Path) -> Result<Vec<u8>, TlsError> {
-    let failed = |error| unreadable(setting, path, error);
-    let len = std::fs::metadata(path).map_err(failed)?.len();
+    let to_error = |error| unreadable(setting, path, error);
+    let len = std::fs::metadata(path).map_err(to_error)?.len();
     if len > FILE_BYTES_MAX {
         return Err(unreadable(
             setting,
             path,
-            format!("it has {len} bytes, more than any certificate or key"),
+            format!("its size of {len} bytes is too large for a certificate or key"),
         ));
     }
-    std::fs::read(path).map_err(failed)
+    std::fs::read(path).map_err(to_error)
 }
 
-/// The certificates of a file, in its order.
-pub(crate) fn certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+/// Reads the certificates in a file, in file order.
+pub(crate) fn read_certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let bytes = read(setting, path)?;
     let chain = CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>();
     let chain = chain.map_err(|error| unusable(setting, path, error))?;
@@ -47,33 +47,33 @@ pub(crate) fn certificates(setting: &str, path: &Path) -> Result<Vec<Certificate
     Ok(chain)
 }
 
-/// The CA certificates of a file, or of all files in a folder.
-pub(crate) fn trusted(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+/// Reads the CA certificates in a file, or in all files of a directory.
+pub(crate) fn read_trusted(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     if !path.is_dir() {
-        return certificates(setting, path);
+        return read_certificates(setting, path);
     }
-    let failed = |error| unreadable(setting, path, error);
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(path).map_err(failed)? {
-        let file = entry.map_err(failed)?.path();
-        // Others may lie beside them: notes, lists of revoked certificates.
-        match certificates(setting, &file) {
-            Ok(of_file) => found.extend(of_file),
+    let to_error = |error| unreadable(setting, path, error);
+    let mut all_certificates = Vec::new();
+    for entry in std::fs::read_dir(path).map_err(to_error)? {
+        let file = entry.map_err(to_error)?.path();
+        // The directory may also contain other files, such as notes or revocation lists.
+        match read_certificates(setting, &file) {
+            Ok(in_file) => all_certificates.extend(in_file),
             Err(TlsError::NoCertificate { .. }) => {}
             Err(_) if file.is_dir() => {}
             Err(error) => return Err(error),
         }
     }
-    if found.is_empty() {
+    if all_certificates.is_empty() {
         return Err(TlsError::NoCertificate { setting: setting.to_owned(), path: path.to_owned() });
     }
-    Ok(found)
+    Ok(all_certificates)
 }
 
-/// The CA certificates of a file or folder, as the library wants them.
-pub(crate) fn roots(setting: &str, path: &Path) -> Result<RootCertStore, TlsError> {
+/// Reads the CA certificates in a file or directory into a rustls root store.
+pub(crate) fn read_root_store(setting: &str, path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
-    for certificate in trusted(setting, path)? {
+    for certificate in read_trusted(setting, path)? {
         roots
             .add(certificate)
             .map_err(|error| unusable(setting, path, format!("no usable CA certificate: {error}")))?;
@@ -81,8 +81,8 @@ pub(crate) fn roots(setting: &str, path: &Path) -> Result<RootCertStore, TlsErro
     Ok(roots)
 }
 
-/// The lists of revoked certificates of a file, in PEM or DER.
-pub(crate) fn revoked(
+/// Reads the certificate revocation lists in a PEM or DER file.
+pub(crate) fn read_crls(
     setting: &str,
     path: &Path,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
@@ -94,24 +94,24 @@ pub(crate) fn revoked(
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| unusable(setting, path, error))?;
     if lists.is_empty() {
-        return Err(unusable(setting, path, "it holds no list of revoked certificates (BEGIN X509 CRL)"));
+        return Err(unusable(setting, path, "it contains no certificate revocation list (BEGIN X509 CRL)"));
     }
     Ok(lists)
 }
 
-/// A certificate and its key; they have to belong together.
-pub(crate) fn identity(
+/// Reads a certificate chain and its key, and checks that they match.
+pub(crate) fn read_certified_key(
     cert_setting: &str,
     cert: &Path,
     key_setting: &str,
     key: &Path,
 ) -> Result<CertifiedKey, TlsError> {
-    let chain = certificates(cert_setting, cert)?;
+    let chain = read_certificates(cert_setting, cert)?;
     let key_bytes = read(key_setting, key)?;
     let no_key = || TlsError::NoKey { setting: key_setting.to_owned(), path: key.to_owned() };
     let private = PrivateKeyDer::from_pem_slice(&key_bytes).map_err(|_| no_key())?;
     CertifiedKey::from_der(chain, private, &provider()).map_err(|error| match error {
-        Error::InconsistentKeys(_) => TlsError::Mismatch { cert: cert.to_owned(), key: key.to_owned() },
+        Error::InconsistentKeys(_) => TlsError::KeyMismatch { cert: cert.to_owned(), key: key.to_owned() },
         Error::InvalidCertificate(error) => {
             unusable(cert_setting, cert, format!("no usable certificate: {error}"))
         }
@@ -119,37 +119,38 @@ pub(crate) fn identity(
     })
 }
 
-pub(crate) fn made_identity(setting: &str, made: &SelfSigned) -> Result<CertifiedKey, TlsError> {
-    let failed = |reason: String| TlsError::NotMade { setting: setting.to_owned(), reason };
-    let certificate = CertificateDer::from_pem_slice(made.cert_pem.as_bytes())
-        .map_err(|error| failed(error.to_string()))?;
+pub(crate) fn parse_self_signed(setting: &str, generated: &SelfSignedCertificate) -> Result<CertifiedKey, TlsError> {
+    let to_error = |reason: String| TlsError::GenerationFailed { setting: setting.to_owned(), reason };
+    let certificate = CertificateDer::from_pem_slice(generated.cert_pem.as_bytes())
+        .map_err(|error| to_error(error.to_string()))?;
     let key =
-        PrivateKeyDer::from_pem_slice(made.key_pem.as_bytes()).map_err(|error| failed(error.to_string()))?;
-    CertifiedKey::from_der(vec![certificate], key, &provider()).map_err(|error| failed(error.to_string()))
+        PrivateKeyDer::from_pem_slice(generated.key_pem.as_bytes()).map_err(|error| to_error(error.to_string()))?;
+    CertifiedKey::from_der(vec![certificate], key, &provider()).map_err(|error| to_error(error.to_string()))
 }
 
-/// Where now is, relative to a certificate's time.
+/// The current time relative to a certificate's validity period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Validity {
-    NotYet,
+    NotYetValid,
     Valid,
     Expired,
 }
 
-/// Whether a certificate is valid now; one that can't be read counts as expired.
+/// Returns whether a certificate is currently valid. A certificate that cannot be parsed counts as expired.
 pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Validity {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let now = i64::try_from(now).unwrap_or(i64::MAX);
     match x509_parser::parse_x509_certificate(certificate) {
-        Ok((_, parsed)) if now < parsed.validity().not_before.timestamp() => Validity::NotYet,
+        Ok((_, parsed)) if now < parsed.validity().not_before.timestamp() => Validity::NotYetValid,
         Ok((_, parsed)) if now <= parsed.validity().not_after.timestamp() => Validity::Valid,
         _ => Validity::Expired,
     }
 }
 
-/// When the first of these certificates expires. `None`: there is none, or one can't be read.
+/// Returns the earliest expiry time in `chain`, or `None` if the chain is empty or a certificate cannot be
+/// parsed.
 #[must_use]
-pub fn expiry_of(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
+pub fn chain_expiry(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
     let expiry = |certificate: &CertificateDer<'_>| {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
         Some(SystemTime::from(parsed.validity().not_after.to_datetime()))
@@ -157,13 +158,13 @@ pub fn expiry_of(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
     chain.iter().map(expiry).min()?
 }
 
-/// The same of the certificates in a file, which `setting` names.
-pub fn expiry_in(setting: &str, path: &Path) -> Result<SystemTime, TlsError> {
-    expiry_of(&certificates(setting, path)?)
+/// Returns the earliest expiry time of the certificates in a file. Errors refer to the file by `setting`.
+pub fn file_expiry(setting: &str, path: &Path) -> Result<SystemTime, TlsError> {
+    chain_expiry(&read_certificates(setting, path)?)
         .ok_or_else(|| TlsError::NoCertificate { setting: setting.to_owned(), path: path.to_owned() })
 }
 
-/// The common names of a certificate's subject.
+/// Returns the common names in a certificate's subject.
 pub(crate) fn common_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return Vec::new() };
     parsed.subject().iter_common_name().filter_map(|name| name.as_str().ok().map(str::to_owned)).collect()

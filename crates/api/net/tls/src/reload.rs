@@ -1,6 +1,6 @@
-//! A value made from files, made again when they change.
+//! A value that is built from files and rebuilt when they change.
 //!
-//! Invariant: a value that was made once is replaced only by one that could be made as well.
+//! Invariant: the current value is replaced only if building the new one succeeds.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -9,71 +9,73 @@ use std::time::{Duration, Instant, SystemTime};
 
 use crate::TlsError;
 
-/// Between two looks at the files.
-pub const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum time between two checks of the files.
+pub const RELOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What tells a changed file from an unchanged one. `None`: it is not there.
-type Stamp = Option<(SystemTime, u64, u64)>;
+/// A file's modification time, size and inode number, used to detect changes. `None` if the file does not
+/// exist.
+type FileStamp = Option<(SystemTime, u64, u64)>;
 
-type Make<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
+type BuildFn<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
 
-pub(crate) struct Reloading<T> {
+pub(crate) struct Reloadable<T> {
     files: Vec<PathBuf>,
-    make: Make<T>,
-    state: Mutex<State<T>>,
+    build: BuildFn<T>,
+    state: Mutex<ReloadState<T>>,
 }
 
-struct State<T> {
+struct ReloadState<T> {
     current: Arc<T>,
-    /// The files as of just before `current` was made.
-    stamps: Vec<Stamp>,
-    looked: Instant,
-    /// What was logged about the files as they are now; the same is not logged twice.
-    complained: Option<TlsError>,
+    /// The stamps of the files just before `current` was built.
+    stamps: Vec<FileStamp>,
+    last_check: Instant,
+    /// The last error that was logged, so that the same error is not logged repeatedly.
+    last_logged_error: Option<TlsError>,
 }
 
-impl<T> Reloading<T> {
+impl<T> Reloadable<T> {
     pub(crate) fn new(
         files: Vec<PathBuf>,
-        make: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,
+        build: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,
     ) -> Result<Self, TlsError> {
-        // Stamps before contents: a change in between is seen at the next look.
+        // Take the stamps before reading the contents, so that the next check detects a change in between.
         let stamps = stamps(&files);
-        let current = Arc::new(make()?);
-        let state = State { current, stamps, looked: Instant::now(), complained: None };
-        Ok(Self { files, make: Box::new(make), state: Mutex::new(state) })
+        let current = Arc::new(build()?);
+        let state = ReloadState { current, stamps, last_check: Instant::now(), last_logged_error: None };
+        Ok(Self { files, build: Box::new(build), state: Mutex::new(state) })
     }
 
-    /// The value as of the files' last good state, at most [`LOOK_INTERVAL`] old. It may read the files.
+    /// Returns the value built from the last valid contents of the files. Checks the files, and may read
+    /// them, if the last check was at least [`RELOAD_CHECK_INTERVAL`] ago.
     pub(crate) fn current(&self) -> Arc<T> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.files.is_empty() || state.looked.elapsed() < LOOK_INTERVAL {
+        if self.files.is_empty() || state.last_check.elapsed() < RELOAD_CHECK_INTERVAL {
             return Arc::clone(&state.current);
         }
-        state.looked = Instant::now();
-        let found = stamps(&self.files);
-        if found == state.stamps {
+        state.last_check = Instant::now();
+        let new_stamps = stamps(&self.files);
+        if new_stamps == state.stamps {
             return Arc::clone(&state.current);
         }
-        match (self.make)() {
+        match (self.build)() {
             Ok(new) => {
-                tracing::info!(files = ?self.files, "certificates were read again");
+                tracing::info!(files = ?self.files, "reloaded certificates");
                 state.current = Arc::new(new);
-                state.stamps = found;
-                state.complained = None;
+                state.stamps = new_stamps;
+                state.last_logged_error = None;
             }
-            // Tried again at the next look: what failed may be the reading, not the file.
-            Err(error) if state.complained.as_ref() == Some(&error) => {}
+            // The next check tries again, because the read may have failed even though the file is valid.
+            Err(error) if state.last_logged_error.as_ref() == Some(&error) => {}
             Err(error) => {
-                tracing::error!(%error, "changed certificates can't be used; those read before stay in use");
-                state.complained = Some(error);
+                tracing::error!(%error, "cannot load the changed certificates; continuing with the previous ones");
+                state.last_logged_error = Some(error);
             }
         }
         Arc::clone(&state.current)
     }
 }
 
-fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
+fn stamps(files: &[PathBuf]) -> Vec<FileStamp> {
     files
         .iter()
         .map(|file| {

@@ -1,23 +1,23 @@
-//! The TLS settings of one port, as etcd names them, and what they come to.
+//! The TLS settings of one port, named as in etcd, and the certificates that they resolve to.
 
 use std::path::{Path, PathBuf};
 
 use rustls::SupportedProtocolVersion;
 use rustls::sign::CertifiedKey;
 
-use crate::made::{self, SelfSigned};
+use crate::self_signed::{self, SelfSignedCertificate};
 use crate::pem::{self, Validity};
 use crate::{TlsError, accept, ciphers};
 
-/// Which port settings are for: it decides how they are named.
+/// The port that a set of TLS settings applies to. It determines the flag names in error messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Port {
+pub enum PortKind {
     Client,
     Peer,
 }
 
-impl Port {
-    /// The name of a setting on this port.
+impl PortKind {
+    /// Returns the flag name of a setting for this port.
     #[must_use]
     pub fn setting(self, name: &str) -> String {
         match (self, name) {
@@ -26,48 +26,48 @@ impl Port {
         }
     }
 
-    /// The setting that demands certificates of those who connect.
+    /// Returns the name of the flag that requires client certificates on this port.
     #[must_use]
-    pub fn demanding(self) -> String {
+    pub fn client_cert_auth_setting(self) -> String {
         self.setting("client-cert-auth")
     }
 
-    /// The setting that names revoked certificates.
+    /// Returns the name of the flag for this port's certificate revocation list.
     #[must_use]
-    pub fn crl(self) -> &'static str {
+    pub fn crl_setting(self) -> &'static str {
         match self {
             Self::Client => "client-crl-file",
             Self::Peer => "peer-crl-file",
         }
     }
 
-    pub(crate) fn cert_names(self, what: &str) -> String {
+    pub(crate) fn allowed_names_setting(self, kind: &str) -> String {
         match self {
-            Self::Client => format!("client-cert-allowed-{what}"),
-            Self::Peer => format!("peer-cert-allowed-{what}"),
+            Self::Client => format!("client-cert-allowed-{kind}"),
+            Self::Peer => format!("peer-cert-allowed-{kind}"),
         }
     }
 }
 
-/// A version of TLS.
+/// A TLS protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Version {
+pub enum TlsVersion {
     Tls12,
     Tls13,
 }
 
-impl Version {
-    /// Reads `TLS1.2` or `TLS1.3`; `setting` is named in the error.
+impl TlsVersion {
+    /// Parses `TLS1.2` or `TLS1.3`. The error refers to the flag `setting`.
     pub fn parse(setting: &'static str, text: &str) -> Result<Self, TlsError> {
         match text {
             "TLS1.2" => Ok(Self::Tls12),
             "TLS1.3" => Ok(Self::Tls13),
-            _ => Err(TlsError::NoVersion { setting, text: text.to_owned() }),
+            _ => Err(TlsError::UnknownVersion { setting, text: text.to_owned() }),
         }
     }
 }
 
-impl std::fmt::Display for Version {
+impl std::fmt::Display for TlsVersion {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(match self {
             Self::Tls12 => "TLS1.2",
@@ -76,22 +76,22 @@ impl std::fmt::Display for Version {
     }
 }
 
-/// The versions that are spoken.
+/// The range of enabled TLS versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Versions {
-    pub min: Version,
-    pub max: Version,
+pub struct TlsVersionRange {
+    pub min: TlsVersion,
+    pub max: TlsVersion,
 }
 
-impl Default for Versions {
+impl Default for TlsVersionRange {
     fn default() -> Self {
-        Self { min: Version::Tls12, max: Version::Tls13 }
+        Self { min: TlsVersion::Tls12, max: TlsVersion::Tls13 }
     }
 }
 
-impl Versions {
+impl TlsVersionRange {
     pub(crate) fn supported(self) -> Vec<&'static SupportedProtocolVersion> {
-        [(Version::Tls12, &rustls::version::TLS12), (Version::Tls13, &rustls::version::TLS13)]
+        [(TlsVersion::Tls12, &rustls::version::TLS12), (TlsVersion::Tls13, &rustls::version::TLS13)]
             .into_iter()
             .filter(|(version, _)| (self.min..=self.max).contains(version))
             .map(|(_, supported)| supported)
@@ -101,40 +101,42 @@ impl Versions {
 
 /// The TLS settings of one port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
-    /// PEM, the port's own certificate first, then those between it and its CA.
+pub struct TlsSettings {
+    /// The PEM certificate chain: the port's own certificate, followed by any intermediate certificates.
     pub cert_file: Option<PathBuf>,
     pub key_file: Option<PathBuf>,
-    /// What is shown when this side dials; `cert_file` if not set.
+    /// The certificate to present on outgoing connections. Defaults to `cert_file`.
     pub client_cert_file: Option<PathBuf>,
     pub client_key_file: Option<PathBuf>,
-    /// The CA certificates that the other side's certificate is checked against: a file, or a folder of them. Where it is set,
-    /// whoever connects has to show a certificate, as in etcd.
+    /// The file or directory with the CA certificates against which the remote certificate is verified. As in
+    /// etcd, setting it makes client certificates mandatory.
     pub trusted_ca_file: Option<PathBuf>,
-    /// Demands a certificate of whoever connects.
+    /// Whether clients must present a certificate.
     pub client_cert_auth: bool,
-    /// Whoever connects may show none all the same; one that is shown is checked.
-    pub takes_no_certificate: bool,
-    /// Without a certificate of its own the port makes one at start. On the peer port nobody's certificate is checked
-    /// then: it encrypts, and keeps no one out.
-    pub auto: bool,
-    /// If not empty: common names of which the other side's certificate has to have one.
+    /// Whether clients may connect without a certificate after all. A certificate that is presented is still
+    /// verified.
+    pub client_cert_optional: bool,
+    /// Whether to generate a self-signed certificate at startup if `cert_file` is not set. On the peer port
+    /// no certificates are verified in that case, so TLS provides encryption but no authentication.
+    pub auto_tls: bool,
+    /// If not empty, the remote certificate must have one of these common names.
     pub allowed_common_names: Vec<String>,
-    /// If not empty: host names of which the other side's certificate has to be valid for one.
+    /// If not empty, the remote certificate must be valid for one of these host names.
     pub allowed_hostnames: Vec<String>,
-    /// Whoever connects has to come from a host that its certificate is for, if that names any; checked of peers alone.
+    /// Whether a client's source address must match the hosts in its certificate, if the certificate lists
+    /// any. Checked only for peers.
     pub check_addresses: bool,
-    /// Revoked certificates, PEM or DER: whoever shows one of them is refused.
+    /// The certificate revocation list, in PEM or DER format. The certificates on it are rejected.
     pub crl_file: Option<PathBuf>,
-    pub versions: Versions,
-    /// If not empty: the cipher suites of TLS 1.2 that are offered, by their IANA names. TLS 1.3 has its own, which all
-    /// are offered unless some of them are named.
+    pub versions: TlsVersionRange,
+    /// If not empty, the IANA names of the TLS 1.2 cipher suites to offer. All TLS 1.3 suites are offered
+    /// unless the list names some of them.
     pub cipher_suites: Vec<String>,
-    /// How long certificates are valid that are made at start.
+    /// The validity period of generated self-signed certificates, in years.
     pub self_signed_years: u32,
 }
 
-impl Default for Settings {
+impl Default for TlsSettings {
     fn default() -> Self {
         Self {
             cert_file: None,
@@ -143,179 +145,184 @@ impl Default for Settings {
             client_key_file: None,
             trusted_ca_file: None,
             client_cert_auth: false,
-            takes_no_certificate: false,
-            auto: false,
+            client_cert_optional: false,
+            auto_tls: false,
             allowed_common_names: Vec::new(),
             allowed_hostnames: Vec::new(),
             check_addresses: false,
             crl_file: None,
-            versions: Versions::default(),
+            versions: TlsVersionRange::default(),
             cipher_suites: Vec::new(),
             self_signed_years: 1,
         }
     }
 }
 
-impl Settings {
-    /// Whether there is a certificate to serve with.
+impl TlsSettings {
+    /// Returns whether the port has a server certificate, either configured or generated.
     #[must_use]
     pub fn has_certificate(&self) -> bool {
-        self.cert_file.is_some() || self.auto
+        self.cert_file.is_some() || self.auto_tls
     }
 
-    /// Whether the certificate is one made at start.
+    /// Returns whether the certificate is generated at startup.
     #[must_use]
     pub fn is_self_signed(&self) -> bool {
-        self.auto && self.cert_file.is_none()
+        self.auto_tls && self.cert_file.is_none()
     }
 
-    /// Whether whoever connects has to show a certificate. A port with a certificate made at start demands none.
+    /// Returns whether clients must present a certificate. A port with a generated certificate never requires
+    /// one.
     #[must_use]
-    pub fn demands_certificates(&self) -> bool {
+    pub fn requires_client_certs(&self) -> bool {
         !self.is_self_signed() && (self.client_cert_auth || self.trusted_ca_file.is_some())
     }
 
-    /// Checks the settings and the files that they name, without changing anything.
-    pub fn check(&self, port: Port) -> Result<(), TlsError> {
+    /// Validates the settings and the files that they name. Has no side effects.
+    pub fn check(&self, port: PortKind) -> Result<(), TlsError> {
         for (cert, cert_name, key, key_name) in [
             (&self.cert_file, "cert-file", &self.key_file, "key-file"),
             (&self.client_cert_file, "client-cert-file", &self.client_key_file, "client-key-file"),
         ] {
-            let half = |given: &str, missing: &str| {
-                Err(TlsError::Half { given: port.setting(given), missing: port.setting(missing) })
+            let incomplete_pair = |given: &str, missing: &str| {
+                Err(TlsError::IncompletePair { given: port.setting(given), missing: port.setting(missing) })
             };
             match (cert, key) {
-                (Some(_), None) => return half(cert_name, key_name),
-                (None, Some(_)) => return half(key_name, cert_name),
+                (Some(_), None) => return incomplete_pair(cert_name, key_name),
+                (None, Some(_)) => return incomplete_pair(key_name, cert_name),
                 _ => {}
             }
         }
         if self.versions.min > self.versions.max {
-            let Versions { min, max } = self.versions;
-            return Err(TlsError::VersionsCrossed { min: min.to_string(), max: max.to_string() });
+            let TlsVersionRange { min, max } = self.versions;
+            return Err(TlsError::InvalidVersionRange { min: min.to_string(), max: max.to_string() });
         }
-        ciphers::limited_by(self)?;
-        let no_ca = |demanding| TlsError::NoCa { demanding, missing: port.setting("trusted-ca-file") };
+        ciphers::provider_for(self)?;
+        let missing_ca = |required_by| TlsError::MissingCa { required_by, missing: port.setting("trusted-ca-file") };
         if self.crl_file.is_some() {
-            if !self.demands_certificates() {
-                return Err(no_ca(port.crl().to_owned()));
+            if !self.requires_client_certs() {
+                return Err(missing_ca(port.crl_setting().to_owned()));
             }
             accept::client_verifier(port, self)?;
         }
         if !(1..=100).contains(&self.self_signed_years) {
-            return Err(TlsError::Validity);
+            return Err(TlsError::InvalidValidityPeriod);
         }
         if self.client_cert_auth && self.cert_file.is_some() && self.trusted_ca_file.is_none() {
-            return Err(no_ca(port.demanding()));
+            return Err(missing_ca(port.client_cert_auth_setting()));
         }
         if !self.allowed_common_names.is_empty() && !self.allowed_hostnames.is_empty() {
-            return Err(TlsError::Exclusive {
-                one: port.cert_names("cn"),
-                other: port.cert_names("hostname"),
+            return Err(TlsError::MutuallyExclusive {
+                first: port.allowed_names_setting("cn"),
+                second: port.allowed_names_setting("hostname"),
             });
         }
-        for (names, what) in [(&self.allowed_common_names, "cn"), (&self.allowed_hostnames, "hostname")] {
-            if !names.is_empty() && !self.demands_certificates() {
-                return Err(no_ca(port.cert_names(what)));
+        for (names, kind) in [(&self.allowed_common_names, "cn"), (&self.allowed_hostnames, "hostname")] {
+            if !names.is_empty() && !self.requires_client_certs() {
+                return Err(missing_ca(port.allowed_names_setting(kind)));
             }
         }
         if let Some(path) = &self.trusted_ca_file {
-            pem::roots(&port.setting("trusted-ca-file"), path)?;
+            pem::read_root_store(&port.setting("trusted-ca-file"), path)?;
         }
-        for identity in [self.own_files(port), self.dialling_files(port)].into_iter().flatten() {
+        for identity in [self.server_identity(port), self.client_identity(port)].into_iter().flatten() {
             identity.load()?;
         }
         Ok(())
     }
 
-    fn own_files(&self, port: Port) -> Option<Identity> {
+    fn server_identity(&self, port: PortKind) -> Option<TlsIdentity> {
         let (cert, key) = (self.cert_file.clone()?, self.key_file.clone()?);
-        Some(Identity::files(port.setting("cert-file"), port.setting("key-file"), cert, key))
+        Some(TlsIdentity::from_files(port.setting("cert-file"), port.setting("key-file"), cert, key))
     }
 
-    /// What this side shows when it dials; `None`: nothing of its own.
-    pub(crate) fn dialling_files(&self, port: Port) -> Option<Identity> {
+    /// Returns the separate identity for outgoing connections, if one is configured.
+    pub(crate) fn client_identity(&self, port: PortKind) -> Option<TlsIdentity> {
         let (cert, key) = (self.client_cert_file.clone()?, self.client_key_file.clone()?);
-        Some(Identity::files(port.setting("client-cert-file"), port.setting("client-key-file"), cert, key))
+        Some(TlsIdentity::from_files(port.setting("client-cert-file"), port.setting("client-key-file"), cert, key))
     }
 
-    /// The port's certificate and key: from the files, or made (or found again) in `folder`, for `hosts`. Without a
-    /// folder a made one lives in memory.
+    /// Returns the port's certificate and key, or `None` if it has none.
+    ///
+    /// They come from the configured files if there are any. With auto TLS they are loaded from `dir`, or
+    /// generated there for `hosts`. If `dir` is `None`, a generated certificate is kept only in memory.
     pub fn identity(
         &self,
-        port: Port,
-        folder: Option<&Path>,
+        port: PortKind,
+        dir: Option<&Path>,
         hosts: &[String],
-    ) -> Result<Option<Identity>, TlsError> {
-        if let Some(files) = self.own_files(port) {
+    ) -> Result<Option<TlsIdentity>, TlsError> {
+        if let Some(files) = self.server_identity(port) {
             return Ok(Some(files));
         }
-        if !self.auto {
+        if !self.auto_tls {
             return Ok(None);
         }
         let setting = port.setting("auto-tls");
-        let Some(folder) = folder else {
-            let made = made::make(&setting, hosts, self.self_signed_years)?;
-            return Ok(Some(Identity(Source::Made { setting, made })));
+        let Some(dir) = dir else {
+            let generated = self_signed::generate(&setting, hosts, self.self_signed_years)?;
+            return Ok(Some(TlsIdentity(IdentitySource::Generated { setting, generated })));
         };
-        let (cert, key) = made::in_folder(&setting, folder, hosts, self.self_signed_years)?;
-        Ok(Some(Identity::files(setting.clone(), setting, cert, key)))
+        let (cert, key) = self_signed::load_or_generate(&setting, dir, hosts, self.self_signed_years)?;
+        Ok(Some(TlsIdentity::from_files(setting.clone(), setting, cert, key)))
     }
 }
 
-/// A certificate with its key, and where both come from.
+/// The source of a certificate and its private key.
 #[derive(Clone, Debug)]
-pub struct Identity(Source);
+pub struct TlsIdentity(IdentitySource);
 
-/// Errors name the settings.
+/// The location of a certificate and key, with the setting names to use in error messages.
 #[derive(Clone, Debug)]
-enum Source {
+enum IdentitySource {
     Files { cert_setting: String, key_setting: String, cert: PathBuf, key: PathBuf },
-    Made { setting: String, made: SelfSigned },
+    Generated { setting: String, generated: SelfSignedCertificate },
 }
 
-impl Identity {
-    /// A certificate and its key in files, named in errors by their settings.
+impl TlsIdentity {
+    /// Creates an identity from a certificate file and a key file. Errors refer to the files by the given
+    /// setting names.
     #[must_use]
-    pub fn files(cert_setting: String, key_setting: String, cert: PathBuf, key: PathBuf) -> Self {
-        Self(Source::Files { cert_setting, key_setting, cert, key })
+    pub fn from_files(cert_setting: String, key_setting: String, cert: PathBuf, key: PathBuf) -> Self {
+        Self(IdentitySource::Files { cert_setting, key_setting, cert, key })
     }
 
     pub(crate) fn paths(&self) -> Vec<PathBuf> {
         match &self.0 {
-            Source::Files { cert, key, .. } => vec![cert.clone(), key.clone()],
-            Source::Made { .. } => Vec::new(),
+            IdentitySource::Files { cert, key, .. } => vec![cert.clone(), key.clone()],
+            IdentitySource::Generated { .. } => Vec::new(),
         }
     }
 
-    /// How the certificate is named in messages.
-    pub(crate) fn shown(&self) -> String {
+    /// Returns the name of the certificate for use in messages.
+    pub(crate) fn display_name(&self) -> String {
         match &self.0 {
-            Source::Files { cert, .. } => cert.display().to_string(),
-            Source::Made { .. } => "made at start".to_owned(),
+            IdentitySource::Files { cert, .. } => cert.display().to_string(),
+            IdentitySource::Generated { .. } => "(generated at startup)".to_owned(),
         }
     }
 
-    /// Reads both, and checks that they belong together.
+    /// Loads the certificate and the key, and checks that they match.
     fn load(&self) -> Result<CertifiedKey, TlsError> {
         match &self.0 {
-            Source::Files { cert_setting, key_setting, cert, key } => {
-                pem::identity(cert_setting, cert, key_setting, key)
+            IdentitySource::Files { cert_setting, key_setting, cert, key } => {
+                pem::read_certified_key(cert_setting, cert, key_setting, key)
             }
-            Source::Made { setting, made } => pem::made_identity(setting, made),
+            IdentitySource::Generated { setting, generated } => pem::parse_self_signed(setting, generated),
         }
     }
 
-    /// The same for handshakes: it is logged where the certificate is not valid now.
-    pub(crate) fn load_to_show(&self) -> Result<CertifiedKey, TlsError> {
-        let (key, cert) = (self.load()?, self.shown());
+    /// Loads the certificate and the key for use in handshakes. Logs a warning if the certificate is not
+    /// currently valid.
+    pub(crate) fn load_for_handshake(&self) -> Result<CertifiedKey, TlsError> {
+        let (key, cert) = (self.load()?, self.display_name());
         match key.cert.first().map(pem::validity) {
             None | Some(Validity::Valid) => {}
             Some(Validity::Expired) => {
-                tracing::warn!(cert, "this certificate has expired: others will refuse it")
+                tracing::warn!(cert, "this certificate has expired; the remote side will reject it")
             }
-            Some(Validity::NotYet) => {
-                tracing::warn!(cert, "this certificate is not valid yet: others will refuse it")
+            Some(Validity::NotYetValid) => {
+                tracing::warn!(cert, "this certificate is not valid yet; the remote side will reject it")
             }
         }
         Ok(key)

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorate_tls::Stream;
+use quorate_tls::MaybeTlsStream;
 use tokio::io::AsyncReadExt as _;
 
 use super::transport::LinkError;
@@ -23,7 +23,7 @@ pub const TLS_REQUIRED_RESPONSE: &str = "HTTP/1.1 400 Bad Request\r\nContent-Typ
 
 /// An HTTP/1 connection to the peer port.
 pub struct HttpConnection {
-    pub stream: Stream<Socket>,
+    pub stream: MaybeTlsStream<Socket>,
     /// The bytes that were already read from the stream.
     pub buffered: Bytes,
     pub from: RemoteAddress,
@@ -51,7 +51,7 @@ pub fn starts_http_request(bytes: &[u8]) -> bool {
 }
 
 /// Reads enough bytes to determine whether the connection uses HTTP/1. The bytes stay in `buffer`.
-pub async fn detect_http(stream: &mut Stream<Socket>, buffer: &mut BytesMut) -> Result<bool, LinkError> {
+pub async fn detect_http(stream: &mut MaybeTlsStream<Socket>, buffer: &mut BytesMut) -> Result<bool, LinkError> {
     while buffer.len() < SNIFF_BYTES {
         if stream.read_buf(buffer).await? == 0 {
             return Err(LinkError::Closed);

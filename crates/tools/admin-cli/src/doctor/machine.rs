@@ -59,7 +59,7 @@ impl Machine {
             findings.add(Problem.when(error.is_some()), "port", seen, advice);
         }
         for file in &self.certificates {
-            match quorate_tls::expiry_in("--certificates", file) {
+            match quorate_tls::file_expiry("--certificates", file) {
                 Ok(ends) => findings.certificate(&file.display().to_string(), ends),
                 Err(error) => {
                     findings.add(Problem, "certificate", error.to_string(), "name certificates in PEM")

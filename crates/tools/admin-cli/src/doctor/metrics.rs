@@ -53,7 +53,7 @@ impl Metrics {
         let (certificate_ends, response) = if uri.scheme_str() == Some("https") {
             let stream = tls.secure(authority.host().trim_matches(['[', ']']), stream).await?;
             (
-                stream.get_ref().1.peer_certificates().and_then(quorate_tls::expiry_of),
+                stream.get_ref().1.peer_certificates().and_then(quorate_tls::chain_expiry),
                 send(stream, request).await,
             )
         } else {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_interop::{Ca, Cluster, Member, WAIT_MAX, wait_until};
-use quorate_tls::{Connector, Port, Settings};
+use quorate_tls::{TlsConnector, PortKind, TlsSettings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{binary, quorate, scratch};
@@ -48,14 +48,14 @@ pub fn get(addr: &str, path: &str, ca: &Path, shown: Option<&(PathBuf, PathBuf)>
 
 /// A request over TLS, sent as it is: the answer, or why there is none.
 fn ask(addr: &str, request: &str, ca: &Path, shown: Option<&(PathBuf, PathBuf)>) -> Result<String, String> {
-    let settings = Settings {
+    let settings = TlsSettings {
         cert_file: shown.map(|(cert, _)| cert.clone()),
         key_file: shown.map(|(_, key)| key.clone()),
         trusted_ca_file: Some(ca.to_owned()),
-        ..Settings::default()
+        ..TlsSettings::default()
     };
-    let identity = settings.identity(Port::Client, None, &[]).expect("an identity");
-    let tls = Connector::new(Port::Client, &settings, identity.as_ref(), &[b"http/1.1"]).expect("usable");
+    let identity = settings.identity(PortKind::Client, None, &[]).expect("an identity");
+    let tls = TlsConnector::new(PortKind::Client, &settings, identity.as_ref(), &[b"http/1.1"]).expect("usable");
     let addr: SocketAddr = addr.parse().expect("an address");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {

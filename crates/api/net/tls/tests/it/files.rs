@@ -1,106 +1,106 @@
-//! Files and settings that can't work are refused by name.
+//! Tests that invalid files and settings are rejected with an error that names them.
 
-use quorate_tls::{Version, Versions};
+use quorate_tls::{TlsVersion, TlsVersionRange};
 
 use super::*;
 
 #[test]
-fn files_that_cannot_be_used_are_named_with_their_setting() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let ca = Ca::new(folder.path(), "ca");
-    let (good, other) = (ca.plain("good"), ca.plain("other"));
-    let missing = folder.path().join("missing.pem");
-    let garbage = folder.path().join("garbage.pem");
+fn unusable_files_are_reported_with_their_setting() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let ca = TestCa::new(dir.path(), "ca");
+    let (good, other) = (ca.sign_default("good"), ca.sign_default("other"));
+    let missing = dir.path().join("missing.pem");
+    let garbage = dir.path().join("garbage.pem");
     std::fs::write(&garbage, b"not PEM at all").expect("written");
-    let broken = folder.path().join("broken.pem");
+    let broken = dir.path().join("broken.pem");
     std::fs::write(&broken, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
         .expect("written");
     let text = |path: &Path| path.display().to_string();
     for (settings, expected) in [
         (
-            serving(&(missing.clone(), good.1.clone())),
+            server_settings(&(missing.clone(), good.1.clone())),
             format!("peer-cert-file: cannot read {}: No such file", text(&missing)),
         ),
         (
-            serving(&(good.0.clone(), missing.clone())),
+            server_settings(&(good.0.clone(), missing.clone())),
             format!("peer-key-file: cannot read {}: No such file", text(&missing)),
         ),
         (
-            serving(&(garbage.clone(), good.1.clone())),
-            format!("peer-cert-file: {} holds no certificate", text(&garbage)),
+            server_settings(&(garbage.clone(), good.1.clone())),
+            format!("peer-cert-file: {} contains no certificate", text(&garbage)),
         ),
         (
-            serving(&(good.0.clone(), good.0.clone())),
-            format!("peer-key-file: {} holds no private key", text(&good.0)),
+            server_settings(&(good.0.clone(), good.0.clone())),
+            format!("peer-key-file: {} contains no usable private key", text(&good.0)),
         ),
-        (serving(&(broken.clone(), good.1.clone())), format!("peer-cert-file: {}: no usable", text(&broken))),
+        (server_settings(&(broken.clone(), good.1.clone())), format!("peer-cert-file: {}: no usable", text(&broken))),
         (
-            serving(&(good.0.clone(), other.1.clone())),
-            format!("{}: this key does not belong to the certificate in {}", text(&other.1), text(&good.0)),
+            server_settings(&(good.0.clone(), other.1.clone())),
+            format!("{}: this key does not match the certificate in {}", text(&other.1), text(&good.0)),
         ),
         (
-            Settings { trusted_ca_file: Some(missing.clone()), ..serving(&good) },
+            TlsSettings { trusted_ca_file: Some(missing.clone()), ..server_settings(&good) },
             format!("peer-trusted-ca-file: cannot read {}", text(&missing)),
         ),
         (
-            Settings { trusted_ca_file: Some(broken.clone()), ..serving(&good) },
+            TlsSettings { trusted_ca_file: Some(broken.clone()), ..server_settings(&good) },
             format!("peer-trusted-ca-file: {}: no usable CA", text(&broken)),
         ),
     ] {
-        let error = settings.check(Port::Peer).expect_err(&expected).to_string();
-        assert!(error.starts_with(&expected), "{error}\nis not\n{expected}");
+        let error = settings.check(PortKind::Peer).expect_err(&expected).to_string();
+        assert!(error.starts_with(&expected), "{error}\ndoes not start with\n{expected}");
     }
-    serving(&good).check(Port::Peer).expect("the good pair is fine");
+    server_settings(&good).check(PortKind::Peer).expect("a matching pair is accepted");
 }
 
 #[test]
-fn settings_that_contradict_or_miss_each_other_are_refused() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let ca = Ca::new(folder.path(), "ca");
-    let good = ca.plain("good");
+fn conflicting_or_incomplete_settings_are_rejected() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let ca = TestCa::new(dir.path(), "ca");
+    let good = ca.sign_default("good");
     let names = vec!["a".to_owned()];
     for (settings, expected) in [
-        (Settings { key_file: None, ..serving(&good) }, "cert-file is given without key-file"),
-        (Settings { cert_file: None, ..serving(&good) }, "key-file is given without cert-file"),
+        (TlsSettings { key_file: None, ..server_settings(&good) }, "cert-file is set without key-file"),
+        (TlsSettings { cert_file: None, ..server_settings(&good) }, "key-file is set without cert-file"),
         (
-            Settings { client_cert_file: Some(good.0.clone()), ..serving(&good) },
-            "client-cert-file is given without client-key-file",
+            TlsSettings { client_cert_file: Some(good.0.clone()), ..server_settings(&good) },
+            "client-cert-file is set without client-key-file",
         ),
-        (Settings { client_cert_auth: true, ..serving(&good) }, "client-cert-auth needs trusted-ca-file"),
+        (TlsSettings { client_cert_auth: true, ..server_settings(&good) }, "client-cert-auth requires trusted-ca-file"),
         (
-            Settings { allowed_hostnames: names.clone(), ..serving(&good) },
-            "client-cert-allowed-hostname needs trusted-ca-file",
+            TlsSettings { allowed_hostnames: names.clone(), ..server_settings(&good) },
+            "client-cert-allowed-hostname requires trusted-ca-file",
         ),
         (
-            Settings {
+            TlsSettings {
                 allowed_hostnames: names.clone(),
                 allowed_common_names: names,
                 trusted_ca_file: Some(ca.file.clone()),
-                ..serving(&good)
+                ..server_settings(&good)
             },
-            "client-cert-allowed-cn and client-cert-allowed-hostname exclude each other",
+            "client-cert-allowed-cn and client-cert-allowed-hostname are mutually exclusive",
         ),
         (
-            Settings {
-                versions: Versions { min: Version::Tls13, max: Version::Tls12 },
-                ..Settings::default()
+            TlsSettings {
+                versions: TlsVersionRange { min: TlsVersion::Tls13, max: TlsVersion::Tls12 },
+                ..TlsSettings::default()
             },
-            "tls-min-version TLS1.3 is above tls-max-version TLS1.2",
+            "tls-min-version TLS1.3 is greater than tls-max-version TLS1.2",
         ),
-        (Settings { self_signed_years: 0, ..Settings::default() }, "self-signed-cert-validity: must be"),
+        (TlsSettings { self_signed_years: 0, ..TlsSettings::default() }, "self-signed-cert-validity: must be"),
     ] {
-        let error = settings.check(Port::Client).expect_err(expected).to_string();
+        let error = settings.check(PortKind::Client).expect_err(expected).to_string();
         assert!(error.starts_with(expected), "{error}");
     }
-    assert!(Version::parse("tls-min-version", "TLS1.1").is_err());
-    assert_eq!(Version::parse("tls-min-version", "TLS1.2"), Ok(Version::Tls12));
+    assert!(TlsVersion::parse("tls-min-version", "TLS1.1").is_err());
+    assert_eq!(TlsVersion::parse("tls-min-version", "TLS1.2"), Ok(TlsVersion::Tls12));
 }
 
 #[test]
-fn dialling_without_a_ca_is_refused_unless_certificates_are_made_at_start() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let good = Ca::new(folder.path(), "ca").plain("good");
-    let error = connector(&serving(&good)).expect_err("refused").to_string();
-    assert!(error.starts_with("dialling an https:// URL needs peer-trusted-ca-file"), "{error}");
-    assert!(connector(&Settings { auto: true, ..Settings::default() }).is_ok());
+fn connector_requires_a_ca_unless_auto_tls_is_enabled() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let good = TestCa::new(dir.path(), "ca").sign_default("good");
+    let error = connector(&server_settings(&good)).expect_err("refused").to_string();
+    assert!(error.starts_with("connecting to an https:// URL requires peer-trusted-ca-file"), "{error}");
+    assert!(connector(&TlsSettings { auto_tls: true, ..TlsSettings::default() }).is_ok());
 }

@@ -1,4 +1,4 @@
-//! TLS from outside: certificates in files, two ends of a pipe.
+//! Integration tests of the TLS crate. They use certificate files and an in-memory pipe.
 
 mod files;
 mod handshake;
@@ -8,48 +8,49 @@ mod revoked;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_tls::{Acceptor, Connector, HandshakeError, Identity, Port, Settings, TlsError};
+use quorate_tls::{TlsAcceptor, TlsConnector, HandshakeError, TlsIdentity, PortKind, TlsSettings, TlsError};
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A CA that signs certificates into a folder.
-struct Ca {
+/// A test CA that writes the certificates it signs to a directory.
+struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     file: PathBuf,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
-impl Ca {
-    fn new(folder: &Path, name: &str) -> Self {
+impl TestCa {
+    fn new(dir: &Path, name: &str) -> Self {
         let mut params = CertificateParams::new(Vec::new()).expect("parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().expect("a key");
-        let file = folder.join(format!("{name}.pem"));
+        let key = KeyPair::generate().expect("a key can be generated");
+        let file = dir.join(format!("{name}.pem"));
         std::fs::write(&file, params.self_signed(&key).expect("signed").pem()).expect("written");
-        Self { issuer: Issuer::new(params, key), file, folder: folder.to_owned() }
+        Self { issuer: Issuer::new(params, key), file, dir: dir.to_owned() }
     }
 
-    /// Signs a certificate for localhost and 127.0.0.1, changed by `change`, into `<name>.pem` and `<name>-key.pem`.
-    fn sign(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> (PathBuf, PathBuf) {
+    /// Signs a certificate for localhost and 127.0.0.1, after applying `customize` to its parameters. Writes
+    /// it to `<name>.pem` and its key to `<name>-key.pem`.
+    fn sign(&self, name: &str, customize: impl FnOnce(&mut CertificateParams)) -> (PathBuf, PathBuf) {
         let hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
         let mut params = CertificateParams::new(hosts).expect("parameters");
         params.distinguished_name.push(DnType::CommonName, name);
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        change(&mut params);
-        let key = KeyPair::generate().expect("a key");
+        customize(&mut params);
+        let key = KeyPair::generate().expect("a key can be generated");
         let cert = params.signed_by(&key, &self.issuer).expect("signed");
         let (cert_file, key_file) =
-            (self.folder.join(format!("{name}.pem")), self.folder.join(format!("{name}-key.pem")));
+            (self.dir.join(format!("{name}.pem")), self.dir.join(format!("{name}-key.pem")));
         std::fs::write(&key_file, key.serialize_pem()).expect("written");
         std::fs::write(&cert_file, cert.pem()).expect("written");
         (cert_file, key_file)
     }
 
-    fn plain(&self, name: &str) -> (PathBuf, PathBuf) {
+    fn sign_default(&self, name: &str) -> (PathBuf, PathBuf) {
         self.sign(name, |_| {})
     }
 }
@@ -59,67 +60,67 @@ fn expired(params: &mut CertificateParams) {
     params.not_after = rcgen::date_time_ymd(2002, 1, 1);
 }
 
-/// Settings that serve a certificate.
-fn serving((cert, key): &(PathBuf, PathBuf)) -> Settings {
-    Settings { cert_file: Some(cert.clone()), key_file: Some(key.clone()), ..Settings::default() }
+/// Returns server settings that present the given certificate.
+fn server_settings((cert, key): &(PathBuf, PathBuf)) -> TlsSettings {
+    TlsSettings { cert_file: Some(cert.clone()), key_file: Some(key.clone()), ..TlsSettings::default() }
 }
 
-/// Settings that trust a CA and show a certificate, if any.
-fn dialling(ca: &Ca, shown: Option<&(PathBuf, PathBuf)>) -> Settings {
-    Settings {
-        cert_file: shown.map(|(cert, _)| cert.clone()),
-        key_file: shown.map(|(_, key)| key.clone()),
+/// Returns client settings that trust `ca` and present the given certificate, if any.
+fn client_settings(ca: &TestCa, certificate: Option<&(PathBuf, PathBuf)>) -> TlsSettings {
+    TlsSettings {
+        cert_file: certificate.map(|(cert, _)| cert.clone()),
+        key_file: certificate.map(|(_, key)| key.clone()),
         trusted_ca_file: Some(ca.file.clone()),
-        ..Settings::default()
+        ..TlsSettings::default()
     }
 }
 
-fn identity(settings: &Settings) -> Option<Identity> {
-    settings.identity(Port::Peer, None, &[]).expect("an identity")
+fn identity(settings: &TlsSettings) -> Option<TlsIdentity> {
+    settings.identity(PortKind::Peer, None, &[]).expect("the identity can be loaded")
 }
 
-fn acceptor(settings: &Settings) -> Result<Acceptor, TlsError> {
-    settings.check(Port::Peer)?;
-    Acceptor::new(Port::Peer, settings, &identity(settings).expect("a certificate"), &[])
+fn acceptor(settings: &TlsSettings) -> Result<TlsAcceptor, TlsError> {
+    settings.check(PortKind::Peer)?;
+    TlsAcceptor::new(PortKind::Peer, settings, &identity(settings).expect("a certificate is configured"), &[])
 }
 
-fn connector(settings: &Settings) -> Result<Connector, TlsError> {
-    Connector::new(Port::Peer, settings, identity(settings).as_ref(), &[])
+fn connector(settings: &TlsSettings) -> Result<TlsConnector, TlsError> {
+    TlsConnector::new(PortKind::Peer, settings, identity(settings).as_ref(), &[])
 }
 
-/// What each side says of a connection: nothing, or why it failed.
+/// The result of a connection attempt on each side.
 #[derive(Debug)]
-struct Outcome {
+struct ConnectionResult {
     server: Result<(), String>,
     client: Result<(), String>,
 }
 
-impl Outcome {
+impl ConnectionResult {
     #[track_caller]
-    fn fine(self) {
+    fn assert_ok(self) {
         assert!(self.server.is_ok() && self.client.is_ok(), "{self:?}");
     }
 
     #[track_caller]
-    fn refused(self, by_server: &str, by_client: &str) {
+    fn assert_rejected(self, server_message: &str, client_message: &str) {
         let (server, client) = (self.server.expect_err("server"), self.client.expect_err("client"));
-        assert!(server.contains(by_server), "the server says: {server}");
-        assert!(client.contains(by_client), "the client says: {client}");
+        assert!(server.contains(server_message), "server error: {server}");
+        assert!(client.contains(client_message), "client error: {client}");
     }
 }
 
-/// Connects both to each other; a byte goes both ways.
-async fn meet(acceptor: &Acceptor, connector: &Connector) -> Outcome {
-    let (ours, theirs) = tokio::io::duplex(64 * 1024);
+/// Connects `connector` to `acceptor` and echoes one byte.
+async fn connect_pair(acceptor: &TlsAcceptor, connector: &TlsConnector) -> ConnectionResult {
+    let (client_pipe, server_pipe) = tokio::io::duplex(64 * 1024);
     let text = |error: HandshakeError| error.to_string();
     let server = async {
-        let mut stream = acceptor.accept(theirs, PATIENCE).await.map_err(text)?;
+        let mut stream = acceptor.accept(server_pipe, TIMEOUT).await.map_err(text)?;
         let byte = stream.read_u8().await.map_err(|error| error.to_string())?;
         stream.write_u8(byte).await.map_err(|error| error.to_string())?;
         stream.flush().await.map_err(|error| error.to_string())
     };
     let client = async {
-        let mut stream = connector.connect("127.0.0.1", ours, PATIENCE).await.map_err(text)?;
+        let mut stream = connector.connect("127.0.0.1", client_pipe, TIMEOUT).await.map_err(text)?;
         let explain = |error: std::io::Error| connector.explain(&error).unwrap_or_else(|| error.to_string());
         stream.write_u8(7).await.map_err(explain)?;
         stream.flush().await.map_err(explain)?;
@@ -128,5 +129,5 @@ async fn meet(acceptor: &Acceptor, connector: &Connector) -> Outcome {
         Ok(())
     };
     let (server, client) = tokio::join!(server, client);
-    Outcome { server, client }
+    ConnectionResult { server, client }
 }

@@ -1,14 +1,14 @@
-//! Lists of revoked certificates, and cipher suites by name.
+//! Tests of certificate revocation lists and of cipher suite selection.
 
-use quorate_tls::{Settings, Version, Versions};
+use quorate_tls::{TlsSettings, TlsVersion, TlsVersionRange};
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber, date_time_ymd};
 
 use super::*;
 
 const REVOKED: u64 = 77;
 
-/// A list of `ca` with these serial numbers.
-fn list(ca: &Ca, serials: &[u64]) -> rcgen::CertificateRevocationList {
+/// Returns a revocation list, signed by `ca`, that revokes these serial numbers.
+fn revocation_list(ca: &TestCa, serials: &[u64]) -> rcgen::CertificateRevocationList {
     let revoked = |serial: &u64| RevokedCertParams {
         serial_number: SerialNumber::from(*serial),
         revocation_time: date_time_ymd(2020, 1, 1),
@@ -26,113 +26,113 @@ fn list(ca: &Ca, serials: &[u64]) -> rcgen::CertificateRevocationList {
     params.signed_by(&ca.issuer).expect("signed")
 }
 
-fn with_serial(ca: &Ca, name: &str, serial: u64) -> (PathBuf, PathBuf) {
+fn with_serial(ca: &TestCa, name: &str, serial: u64) -> (PathBuf, PathBuf) {
     ca.sign(name, |params| params.serial_number = Some(SerialNumber::from(serial)))
 }
 
 #[tokio::test]
-async fn revoked_certificates_are_refused_on_both_sides_and_others_are_not() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let ca = Ca::new(folder.path(), "ca");
+async fn only_revoked_certificates_are_rejected_on_both_sides() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let ca = TestCa::new(dir.path(), "ca");
     let (revoked, good) = (with_serial(&ca, "revoked", REVOKED), with_serial(&ca, "good", REVOKED + 1));
-    let (pem, der) = (folder.path().join("crl.pem"), folder.path().join("crl.der"));
-    std::fs::write(&pem, list(&ca, &[REVOKED, 5]).pem().expect("PEM")).expect("written");
-    std::fs::write(&der, list(&ca, &[REVOKED]).der()).expect("written");
+    let (pem, der) = (dir.path().join("crl.pem"), dir.path().join("crl.der"));
+    std::fs::write(&pem, revocation_list(&ca, &[REVOKED, 5]).pem().expect("PEM")).expect("written");
+    std::fs::write(&der, revocation_list(&ca, &[REVOKED]).der()).expect("written");
     for crl in [&pem, &der] {
-        let settings = Settings {
+        let settings = TlsSettings {
             trusted_ca_file: Some(ca.file.clone()),
             crl_file: Some(crl.clone()),
-            ..serving(&good)
+            ..server_settings(&good)
         };
-        let demanding = acceptor(&settings).expect("usable");
-        let bad = connector(&dialling(&ca, Some(&revoked))).expect("usable");
-        meet(&demanding, &bad).await.refused("it has been revoked", &revoked.0.display().to_string());
-        let fine = connector(&dialling(&ca, Some(&good))).expect("usable");
-        meet(&demanding, &fine).await.fine();
-        // The same list where the other side is dialled.
-        let settings = Settings { crl_file: Some(crl.clone()), ..dialling(&ca, Some(&good)) };
-        let checking = connector(&settings).expect("usable");
-        let serves_revoked = acceptor(&serving(&revoked)).expect("usable");
-        meet(&serves_revoked, &checking).await.refused("refuses our certificate", "it has been revoked");
-        meet(&acceptor(&serving(&good)).expect("usable"), &checking).await.fine();
+        let verifying_acceptor = acceptor(&settings).expect("the settings are valid");
+        let bad = connector(&client_settings(&ca, Some(&revoked))).expect("the settings are valid");
+        connect_pair(&verifying_acceptor, &bad).await.assert_rejected("it has been revoked", &revoked.0.display().to_string());
+        let valid = connector(&client_settings(&ca, Some(&good))).expect("the settings are valid");
+        connect_pair(&verifying_acceptor, &valid).await.assert_ok();
+        // The same list applies to servers on outgoing connections.
+        let settings = TlsSettings { crl_file: Some(crl.clone()), ..client_settings(&ca, Some(&good)) };
+        let verifying_connector = connector(&settings).expect("the settings are valid");
+        let serves_revoked = acceptor(&server_settings(&revoked)).expect("the settings are valid");
+        connect_pair(&serves_revoked, &verifying_connector).await.assert_rejected("rejected our certificate", "it has been revoked");
+        connect_pair(&acceptor(&server_settings(&good)).expect("the settings are valid"), &verifying_connector).await.assert_ok();
     }
 }
 
 #[tokio::test]
-async fn a_list_counts_for_its_own_ca_alone() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (ca, other) = (Ca::new(folder.path(), "ca"), Ca::new(folder.path(), "other"));
-    let crl = folder.path().join("crl.pem");
-    std::fs::write(&crl, list(&other, &[REVOKED]).pem().expect("PEM")).expect("written");
-    let shown = with_serial(&ca, "same-serial", REVOKED);
-    let settings = Settings {
+async fn revocation_list_applies_only_to_its_own_ca() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let (ca, other) = (TestCa::new(dir.path(), "ca"), TestCa::new(dir.path(), "other"));
+    let crl = dir.path().join("crl.pem");
+    std::fs::write(&crl, revocation_list(&other, &[REVOKED]).pem().expect("PEM")).expect("written");
+    let certificate = with_serial(&ca, "same-serial", REVOKED);
+    let settings = TlsSettings {
         trusted_ca_file: Some(ca.file.clone()),
         crl_file: Some(crl),
-        ..serving(&ca.plain("server"))
+        ..server_settings(&ca.sign_default("server"))
     };
-    let connector = connector(&dialling(&ca, Some(&shown))).expect("usable");
-    meet(&acceptor(&settings).expect("usable"), &connector).await.fine();
+    let connector = connector(&client_settings(&ca, Some(&certificate))).expect("the settings are valid");
+    connect_pair(&acceptor(&settings).expect("the settings are valid"), &connector).await.assert_ok();
 }
 
 #[test]
-fn lists_that_cannot_be_used_are_named() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let ca = Ca::new(folder.path(), "ca");
-    let server = ca.plain("server");
-    let crl = folder.path().join("crl.pem");
+fn unusable_revocation_lists_are_reported() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let ca = TestCa::new(dir.path(), "ca");
+    let server = ca.sign_default("server");
+    let crl = dir.path().join("crl.pem");
     let check = |text: &[u8], ca_file: Option<PathBuf>| {
         std::fs::write(&crl, text).expect("written");
-        let settings = Settings { trusted_ca_file: ca_file, crl_file: Some(crl.clone()), ..serving(&server) };
-        settings.check(Port::Peer).expect_err("refused").to_string()
+        let settings = TlsSettings { trusted_ca_file: ca_file, crl_file: Some(crl.clone()), ..server_settings(&server) };
+        settings.check(PortKind::Peer).expect_err("refused").to_string()
     };
     let trusted = Some(ca.file.clone());
     let name = format!("peer-crl-file: {}: ", crl.display());
     let certificate = std::fs::read(&server.0).expect("readable");
     let error = check(&certificate, trusted.clone());
-    assert_eq!(error, format!("{name}it holds no list of revoked certificates (BEGIN X509 CRL)"));
+    assert_eq!(error, format!("{name}it contains no certificate revocation list (BEGIN X509 CRL)"));
     let error = check(b"no list at all", trusted);
     assert!(error.starts_with(&name), "{error}");
     let error = check(&certificate, None);
-    assert!(error.starts_with("peer-crl-file needs peer-trusted-ca-file"), "{error}");
+    assert!(error.starts_with("peer-crl-file requires peer-trusted-ca-file"), "{error}");
 }
 
 #[tokio::test]
 async fn only_the_cipher_suites_that_are_named_are_offered() {
     const AES_128: &str = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
     const AES_256: &str = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384";
-    let folder = tempfile::tempdir().expect("a folder");
-    let ca = Ca::new(folder.path(), "ca");
-    let server = ca.plain("server");
-    let old_only = Versions { min: Version::Tls12, max: Version::Tls12 };
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let ca = TestCa::new(dir.path(), "ca");
+    let server = ca.sign_default("server");
+    let old_only = TlsVersionRange { min: TlsVersion::Tls12, max: TlsVersion::Tls12 };
     let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>();
-    let limited = |suites: &[&str]| Settings { cipher_suites: names(suites), ..serving(&server) };
-    let dials = |versions, suites: &[&str]| {
-        connector(&Settings { versions, cipher_suites: names(suites), ..dialling(&ca, None) })
-            .expect("usable")
+    let limited = |suites: &[&str]| TlsSettings { cipher_suites: names(suites), ..server_settings(&server) };
+    let connector_with = |versions, suites: &[&str]| {
+        connector(&TlsSettings { versions, cipher_suites: names(suites), ..client_settings(&ca, None) })
+            .expect("the settings are valid")
     };
-    let aes_256 = acceptor(&limited(&[AES_256])).expect("usable");
-    meet(&aes_256, &dials(old_only, &[AES_128, AES_256])).await.fine();
-    meet(&aes_256, &dials(old_only, &[AES_128])).await.refused("no TLS version or cipher", "");
-    // TLS 1.3 has suites of its own, which all stay unless some of them are named.
-    meet(&aes_256, &dials(Versions::default(), &[AES_128])).await.fine();
-    let one_of_each = acceptor(&limited(&[AES_256, "TLS_AES_128_GCM_SHA256"])).expect("usable");
-    let chacha = dials(Versions::default(), &[AES_128, "TLS_CHACHA20_POLY1305_SHA256"]);
-    meet(&one_of_each, &chacha).await.refused("", "");
+    let aes_256 = acceptor(&limited(&[AES_256])).expect("the settings are valid");
+    connect_pair(&aes_256, &connector_with(old_only, &[AES_128, AES_256])).await.assert_ok();
+    connect_pair(&aes_256, &connector_with(old_only, &[AES_128])).await.assert_rejected("no TLS version or cipher", "");
+    // TLS 1.3 has its own suites. All of them stay enabled unless the list names some.
+    connect_pair(&aes_256, &connector_with(TlsVersionRange::default(), &[AES_128])).await.assert_ok();
+    let one_of_each = acceptor(&limited(&[AES_256, "TLS_AES_128_GCM_SHA256"])).expect("the settings are valid");
+    let chacha = connector_with(TlsVersionRange::default(), &[AES_128, "TLS_CHACHA20_POLY1305_SHA256"]);
+    connect_pair(&one_of_each, &chacha).await.assert_rejected("", "");
 }
 
 #[test]
-fn cipher_suites_are_known_by_their_names() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Ca::new(folder.path(), "ca").plain("server");
+fn cipher_suite_names_are_validated() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let server = TestCa::new(dir.path(), "ca").sign_default("server");
     let check = |suites: &[&str], min| {
-        let versions = Versions { min, ..Versions::default() };
+        let versions = TlsVersionRange { min, ..TlsVersionRange::default() };
         let cipher_suites = suites.iter().map(|&name| name.to_owned()).collect();
-        Settings { cipher_suites, versions, ..serving(&server) }.check(Port::Client)
+        TlsSettings { cipher_suites, versions, ..server_settings(&server) }.check(PortKind::Client)
     };
-    let fine = ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"];
-    assert_eq!(check(&fine, Version::Tls12), Ok(()));
-    let unknown = check(&["TLS_RSA_WITH_AES_128_CBC_SHA"], Version::Tls12).expect_err("refused").to_string();
-    assert!(unknown.contains("\"TLS_RSA_WITH_AES_128_CBC_SHA\" is none that is known"), "{unknown}");
+    let valid = ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"];
+    assert_eq!(check(&valid, TlsVersion::Tls12), Ok(()));
+    let unknown = check(&["TLS_RSA_WITH_AES_128_CBC_SHA"], TlsVersion::Tls12).expect_err("refused").to_string();
+    assert!(unknown.contains("\"TLS_RSA_WITH_AES_128_CBC_SHA\" is not a supported cipher suite"), "{unknown}");
     assert!(unknown.contains("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"), "{unknown}");
-    assert_eq!(check(&fine, Version::Tls13), Err(TlsError::CiphersOfTls13));
+    assert_eq!(check(&valid, TlsVersion::Tls13), Err(TlsError::CipherSuitesWithTls13));
 }

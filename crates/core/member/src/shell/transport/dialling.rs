@@ -8,7 +8,7 @@ use quorate_replica::frame::{Frame, Hello, Priority};
 use quorate_replica::membership::Member;
 use quorate_replica::pipeline::LogInput;
 use quorate_replica::peering::{PeerToken, handshake};
-use quorate_tls::Stream;
+use quorate_tls::MaybeTlsStream;
 use tokio::sync::watch;
 
 use super::TransportState;
@@ -118,7 +118,7 @@ async fn dial_once(
     state: &TransportState,
     peer: &Member,
     priority: Priority,
-) -> Result<(Stream<Socket>, Duration), LinkError> {
+) -> Result<(MaybeTlsStream<Socket>, Duration), LinkError> {
     let tls = state.tls.as_deref();
     let mut stream = connect(&peer.peer_urls, tls).await?;
     let hello = Hello::new(state.identity, priority, peer.id);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use quorate_replica::frame::{FRAME_HEADER_BYTES, Frame, FrameError};
 use quorate_replica::peering::handshake::HandshakeRejection;
-use quorate_tls::{Connector, HandshakeError, Stream};
+use quorate_tls::{TlsConnector, HandshakeError, MaybeTlsStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
@@ -67,7 +67,7 @@ impl LinkError {
 }
 
 /// Opens a connection to the first of `urls` that accepts it, with TLS if that URL requires it.
-pub(super) async fn connect(urls: &[String], tls: Option<&Connector>) -> Result<Stream<Socket>, LinkError> {
+pub(super) async fn connect(urls: &[String], tls: Option<&TlsConnector>) -> Result<MaybeTlsStream<Socket>, LinkError> {
     let mut last_error = LinkError::Url("(none)".to_owned());
     for url in urls {
         match connect_to(url, tls).await {
@@ -78,12 +78,12 @@ pub(super) async fn connect(urls: &[String], tls: Option<&Connector>) -> Result<
     Err(last_error)
 }
 
-async fn connect_to(url: &str, tls: Option<&Connector>) -> Result<Stream<Socket>, LinkError> {
+async fn connect_to(url: &str, tls: Option<&TlsConnector>) -> Result<MaybeTlsStream<Socket>, LinkError> {
     let address = PeerAddress::parse(url).ok_or_else(|| LinkError::Url(url.to_owned()))?;
     let opened = tokio::time::timeout(CONNECT_TIMEOUT, open(&address)).await;
     let stream = opened.map_err(|_| LinkError::Timeout(CONNECT_TIMEOUT))??;
     if !urls::is_tls(url) {
-        return Ok(Stream::Plain(stream));
+        return Ok(MaybeTlsStream::Plain(stream));
     }
     let tls = tls.ok_or_else(|| LinkError::NoCa(url.to_owned()))?;
     Ok(tls.connect(address.host(), stream, HANDSHAKE_TIMEOUT).await?.into())
@@ -102,7 +102,7 @@ async fn open(address: &PeerAddress) -> std::io::Result<Socket> {
 
 /// Converts an I/O error into a readable message if it is the peer's rejection of this member's certificate,
 /// which may arrive with the first read.
-pub(super) fn explain_tls_error(tls: Option<&Connector>, error: LinkError) -> LinkError {
+pub(super) fn explain_tls_error(tls: Option<&TlsConnector>, error: LinkError) -> LinkError {
     let LinkError::Io(io) = &error else { return error };
     tls.and_then(|tls| tls.explain(io)).map_or(error, |text| LinkError::Tls(HandshakeError::Failed(text)))
 }
@@ -112,7 +112,7 @@ pub(super) fn explain_tls_error(tls: Option<&Connector>, error: LinkError) -> Li
 /// The frame may live for a long time, because log entries and watch events are slices of it. It is therefore
 /// copied into an allocation of its own size and never shares the larger read buffer.
 pub(super) async fn read_frame(
-    stream: &mut Stream<Socket>,
+    stream: &mut MaybeTlsStream<Socket>,
     buffer: &mut BytesMut,
 ) -> Result<Bytes, LinkError> {
     loop {
@@ -144,7 +144,7 @@ fn check_read(read: std::io::Result<usize>) -> Result<(), LinkError> {
 /// Reads from an unauthenticated peer until `buffer` holds `len` bytes. The buffer grows with the bytes that
 /// arrive, not with the length that the peer announces.
 async fn read_at_least(
-    stream: &mut Stream<Socket>,
+    stream: &mut MaybeTlsStream<Socket>,
     buffer: &mut BytesMut,
     len: usize,
 ) -> Result<(), LinkError> {
@@ -158,7 +158,7 @@ async fn read_at_least(
 
 /// Reads the first frame of a connection.
 pub(super) async fn read_first_frame(
-    stream: &mut Stream<Socket>,
+    stream: &mut MaybeTlsStream<Socket>,
     buffer: &mut BytesMut,
 ) -> Result<Bytes, LinkError> {
     read_at_least(stream, buffer, FRAME_HEADER_BYTES).await?;
@@ -172,7 +172,7 @@ pub(super) async fn read_first_frame(
     Ok(frame)
 }
 
-pub(super) async fn write(stream: &mut Stream<Socket>, bytes: &[u8]) -> Result<(), LinkError> {
+pub(super) async fn write(stream: &mut MaybeTlsStream<Socket>, bytes: &[u8]) -> Result<(), LinkError> {
     stream.write_all(bytes).await?;
     Ok(stream.flush().await?)
 }

@@ -8,7 +8,7 @@ use quorate_ids::MemberId;
 use quorate_replica::frame::{Frame, Hello, PROTOCOL_VERSION};
 use quorate_replica::pipeline::LogInput;
 use quorate_replica::peering::handshake::{self, HandshakeRejection};
-use quorate_tls::{Acceptor, AddressError, Stream};
+use quorate_tls::{TlsAcceptor, AddressError, MaybeTlsStream};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
 
@@ -71,11 +71,11 @@ fn log_connection_error(state: &TransportState, from: RemoteAddress, error: &Lin
 /// Performs the TLS handshake if the port requires it. If the caller's use of TLS does not match the port's,
 /// both sides are told why. Unix sockets cannot be peeked, so a mismatch there closes the connection without
 /// an explanation.
-async fn negotiate_tls(stream: Socket, tls: Option<&Acceptor>) -> Result<Stream<Socket>, LinkError> {
+async fn negotiate_tls(stream: Socket, tls: Option<&TlsAcceptor>) -> Result<MaybeTlsStream<Socket>, LinkError> {
     let Socket::Tcp(tcp) = &stream else {
         return match tls {
             Some(tls) => Ok(tls.accept(stream, HANDSHAKE_TIMEOUT).await?.into()),
-            None => Ok(Stream::Plain(stream)),
+            None => Ok(MaybeTlsStream::Plain(stream)),
         };
     };
     tcp.set_nodelay(true)?;
@@ -86,17 +86,17 @@ async fn negotiate_tls(stream: Socket, tls: Option<&Acceptor>) -> Result<Stream<
     }
     let reject = |reason: &str| Err(LinkError::Rejected(reason.to_owned()));
     match tls {
-        None if first[0] == quorate_tls::FIRST_BYTE => reject(
+        None if first[0] == quorate_tls::TLS_HANDSHAKE_BYTE => reject(
             "it uses TLS, but this member's peer port is plain text; use https:// with peer-cert-file on \
              this member, or http:// on the peer",
         ),
-        None => Ok(Stream::Plain(stream)),
-        Some(tls) if first[0] == quorate_tls::FIRST_BYTE => {
+        None => Ok(MaybeTlsStream::Plain(stream)),
+        Some(tls) if first[0] == quorate_tls::TLS_HANDSHAKE_BYTE => {
             Ok(tls.accept(stream, HANDSHAKE_TIMEOUT).await?.into())
         }
         Some(_) => {
             let reason = "this member's peer port has TLS; use a peer URL that starts with https://".to_owned();
-            let mut plain = Stream::Plain(stream);
+            let mut plain = MaybeTlsStream::Plain(stream);
             let _ = with_handshake_timeout(async {
                 // Read the request first, so that closing does not reset the connection before the response
                 // has arrived.
@@ -115,7 +115,7 @@ async fn negotiate_tls(stream: Socket, tls: Option<&Acceptor>) -> Result<Stream<
 
 /// An inbound connection from a member that has been authenticated.
 struct AuthenticatedConnection {
-    stream: Stream<Socket>,
+    stream: MaybeTlsStream<Socket>,
     /// The bytes that were read beyond the hello.
     buffer: BytesMut,
     hello: Hello,
@@ -125,7 +125,7 @@ async fn serve_connection(
     state: &TransportState,
     stream: Socket,
     from: RemoteAddress,
-    tls: Option<&Acceptor>,
+    tls: Option<&TlsAcceptor>,
     slots: &Semaphore,
 ) -> Result<(), LinkError> {
     let mut pending_slot = state.unauthenticated.acquire(from.ip());
@@ -163,7 +163,7 @@ async fn authenticate(
     state: &TransportState,
     stream: Socket,
     from: RemoteAddress,
-    tls: Option<&Acceptor>,
+    tls: Option<&TlsAcceptor>,
 ) -> Result<Option<AuthenticatedConnection>, LinkError> {
     let mut stream = negotiate_tls(stream, tls).await?;
     let mut buffer = BytesMut::new();
@@ -207,7 +207,7 @@ async fn authenticate(
 async fn verify_identity(
     state: &TransportState,
     member: MemberId,
-    stream: &mut Stream<Socket>,
+    stream: &mut MaybeTlsStream<Socket>,
     buffer: &mut BytesMut,
 ) -> Result<(), LinkError> {
     let Frame::Pass(pass) = Frame::decode(with_handshake_timeout(read_first_frame(stream, buffer)).await?)? else {
@@ -226,7 +226,7 @@ async fn verify_identity(
 async fn admit(
     state: &TransportState,
     hello: &Hello,
-    stream: &mut Stream<Socket>,
+    stream: &mut MaybeTlsStream<Socket>,
     buffer: &mut BytesMut,
 ) -> Result<(), LinkError> {
     let (member, incarnation) = (hello.member, hello.incarnation);
@@ -251,7 +251,7 @@ async fn admit(
 }
 
 /// Rejects a peer whose certificate is not valid for its address, and tells it why.
-async fn reject_address(mut stream: Stream<Socket>, error: &AddressError) -> LinkError {
+async fn reject_address(mut stream: MaybeTlsStream<Socket>, error: &AddressError) -> LinkError {
     let reason = format!(
         "{error}; give it a certificate for its source address, or start this member with \
          --peer-skip-client-san-verification"
@@ -299,7 +299,7 @@ fn check_still_admitted(state: &TransportState, hello: &Hello) -> Result<(), Han
 pub struct PeerListener {
     listener: Listener,
     pub address: ListenAddress,
-    tls: Option<Arc<Acceptor>>,
+    tls: Option<Arc<TlsAcceptor>>,
 }
 
 enum Listener {
@@ -308,7 +308,7 @@ enum Listener {
 }
 
 impl PeerListener {
-    fn new(address: &ListenAddress, tls: Option<Arc<Acceptor>>) -> std::io::Result<Self> {
+    fn new(address: &ListenAddress, tls: Option<Arc<TlsAcceptor>>) -> std::io::Result<Self> {
         let (listener, address) = match address {
             ListenAddress::Tcp(addr) => {
                 let listener = std::net::TcpListener::bind(addr)?;
@@ -378,7 +378,7 @@ impl AsyncListener {
 
 /// Binds the peer listeners, with the TLS listeners last. Port 0 selects any free port.
 pub fn bind(plain: &[ListenAddress], tls: &PeerTls) -> std::io::Result<Vec<PeerListener>> {
-    let open = |address: &ListenAddress, tls: Option<Arc<Acceptor>>| {
+    let open = |address: &ListenAddress, tls: Option<Arc<TlsAcceptor>>| {
         PeerListener::new(address, tls).map_err(|error| {
             std::io::Error::new(error.kind(), format!("cannot listen for peers on {address}: {error}"))
         })
@@ -409,6 +409,6 @@ mod tests {
             priority: Priority::Bulk,
             to: MemberId(3),
         };
-        assert_ne!(Frame::Hello(hello).encode()[0], quorate_tls::FIRST_BYTE);
+        assert_ne!(Frame::Hello(hello).encode()[0], quorate_tls::TLS_HANDSHAKE_BYTE);
     }
 }

@@ -35,7 +35,7 @@ use quorate_replica::membership::{Member, MemberList};
 use quorate_replica::opening::ReplicaStages;
 use quorate_replica::pipeline::LogInput;
 use quorate_replica::peering::{PeerTokens, PeerRegistry};
-use quorate_tls::Connector;
+use quorate_tls::TlsConnector;
 use tokio::runtime;
 use tokio::sync::{oneshot, watch};
 
@@ -70,7 +70,7 @@ struct TransportState {
     identity: MemberIdentity,
     registry: PeerRegistry,
     /// The connector for peers that use TLS.
-    tls: Option<Arc<Connector>>,
+    tls: Option<Arc<TlsConnector>>,
     /// The handler for HTTP/1 connections. Without it, they are rejected.
     http: Option<PeerHttp>,
     log: Arc<LogQueue>,

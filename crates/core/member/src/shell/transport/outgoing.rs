@@ -13,7 +13,7 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::{Buf, Bytes};
-use quorate_tls::Stream;
+use quorate_tls::MaybeTlsStream;
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 
@@ -96,16 +96,16 @@ impl FrameReceiver {
     }
 
     /// Writes frames until the connection breaks (`Some`) or the peer is removed (`None`).
-    pub(super) async fn pump(&mut self, stream: Stream<Socket>) -> Option<()> {
+    pub(super) async fn pump(&mut self, stream: MaybeTlsStream<Socket>) -> Option<()> {
         match stream {
-            Stream::Plain(stream) => {
+            MaybeTlsStream::Plain(stream) => {
                 let stream = Arc::new(stream);
                 locked(&self.state).stream = Some(stream.clone());
                 let result = self.pump_plain(&stream).await;
                 locked(&self.state).stream = None;
                 result
             }
-            Stream::Tls(_) => self.pump_tls(stream).await,
+            MaybeTlsStream::Tls(_) => self.pump_tls(stream).await,
         }
     }
 
@@ -127,7 +127,7 @@ impl FrameReceiver {
         }
     }
 
-    async fn pump_tls(&mut self, mut stream: Stream<Socket>) -> Option<()> {
+    async fn pump_tls(&mut self, mut stream: MaybeTlsStream<Socket>) -> Option<()> {
         let mut batch = Vec::with_capacity(FRAMES_PER_WRITE_MAX);
         let mut probe = [0u8; 1];
         loop {
@@ -222,7 +222,7 @@ mod tests {
         let peer_thread = std::thread::spawn(move || {
             runtime.block_on(async {
                 let stream = small_socket().connect(address).await.expect("the connection succeeds");
-                queued.pump(Stream::Plain(Socket::Tcp(stream))).await
+                queued.pump(MaybeTlsStream::Plain(Socket::Tcp(stream))).await
             })
         });
         let (mut receiver, _) = listener.accept().expect("the connection is accepted");

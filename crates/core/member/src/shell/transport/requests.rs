@@ -14,7 +14,7 @@ use quorate_replica::membership::{Member, MemberList};
 use quorate_replica::pipeline::LogInput;
 use quorate_replica::peering::PeerToken;
 use quorate_replica::peering::handshake::HandshakeRejection;
-use quorate_tls::{Connector, Stream};
+use quorate_tls::{TlsConnector, MaybeTlsStream};
 use tokio::sync::oneshot;
 
 use super::TransportState;
@@ -27,7 +27,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends a request to the member at `url` and returns its response. Requires a Tokio runtime with timers and
 /// I/O enabled.
-pub async fn send_request(url: &str, tls: Option<&Connector>, request: &JoinRequest) -> Result<JoinResponse, LinkError> {
+pub async fn send_request(url: &str, tls: Option<&TlsConnector>, request: &JoinRequest) -> Result<JoinResponse, LinkError> {
     match exchange(url, tls, Frame::JoinRequest(request.encode())).await? {
         Frame::JoinResponse(reply) => {
             JoinResponse::decode(&reply).map_err(|error| LinkError::Rejected(error.to_string()))
@@ -38,7 +38,7 @@ pub async fn send_request(url: &str, tls: Option<&Connector>, request: &JoinRequ
 }
 
 /// Sends one frame to `url` and reads one frame in response.
-async fn exchange(url: &str, tls: Option<&Connector>, frame: Frame) -> Result<Frame, LinkError> {
+async fn exchange(url: &str, tls: Option<&TlsConnector>, frame: Frame) -> Result<Frame, LinkError> {
     let round_trip = async {
         let mut stream = connect(&[url.to_owned()], tls).await?;
         write(&mut stream, &frame.encode()).await?;
@@ -51,7 +51,7 @@ async fn exchange(url: &str, tls: Option<&Connector>, frame: Frame) -> Result<Fr
 /// Serves a connection that starts with a request instead of a handshake.
 pub(super) async fn serve_request(
     state: &TransportState,
-    mut stream: Stream<Socket>,
+    mut stream: MaybeTlsStream<Socket>,
     request: &Bytes,
 ) -> Result<(), LinkError> {
     let reply = match JoinRequest::decode(request) {
@@ -134,7 +134,7 @@ pub(super) async fn request_member_list(state: &TransportState, peer: Member) {
 }
 
 /// Sends the member list to a joining member that has no cluster yet. It is not allowed to do anything else.
-pub(super) async fn send_member_list(state: &TransportState, mut stream: Stream<Socket>) -> Result<(), LinkError> {
+pub(super) async fn send_member_list(state: &TransportState, mut stream: MaybeTlsStream<Socket>) -> Result<(), LinkError> {
     let list = locked(&state.members).encode();
     let response = Frame::Members { cluster: state.identity.cluster, list };
     with_handshake_timeout(write(&mut stream, &response.encode())).await
@@ -142,7 +142,7 @@ pub(super) async fn send_member_list(state: &TransportState, mut stream: Stream<
 
 /// Requests the cluster ID and member list from the peer at `url`, which a joining member needs before it
 /// belongs to a cluster.
-pub async fn fetch_members(url: &str, tls: Option<&Connector>) -> Option<(ClusterId, MemberList)> {
+pub async fn fetch_members(url: &str, tls: Option<&TlsConnector>) -> Option<(ClusterId, MemberList)> {
     let anonymous = Hello::new(MemberIdentity::default(), Priority::Control, MemberId::ZERO);
     match exchange(url, tls, Frame::Hello(anonymous)).await.ok()? {
         Frame::Members { cluster, list } => Some((cluster, MemberList::decode(&list).ok()?)),

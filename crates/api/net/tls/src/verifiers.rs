@@ -1,5 +1,8 @@
-//! Verifiers around the library's: they take CAs' certificates that are trusted themselves ([`Exact`]), and a certificate that
-//! passed may have to carry one of some names; and the verifier of certificates made at start, which checks nobody.
+//! Certificate verifiers that wrap those of rustls.
+//!
+//! They add two things: a CA certificate is accepted as an end-entity certificate if that exact certificate
+//! is trusted ([`ExactTrust`]), and a valid certificate can be required to carry one of a list of names. The
+//! server verifier can also skip verification, for use with automatically generated certificates.
 
 use std::sync::Arc;
 
@@ -13,50 +16,52 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::exact::{Exact, Usage};
+use crate::exact_trust::{ExactTrust, CertificateUsage};
 use crate::{pem, provider};
 
-/// The names of which a certificate has to carry one.
+/// The allowed common names and host names. A certificate must match one entry of each list that is not
+/// empty.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Allowed {
+pub(crate) struct AllowedNames {
     pub common_names: Vec<String>,
     pub hostnames: Vec<ServerName<'static>>,
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("its certificate is valid, but {0}")]
-pub(crate) struct NotAllowed(String);
+pub(crate) struct NameNotAllowed(String);
 
-impl Allowed {
+impl AllowedNames {
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        let refuse = |why: String| {
-            Err(Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(NotAllowed(why))))))
+        let reject = |reason: String| {
+            Err(Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(NameNotAllowed(reason))))))
         };
         if !self.common_names.is_empty() {
             let names = pem::common_names(certificate);
             if !names.iter().any(|name| self.common_names.contains(name)) {
-                return refuse(format!("its common name {names:?} is not among those allowed"));
+                return reject(format!("its common name {names:?} is not in the allowed list"));
             }
         }
         if !self.hostnames.is_empty() {
             let parsed = ParsedCertificate::try_from(certificate)?;
-            let carries = |name| rustls::client::verify_server_name(&parsed, name).is_ok();
-            if !self.hostnames.iter().any(carries) {
-                return refuse("it is for none of the host names allowed".to_owned());
+            let matches_name = |name| rustls::client::verify_server_name(&parsed, name).is_ok();
+            if !self.hostnames.iter().any(matches_name) {
+                return reject("it matches none of the allowed host names".to_owned());
             }
         }
         Ok(())
     }
 }
 
+/// Verifies the certificates of connecting clients and peers.
 #[derive(Debug)]
-pub(crate) struct AllowedClients {
+pub(crate) struct ClientVerifier {
     pub inner: Arc<dyn ClientCertVerifier>,
-    pub exact: Exact,
-    pub allowed: Allowed,
+    pub exact: ExactTrust,
+    pub allowed: AllowedNames,
 }
 
-impl ClientCertVerifier for AllowedClients {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.inner.client_auth_mandatory()
     }
@@ -72,7 +77,7 @@ impl ClientCertVerifier for AllowedClients {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         if let Err(reason) = self.inner.verify_client_cert(end_entity, intermediates, now) {
-            self.exact.judge(end_entity, Usage::Client, now, reason)?;
+            self.exact.verify(end_entity, CertificateUsage::Client, now, reason)?;
         }
         self.allowed.check(end_entity)?;
         Ok(ClientCertVerified::assertion())
@@ -101,22 +106,23 @@ impl ClientCertVerifier for AllowedClients {
     }
 }
 
+/// Verifies the certificates of servers on outgoing connections.
 #[derive(Debug)]
-pub(crate) struct AllowedServers {
-    /// `None`: any server is taken that holds the key of the certificate that it shows.
+pub(crate) struct ServerVerifier {
+    /// The standard verifier. If `None`, any server that holds the key of its certificate is accepted.
     inner: Option<Arc<WebPkiServerVerifier>>,
-    exact: Exact,
-    allowed: Allowed,
+    exact: ExactTrust,
+    allowed: AllowedNames,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl AllowedServers {
-    pub fn new(inner: Option<Arc<WebPkiServerVerifier>>, exact: Exact, allowed: Allowed) -> Arc<Self> {
+impl ServerVerifier {
+    pub fn new(inner: Option<Arc<WebPkiServerVerifier>>, exact: ExactTrust, allowed: AllowedNames) -> Arc<Self> {
         Arc::new(Self { inner, exact, allowed, algorithms: provider().signature_verification_algorithms })
     }
 }
 
-impl ServerCertVerifier for AllowedServers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -129,7 +135,7 @@ impl ServerCertVerifier for AllowedServers {
         if let Err(reason) =
             inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
         {
-            self.exact.judge(end_entity, Usage::Server, now, reason)?;
+            self.exact.verify(end_entity, CertificateUsage::Server, now, reason)?;
             rustls::client::verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
         }
         self.allowed.check(end_entity)?;
