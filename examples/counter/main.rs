@@ -5,7 +5,7 @@ mod api;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
-use quorate::{Config, FacePort, Server};
+use quorate::{Config, ApiPort, Server};
 
 use crate::api::Counters;
 
@@ -25,7 +25,7 @@ async fn main() -> Result<(), Error> {
     let mut members = Vec::new();
     for (name, url) in peers {
         let config = Config::new(name)
-            .api_port(FacePort::new(API_PORT_SETTING, ANY, |handle, _| Counters(handle.clone())))
+            .api_port(ApiPort::new(API_PORT_SETTING, ANY, |handle, _| Counters(handle.clone())))
             .memory_only()
             .listen_client_urls(ANY)
             .listen_peer_urls([url])

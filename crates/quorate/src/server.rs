@@ -84,7 +84,7 @@ impl Server {
 
     /// Returns whenever this member came to lead. After the server was stopped it never does.
     pub async fn came_to_lead(&self) {
-        self.0.came_to_lead().await;
+        self.0.became_leader().await;
     }
 
     /// Where clients are listened for; the real ports where 0 was asked for.
@@ -103,7 +103,7 @@ impl Server {
     /// where 0 was asked for.
     #[must_use]
     pub fn face_addrs(&self, setting: &str) -> &[SocketAddr] {
-        self.0.face_addrs(setting)
+        self.0.api_addrs(setting)
     }
 
     /// Where a browser finds the console, if there is one: see [`Config::console`].
@@ -115,7 +115,7 @@ impl Server {
     /// Where the other members are listened for; the real ports where 0 was asked for.
     #[must_use]
     pub fn peer_places(&self) -> &[ListenAddress] {
-        self.0.peer_places()
+        self.0.peer_listen_addresses()
     }
 
     /// Where they are listened for over TCP.

@@ -15,11 +15,11 @@ use quorate_net::listener::{Api, ApiSet};
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
 use quorate_server::data_dir::refuse;
-use quorate_server::plan::{ConfigError, Plan};
+use quorate_server::validation::{ConfigError, ValidatedConfig};
 use quorate_server::ports::listen_config;
-use quorate_server::server::{Composition, Server, SharedApis, StartError};
+use quorate_server::server::{ServerParts, Server, SharedApis, StartError};
 use quorate_server::tls;
-use quorate_server::traces::Exporter;
+use quorate_server::traces::TraceExporter;
 use quorate_tls::TlsSettings as TlsSettings;
 
 use crate::{BalsaApi, BalsaConsole, ConsoleSink};
@@ -151,11 +151,11 @@ pub fn start(settings: &Settings, sink: Arc<dyn ConsoleSink>, shared: SharedApis
         quorate_member::StartError::Io { context: what, source }
     })?;
     let validated = settings.config(&token).check()?;
-    let client_tls = tls::client(&validated).map_err(ConfigError::from)?;
-    let peer_tls = tls::peers(&validated).map_err(ConfigError::from)?;
+    let client_tls = tls::client_acceptor(&validated).map_err(ConfigError::from)?;
+    let peer_tls = tls::peer_tls(&validated).map_err(ConfigError::from)?;
     let raft_https = settings.raft_tls.has_certificate();
     let console = Arc::new(BalsaConsole::new(sink, settings.raft_advertise.clone()));
-    let mut member = validated.member(peer_tls);
+    let mut member = validated.member_config(peer_tls);
     member.observer = Some(spawn_console_thread(Arc::clone(&console))?);
     // Show the operator a textbook Raft election, which begins with a full election timeout.
     member.early_first_election = false;
@@ -189,13 +189,13 @@ pub fn start(settings: &Settings, sink: Arc<dyn ConsoleSink>, shared: SharedApis
         local.replace(etcd);
         Ok(())
     });
-    let exporter = Exporter::of(&validated)?;
-    Server::compose(Composition { plan, member, listen, shows, exporter, shared })
+    let exporter = TraceExporter::from_config(&validated)?;
+    Server::compose(ServerParts { validated, member, listen, api_binder, exporter, shared })
 }
 
 /// Creates the balsa API for the client ports of an etcd v3 server. `prefix` is prepended to every key.
 #[must_use]
-pub fn api_with_prefix(handle: &MemberHandle, validated: &Plan, prefix: &str) -> Arc<dyn Api> {
+pub fn api_with_prefix(handle: &MemberHandle, validated: &ValidatedConfig, prefix: &str) -> Arc<dyn Api> {
     let config = crate::Config {
         prefix: prefix.to_owned(),
         request_bytes_max: validated.config.member.request_bytes_max,

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quorate_member::{MemberHandle, InitialState};
 use quorate_server::config::ServerConfig;
-use quorate_server::plan::ConfigError;
-use quorate_server::ports::FacePort;
+use quorate_server::validation::ConfigError;
+use quorate_server::ports::ApiPort;
 use quorate_server::server::{self, MemberStopped};
 use quorate_tls::TlsSettings as TlsSettings;
 
@@ -102,7 +102,7 @@ impl Settings {
 
     /// Returns the Colonies API port, for adding to a member that also serves other APIs.
     #[must_use]
-    pub fn port(&self) -> FacePort {
+    pub fn port(&self) -> ApiPort {
         let scheme = if self.tls.has_certificate() { "https" } else { "http" };
         let urls = [format!("{scheme}://{}:{}", self.api_host, self.api_port)];
         let config = crate::Config {
@@ -117,7 +117,7 @@ impl Settings {
             },
             ..crate::Config::default()
         };
-        FacePort::new(API_PORT_SETTING, urls, move |handle, bodies| {
+        ApiPort::new(API_PORT_SETTING, urls, move |handle, bodies| {
             Colonies::new(handle.clone(), crate::Config { bodies: bodies.clone(), ..config.clone() })
         })
         .tls(self.tls.clone())
@@ -144,7 +144,7 @@ pub fn server_config(settings: &Settings) -> ServerConfig {
         traces: settings.traces.clone(),
         client_tls: settings.etcd_tls.clone(),
         peer_tls: settings.etcd_tls.clone(),
-        face_ports: vec![settings.port()],
+        api_ports: vec![settings.port()],
         ..ServerConfig::new(&settings.name)
     };
     config.member.data_dir = Some(settings.data_dir.clone());

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use quorate_member::{ListenAddress, RunningMember};
 use quorate_net::listener::{ApiSet, ListenConfig, ListenPort};
 use quorate_server::console::ConsoleAddress;
-use quorate_server::plan::Plan;
-use quorate_server::server::{Shows, StartError};
+use quorate_server::validation::ValidatedConfig;
+use quorate_server::server::{ApiBinder, StartError};
 
 use crate::{WebConsole, AllowedHosts};
 
@@ -18,16 +18,16 @@ const RESERVED_CONNECTIONS: usize = 32;
 
 /// Binds the APIs of the other ports and then the console, which is a client of them.
 struct ConsoleApiBinder {
-    inner: Box<dyn Shows>,
+    inner: Box<dyn ApiBinder>,
     /// The APIs of the other ports.
     port_apis: Vec<ApiSet>,
     console_apis: ApiSet,
     hosts: AllowedHosts,
 }
 
-impl Shows for ConsoleApiBinder {
-    fn show(&self, member: &RunningMember) -> Result<(), StartError> {
-        self.inner.show(member)?;
+impl ApiBinder for ConsoleApiBinder {
+    fn bind(&self, member: &RunningMember) -> Result<(), StartError> {
+        self.inner.bind(member)?;
         let apis = self.port_apis.iter().flat_map(ApiSet::current).collect();
         self.console_apis.replace(vec![Arc::new(WebConsole::new(member.handle(), self.hosts.clone(), apis))]);
         Ok(())
@@ -36,7 +36,7 @@ impl Shows for ConsoleApiBinder {
 
 /// Appends the console's port to `listen` if the console is enabled, and returns a binder that also serves
 /// it.
-pub fn add_console_port(config: &Plan, listen: &mut ListenConfig, inner: Box<dyn Shows>) -> Box<dyn Shows> {
+pub fn add_console_port(config: &ValidatedConfig, listen: &mut ListenConfig, inner: Box<dyn ApiBinder>) -> Box<dyn ApiBinder> {
     let Some(ConsoleAddress { addr, host }) = config.console.clone() else { return inner };
     // Use the TLS settings of the first port that has any. The etcd client ports come first, and they may
     // require client certificates when other ports do not.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_net::listener::WebRules;
 use quorate_tls::TlsSettings as TlsSettings;
 
-use crate::ports::FacePort;
+use crate::ports::ApiPort;
 use crate::traces::TraceSettings;
 
 /// Limits and socket options for client connections.
@@ -39,7 +39,8 @@ impl Default for ConnectionLimits {
 /// The protocol-independent settings of a server. Each API crate derives them from its own settings.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
-    /// The settings that are passed to the member unchanged. Addresses, initial members and TLS are added after validation.
+    /// The settings that are passed to the member unchanged. Addresses, initial members and TLS are added
+    /// after validation.
     pub member: quorate_member::Config,
     pub listen_client_urls: Vec<String>,
     /// Ports for HTTP without gRPC. If there are any, `listen_client_urls` serve only gRPC.
@@ -53,21 +54,24 @@ pub struct ServerConfig {
     pub advertise_peer_urls: Option<Vec<String>>,
     /// The initial members, as comma-separated `name=peer-url` pairs. `None` means a cluster of one.
     pub initial_cluster: Option<String>,
-    /// One peer URL for each initial member, if their names are unknown. Takes precedence over `initial_cluster`.
-    pub founding_peer_urls: Vec<String>,
+    /// One peer URL for each initial member, if their names are unknown. Takes precedence over
+    /// `initial_cluster`.
+    pub initial_peer_urls: Vec<String>,
     pub clients: ConnectionLimits,
     pub client_tls: TlsSettings,
     pub peer_tls: TlsSettings,
     /// Where to export traces. `None` disables tracing.
     pub traces: Option<TraceSettings>,
     /// Additional ports, each with an API of its own.
-    pub face_ports: Vec<FacePort>,
-    /// The address of the web console: `HOST:PORT`, `PORT`, or `true` for the default. Empty or `false` disables the console.
+    pub api_ports: Vec<ApiPort>,
+    /// The address of the web console: `HOST:PORT`, `PORT`, or `true` for the default. Empty or `false`
+    /// disables the console.
     pub console: String,
 }
 
 impl ServerConfig {
-    /// Returns the defaults: a cluster of one with client port 2379 and peer port 2380 on localhost, and data in `<name>.etcd`.
+    /// Returns the defaults: a cluster of one with client port 2379 and peer port 2380 on localhost, and data
+    /// in `<name>.etcd`.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
         let mut member = quorate_member::Config::new(name);
@@ -81,19 +85,19 @@ impl ServerConfig {
             advertise_client_urls: None,
             advertise_peer_urls: None,
             initial_cluster: None,
-            founding_peer_urls: Vec::new(),
+            initial_peer_urls: Vec::new(),
             clients: ConnectionLimits::default(),
             client_tls: TlsSettings::default(),
             peer_tls: TlsSettings::default(),
             traces: None,
-            face_ports: Vec::new(),
+            api_ports: Vec::new(),
             console: String::new(),
         }
     }
 
-    /// The peer URLs that the other members are told.
+    /// Returns the peer URLs advertised to the other members.
     #[must_use]
-    pub fn own_peer_urls(&self) -> &[String] {
+    pub fn effective_peer_urls(&self) -> &[String] {
         self.advertise_peer_urls.as_ref().unwrap_or(&self.listen_peer_urls)
     }
 }

@@ -1,19 +1,20 @@
 //! The protocol-independent part of a server, on which the API crates build.
 //!
-//! An API crate translates its settings into a [`config::ServerConfig`], validates that into a [`plan::Plan`], describes its ports in a
-//! [`server::Composition`], and starts a [`server::Server`]. This crate also inspects data directories, exports traces, and has the
-//! helpers for reading flags and environment variables ([`settings`]).
+//! An API crate translates its settings into a [`config::ServerConfig`], validates that into a
+//! [`validation::Plan`], describes its ports in a [`server::ServerParts`], and starts a [`server::Server`].
+//! This crate also inspects data directories, exports traces, and has the helpers for reading flags and
+//! environment variables ([`settings`]).
 
 #![forbid(unsafe_code)]
 
 pub mod background;
-pub mod cluster;
+pub mod initial_cluster;
 pub mod config;
 pub mod console;
 pub mod data_dir;
-mod keeper;
+mod supervisor;
 pub mod marker;
-pub mod plan;
+pub mod validation;
 pub mod ports;
 pub mod server;
 pub mod settings;

@@ -1,50 +1,57 @@
-//! The file `protocol` of a data folder: which system's ways the member in it follows, and what its next start has to
-//! know beside its data. Text, one `key value` a line:
+//! The `protocol` file in a data directory. It records which system the member emulates, and what the next
+//! start needs besides the member's data. It is a text file with one `key value` pair per line:
 //!
 //! ```text
 //! protocol etcd2
 //! peers http://127.0.0.1:7001,http://127.0.0.1:7003
 //! ```
 //!
-//! `peers` are the URLs at which the other members were last known, to be asked about what happened in the meantime.
+//! `peers` lists the last known URLs of the other members. After a restart, the member contacts them to learn
+//! about changes that it missed.
 
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 /// The name of the file.
-pub const FILE: &str = "protocol";
+pub const MARKER_FILE: &str = "protocol";
 /// The protocol that `quorate etcd2` records in the file.
 pub const ETCD2_PROTOCOL: &str = "etcd2";
 
-/// What the file says.
+/// The contents of a data directory's `protocol` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Marker {
+pub struct ProtocolMarker {
     /// The protocol, for example [`ETCD2_PROTOCOL`].
     pub protocol: String,
-    /// Where the other members were last known.
+    /// The last known peer URLs of the other members.
     pub peers: Vec<String>,
 }
 
-/// A marker that can't be read or written.
+/// An error from reading or writing the `protocol` file.
 #[derive(Debug, thiserror::Error)]
 pub enum MarkerError {
+    /// The file cannot be read or written.
     #[error("{path}: {source}")]
     Io { path: PathBuf, source: io::Error },
-    #[error("{path} can't be understood; it says which system the folder is of")]
+    /// The file's contents are invalid.
+    #[error("cannot parse {path}, which records the subcommand that owns this data directory")]
     Malformed { path: PathBuf },
 }
 
-impl Marker {
-    /// A member that follows this system's ways.
+impl ProtocolMarker {
+    /// Returns a marker for `protocol` with no peers.
     #[must_use]
     pub fn new(protocol: impl Into<String>) -> Self {
         Self { protocol: protocol.into(), peers: Vec::new() }
     }
 
-    /// The marker of a data folder; `None` where there is none.
-    pub fn read(folder: &Path) -> Result<Option<Self>, MarkerError> {
-        let path = folder.join(FILE);
+    /// Reads the marker of a data directory. Returns `None` if there is none.
+    ///
+    /// # Errors
+    /// - [`MarkerError::Io`]: check the permissions of the file and the directory.
+    /// - [`MarkerError::Malformed`]: the file is corrupt and must be corrected by hand.
+    pub fn read(dir: &Path) -> Result<Option<Self>, MarkerError> {
+        let path = dir.join(MARKER_FILE);
         match std::fs::read_to_string(&path) {
             Ok(text) => Self::parse(&text).map(Some).ok_or(MarkerError::Malformed { path }),
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
@@ -54,10 +61,14 @@ impl Marker {
         }
     }
 
-    /// Writes the marker, durably and as a whole. Makes the folder where it lacks.
-    pub fn write(&self, folder: &Path) -> Result<(), MarkerError> {
+    /// Replaces the marker atomically and durably. Creates the directory if it does not exist.
+    ///
+    /// # Errors
+    /// Returns [`MarkerError::Io`] if the file cannot be written. Check permissions and free space; it is
+    /// safe to retry.
+    pub fn write(&self, dir: &Path) -> Result<(), MarkerError> {
         let text = format!("protocol {}\npeers {}\n", self.protocol, self.peers.join(","));
-        replace(folder, FILE, &text).map_err(|source| MarkerError::Io { path: folder.join(FILE), source })
+        replace(dir, MARKER_FILE, &text).map_err(|source| MarkerError::Io { path: dir.join(MARKER_FILE), source })
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -75,15 +86,16 @@ impl Marker {
     }
 }
 
-/// Writes a small file durably and as a whole, by way of `NAME.new`. Makes the folder where it lacks.
-pub fn replace(folder: &Path, name: &str, text: &str) -> io::Result<()> {
-    quorate_member::create_private_dir(folder)?;
-    let new = folder.join(format!("{name}.new"));
-    let mut file = File::create(&new)?;
+/// Replaces a small file atomically and durably, through the temporary file `NAME.new`. Creates the directory
+/// if it does not exist.
+pub fn replace(dir: &Path, name: &str, text: &str) -> io::Result<()> {
+    quorate_member::create_private_dir(dir)?;
+    let temp_path = dir.join(format!("{name}.new"));
+    let mut file = File::create(&temp_path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    std::fs::rename(&new, folder.join(name))?;
-    File::open(folder)?.sync_all()
+    std::fs::rename(&temp_path, dir.join(name))?;
+    File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]
@@ -91,23 +103,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_marker_comes_back_as_it_was_written() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let inner = folder.path().join("machines/machine1");
-        assert_eq!(Marker::read(&inner).expect("readable"), None);
+    fn marker_round_trips() {
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
+        let inner = dir.path().join("machines/machine1");
+        assert_eq!(ProtocolMarker::read(&inner).expect("readable"), None);
         for peers in [Vec::new(), vec!["http://a:1".to_owned(), "http://b:2".to_owned()]] {
-            let marker = Marker { peers, ..Marker::new("etcd2") };
+            let marker = ProtocolMarker { peers, ..ProtocolMarker::new("etcd2") };
             marker.write(&inner).expect("written");
-            assert_eq!(Marker::read(&inner).expect("readable"), Some(marker));
+            assert_eq!(ProtocolMarker::read(&inner).expect("readable"), Some(marker));
         }
     }
 
     #[test]
-    fn what_makes_no_sense_is_an_error() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn malformed_marker_is_an_error() {
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
         for text in ["", "etcd2\n", "protocol \n", "protocol etcd2\nmore\n"] {
-            std::fs::write(folder.path().join(FILE), text).expect("written");
-            assert!(matches!(Marker::read(folder.path()), Err(MarkerError::Malformed { .. })), "{text:?}");
+            std::fs::write(dir.path().join(MARKER_FILE), text).expect("written");
+            assert!(matches!(ProtocolMarker::read(dir.path()), Err(MarkerError::Malformed { .. })), "{text:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The ports of a server's clients, and what they show of its member.
 //!
-//! Invariant: all ports show one member at a time: when it moves to another cluster, [`Shows::show`](crate::server::Shows::show) gives all of them its new
-//! handle.
+//! Invariant: all ports show one member at a time: when it moves to another cluster,
+//! [`ApiBinder::bind`](crate::server::ApiBinder::bind) gives all of them its new handle.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -12,132 +12,137 @@ use quorate_member::{MemberHandle, ListenAddress};
 use quorate_net::listener::{BodyBudget, Api, ApiSet, ListenConfig, ListenPort};
 use quorate_tls::{TlsAcceptor, TlsError};
 
-use crate::plan::Plan;
-use crate::tls::{self, Places};
+use crate::validation::ValidatedConfig;
+use crate::tls::{self, ListenAddresses};
 
-/// An interval of zero asks for no signs of life at all.
+/// The interval used when keep-alive pings are disabled by a configured interval of zero.
 const KEEPALIVE_NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
-type MakeFace = dyn Fn(&MemberHandle, &BodyBudget) -> Arc<dyn Api> + Send + Sync;
+type ApiFactory = dyn Fn(&MemberHandle, &BodyBudget) -> Arc<dyn Api> + Send + Sync;
 
-/// Ports with a face of their own, besides those of etcd's clients: see `Config::face_port`.
+/// Ports with a face of their own, besides those of etcd's clients: see `Config::api_port`.
 #[derive(Clone)]
-pub struct FacePort {
+pub struct ApiPort {
     pub(crate) setting: &'static str,
     pub(crate) urls: Vec<String>,
-    /// `None`: that of the other client ports.
+    /// The port's own TLS settings. `None` uses those of the other client ports.
     pub(crate) tls: Option<tls::TlsSettings>,
-    face: Arc<MakeFace>,
+    make_api: Arc<ApiFactory>,
 }
 
-impl FacePort {
-    /// Listens at `urls`, with the TLS of the other client ports where they start with `https://`. `setting` names them in
-    /// errors. `face` makes what they show of a member: once at the start, and again where the member was joined to another
-    /// cluster. It gets the memory that all clients of the member share for requests that have not come whole.
+impl ApiPort {
+    /// Creates ports that listen at `urls`. URLs that start with `https://` use the TLS settings of the other
+    /// client ports. `setting` identifies the ports in error messages.
+    ///
+    /// `make_api` builds the API for a member. It is called once at startup, and again if the member is
+    /// merged into another cluster. It receives the memory budget for partially received requests, which all
+    /// clients of the member share.
     pub fn new<F: Api>(
         setting: &'static str,
         urls: impl IntoIterator<Item = impl Into<String>>,
-        face: impl Fn(&MemberHandle, &BodyBudget) -> F + Send + Sync + 'static,
+        make_api: impl Fn(&MemberHandle, &BodyBudget) -> F + Send + Sync + 'static,
     ) -> Self {
         let urls = urls.into_iter().map(Into::into).collect();
         Self {
             setting,
             urls,
             tls: None,
-            face: Arc::new(move |handle, bodies| Arc::new(face(handle, bodies))),
+            make_api: Arc::new(move |handle, bodies| Arc::new(make_api(handle, bodies))),
         }
     }
 
-    /// TLS of its own, in place of that of the other client ports.
+    /// Gives these ports their own TLS settings instead of those of the other client ports.
     #[must_use]
     pub fn tls(self, settings: tls::TlsSettings) -> Self {
         Self { tls: Some(settings), ..self }
     }
 }
 
-impl fmt::Debug for FacePort {
+impl fmt::Debug for ApiPort {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("FacePort").field("setting", &self.setting).field("urls", &self.urls).finish()
+        out.debug_struct("ApiPort").field("setting", &self.setting).field("urls", &self.urls).finish()
     }
 }
 
-/// The additional ports of a server, one group for each [`FacePort`].
+/// The additional ports of a server, one group for each [`ApiPort`].
 pub struct AdditionalPorts {
-    groups: Vec<(FacePort, ApiSet)>,
+    groups: Vec<(ApiPort, ApiSet)>,
     bodies: BodyBudget,
 }
 
 impl AdditionalPorts {
     /// Appends the ports to `config`. Those without TLS settings of their own use `tls`.
     pub fn add(
-        plan: &Plan,
+        validated: &ValidatedConfig,
         tls: Option<&Arc<TlsAcceptor>>,
         config: &mut ListenConfig,
     ) -> Result<Self, TlsError> {
         let mut groups = Vec::new();
-        for (port, places) in plan.config.face_ports.iter().zip(&plan.listen_faces) {
-            let own = port.tls.clone().filter(|_| tls::has_tls(places));
-            let own =
-                own.map(|settings| tls::acceptor(plan, &tls::Listen { places: places.clone(), settings }));
-            let faces = ApiSet::default();
-            config.ports.extend(ports(places, own.transpose()?.as_ref().or(tls), &faces));
-            groups.push((port.clone(), faces));
+        for (port, addresses) in validated.config.api_ports.iter().zip(&validated.listen_apis) {
+            let extra_apis = port.tls.clone().filter(|_| tls::has_tls(addresses));
+            let extra_apis =
+                extra_apis.map(|settings| tls::acceptor(validated, &tls::PortConfig { addresses: addresses.clone(), settings }));
+            let apis = ApiSet::default();
+            config.ports.extend(ports(addresses, extra_apis.transpose()?.as_ref().or(tls), &apis));
+            groups.push((port.clone(), apis));
         }
-        Ok(Self { groups, bodies: plan.bodies.clone() })
+        Ok(Self { groups, bodies: validated.bodies.clone() })
     }
 
     /// Makes all of the ports serve this member.
     pub fn serve(&self, handle: &MemberHandle) {
-        for (port, faces) in &self.groups {
-            faces.replace(vec![(port.face)(handle, &self.bodies)]);
+        for (port, apis) in &self.groups {
+            apis.replace(vec![(port.make_api)(handle, &self.bodies)]);
         }
     }
 }
 
-/// Where a server's clients are listened for.
-pub struct Addrs {
+/// The bound addresses of a server's client ports.
+pub struct BoundAddrs {
     pub clients: Vec<SocketAddr>,
     pub metrics: Vec<SocketAddr>,
-    /// By the names of their settings.
-    pub own: Vec<(&'static str, Vec<SocketAddr>)>,
+    /// The addresses of additional API ports, by the name of their setting.
+    pub api_ports: Vec<(&'static str, Vec<SocketAddr>)>,
 }
 
-impl Addrs {
-    /// `bound` lists the bound addresses in this order: client ports, HTTP ports, metrics ports, additional ports.
-    pub fn new(plan: &Plan, bound: &[ListenAddress]) -> Self {
+impl BoundAddrs {
+    /// `bound` lists the bound addresses in this order: client ports, HTTP ports, metrics ports, additional
+    /// ports.
+    pub fn new(validated: &ValidatedConfig, bound: &[ListenAddress]) -> Self {
         let mut rest = bound.iter();
         let mut next = |count: usize| rest.by_ref().take(count).filter_map(ListenAddress::addr).collect::<Vec<_>>();
-        let own = plan.config.face_ports.iter().zip(&plan.listen_faces);
+        let api_ports = validated.config.api_ports.iter().zip(&validated.listen_apis);
         Self {
-            clients: next(plan.listen_client.places.len() + plan.listen_http.len()),
-            metrics: next(plan.listen_metrics.len()),
-            own: own.map(|(port, places)| (port.setting, next(places.len()))).collect(),
+            clients: next(validated.listen_client.addresses.len() + validated.listen_http.len()),
+            metrics: next(validated.listen_metrics.len()),
+            api_ports: api_ports.map(|(port, addresses)| (port.setting, next(addresses.len()))).collect(),
         }
     }
 }
 
 /// Returns a listener port for each address.
 #[must_use]
-pub fn ports(places: &Places, tls: Option<&Arc<TlsAcceptor>>, faces: &ApiSet) -> Vec<ListenPort> {
-    let port = |(place, has_tls): &(ListenAddress, bool)| ListenPort {
+pub fn ports(addresses: &ListenAddresses, tls: Option<&Arc<TlsAcceptor>>, apis: &ApiSet) -> Vec<ListenPort> {
+    let port = |(address, has_tls): &(ListenAddress, bool)| ListenPort {
         tls: tls.filter(|_| *has_tls).cloned(),
-        ..ListenPort::plain(place.clone(), faces.clone())
+        ..ListenPort::plain(address.clone(), apis.clone())
     };
-    places.iter().map(port).collect()
+    addresses.iter().map(port).collect()
 }
 
-/// The ports of `listen-client-urls`, and the bounds of all.
-pub fn listen_config(plan: &Plan, tls: Option<&Arc<TlsAcceptor>>, faces: &ApiSet) -> ListenConfig {
-    let mut config = ListenConfig::with_ports(ports(&plan.listen_client.places, tls, faces));
-    config.local = faces.clone();
-    config.bodies = plan.bodies.clone();
-    config.reuse_port = plan.config.clients.reuse_port;
-    config.keepalive_interval = match plan.config.clients.keepalive_interval {
+/// Returns a listener configuration with the ports of `listen-client-urls` and the limits that apply to all
+/// ports.
+pub fn listen_config(validated: &ValidatedConfig, tls: Option<&Arc<TlsAcceptor>>, apis: &ApiSet) -> ListenConfig {
+    let mut config = ListenConfig::with_ports(ports(&validated.listen_client.addresses, tls, apis));
+    config.local = apis.clone();
+    config.bodies = validated.bodies.clone();
+    config.reuse_port = validated.config.clients.reuse_port;
+    config.keepalive_interval = match validated.config.clients.keepalive_interval {
         Duration::ZERO => KEEPALIVE_NEVER,
         interval => interval,
     };
-    config.keepalive_timeout = plan.config.clients.keepalive_timeout;
-    if let Some(streams) = plan.config.clients.streams_max {
+    config.keepalive_timeout = validated.config.clients.keepalive_timeout;
+    if let Some(streams) = validated.config.clients.streams_max {
         config.streams_max = streams;
     }
     config

@@ -1,11 +1,12 @@
 //! A running member with its client ports: the composition of the member and the faces.
 //!
-//! `quorate server`, `quorate balsa` and `quorate etcd2` are the same server, put together from different values: see
-//! [`Composition`].
+//! `quorate server`, `quorate balsa` and `quorate etcd2` are the same server, put together from different
+//! values: see [`ServerParts`].
 //!
-//! Invariants: nothing here ends the process, installs a logger or touches anything global; two servers in one process
-//! know nothing of each other; after [`Server::shutdown`], no thread, socket or file of the server is left. A member that
-//! is joined to another cluster goes on there behind the same ports (see the module `keeper`).
+//! Invariants: nothing here ends the process, installs a logger or touches anything global; two servers in
+//! one process know nothing of each other; after [`Server::shutdown`], no thread, socket or file of the
+//! server is left. A member that is joined to another cluster goes on there behind the same ports (see the
+//! module `supervisor`).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,63 +18,71 @@ use quorate_member::{MemberHandle, ShutdownDrain, ListenAddress, RunningMember, 
 use quorate_net::listener::{self, Api, ListenConfig, ListenError, LocalPort, RunningListener};
 
 use crate::data_dir::DataDirError;
-use crate::keeper::{Keeper, Serves};
+use crate::supervisor::{MemberSupervisor, ServingConfig};
 use crate::marker::MarkerError;
-use crate::plan::{ConfigError, Plan};
-use crate::ports::Addrs;
+use crate::validation::{ConfigError, ValidatedConfig};
+use crate::ports::BoundAddrs;
 use crate::tls;
-use crate::traces::Exporter;
+use crate::traces::TraceExporter;
 
-/// Between two looks for a leader, while there is none.
-const READY_RETRY: Duration = Duration::from_millis(50);
+/// The delay between readiness checks while there is no leader.
+const READY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Why a server did not start. Nothing of it is left running.
+/// The reason why a server failed to start. Nothing is left running after such an error.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// The marker file that records which subcommand owns the data directory cannot be used.
     #[error(transparent)]
     Marker(#[from] MarkerError),
+    /// The data directory belongs to another `quorate` subcommand. Choose a different directory.
     #[error(
-        "data-dir: the folder {folder} is of 'quorate {found}', not of 'quorate server': name another one"
+        "data-dir: the directory {dir} belongs to 'quorate {protocol}', not to 'quorate server'; choose \
+         another directory"
     )]
-    OtherProtocol { folder: String, found: String },
+    OtherProtocol { dir: String, protocol: String },
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// The data directory belongs to an etcd, and its keys could not be imported.
     #[error(transparent)]
     Etcd(Box<dyn std::error::Error + Send + Sync>),
+    /// The member failed to start, for example because its data cannot be opened.
     #[error(transparent)]
     Member(#[from] quorate_member::StartError),
+    /// A client port cannot be opened.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    #[error("can't start a thread beside the member: {0}")]
+    /// The operating system could not start a background thread.
+    #[error("cannot start a background thread: {0}")]
     Thread(std::io::Error),
-    #[error("the member stopped before its cluster knew it: {reason}")]
+    /// The member stopped during startup.
+    #[error("the member stopped before it was registered in its cluster: {reason}")]
     Stopped { reason: String },
 }
 
-/// What the ports of a server show of its member, and what goes on beside them. Dropped when the server stops, before its
-/// member.
-pub trait Shows: Send + Sync + 'static {
-    /// From now on all ports show this member. Called before the ports are opened, and again when the member has moved to
-    /// another cluster.
-    fn show(&self, member: &RunningMember) -> Result<(), StartError>;
+/// Attaches a server's ports to its member, and owns any background work that belongs to the APIs. When the
+/// server stops, the binder is dropped before the member.
+pub trait ApiBinder: Send + Sync + 'static {
+    /// Makes all ports serve `member`. Called before the ports are opened, and again after the member is
+    /// merged into another cluster.
+    fn bind(&self, member: &RunningMember) -> Result<(), StartError>;
 }
 
-impl<F: Fn(&RunningMember) -> Result<(), StartError> + Send + Sync + 'static> Shows for F {
-    fn show(&self, member: &RunningMember) -> Result<(), StartError> {
+impl<F: Fn(&RunningMember) -> Result<(), StartError> + Send + Sync + 'static> ApiBinder for F {
+    fn bind(&self, member: &RunningMember) -> Result<(), StartError> {
         self(member)
     }
 }
 
 /// Creates the APIs for clients in the same process.
-pub type MakeInProcessApis = fn(&MemberHandle, &Plan) -> Vec<Arc<dyn Api>>;
+pub type MakeInProcessApis = fn(&MemberHandle, &ValidatedConfig) -> Vec<Arc<dyn Api>>;
 /// Appends the port of the console to a listener, and wraps the handlers of the other ports.
-pub type AddConsole = fn(&Plan, &mut ListenConfig, Box<dyn Shows>) -> Box<dyn Shows>;
+pub type AddConsole = fn(&ValidatedConfig, &mut ListenConfig, Box<dyn ApiBinder>) -> Box<dyn ApiBinder>;
 
-/// APIs that a server of any protocol may also offer. The `quorate` crate supplies those that are compiled in, so that API crates do
-/// not depend on each other.
+/// APIs that a server of any protocol may also offer. The `quorate` crate supplies those that are compiled
+/// in, so that API crates do not depend on each other.
 #[derive(Clone, Copy)]
 pub struct SharedApis {
     pub in_process: Option<MakeInProcessApis>,
@@ -83,166 +92,182 @@ pub struct SharedApis {
 impl SharedApis {
     /// Returns the APIs for clients in the same process.
     #[must_use]
-    pub fn in_process_apis(self, handle: &MemberHandle, plan: &Plan) -> Vec<Arc<dyn Api>> {
-        self.in_process.map_or_else(Vec::new, |make| make(handle, plan))
+    pub fn in_process_apis(self, handle: &MemberHandle, validated: &ValidatedConfig) -> Vec<Arc<dyn Api>> {
+        self.in_process.map_or_else(Vec::new, |make| make(handle, validated))
     }
 }
 
-/// What a server is put together from.
-pub struct Composition {
-    pub plan: Plan,
+/// The parts from which a server is assembled.
+pub struct ServerParts {
+    pub validated: ValidatedConfig,
     pub member: quorate_member::Config,
-    /// Its ports have the [`Faces`](listener::Faces) that `shows` fills.
+    /// The listener configuration. Its ports hold the [`ApiSet`](listener::ApiSet) that `api_binder` fills
+    /// in.
     pub listen: ListenConfig,
-    pub shows: Box<dyn Shows>,
-    /// Sends what faces trace.
-    pub exporter: Option<Exporter>,
+    pub api_binder: Box<dyn ApiBinder>,
+    /// The exporter for the traces that the APIs record.
+    pub exporter: Option<TraceExporter>,
     pub shared: SharedApis,
 }
 
-/// The member stopped by itself.
+/// The error returned when the member has stopped on its own.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the member stopped: {reason}")]
 pub struct MemberStopped {
+    /// A human-readable explanation.
     pub reason: String,
-    /// It was removed from its cluster, as somebody asked: no failure.
+    /// Whether the member was deliberately removed from its cluster, which is not a failure.
     pub removed: bool,
 }
 
-/// A running member. Dropped without [`Server::shutdown`], it stops at once and hands leadership to nobody.
+/// A running member. If it is dropped without [`Server::shutdown`], it stops immediately and does not
+/// transfer leadership.
 pub struct Server {
     name: String,
     advertise_client_urls: Vec<String>,
-    addrs: Addrs,
+    addrs: BoundAddrs,
     console_url: Option<String>,
     peers: Vec<ListenAddress>,
-    // The order matters where the server is dropped: first the ports, then the member.
+    // Field order matters on drop: the ports must close before the member stops.
     serving: RunningListener,
-    keeper: Keeper,
-    exporter: Option<Exporter>,
+    supervisor: MemberSupervisor,
+    exporter: Option<TraceExporter>,
 }
 
 impl Server {
-    /// Starts the member, shows it, opens the ports, and keeps all of it going.
-    pub fn compose(composition: Composition) -> Result<Self, StartError> {
-        let Composition { plan, member, mut listen, shows, exporter, shared } = composition;
-        let shows = match shared.console {
-            Some(add) => add(&plan, &mut listen, shows),
-            None if plan.console.is_none() => shows,
+    /// Starts the member, binds the APIs to it, opens the ports and starts the supervisor.
+    pub fn compose(parts: ServerParts) -> Result<Self, StartError> {
+        let ServerParts { validated, member, mut listen, api_binder, exporter, shared } = parts;
+        let api_binder = match shared.console {
+            Some(add) => add(&validated, &mut listen, api_binder),
+            None if validated.console.is_none() => api_binder,
             None => return Err(ConfigError::MissingFeature { setting: "console", feature: "console" }.into()),
         };
-        let of_clients = listen.ports.iter().filter_map(|port| port.tls.clone()).collect();
-        let expiries = CertificateExpiryCollector::new(of_clients, member.peer_tls.acceptor.clone());
-        let shows = Box::new(move |member: &RunningMember| {
+        let client_acceptors = listen.ports.iter().filter_map(|port| port.tls.clone()).collect();
+        let expiries = CertificateExpiryCollector::new(client_acceptors, member.peer_tls.acceptor.clone());
+        let api_binder = Box::new(move |member: &RunningMember| {
             expiries.register(&member.handle());
-            shows.show(member)
+            api_binder.bind(member)
         });
-        listen.traces = exporter.as_ref().map(Exporter::traces);
+        listen.traces = exporter.as_ref().map(TraceExporter::traces);
         let scheme =
             if listen.ports.last().is_some_and(|port| port.tls.is_some()) { "https" } else { "http" };
         let member = quorate_member::start(member)?;
-        shows.show(&member)?;
+        api_binder.bind(&member)?;
         let serving = listener::serve(listen)?;
-        let console = plan.console.as_ref().and(serving.listen_addresses().last());
-        let console_url = console.map(|place| format!("{scheme}://{place}/"));
-        console_url.iter().for_each(|url| tracing::info!("the console is at {url}"));
-        let advertise_client_urls = match &plan.advertise_client {
+        let console = validated.console.as_ref().and(serving.listen_addresses().last());
+        let console_url = console.map(|address| format!("{scheme}://{address}/"));
+        console_url.iter().for_each(|url| tracing::info!("serving the web console at {url}"));
+        let advertise_client_urls = match &validated.advertise_client {
             Some(urls) => urls.iter().map(ToString::to_string).collect(),
-            None => tls::urls(serving.listen_addresses(), &plan.listen_client.places),
+            None => tls::urls(serving.listen_addresses(), &validated.listen_client.addresses),
         };
-        let name = plan.config.member.name.clone();
-        let (addrs, peers) = (Addrs::new(&plan, serving.listen_addresses()), member.peer_listen_addresses().to_vec());
-        let serves =
-            Serves { shows, name: name.clone(), advertise_client_urls: advertise_client_urls.clone() };
-        let keeper = Keeper::start(member, serves).map_err(StartError::Thread)?;
-        Ok(Self { name, advertise_client_urls, addrs, console_url, peers, serving, keeper, exporter })
+        let name = validated.config.member.name.clone();
+        let (addrs, peers) = (BoundAddrs::new(&validated, serving.listen_addresses()), member.peer_listen_addresses().to_vec());
+        let serving_config =
+            ServingConfig { api_binder, name: name.clone(), advertise_client_urls: advertise_client_urls.clone() };
+        let supervisor = MemberSupervisor::start(member, serving_config).map_err(StartError::Thread)?;
+        Ok(Self { name, advertise_client_urls, addrs, console_url, peers, serving, supervisor, exporter })
     }
 
-    /// Waits until this member serves: a leader is known, this member has applied all that was acknowledged before,
-    /// and the cluster knows its name and client URLs. Needs a tokio runtime with its timer.
+    /// Waits until this member can serve requests: a leader is known, the member has applied every previously
+    /// acknowledged write, and its name and client URLs are published.
+    ///
+    /// There is no timeout. The call requires a tokio runtime with the timer enabled.
+    ///
+    /// # Errors
+    /// Returns [`MemberStopped`] if the member stops first. It will not recover; fix the cause and start a
+    /// new server.
     pub async fn ready(&self) -> Result<(), MemberStopped> {
-        let ended = self.keeper.ended();
+        let stop_reason = self.supervisor.stop_reason();
         loop {
-            let handle = self.keeper.handle();
+            let handle = self.supervisor.handle();
             let published = async {
                 handle.read_index().await?;
                 handle.publish(&self.name, &self.advertise_client_urls).await
             };
             match published.await {
                 Ok(()) => return Ok(()),
-                Err(_) if ended.borrow().is_some() => return Err(self.stopped().await),
-                // No leader yet, a change of it, or a member that moves: published again, the same names and URLs change
-                // nothing.
-                Err(_) => tokio::time::sleep(READY_RETRY).await,
+                Err(_) if stop_reason.borrow().is_some() => return Err(self.stopped().await),
+                // There is no leader yet, the leader changed, or the member is being merged. Publishing is
+                // idempotent, so retry.
+                Err(_) => tokio::time::sleep(READY_RETRY_INTERVAL).await,
             }
         }
     }
 
-    /// Waits until the member stops by itself, for good; returns why. One that is joined to another cluster goes on.
+    /// Waits until the member permanently stops on its own, and returns the reason. A merge into another
+    /// cluster does not count as stopping.
     pub async fn stopped(&self) -> MemberStopped {
-        let gone = || MemberStopped { reason: "its threads ended".to_owned(), removed: false };
-        match self.keeper.ended().wait_for(Option::is_some).await {
-            Ok(ended) => ended.clone().unwrap_or_else(gone),
-            Err(_) => gone(),
+        let threads_exited = || MemberStopped { reason: "its threads exited".to_owned(), removed: false };
+        match self.supervisor.stop_reason().wait_for(Option::is_some).await {
+            Ok(stop_reason) => stop_reason.clone().unwrap_or_else(threads_exited),
+            Err(_) => threads_exited(),
         }
     }
 
-    /// Returns whenever this member came to lead. After the server was stopped it never does.
-    pub async fn came_to_lead(&self) {
-        let mut leads = self.keeper.handle().watch_leadership();
-        if leads.wait_for(|leads| !leads).await.is_err() || leads.wait_for(|leads| *leads).await.is_err() {
+    /// Waits until this member next becomes the leader. If it is already the leader, it must first lose
+    /// leadership. Never returns after the server has stopped.
+    pub async fn became_leader(&self) {
+        let mut is_leader = self.supervisor.handle().watch_leadership();
+        if is_leader.wait_for(|is_leader| !is_leader).await.is_err() || is_leader.wait_for(|is_leader| *is_leader).await.is_err() {
             std::future::pending().await
         }
     }
 
-    /// Where clients are listened for; the real ports where 0 was asked for.
+    /// Returns the addresses that listen for clients, with the actual ports if port 0 was configured.
     #[must_use]
     pub fn client_addrs(&self) -> &[SocketAddr] {
         &self.addrs.clients
     }
 
-    /// Where metrics and health alone are served; the real ports where 0 was asked for.
+    /// Returns the addresses that serve only metrics and health checks, with the actual ports if port 0 was
+    /// configured.
     #[must_use]
     pub fn metrics_addrs(&self) -> &[SocketAddr] {
         &self.addrs.metrics
     }
 
-    /// Where the clients of a [`FacePort`](crate::ports::FacePort) are listened for, by the name of its setting; the real ports
-    /// where 0 was asked for.
+    /// Where the clients of a [`ApiPort`](crate::ports::ApiPort) are listened for, by the name of its
+    /// setting; the real ports where 0 was asked for.
     #[must_use]
-    pub fn face_addrs(&self, setting: &str) -> &[SocketAddr] {
-        self.addrs.own.iter().find(|(name, _)| *name == setting).map_or(&[], |(_, addrs)| addrs)
+    pub fn api_addrs(&self, setting: &str) -> &[SocketAddr] {
+        self.addrs.api_ports.iter().find(|(name, _)| *name == setting).map_or(&[], |(_, addrs)| addrs)
     }
 
-    /// Where a browser finds the console, if there is one: see [`ServerConfig::console`](crate::config::ServerConfig::console).
+    /// Where a browser finds the console, if there is one: see
+    /// [`ServerConfig::console`](crate::config::ServerConfig::console).
     #[must_use]
     pub fn console_url(&self) -> Option<&str> {
         self.console_url.as_deref()
     }
 
-    /// Where the other members are listened for; the real ports where 0 was asked for.
+    /// Returns the addresses that listen for other members, including Unix sockets, with the actual ports if
+    /// port 0 was configured.
     #[must_use]
-    pub fn peer_places(&self) -> &[ListenAddress] {
+    pub fn peer_listen_addresses(&self) -> &[ListenAddress] {
         &self.peers
     }
 
-    /// Where they are listened for over TCP.
+    /// Returns the TCP addresses that listen for other members.
     #[must_use]
     pub fn peer_addrs(&self) -> Vec<SocketAddr> {
         self.peers.iter().filter_map(ListenAddress::addr).collect()
     }
 
+    /// Returns this member's ID.
     #[must_use]
     pub fn member_id(&self) -> MemberId {
-        self.keeper.handle().identity().member
+        self.supervisor.handle().identity().member
     }
 
+    /// Returns the ID of this member's cluster.
     #[must_use]
     pub fn cluster_id(&self) -> ClusterId {
-        self.keeper.handle().identity().cluster
+        self.supervisor.handle().identity().cluster
     }
 
-    /// The member's name.
+    /// Returns the member's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -254,36 +279,40 @@ impl Server {
         self.serving.local()
     }
 
-    /// The member's parts as faces use them: for programs that bring a protocol of their own. See [`Server::local_port`]
-    /// for reading and writing keys. After the member was joined to another cluster it is another one.
+    /// The member's parts as faces use them: for programs that bring a protocol of their own. See
+    /// [`Server::local_port`] for reading and writing keys. After the member was joined to another cluster it
+    /// is another one.
     #[must_use]
     pub fn handle(&self) -> MemberHandle {
-        self.keeper.handle()
+        self.supervisor.handle()
     }
 
-    /// Stops cleanly: hands leadership on if this member leads and another can take it, lets running requests finish,
-    /// closes ports and files. Takes a bounded time, with or without a majority: where no leader is there, requests that
-    /// need one are not waited for.
+    /// Shuts down gracefully: transfers leadership if this member is the leader and another member can take
+    /// over, lets in-flight requests finish, and closes ports and files.
+    ///
+    /// Shutdown takes bounded time with or without a quorum. If there is no leader, it does not wait for
+    /// requests that need one.
     pub async fn shutdown(self) {
-        let (done, ended) = tokio::sync::oneshot::channel();
+        let (done, finished) = tokio::sync::oneshot::channel();
         let stop = move || {
-            let Self { serving, keeper, exporter, .. } = self;
-            let member = keeper.release();
-            let mut last = member.as_ref().map(|member| member.handle().shutdown_drain());
-            serving.stop_with(|| last.iter_mut().for_each(ShutdownDrain::poll));
+            let Self { serving, supervisor, exporter, .. } = self;
+            let member = supervisor.release();
+            let mut last_requests = member.as_ref().map(|member| member.handle().shutdown_drain());
+            serving.stop_with(|| last_requests.iter_mut().for_each(ShutdownDrain::poll));
             if let Some(member) = member {
                 member.stop();
             }
             drop(exporter);
             let _ = done.send(());
         };
-        // A thread of its own, because stopping waits for threads and the host's runtime must not be held up.
+        // Stopping joins threads, so it runs on its own thread to avoid blocking the host's runtime.
         match std::thread::Builder::new().name("quorate-stop".to_owned()).spawn(with_current_subscriber(stop)) {
             Ok(_) => {
-                let _ = ended.await;
+                let _ = finished.await;
             }
-            // The closure was dropped, and with it the server: it has stopped, if less politely.
-            Err(error) => tracing::error!(%error, "cannot start the thread that stops the member"),
+            // The closure was dropped and the server with it, so the server has stopped, although not
+            // gracefully.
+            Err(error) => tracing::error!(%error, "cannot start the shutdown thread"),
         }
     }
 }

@@ -1,6 +1,7 @@
-//! TLS on a member's two ports: what its URLs and settings come to.
+//! Derives the TLS configuration of a member's client and peer ports from its URLs and settings.
 //!
-//! Invariant: a port whose URL starts with `https://` never serves plain text, and one with `http://` never TLS.
+//! Invariant: a port with an `https://` URL never serves plaintext, and a port with an `http://` URL never
+//! serves TLS.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,52 +10,53 @@ use quorate_member::{PeerTls, ListenAddress};
 use quorate_net::listener::ALPN;
 use quorate_tls::{TlsAcceptor, TlsConnector, TlsIdentity, PortKind, TlsError};
 
-use crate::plan::{ConfigError, Plan};
+use crate::validation::{ConfigError, ValidatedConfig};
 use crate::url::Url;
 
 pub use quorate_tls::TlsSettings;
 
-/// The folder of certificates made at start, in the data folder, as in etcd.
-pub const MADE_FOLDER: &str = "fixtures";
+/// The subdirectory of the data directory that holds auto-generated certificates, as in etcd.
+pub const GENERATED_CERTS_DIR: &str = "fixtures";
 
-/// Where a member listens, and whether with TLS.
-pub type Places = Vec<(ListenAddress, bool)>;
+/// Listen addresses, each with a flag that says whether it uses TLS.
+pub type ListenAddresses = Vec<(ListenAddress, bool)>;
 
-/// Where a port listens.
+/// The listen addresses and TLS settings of a port.
 #[derive(Clone, Debug, Default)]
-pub struct Listen {
-    pub places: Places,
+pub struct PortConfig {
+    pub addresses: ListenAddresses,
     pub settings: TlsSettings,
 }
 
-impl Listen {
-    /// Checks that the URLs of a port have what they need.
+impl PortConfig {
+    /// Validates a port's URLs against its TLS settings.
     pub fn check(
         port: PortKind,
         setting: &'static str,
         urls: &[Url],
         settings: &TlsSettings,
     ) -> Result<Self, ConfigError> {
-        let places = places(port, setting, urls, settings)?;
-        // What an http:// port is given and does not use is not looked at; peers may be dialled with it all the same.
-        if port == PortKind::Peer || has_tls(&places) {
+        let addresses = listen_addresses(port, setting, urls, settings)?;
+        // A plaintext client port ignores its TLS settings. Peer settings are always checked, because
+        // outgoing connections may use them.
+        if port == PortKind::Peer || has_tls(&addresses) {
             settings.check(port)?;
         }
-        Ok(Self { places, settings: settings.clone() })
+        Ok(Self { addresses, settings: settings.clone() })
     }
 
     pub fn has_tls(&self) -> bool {
-        has_tls(&self.places)
+        has_tls(&self.addresses)
     }
 
-    /// The places with TLS, or those without.
-    pub fn places_with(&self, tls: bool) -> Vec<ListenAddress> {
-        let those = self.places.iter().filter(|(_, has_tls)| *has_tls == tls);
-        those.map(|(place, _)| place.clone()).collect()
+    /// Returns the addresses that use TLS, or those that do not.
+    pub fn addresses_with_tls(&self, tls: bool) -> Vec<ListenAddress> {
+        let matching = self.addresses.iter().filter(|(_, has_tls)| *has_tls == tls);
+        matching.map(|(address, _)| address.clone()).collect()
     }
 
-    /// Logs what of the settings has no effect, and what has less than it may seem.
-    fn notice(&self, port: PortKind) {
+    /// Warns about TLS settings that have no effect or give less protection than they appear to.
+    fn warn_about_settings(&self, port: PortKind) {
         let (cert, auto) = (port.setting("cert-file"), port.setting("auto-tls"));
         let unused = [
             (self.settings.has_certificate(), format!("{cert} and {auto} are")),
@@ -62,25 +64,26 @@ impl Listen {
             (self.settings.crl_file.is_some(), format!("{} is", port.crl_setting())),
             (!self.settings.cipher_suites.is_empty(), "cipher-suites is".to_owned()),
         ];
-        for place in self.places_with(false) {
-            for (_, what) in unused.iter().filter(|(is_given, _)| *is_given) {
-                tracing::warn!(%place, "this port is plain text (http://): {what} not used on it");
+        for address in self.addresses_with_tls(false) {
+            for (_, subject) in unused.iter().filter(|(is_set, _)| *is_set) {
+                tracing::warn!(%address, "this port is plaintext (http://), so {subject} ignored on it");
             }
         }
         if self.settings.auto_tls && !self.settings.is_self_signed() {
-            tracing::warn!("{auto} is ignored, because {cert} is given");
+            tracing::warn!("{auto} is ignored because {cert} is set");
         }
         if self.settings.is_self_signed() && port == PortKind::Peer && self.has_tls() {
             tracing::warn!(
-                "{auto} encrypts what peers say and checks nobody: whoever reaches the peer port is taken for a peer"
+                "{auto} encrypts peer traffic but does not authenticate peers: anyone who can reach the \
+                 peer port is treated as a peer"
             );
         }
     }
 }
 
-/// Peers at `https://` URLs can only be dialled by who can check them.
-pub fn check_dialling(settings: &TlsSettings, peers: &[&Url]) -> Result<(), ConfigError> {
-    match peers.iter().find(|url| url.is_tls()) {
+/// Checks that peers with `https://` URLs can be verified, which is required to connect to them.
+pub fn check_peers_verifiable(settings: &TlsSettings, peer_urls: &[&Url]) -> Result<(), ConfigError> {
+    match peer_urls.iter().find(|url| url.is_tls()) {
         Some(url) if settings.trusted_ca_file.is_none() && !settings.is_self_signed() => {
             Err(ConfigError::NoPeerCa { url: url.to_string() })
         }
@@ -88,17 +91,17 @@ pub fn check_dialling(settings: &TlsSettings, peers: &[&Url]) -> Result<(), Conf
     }
 }
 
-pub fn has_tls(places: &[(ListenAddress, bool)]) -> bool {
-    places.iter().any(|(_, has_tls)| *has_tls)
+pub fn has_tls(addresses: &[(ListenAddress, bool)]) -> bool {
+    addresses.iter().any(|(_, has_tls)| *has_tls)
 }
 
-/// The places that URLs name; those with TLS need a certificate.
-pub fn places(
+/// Resolves URLs to listen addresses. TLS URLs require a certificate.
+pub fn listen_addresses(
     port: PortKind,
     setting: &'static str,
     urls: &[Url],
     settings: &TlsSettings,
-) -> Result<Places, ConfigError> {
+) -> Result<ListenAddresses, ConfigError> {
     if let Some(url) = urls.iter().find(|url| url.is_tls()).filter(|_| !settings.has_certificate()) {
         return Err(ConfigError::NoCertificate {
             setting,
@@ -108,85 +111,85 @@ pub fn places(
             auto: port.setting("auto-tls"),
         });
     }
-    let place = |url: &Url| match url.place() {
-        Ok(place) => Ok((place, url.is_tls())),
+    let address = |url: &Url| match url.listen_address() {
+        Ok(address) => Ok((address, url.is_tls())),
         Err(reason) => Err(ConfigError::Url { setting, text: url.to_string(), reason }),
     };
-    urls.iter().map(place).collect()
+    urls.iter().map(address).collect()
 }
 
-/// TLS of the ports that clients use; `None` where none has it.
-pub fn client(plan: &Plan) -> Result<Option<Arc<TlsAcceptor>>, TlsError> {
-    let listen = &plan.listen_client;
-    listen.notice(PortKind::Client);
-    let all = [&listen.places, &plan.listen_http, &plan.listen_metrics];
+/// Returns the TLS acceptor shared by the client ports, or `None` if none of them uses TLS.
+pub fn client_acceptor(validated: &ValidatedConfig) -> Result<Option<Arc<TlsAcceptor>>, TlsError> {
+    let listen = &validated.listen_client;
+    listen.warn_about_settings(PortKind::Client);
+    let all = [&listen.addresses, &validated.listen_http, &validated.listen_metrics];
     let sharing =
-        plan.config.face_ports.iter().zip(&plan.listen_faces).filter(|(port, _)| port.tls.is_none());
-    let mut all = all.into_iter().chain(sharing.map(|(_, places)| places));
-    if !all.any(|places| has_tls(places)) {
+        validated.config.api_ports.iter().zip(&validated.listen_apis).filter(|(port, _)| port.tls.is_none());
+    let mut all = all.into_iter().chain(sharing.map(|(_, addresses)| addresses));
+    if !all.any(|addresses| has_tls(addresses)) {
         return Ok(None);
     }
-    acceptor(plan, listen).map(Some)
+    acceptor(validated, listen).map(Some)
 }
 
-/// TLS of a port for clients.
-pub fn acceptor(plan: &Plan, listen: &Listen) -> Result<Arc<TlsAcceptor>, TlsError> {
-    let identity = identity(plan, PortKind::Client, listen, plan.advertise_client.as_deref())?;
-    let identity = identity.ok_or_else(|| missing(PortKind::Client))?;
+/// Builds the TLS acceptor of a client port.
+pub fn acceptor(validated: &ValidatedConfig, listen: &PortConfig) -> Result<Arc<TlsAcceptor>, TlsError> {
+    let identity = identity(validated, PortKind::Client, listen, validated.advertise_client.as_deref())?;
+    let identity = identity.ok_or_else(|| missing_certificate(PortKind::Client))?;
     Ok(Arc::new(TlsAcceptor::new(PortKind::Client, &listen.settings, &identity, &ALPN)?))
 }
 
-/// TLS between this member and its peers, in both directions.
-pub fn peers(plan: &Plan) -> Result<PeerTls, TlsError> {
-    let listen = &plan.listen_peer;
-    listen.notice(PortKind::Peer);
+/// Builds the TLS configuration for incoming and outgoing peer connections.
+pub fn peer_tls(validated: &ValidatedConfig) -> Result<PeerTls, TlsError> {
+    let listen = &validated.listen_peer;
+    listen.warn_about_settings(PortKind::Peer);
     let settings = &listen.settings;
     let listens = listen.has_tls();
     let identity = match settings.cert_file.is_some() || listens {
-        true => identity(plan, PortKind::Peer, listen, plan.advertise_peer.as_deref())?,
+        true => identity(validated, PortKind::Peer, listen, validated.advertise_peer.as_deref())?,
         false => None,
     };
     let acceptor = match (&identity, listens) {
         (Some(identity), true) => Some(Arc::new(TlsAcceptor::new(PortKind::Peer, settings, identity, &[])?)),
-        (None, true) => return Err(missing(PortKind::Peer)),
+        (None, true) => return Err(missing_certificate(PortKind::Peer)),
         (_, false) => None,
     };
-    let can_check = settings.trusted_ca_file.is_some() || settings.is_self_signed();
-    let connector = match can_check {
+    let can_verify = settings.trusted_ca_file.is_some() || settings.is_self_signed();
+    let connector = match can_verify {
         true => Some(Arc::new(TlsConnector::new(PortKind::Peer, settings, identity.as_ref(), &[])?)),
         false => None,
     };
-    Ok(PeerTls { listen: listen.places_with(true), acceptor, connector })
+    Ok(PeerTls { listen: listen.addresses_with_tls(true), acceptor, connector })
 }
 
-fn missing(port: PortKind) -> TlsError {
+fn missing_certificate(port: PortKind) -> TlsError {
     TlsError::Setup(format!("{} is missing", port.setting("cert-file")))
 }
 
 fn identity(
-    plan: &Plan,
+    validated: &ValidatedConfig,
     port: PortKind,
-    listen: &Listen,
+    listen: &PortConfig,
     advertised: Option<&[Url]>,
 ) -> Result<Option<TlsIdentity>, TlsError> {
-    let own = if port == PortKind::Peer { "peer" } else { "client" };
-    let folder = plan.config.member.data_dir.as_ref().map(|data_dir| data_dir.join(MADE_FOLDER).join(own));
-    // A certificate made at start is for every name under which the member may be called.
+    let subdir = if port == PortKind::Peer { "peer" } else { "client" };
+    let dir = validated.config.member.data_dir.as_ref().map(|data_dir| data_dir.join(GENERATED_CERTS_DIR).join(subdir));
+    // An auto-generated certificate covers every name under which the member may be reached.
     let mut hosts: BTreeSet<String> = ["localhost".to_owned(), "127.0.0.1".to_owned()].into();
-    let ips = listen.places_with(true).into_iter().filter_map(|place| Some(place.addr()?.ip()));
+    let ips = listen.addresses_with_tls(true).into_iter().filter_map(|address| Some(address.addr()?.ip()));
     hosts.extend(ips.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
     hosts.extend(advertised.unwrap_or_default().iter().filter_map(|url| url.host().map(str::to_owned)));
     let hosts: Vec<String> = hosts.into_iter().collect();
-    listen.settings.identity(port, folder.as_deref(), &hosts)
+    listen.settings.identity(port, dir.as_deref(), &hosts)
 }
 
-/// The URLs of places that were bound; `listened` says which have TLS.
-pub fn urls(bound: &[ListenAddress], listened: &[(ListenAddress, bool)]) -> Vec<String> {
-    let url = |(place, (_, has_tls)): (&ListenAddress, &(ListenAddress, bool))| match (place, has_tls) {
+/// Returns the URLs of the `bound` addresses. `configured` says which of them use TLS.
+pub fn urls(bound: &[ListenAddress], configured: &[(ListenAddress, bool)]) -> Vec<String> {
+    let url = |(address, (_, has_tls)): (&ListenAddress, &(ListenAddress, bool))| match (address, has_tls) {
         (ListenAddress::Tcp(addr), true) => format!("https://{addr}"),
         (ListenAddress::Tcp(addr), false) => format!("http://{addr}"),
         (ListenAddress::Unix(path), true) => format!("unixs://{}", path.display()),
         (ListenAddress::Unix(path), false) => format!("unix://{}", path.display()),
     };
-    bound.iter().zip(listened).map(url).collect()
+    bound.iter().zip(configured).map(url).collect()
 }

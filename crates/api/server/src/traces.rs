@@ -1,7 +1,10 @@
-//! Sends traces to a collector of OpenTelemetry: OTLP over gRPC, without TLS.
+//! Exports traces to an OpenTelemetry collector, using OTLP over gRPC without TLS.
 //!
-//! Invariants: spans go in batches, a bounded number at a time; a collector that does not answer costs its spans and nothing
-//! else; the sender's thread ends within [`EXPORT_TIMEOUT`] once it is told to.
+//! Invariants:
+//!
+//! - Spans are sent in batches of bounded size.
+//! - If the collector does not respond, its spans are lost and nothing else is affected.
+//! - The exporter thread exits within [`EXPORT_TIMEOUT`] of being signaled to stop.
 
 use std::time::{Duration, Instant};
 
@@ -16,42 +19,44 @@ use quorate_net::traces::{FinishedSpans, Tracer, SpanValue as AttributeValue, at
 use quorate_otlp::{ExportTraceServiceRequest, Resource, ResourceSpans, Scope, ScopeSpans, Span};
 use tokio::net::TcpStream;
 
-use crate::background::{Background, Stop};
-use crate::plan::Plan;
+use crate::background::{BackgroundThread, StopSignal};
+use crate::validation::ValidatedConfig;
 use crate::server::StartError;
 
 const PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
-/// Spans sent at a time, and how long the first of them may wait for others.
+/// The maximum number of spans in a batch. The next constant limits how long a batch waits to fill.
 const BATCH_SPANS_MAX: usize = 512;
 const BATCH_DELAY: Duration = Duration::from_secs(2);
-/// What a batch may take.
+/// The timeout for exporting one batch.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
-const ANSWER_BYTES_MAX: usize = 1 << 20;
-/// Between two lines of the log about a collector that does not answer.
-const COMPLAINT_EVERY: Duration = Duration::from_secs(60);
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// The minimum interval between warnings about a failing collector.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Where traces go, and as whose.
+/// The destination of traces and the service identity attached to them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceSettings {
-    /// `host:port` of the collector.
+    /// The collector's `host:port`.
     pub address: String,
+    /// The `service.name` attribute.
     pub service_name: String,
-    /// Empty: none is told.
+    /// The `service.instance.id` attribute. It is omitted if empty.
     pub instance_id: String,
-    /// Calls whose clients don't decide: of a million, so many are traced.
+    /// The number of requests per million that are traced when the client has made no sampling decision.
     pub sampled_per_million: u32,
 }
 
-/// Sends what was traced. Dropped, it sends the rest and ends.
-pub struct Exporter {
-    _thread: Background,
+/// Exports recorded spans on a background thread. Dropping it flushes the remaining spans and stops the
+/// thread.
+pub struct TraceExporter {
+    _thread: BackgroundThread,
     traces: Tracer,
 }
 
-impl Exporter {
-    /// Starts one, if there are to be traces.
-    pub fn of(plan: &Plan) -> Result<Option<Self>, StartError> {
-        plan.config.traces.as_ref().map(Self::start).transpose().map_err(StartError::Thread)
+impl TraceExporter {
+    /// Starts an exporter if tracing is enabled.
+    pub fn from_config(validated: &ValidatedConfig) -> Result<Option<Self>, StartError> {
+        validated.config.traces.as_ref().map(Self::start).transpose().map_err(StartError::Thread)
     }
 
     pub fn traces(&self) -> Tracer {
@@ -59,32 +64,32 @@ impl Exporter {
     }
 
     fn start(settings: &TraceSettings) -> std::io::Result<Self> {
-        let (traces, ended) = traces(settings.sampled_per_million);
+        let (traces, finished) = traces(settings.sampled_per_million);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let collector = Collector::new(settings);
-        let run = move |stopped| runtime.block_on(run(collector, ended, stopped));
-        Ok(Self { _thread: Background::start("quorate-traces", "sends traces", run)?, traces })
+        let collector = CollectorClient::new(settings);
+        let run = move |stop_signal| runtime.block_on(run(collector, finished, stop_signal));
+        Ok(Self { _thread: BackgroundThread::start("quorate-traces", "exports traces", run)?, traces })
     }
 }
 
-async fn run(mut collector: Collector, mut ended: FinishedSpans, mut stopped: Stop) {
-    let mut complained: Option<Instant> = None;
+async fn run(mut collector: CollectorClient, mut finished: FinishedSpans, mut stop_signal: StopSignal) {
+    let mut last_warning: Option<Instant> = None;
     loop {
-        let (batch, stopping) = gather(&mut ended, &mut stopped).await;
-        let (count, dropped) = (batch.len(), ended.dropped());
+        let (batch, stopping) = collect_batch(&mut finished, &mut stop_signal).await;
+        let (count, dropped) = (batch.len(), finished.dropped());
         if dropped > 0 {
-            tracing::warn!(dropped, "traces came faster than they could be sent");
+            tracing::warn!(dropped, "dropped spans because they were recorded faster than they could be exported");
         }
         if count > 0
             && let Err(error) = collector.export(batch).await
-            && complained.is_none_or(|at| at.elapsed() >= COMPLAINT_EVERY)
+            && last_warning.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
         {
-            complained = Some(Instant::now());
+            last_warning = Some(Instant::now());
             tracing::warn!(
                 collector = collector.address,
                 spans = count,
                 error,
-                "the collector of traces took nothing"
+                "cannot export spans to the trace collector"
             );
         }
         if stopping {
@@ -93,38 +98,38 @@ async fn run(mut collector: Collector, mut ended: FinishedSpans, mut stopped: St
     }
 }
 
-/// The next batch, and whether it is the last one.
-async fn gather(ended: &mut FinishedSpans, stopped: &mut Stop) -> (Vec<Span>, bool) {
+/// Collects the next batch, and returns it with a flag that says whether it is the last.
+async fn collect_batch(finished: &mut FinishedSpans, stop_signal: &mut StopSignal) -> (Vec<Span>, bool) {
     let mut batch = Vec::new();
-    // The first one opens a batch; then it fills, until its time is over.
+    // The first span opens a batch, which then fills until it is full or its delay expires.
     let mut stopping = tokio::select! {
-        count = ended.spans.recv_many(&mut batch, BATCH_SPANS_MAX) => count == 0,
-        _ = &mut *stopped => true,
+        count = finished.spans.recv_many(&mut batch, BATCH_SPANS_MAX) => count == 0,
+        _ = &mut *stop_signal => true,
     };
-    let full = tokio::time::sleep(BATCH_DELAY);
-    tokio::pin!(full);
+    let deadline = tokio::time::sleep(BATCH_DELAY);
+    tokio::pin!(deadline);
     while !stopping && batch.len() < BATCH_SPANS_MAX {
-        let room = BATCH_SPANS_MAX - batch.len();
+        let remaining = BATCH_SPANS_MAX - batch.len();
         tokio::select! {
-            count = ended.spans.recv_many(&mut batch, room) => stopping = count == 0,
-            _ = &mut *stopped => stopping = true,
+            count = finished.spans.recv_many(&mut batch, remaining) => stopping = count == 0,
+            _ = &mut *stop_signal => stopping = true,
             () = &mut full => break,
         }
     }
     while stopping && batch.len() < BATCH_SPANS_MAX {
-        let Ok(span) = ended.spans.try_recv() else { break };
+        let Ok(span) = finished.spans.try_recv() else { break };
         batch.push(span);
     }
     (batch, stopping)
 }
 
-struct Collector {
+struct CollectorClient {
     address: String,
     resource: Resource,
     connection: Option<SendRequest<Full<Bytes>>>,
 }
 
-impl Collector {
+impl CollectorClient {
     fn new(settings: &TraceSettings) -> Self {
         let text = |text: &str| AttributeValue::Text(text.to_owned());
         let mut attributes = vec![attribute("service.name", text(&settings.service_name))];
@@ -135,7 +140,7 @@ impl Collector {
         Self { address, resource: Resource { attributes }, connection: None }
     }
 
-    /// Sends spans; an error says why they are lost.
+    /// Exports a batch. On error the spans are lost, and the message gives the reason.
     async fn export(&mut self, spans: Vec<Span>) -> Result<(), String> {
         let scope = Scope { name: "quorate".to_owned(), version: env!("CARGO_PKG_VERSION").to_owned() };
         let message = ExportTraceServiceRequest {
@@ -144,10 +149,10 @@ impl Collector {
                 scope_spans: vec![ScopeSpans { scope: Some(scope), spans }],
             }],
         };
-        let outcome = tokio::time::timeout(EXPORT_TIMEOUT, self.call(&message)).await;
-        let late = |_| Err(format!("no answer within {} s", EXPORT_TIMEOUT.as_secs()).into());
-        outcome
-            .unwrap_or_else(late)
+        let result = tokio::time::timeout(EXPORT_TIMEOUT, self.call(&message)).await;
+        let timed_out = |_| Err(format!("no response within {} s", EXPORT_TIMEOUT.as_secs()).into());
+        result
+            .unwrap_or_else(timed_out)
             .map_err(|error| error.to_string())
             .inspect_err(|_| self.connection = None)
     }
@@ -159,11 +164,11 @@ impl Collector {
         if self.connection.as_ref().is_none_or(SendRequest::is_closed) {
             let stream = TcpStream::connect(&self.address).await?;
             let (sender, driver) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
-            // Its error is the request's as well.
+            // A connection error is also reported through the request.
             tokio::spawn(async move { drop(driver.await) });
             self.connection = Some(sender);
         }
-        let sender = self.connection.as_mut().expect("it was just made");
+        let sender = self.connection.as_mut().expect("the connection was just established");
         let request = Request::builder()
             .method(Method::POST)
             .uri(format!("http://{}{PATH}", self.address))
@@ -172,20 +177,20 @@ impl Collector {
             .body(Full::new(framed(message)))?;
         let response = sender.send_request(request).await?;
         if !response.status().is_success() {
-            return Err(format!("it answered with HTTP status {}", response.status()).into());
+            return Err(format!("the collector responded with HTTP status {}", response.status()).into());
         }
-        let head = response.headers().clone();
-        let answer = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await?;
-        Ok(status(answer.trailers().unwrap_or(&head))?)
+        let headers = response.headers().clone();
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?;
+        Ok(check_grpc_status(body.trailers().unwrap_or(&headers))?)
     }
 }
 
-/// What gRPC's status says.
-fn status(headers: &HeaderMap) -> Result<(), String> {
+/// Converts the gRPC status in `headers` to a result.
+fn check_grpc_status(headers: &HeaderMap) -> Result<(), String> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     match text("grpc-status") {
         "0" => Ok(()),
-        "" => Err("it answered without a status".to_owned()),
-        code => Err(format!("it answered with status {code}: {}", text("grpc-message"))),
+        "" => Err("the collector responded without a gRPC status".to_owned()),
+        code => Err(format!("the collector responded with gRPC status {code}: {}", text("grpc-message"))),
     }
 }

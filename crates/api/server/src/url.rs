@@ -1,50 +1,65 @@
-//! Addresses as flags and member lists write them: `http://host:port`, `https://host:port`, `unix://path`.
+//! URLs as written in flags and member lists: `http://host:port`, `https://host:port` or `unix://path`.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use quorate_member::ListenAddress;
 
-/// A parsed address.
+/// A parsed member or client URL.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Url {
+    /// An `http://` or `https://` URL.
     Tcp {
+        /// Whether the scheme is `https`.
         tls: bool,
-        /// A name or an IP address, without brackets; empty for "every address".
+        /// A host name or IP address, without brackets. An empty string means all addresses.
         host: String,
+        /// The TCP port.
         port: u16,
     },
+    /// A `unix://` or `unixs://` URL.
     Unix {
+        /// Whether the scheme is `unixs`.
         tls: bool,
+        /// The path of the socket.
         path: String,
     },
 }
 
-/// Why a text is no address.
+/// The reason why a URL is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
+    /// The scheme is missing or unsupported.
     #[error("it must start with http://, https://, unix:// or unixs://")]
     Scheme,
+    /// The host and port, or the socket path, are missing or malformed.
     #[error("it must have the form scheme://host:port")]
     HostPort,
-    #[error("the port must be a number from 0 to 65535")]
+    /// The port is not a number between 0 and 65535.
+    #[error("the port must be a number between 0 and 65535")]
     Port,
-    #[error("it must not have a path, a query or a user")]
+    /// The URL has a path, query, fragment or user name.
+    #[error("it must not have a path, a query or a user name")]
     Path,
-    #[error("a host is needed that others can reach")]
+    /// An advertised URL has no host.
+    #[error("it must include a host that others can reach")]
     NoHost,
-    #[error("to listen, an IP address or localhost is needed")]
+    /// A listen URL has a host that is neither an IP address nor `localhost`.
+    #[error("a listen URL must use an IP address or localhost")]
     NotAnIp,
 }
 
 impl Url {
-    /// Parses an address. A single slash at the end is let pass.
+    /// Parses a URL. A single trailing slash is allowed.
+    ///
+    /// # Errors
+    /// Returns a [`UrlError`] that says which part of the URL must be corrected.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         let text = text.trim();
-        // A path needs no host before it.
-        let bare =
+        // A Unix socket URL may omit the `//`, as in `unix:/path`.
+        let omits_slashes =
             ["unix:/", "unixs:/"].iter().any(|scheme| text.starts_with(scheme)) && !text.contains("://");
-        let (scheme, rest) = text.split_once(if bare { ":" } else { "://" }).ok_or(UrlError::Scheme)?;
+        let (scheme, rest) = text.split_once(if omits_slashes { ":" } else { "://" }).ok_or(UrlError::Scheme)?;
         let tls = match scheme.to_ascii_lowercase().as_str() {
             "http" => false,
             "https" => true,
@@ -73,8 +88,12 @@ impl Url {
         Ok(Self::Tcp { tls, host: host.to_ascii_lowercase(), port })
     }
 
-    /// Where to listen. `localhost` is 127.0.0.1.
-    pub fn place(&self) -> Result<ListenAddress, UrlError> {
+    /// Returns the address to listen on. `localhost` means 127.0.0.1.
+    ///
+    /// # Errors
+    /// Returns [`UrlError::NotAnIp`] if the host is neither an IP address nor `localhost`. Host names are not
+    /// resolved; use an IP address.
+    pub fn listen_address(&self) -> Result<ListenAddress, UrlError> {
         match self {
             Self::Unix { path, .. } => Ok(ListenAddress::Unix(path.into())),
             Self::Tcp { host, port, .. } if host == "localhost" => {
@@ -87,7 +106,10 @@ impl Url {
         }
     }
 
-    /// Checks that others can be told this address.
+    /// Checks that this URL can be advertised to other members or clients.
+    ///
+    /// # Errors
+    /// Returns [`UrlError::NoHost`] if the host is empty. Use a host that others can reach.
     pub fn check_advertised(&self) -> Result<(), UrlError> {
         match self {
             Self::Tcp { host, .. } if host.is_empty() => Err(UrlError::NoHost),
@@ -95,7 +117,7 @@ impl Url {
         }
     }
 
-    /// The host, if it names one.
+    /// Returns the host, if the URL has one.
     #[must_use]
     pub fn host(&self) -> Option<&str> {
         match self {
@@ -104,6 +126,7 @@ impl Url {
         }
     }
 
+    /// Returns whether the scheme uses TLS.
     #[must_use]
     pub const fn is_tls(&self) -> bool {
         match self {
@@ -133,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_parse_and_print_alike() {
+    fn urls_round_trip_through_parse_and_display() {
         for text in
             ["http://127.0.0.1:2379", "https://db.example:1", "http://[::1]:2380", "unix:///run/q.sock"]
         {
@@ -144,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_addresses_say_what_is_wrong() {
+    fn malformed_urls_return_the_matching_error() {
         for (text, expected) in [
             ("", UrlError::Scheme),
             ("127.0.0.1:2379", UrlError::Scheme),
@@ -165,14 +188,14 @@ mod tests {
     }
 
     #[test]
-    fn only_addresses_of_this_machine_can_be_listened_on() {
-        let place = |text: &str| Url::parse(text).expect(text).place();
-        let addr = |text: &str| Ok(ListenAddress::Tcp(text.parse().expect("an address")));
-        assert_eq!(place("http://localhost:80"), addr("127.0.0.1:80"));
-        assert_eq!(place("http://[::]:80"), addr("[::]:80"));
-        assert_eq!(place("unix:///x"), Ok(ListenAddress::Unix("/x".into())));
-        assert_eq!(place("http://db.example:80"), Err(UrlError::NotAnIp));
-        assert_eq!(place("http://:80"), Err(UrlError::NotAnIp));
+    fn listen_urls_require_an_ip_address_or_localhost() {
+        let listen_address = |text: &str| Url::parse(text).expect(text).listen_address();
+        let addr = |text: &str| Ok(ListenAddress::Tcp(text.parse().expect("the address is valid")));
+        assert_eq!(listen_address("http://localhost:80"), addr("127.0.0.1:80"));
+        assert_eq!(listen_address("http://[::]:80"), addr("[::]:80"));
+        assert_eq!(listen_address("unix:///x"), Ok(ListenAddress::Unix("/x".into())));
+        assert_eq!(listen_address("http://db.example:80"), Err(UrlError::NotAnIp));
+        assert_eq!(listen_address("http://:80"), Err(UrlError::NotAnIp));
         assert_eq!(Url::parse("http://:80").expect("parses").check_advertised(), Err(UrlError::NoHost));
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use quorate_server::cluster::{self, Founder};
+use quorate_server::initial_cluster::{self, InitialMember};
 use quorate_server::url::Url;
 use quorate_tls::TlsSettings as PortTls;
 use tracing::level_filters::LevelFilter;
@@ -201,7 +201,7 @@ impl ServerSettings {
         if self.id.contains([',', '=']) {
             findings.problem(field("id"), "it must not hold ',' or '=', which cluster uses");
         }
-        let listens = Url::parse(&self.url(self.client_port)).and_then(|url| url.place());
+        let listens = Url::parse(&self.url(self.client_port)).and_then(|url| url.listen_address());
         if listens.is_err() {
             let reason = format!("{:?} can't be listened on: write an IP address or localhost", self.host);
             findings.problem(field("host"), reason);
@@ -218,7 +218,7 @@ impl ServerSettings {
         let field = format!("{SECTION}.cluster");
         let full: Vec<String> = text.split(',').map(|pair| self.full_pair(pair.trim())).collect();
         let full = full.join(",");
-        let founders = match cluster::parse(&full) {
+        let founders = match initial_cluster::parse(&full) {
             Ok(founders) => founders,
             Err(error) => {
                 let reason = format!("{error}: write id=host:peer_port for each member, separated by commas");
@@ -262,7 +262,7 @@ impl ServerSettings {
     }
 
     /// What the cluster says of this member has to be where it listens.
-    fn check_own(&self, own: &Founder, findings: &mut Findings) {
+    fn check_own(&self, own: &InitialMember, findings: &mut Findings) {
         let Some(said) = own.peer_urls.first() else { return };
         let same = match (said, Url::parse(&self.url(self.peer_port))) {
             (Url::Tcp { tls, host, port }, Ok(Url::Tcp { host: listened, .. })) => {
@@ -293,7 +293,7 @@ impl ServerSettings {
             .initial_cluster_token(&self.token);
         if let Some(text) = &self.cluster {
             config = config.initial_cluster(text);
-            let founders = cluster::parse(text).unwrap_or_default();
+            let founders = initial_cluster::parse(text).unwrap_or_default();
             if let Some(own) = founders.into_iter().find(|founder| founder.name == self.id) {
                 if let Some(Url::Tcp { host, .. }) = own.peer_urls.first()
                     && self.client_port != 0

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::api::{ResponseFuture, Body, Api, RequestBody, ShutdownSignal, ApiHandler};
-use quorate::{JoinPolicy, Client, ClientLimits, Config, FacePort, Server, TlsSettings, WebRules};
+use quorate::{JoinPolicy, Client, ClientLimits, Config, ApiPort, Server, TlsSettings, WebRules};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -64,8 +64,8 @@ struct Which(String);
 impl Which {
     const SETTING: &str = "listen-which-urls";
 
-    fn port() -> FacePort {
-        FacePort::new(Self::SETTING, ["http://127.0.0.1:0"], |handle, _| {
+    fn port() -> ApiPort {
+        ApiPort::new(Self::SETTING, ["http://127.0.0.1:0"], |handle, _| {
             Self(handle.identity().cluster.to_string())
         })
     }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_api_etcd2::settings::{host_name, table};
 use quorate_api_etcd3::settings as flags;
-use quorate_server::marker::Marker;
+use quorate_server::marker::ProtocolMarker;
 use quorate_server::settings::Notice;
 
 /// A command chosen by the program's name.
@@ -57,7 +57,7 @@ fn which_etcd(arguments: &[String], variables: &BTreeMap<String, String>) -> (&'
 
 /// The command whose data a folder holds.
 fn command_of(folder: &Path) -> Option<&'static str> {
-    match Marker::read(folder) {
+    match ProtocolMarker::read(folder) {
         Ok(Some(marker)) if marker.protocol == "etcd2" => Some("etcd2"),
         // Another system's: the member that opens it says so.
         Ok(Some(_)) | Err(_) => Some("server"),
@@ -148,10 +148,10 @@ mod tests {
         let path = folder.path().display().to_string();
         std::fs::create_dir(folder.path().join("wal")).expect("made");
         assert_eq!(command(&["-data-dir", &path, "-peer-addr", "h:1"], &[]), "server");
-        Marker::new("etcd2").write(folder.path()).expect("written");
+        ProtocolMarker::new("etcd2").write(folder.path()).expect("written");
         assert_eq!(command(&["--data-dir", &path, "--listen-client-urls", "u"], &[]), "etcd2");
         assert_eq!(command(&[], &[("ETCD_DATA_DIR", &path)]), "etcd2");
-        Marker::new("balsa").write(folder.path()).expect("written");
+        ProtocolMarker::new("balsa").write(folder.path()).expect("written");
         assert_eq!(command(&["-data-dir", &path], &[]), "server");
     }
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use quorate::{JoinPolicy, Config, FacePort, Server, colonies, etcd2, eventstore};
+use quorate::{JoinPolicy, Config, ApiPort, Server, colonies, etcd2, eventstore};
 use quorate_colonies_cli::Trial;
 use quorate_command::logging::{self, Format};
 use quorate_command::print;
@@ -202,7 +202,7 @@ fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-fn colonies_port(table: &[Ports], own: &Ports) -> FacePort {
+fn colonies_port(table: &[Ports], own: &Ports) -> ApiPort {
     let server = |(number, ports): (usize, &Ports)| colonies::ServerPorts {
         name: name(number),
         host: "127.0.0.1".to_owned(),
@@ -218,7 +218,7 @@ fn colonies_port(table: &[Ports], own: &Ports) -> FacePort {
     settings.port()
 }
 
-fn eventstore_port(table: &[Ports], own: &Ports) -> FacePort {
+fn eventstore_port(table: &[Ports], own: &Ports) -> ApiPort {
     let node = |(number, ports): (usize, &Ports)| eventstore::NodeAddress {
         name: name(number),
         host: "127.0.0.1".to_owned(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_models::tree::HISTORY_EVENTS_MAX;
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
-use quorate_server::plan;
+use quorate_server::validation;
 use quorate_tls::TlsSettings as TlsSettings;
 
 use super::addresses::{HostPort, AddressError, peer_url};
@@ -139,7 +139,7 @@ pub enum ConfigError {
     NoAttempts,
     /// The resulting member configuration is invalid.
     #[error("{0}")]
-    Member(#[from] plan::ConfigError),
+    Member(#[from] validation::ConfigError),
 }
 
 /// The minimum election timeout. One fifth of it, the heartbeat interval, is still a whole number of
@@ -187,9 +187,9 @@ impl Config {
         let is_bad_name = self.name.contains(['/', ',', '=']) || self.name.starts_with('.');
         let is_bad_window =
             self.history_events.is_some_and(|events| !(1..=HISTORY_EVENTS_MAX).contains(&events));
-        let (min, max) = (ELECTION_TIMEOUT_MIN, plan::ELECTION_TIMEOUT_MAX);
+        let (min, max) = (ELECTION_TIMEOUT_MIN, validation::ELECTION_TIMEOUT_MAX);
         let bad_timeout = ConfigError::ElectionTimeout { min: min.as_millis(), max: max.as_millis() };
-        plan::first_fault([
+        validation::first_error([
             (self.name.is_empty(), ConfigError::NoName),
             (is_bad_name, ConfigError::Name(self.name.clone())),
             (self.join_attempts == 0, ConfigError::NoAttempts),
@@ -230,7 +230,7 @@ impl Config {
         // Shorten the interval if necessary. Extra heartbeats are harmless, but fewer than five per election
         // timeout cause needless elections.
         let heartbeat =
-            self.heartbeat_interval.min(self.election_timeout / plan::HEARTBEATS_PER_ELECTION_MIN);
+            self.heartbeat_interval.min(self.election_timeout / validation::HEARTBEATS_PER_ELECTION_MIN);
         let mut config = ServerConfig {
             listen_client_urls: vec![url(self.client_tls.is_tls(), listen_client)],
             listen_peer_urls: vec![url(self.peer_tls.is_tls(), listen_peer)],
@@ -263,7 +263,7 @@ fn random_token() -> String {
 }
 
 fn check_files(prefix: &'static str, files: &TlsFiles) -> Result<(), ConfigError> {
-    plan::first_fault([
+    validation::first_error([
         (files.cert.is_some() != files.key.is_some(), ConfigError::IncompleteKeyPair { prefix }),
         (files.ca.is_some() && !files.is_tls(), ConfigError::CaWithoutCertificate { prefix }),
     ])
@@ -277,7 +277,7 @@ pub struct ValidatedMachineConfig {
     pub(crate) peer_url: String,
     /// The URLs of the peers to join through, excluding this machine's own.
     pub(crate) peers: Vec<String>,
-    pub(crate) server: plan::Plan,
+    pub(crate) server: validation::ValidatedConfig,
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use quorate_member::MemberHandle;
 use quorate_net::listener::Api;
-use quorate_server::plan::Plan;
-use quorate_server::ports::FacePort;
+use quorate_server::validation::ValidatedConfig;
+use quorate_server::ports::ApiPort;
 
 use crate::{Config, Dialect, Etcd2Api};
 
@@ -15,16 +15,16 @@ const V2_INITIAL_INDEX: u64 = 3;
 
 /// Returns ports for etcd 0.4 clients at `urls`. Writes are passed on to the leader: clients can't be told to
 /// go there, because the member list has the members' other ports.
-pub fn extra_port(name: &str, urls: impl IntoIterator<Item = impl Into<String>>) -> FacePort {
+pub fn extra_port(name: &str, urls: impl IntoIterator<Item = impl Into<String>>) -> ApiPort {
     let config = Config { forward: true, ..Config::new(Dialect::V04, name) };
-    FacePort::new("listen-etcd2-urls", urls, move |handle, bodies| {
+    ApiPort::new("listen-etcd2-urls", urls, move |handle, bodies| {
         Etcd2Api::new(handle.clone(), Config { bodies: bodies.clone(), ..config.clone() })
     })
 }
 
 /// Creates the API of etcd 2.x for the client ports of an etcd v3 server.
 #[must_use]
-pub fn v2_api(handle: &MemberHandle, plan: &Plan, history_events: Option<u64>) -> Arc<dyn Api> {
+pub fn v2_api(handle: &MemberHandle, plan: &ValidatedConfig, history_events: Option<u64>) -> Arc<dyn Api> {
     let member = &plan.config.member;
     let config = Config {
         initial_cluster_token: member.initial_cluster_token.clone(),

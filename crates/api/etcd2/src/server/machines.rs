@@ -8,8 +8,8 @@ use std::time::Duration;
 use quorate_http::Ask;
 use quorate_member::MemberHandle;
 use quorate_replica::{Member, MembershipRequest};
-use quorate_server::background::Background;
-use quorate_server::marker::{ETCD2_PROTOCOL, Marker};
+use quorate_server::background::BackgroundThread;
+use quorate_server::marker::{ETCD2_PROTOCOL, ProtocolMarker};
 use quorate_tls::TlsConnector;
 use tokio::sync::watch;
 
@@ -37,10 +37,10 @@ pub(crate) struct MachineContext {
 pub(crate) fn start(
     machine: Arc<MachineContext>,
     handle: MemberHandle,
-) -> std::io::Result<(Background, watch::Receiver<bool>)> {
+) -> std::io::Result<(BackgroundThread, watch::Receiver<bool>)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (listed_sender, listed) = watch::channel(false);
-    let thread = Background::start("quorate-etcd2", "runs the machine's background tasks", move |stop_signal| {
+    let thread = BackgroundThread::start("quorate-etcd2", "runs the machine's background tasks", move |stop_signal| {
         runtime.block_on(async {
             tokio::select! {
                 () = MachineTask { machine, handle }.run(listed_sender) => {}
@@ -182,9 +182,9 @@ impl MachineTask {
             let members = self.handle.members();
             if written.as_ref().is_none_or(|previous| !Arc::ptr_eq(previous, &members)) {
                 let (peers, dir) = (self.peers_among(&members), &self.machine.validated.config.data_dir);
-                let is_written = matches!(Marker::read(dir), Ok(Some(marker)) if marker.peers == peers);
+                let is_written = matches!(ProtocolMarker::read(dir), Ok(Some(marker)) if marker.peers == peers);
                 if !is_written
-                    && let Err(error) = (Marker { peers, ..Marker::new(ETCD2_PROTOCOL) }).write(dir)
+                    && let Err(error) = (ProtocolMarker { peers, ..ProtocolMarker::new(ETCD2_PROTOCOL) }).write(dir)
                 {
                     tracing::warn!(%error, "cannot store the addresses of the other machines");
                 }

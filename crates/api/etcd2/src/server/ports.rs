@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use quorate_member::{MemberHandle, HttpConnection, PeerHttp, RunningMember};
 use quorate_net::listener::{ApiSet, HandoffServer};
-use quorate_server::background::Background;
-use quorate_server::server::{SharedApis, Shows, StartError};
+use quorate_server::background::BackgroundThread;
+use quorate_server::server::{SharedApis, ApiBinder, StartError};
 
 use super::config::ValidatedMachineConfig;
 use super::machines::{self, MachineContext};
@@ -32,7 +32,7 @@ pub(crate) struct MachinePorts {
     peer_connections: Arc<HandoffServer>,
     /// Whether the next member to be bound is on this machine's first start.
     is_new: AtomicBool,
-    background: Mutex<Option<Background>>,
+    background: Mutex<Option<BackgroundThread>>,
 }
 
 impl MachinePorts {
@@ -82,8 +82,8 @@ impl MachinePorts {
     }
 }
 
-impl Shows for MachinePorts {
-    fn show(&self, member: &RunningMember) -> Result<(), StartError> {
+impl ApiBinder for MachinePorts {
+    fn bind(&self, member: &RunningMember) -> Result<(), StartError> {
         let handle = member.handle();
         self.peers.replace(vec![Arc::new(self.peer_api(handle.clone()))]);
         let started = machines::start(Arc::clone(&self.machine), handle.clone());

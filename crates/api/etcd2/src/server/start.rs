@@ -7,11 +7,11 @@ use std::path::Path;
 use quorate_member::{JoinConfig, ListenAddress};
 use quorate_net::listener::ListenError;
 use quorate_server::data_dir::{DataDirError, refuse};
-use quorate_server::marker::{self, ETCD2_PROTOCOL, Marker, MarkerError};
+use quorate_server::marker::{self, ETCD2_PROTOCOL, ProtocolMarker, MarkerError};
 use quorate_server::ports::listen_config;
-use quorate_server::server::{self, Composition, Server, SharedApis};
+use quorate_server::server::{self, ServerParts, Server, SharedApis};
 use quorate_server::tls;
-use quorate_server::traces::Exporter;
+use quorate_server::traces::TraceExporter;
 
 use super::config::{Config, ConfigError, ValidatedMachineConfig};
 use super::discovery::{DiscoveryClient, DiscoveryError, DiscoveryAction};
@@ -82,12 +82,12 @@ impl From<server::StartError> for StartError {
 pub fn start(config: &Config, shared: SharedApis) -> Result<Server, StartError> {
     let validated = config.check()?;
     let tls_error = |url: &str, source| StartError::Tls { url: url.to_owned(), source };
-    let client_tls = tls::client(&validated.server).map_err(|source| tls_error(&validated.client_url, source))?;
-    let peer_tls = tls::peers(&validated.server).map_err(|source| tls_error(&validated.peer_url, source))?;
+    let client_tls = tls::client_acceptor(&validated.server).map_err(|source| tls_error(&validated.client_url, source))?;
+    let peer_tls = tls::peer_tls(&validated.server).map_err(|source| tls_error(&validated.peer_url, source))?;
     let stored_peers = claim_data_dir(&config.data_dir)?;
     check_ports_free(&validated)?;
     let connector = peer_tls.connector.clone();
-    let mut member = validated.server.member(peer_tls);
+    let mut member = validated.server.member_config(peer_tls);
     let is_new = !quorate_member::has_data(&member).map_err(server::StartError::from)?;
     let (mut peers, discovery) = discover(&validated, is_new)?;
     if !is_new {
@@ -108,16 +108,16 @@ pub fn start(config: &Config, shared: SharedApis) -> Result<Server, StartError> 
     member.peer_http = Some(ports.peer_http());
     let mut listen = listen_config(&validated.server, client_tls.as_ref(), &ports.clients);
     listen.local = ports.local.clone();
-    let exporter = Exporter::of(&validated.server)?;
+    let exporter = TraceExporter::from_config(&validated.server)?;
     let parts =
-        Composition { plan: validated.server, member, listen, shows: Box::new(ports), exporter, shared };
+        ServerParts { validated: validated.server, member, listen, api_binder: Box::new(ports), exporter, shared };
     Ok(Server::compose(parts)?)
 }
 
 /// Checks who owns the data directory, and marks it if it is new. Returns the peers stored in the marker.
 fn claim_data_dir(dir: &Path) -> Result<Vec<String>, StartError> {
     let other_protocol = |protocol| Err(StartError::OtherProtocol { dir: dir.display().to_string(), protocol });
-    if let Some(marker) = Marker::read(dir)? {
+    if let Some(marker) = ProtocolMarker::read(dir)? {
         return if marker.protocol == ETCD2_PROTOCOL { Ok(marker.peers) } else { other_protocol(marker.protocol) };
     }
     refuse(dir, ETCD2_PROTOCOL)?;
@@ -126,7 +126,7 @@ fn claim_data_dir(dir: &Path) -> Result<Vec<String>, StartError> {
     if dir.join(WAL_DIR).is_dir() {
         return other_protocol("server".to_owned());
     }
-    Marker::new(ETCD2_PROTOCOL).write(dir)?;
+    ProtocolMarker::new(ETCD2_PROTOCOL).write(dir)?;
     Ok(Vec::new())
 }
 
@@ -144,7 +144,7 @@ pub fn wipe(dir: &Path) -> Result<(), StartError> {
         let name = entry.file_name();
         // Keep the lock file, so that a process still running on this directory is detected. Keep the marker,
         // so that the directory is still recognized if the wipe is interrupted.
-        if name == quorate_member::LOCK_FILE || name == tls::MADE_FOLDER || name == marker::FILE {
+        if name == quorate_member::LOCK_FILE || name == tls::GENERATED_CERTS_DIR || name == marker::MARKER_FILE {
             continue;
         }
         let path = entry.path();
@@ -158,7 +158,7 @@ pub fn wipe(dir: &Path) -> Result<(), StartError> {
 /// joins the cluster.
 fn check_ports_free(validated: &ValidatedMachineConfig) -> Result<(), StartError> {
     let console = validated.server.console.as_ref().map(|console| ListenAddress::Tcp(console.addr));
-    for address in validated.server.listen_client.places.iter().map(|(address, _)| address).chain(&console) {
+    for address in validated.server.listen_client.addresses.iter().map(|(address, _)| address).chain(&console) {
         if let ListenAddress::Tcp(addr) = address {
             let bind_error = |error| server::StartError::from(ListenError::Bind { address: address.clone(), error });
             TcpListener::bind(addr).map_err(bind_error)?;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use quorate_server::settings::help::wrapped;
+use quorate_server::settings::help::append_wrapped;
 
 use super::table::{ALIASES, FLAGS, Flag};
 
@@ -37,11 +37,11 @@ pub fn page() -> String {
         if let Some(variable) = flag.variables().last() {
             let _ = write!(text, " {variable}.");
         }
-        wrapped(&mut page, &text);
+        append_wrapped(&mut page, &text);
     }
     let aliases: Vec<String> = ALIASES.iter().map(|(old, current)| format!("-{old} (-{current})")).collect();
     page += "\nDeprecated aliases:\n";
-    wrapped(&mut page, &aliases.join(", "));
+    append_wrapped(&mut page, &aliases.join(", "));
     page
 }
 

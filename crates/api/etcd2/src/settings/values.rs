@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use quorate_server::settings::go_flags::{ReadError, walk};
+use quorate_server::settings::go_flags::{FlagError, parse_flags};
 use quorate_server::settings::{Notice, go_values};
 
 use super::table::{FLAGS, Flag, ValueKind, find};
@@ -19,7 +19,7 @@ pub const SYSTEM_FILE: &str = "/etc/etcd/etcd.conf";
 #[derive(Debug, thiserror::Error)]
 pub enum ValueError {
     #[error(transparent)]
-    Flags(#[from] ReadError),
+    Flags(#[from] FlagError),
     #[error("invalid value {text:?} for {variable}: {reason}")]
     Variable { variable: String, text: String, reason: String },
     #[error("cannot read the configuration file {path}: {source}")]
@@ -73,7 +73,7 @@ impl FlagValues {
     fn read_flags(&mut self, arguments: &[String]) -> Result<Vec<(&'static Flag, String)>, ValueError> {
         let mut parsed = Vec::new();
         let lookup = |name: &str| find(name).map(|flag| (flag, flag.kind == ValueKind::Bool));
-        walk(arguments, lookup, |flag, name, text| {
+        parse_flags(arguments, lookup, |flag, name, text| {
             if name != flag.name {
                 self.deprecation_warnings.push(format!("[deprecated] use -{}, not -{name}", flag.name));
             }

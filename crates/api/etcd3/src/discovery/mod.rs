@@ -13,7 +13,7 @@ mod url;
 
 use quorate_http::WebError;
 use quorate_replica::membership::member_id;
-use quorate_server::cluster;
+use quorate_server::initial_cluster;
 use quorate_tls::TlsError;
 
 use crate::server::Config;
@@ -93,7 +93,7 @@ struct Registration {
 
 impl Registration {
     fn new(config: &Config, token: &str) -> Self {
-        let urls = config.base.own_peer_urls();
+        let urls = config.base.effective_peer_urls();
         let pairs: Vec<String> = urls.iter().map(|url| format!("{}={url}", config.name())).collect();
         Self { id: member_id(urls, token, None).to_string(), peer_urls: pairs.join(",") }
     }
@@ -129,7 +129,7 @@ impl Discovery {
             }
         };
         tracing::info!(initial_cluster, "discovered the initial members");
-        cluster::parse(&initial_cluster).map_err(|error| DiscoveryError::InvalidMembers(error.to_string()))?;
+        initial_cluster::parse(&initial_cluster).map_err(|error| DiscoveryError::InvalidMembers(error.to_string()))?;
         Ok(config.initial_cluster(initial_cluster).initial_cluster_token(token))
     }
 }

@@ -41,7 +41,7 @@ pub(super) async fn complete(
             return Ok(config.advertise_peer_urls([url]).initial_peer_urls(&urls));
         }
     }
-    let (own_urls, record_urls) = (config.base.own_peer_urls().join(","), urls.join(","));
+    let (own_urls, record_urls) = (config.base.effective_peer_urls().join(","), urls.join(","));
     Err(DiscoveryError::NotAmongRecords { domain: domain.to_owned(), own_urls, record_urls })
 }
 
@@ -52,7 +52,7 @@ fn record_url(scheme: &str, record: &SrvRecord) -> String {
 /// Resolves this member's advertised peer URLs to addresses, each with a flag that says whether it uses TLS.
 async fn own_addrs(config: &Config) -> BTreeSet<(bool, SocketAddr)> {
     let mut addrs = BTreeSet::new();
-    for text in config.base.own_peer_urls() {
+    for text in config.base.effective_peer_urls() {
         if let Ok(Url::Tcp { tls, host, port }) = Url::parse(text) {
             addrs.extend(resolve_host(&host, port).await.into_iter().map(|addr| (tls, addr)));
         }
@@ -87,12 +87,12 @@ mod tests {
     #[tokio::test]
     async fn member_discovers_itself_and_its_peers() {
         let config = discover("http://127.0.0.1:2380", "").await.expect("found");
-        assert_eq!(config.base.own_peer_urls(), ["http://localhost:2380"]);
+        assert_eq!(config.base.effective_peer_urls(), ["http://localhost:2380"]);
         let all = ["http://127.0.0.1:2480", "http://away.invalid:2380", "http://localhost:2380"];
-        assert_eq!(config.base.founding_peer_urls, all);
+        assert_eq!(config.base.initial_peer_urls, all);
         assert!(config.listen_peer_urls(["http://127.0.0.1:2380"]).check().is_ok());
         let blue = discover("https://127.0.0.1:2380", "blue").await.expect("found");
-        assert_eq!(blue.base.founding_peer_urls, ["https://localhost:2380"]);
+        assert_eq!(blue.base.initial_peer_urls, ["https://localhost:2380"]);
     }
 
     #[tokio::test]

@@ -16,7 +16,7 @@ use quorate_models::ModelId;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::Member;
 use quorate_replica::membership::{cluster_id, cluster_id_with_data, member_id};
-use quorate_server::cluster;
+use quorate_server::initial_cluster;
 use quorate_server::url::Url;
 use sha2::{Digest as _, Sha256};
 
@@ -116,7 +116,7 @@ impl NewMember {
         };
         let mut own_urls = self.own_urls()?;
         let Some(text) = &self.initial_cluster else { return Ok(vec![member(&self.name, own_urls)]) };
-        let initial_members = cluster::parse(text)?.into_iter();
+        let initial_members = initial_cluster::parse(text)?.into_iter();
         let members: Vec<Member> = initial_members
             .map(|initial| member(&initial.name, initial.peer_urls.iter().map(Url::to_string).collect()))
             .collect();

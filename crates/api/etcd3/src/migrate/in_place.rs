@@ -15,7 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_migrate::etcd3;
-use quorate_server::data_dir::is_own;
+use quorate_server::data_dir::has_quorate_data;
 
 use super::MigrateError;
 use super::bootstrap::{CommandStream, IdSource, NewMember, create_staging_dir, bootstrap_in, sync_path};
@@ -31,7 +31,7 @@ const WAL_DIR: &str = "wal";
 pub(super) fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), MigrateError> {
     complete(data_dir, wal_dir)?;
     let log = wal_dir.unwrap_or(data_dir).join(WAL_DIR);
-    if is_own(data_dir)? || log.exists() {
+    if has_quorate_data(data_dir)? || log.exists() {
         return Err(MigrateError::NotEmpty(data_dir.to_owned()));
     }
     Ok(())

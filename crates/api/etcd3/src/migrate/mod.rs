@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use quorate_member::BootstrapError;
-use quorate_server::cluster::ClusterError;
+use quorate_server::initial_cluster::ClusterError;
 use quorate_server::data_dir::ListDirError;
-use quorate_server::marker::{ETCD2_PROTOCOL, Marker, MarkerError};
+use quorate_server::marker::{ETCD2_PROTOCOL, ProtocolMarker, MarkerError};
 
 use self::commands::ImportCommands;
 use self::bootstrap::{IdSource, create_data_dir};
@@ -148,7 +148,7 @@ pub fn migrate(source: &Source, target: &MigrationTarget) -> Result<MigrationSta
     let prepared = ImportCommands::new(source, &target.form, now_unix_nanos())?;
     create_data_dir(&target.member, IdSource::Settings, &mut prepared.commands().map(Ok), &|dir| {
         if target.command == TargetCommand::Etcd2 {
-            Marker::new(ETCD2_PROTOCOL).write(dir)?;
+            ProtocolMarker::new(ETCD2_PROTOCOL).write(dir)?;
         }
         Ok(())
     })?;

@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use quorate_migrate::etcd3::{self, Keys, Member};
-use quorate_server::data_dir::{DataDirError, Holds, holds, other_kind};
+use quorate_server::data_dir::{DataDirError, DataDirContents, detect_contents, other_kind};
 use quorate_server::url::Url;
 
 use super::commands::ImportCommands;
@@ -61,16 +61,16 @@ pub(crate) fn take_over(validated: &ValidatedConfig) -> Result<(), TakeoverError
     let Some(data_dir) = &member.data_dir else { return Ok(()) };
     let wal_dir = member.wal_dir.as_deref();
     let unusable = |source| unusable(data_dir, source);
-    holds(data_dir).map_err(|source| DataDirError::Closed { source })?;
+    detect_contents(data_dir).map_err(|source| DataDirError::Closed { source })?;
     in_place::complete(data_dir, wal_dir).map_err(unusable)?;
-    match holds(data_dir).map_err(|error| unusable(error.into()))? {
-        Holds::Nothing => Ok(()),
-        Holds::Own => check_leftover_etcd_files(data_dir),
+    match detect_contents(data_dir).map_err(|error| unusable(error.into()))? {
+        DataDirContents::Nothing => Ok(()),
+        DataDirContents::Quorate => check_leftover_etcd_files(data_dir),
         // The operator asked to discard the data.
         _ if member.discard_data => Ok(()),
-        Holds::Etcd3 => migrate_etcd3(validated, data_dir, wal_dir),
-        Holds::Etcd2 => Err(other_kind(data_dir, "etcd 2", "server").into()),
-        Holds::Etcd04 => Err(other_kind(data_dir, "etcd 0.4", "server").into()),
+        DataDirContents::Etcd3 => migrate_etcd3(validated, data_dir, wal_dir),
+        DataDirContents::Etcd2 => Err(other_kind(data_dir, "etcd 2", "server").into()),
+        DataDirContents::Etcd04 => Err(other_kind(data_dir, "etcd 0.4", "server").into()),
     }
 }
 

@@ -7,7 +7,7 @@ use quorate_member::{InitialState, JoinConfig};
 use quorate_net::listener::WebRules;
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::{ConnectionLimits, ServerConfig};
-use quorate_server::ports::FacePort;
+use quorate_server::ports::ApiPort;
 use quorate_server::traces::TraceSettings;
 use quorate_tls::TlsSettings as TlsSettings;
 
@@ -172,7 +172,7 @@ impl Config {
     ///
     /// Each member must advertise exactly the one URL listed here. It publishes its name once it is running.
     pub fn initial_peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.base.founding_peer_urls = urls.into_iter().map(Into::into).collect();
+        self.base.initial_peer_urls = urls.into_iter().map(Into::into).collect();
         self
     }
 
@@ -359,8 +359,8 @@ impl Config {
     }
 
     /// Adds a port that serves an additional API.
-    pub fn api_port(mut self, port: FacePort) -> Self {
-        self.base.face_ports.push(port);
+    pub fn api_port(mut self, port: ApiPort) -> Self {
+        self.base.api_ports.push(port);
         self
     }
 

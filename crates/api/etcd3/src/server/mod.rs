@@ -4,11 +4,11 @@ mod config;
 mod validation;
 mod ports;
 
-use quorate_server::marker::Marker;
-use quorate_server::plan::{ConfigError, first_fault};
-use quorate_server::server::{Composition, Server, SharedApis, StartError};
+use quorate_server::marker::ProtocolMarker;
+use quorate_server::validation::{ConfigError, first_error};
+use quorate_server::server::{ServerParts, Server, SharedApis, StartError};
 use quorate_server::tls;
-use quorate_server::traces::Exporter;
+use quorate_server::traces::TraceExporter;
 
 use self::ports::etcd_ports;
 use crate::migrate::take_over;
@@ -21,24 +21,24 @@ pub use self::ports::{ClientPortApis, MakeBalsaApi, MakeV2Api, default_apis};
 /// before a leader is elected.
 pub fn start(config: &Config, shared: SharedApis, others: ClientPortApis) -> Result<Server, StartError> {
     let missing = |setting, feature| ConfigError::MissingFeature { setting, feature };
-    first_fault([
+    first_error([
         (config.enable_v2 && others.v2.is_none(), missing("enable-v2", "etcd2")),
         (config.balsa_prefix.is_some() && others.balsa.is_none(), missing("balsa", "balsa")),
     ])?;
     let validated = config.check()?;
-    let client_tls = tls::client(&validated.server).map_err(ConfigError::from)?;
-    let peer_tls = tls::peers(&validated.server).map_err(ConfigError::from)?;
-    let member = validated.server.member(peer_tls);
+    let client_tls = tls::client_acceptor(&validated.server).map_err(ConfigError::from)?;
+    let peer_tls = tls::peer_tls(&validated.server).map_err(ConfigError::from)?;
+    let member = validated.server.member_config(peer_tls);
     // Do not open a directory that another `quorate` subcommand has marked as its own.
     if let Some(dir) = &member.data_dir
-        && let Some(Marker { protocol, .. }) = Marker::read(dir)?
+        && let Some(ProtocolMarker { protocol, .. }) = ProtocolMarker::read(dir)?
     {
-        return Err(StartError::OtherProtocol { folder: dir.display().to_string(), found });
+        return Err(StartError::OtherProtocol { dir: dir.display().to_string(), protocol });
     }
     take_over(&validated).map_err(|error| StartError::Etcd(error.into()))?;
-    let exporter = Exporter::of(&validated.server)?;
-    let traces = exporter.as_ref().map(Exporter::traces);
+    let exporter = TraceExporter::from_config(&validated.server)?;
+    let traces = exporter.as_ref().map(TraceExporter::traces);
     let (listen, api_binder) =
         etcd_ports(&validated, client_tls.as_ref(), traces, others).map_err(ConfigError::from)?;
-    Server::compose(Composition { plan: validated.server, member, listen, shows, exporter, shared })
+    Server::compose(ServerParts { validated: validated.server, member, listen, api_binder, exporter, shared })
 }

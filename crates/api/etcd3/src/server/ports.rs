@@ -6,9 +6,9 @@ use quorate_admin::backup::{self, BackupApi};
 use quorate_member::{MemberHandle, RunningMember};
 use quorate_net::listener::{Api, ApiSet, ListenConfig, RequestFilter};
 use quorate_net::traces::Tracer;
-use quorate_server::plan;
+use quorate_server::validation;
 use quorate_server::ports::{AdditionalPorts, listen_config, ports};
-use quorate_server::server::Shows;
+use quorate_server::server::ApiBinder;
 use quorate_tls::{TlsAcceptor, TlsError};
 
 use super::config::with_default_options;
@@ -21,9 +21,9 @@ const METRICS_RESERVED_CONNECTIONS: usize = 64;
 
 /// Creates the etcd v2 API for a member. The last argument is the size of the watch history, if it is
 /// configured.
-pub type MakeV2Api = fn(&MemberHandle, &plan::Plan, Option<u64>) -> Arc<dyn Api>;
+pub type MakeV2Api = fn(&MemberHandle, &validation::ValidatedConfig, Option<u64>) -> Arc<dyn Api>;
 /// Creates the balsa API for a member. The last argument is the key prefix.
-pub type MakeBalsaApi = fn(&MemberHandle, &plan::Plan, &str) -> Arc<dyn Api>;
+pub type MakeBalsaApi = fn(&MemberHandle, &validation::ValidatedConfig, &str) -> Arc<dyn Api>;
 
 /// Other APIs that can share the client ports. They live in other crates, so the caller supplies those that
 /// are compiled in.
@@ -41,7 +41,7 @@ pub(super) fn etcd_ports(
     tls: Option<&Arc<TlsAcceptor>>,
     traces: Option<Tracer>,
     others: ClientPortApis,
-) -> Result<(ListenConfig, Box<dyn Shows>), TlsError> {
+) -> Result<(ListenConfig, Box<dyn ApiBinder>), TlsError> {
     // The APIs of the ordinary client ports, and those of the metrics and health ports.
     let (clients, monitoring) = (ApiSet::default(), ApiSet::default());
     let mut config = listen_config(&validated.server, tls, &clients);
@@ -105,7 +105,7 @@ fn etcd_apis(
     let is_exposed =
         |(address, _): &(quorate_member::ListenAddress, _)| address.addr().is_some_and(|addr| !addr.ip().is_loopback());
     let requires_auth =
-        !validated.server.listen_faces.is_empty() && validated.server.listen_client.places.iter().any(is_exposed);
+        !validated.server.listen_apis.is_empty() && validated.server.listen_client.addresses.iter().any(is_exposed);
     let backup_config = backup::Config { requires_auth, accepts_certificates: client_cert_auth };
     let mut apis: Vec<Arc<dyn Api>> = vec![Arc::new(BackupApi::new(handle.clone(), backup_config))];
     // These APIs handle only their own paths. The etcd v3 API handles all others.
@@ -123,7 +123,7 @@ fn etcd_apis(
 /// Returns the etcd v3 API with default options and the backup endpoint, for a server whose main protocol is
 /// another one.
 #[must_use]
-pub fn default_apis(handle: &MemberHandle, server: &plan::Plan) -> Vec<Arc<dyn Api>> {
+pub fn default_apis(handle: &MemberHandle, server: &validation::ValidatedConfig) -> Vec<Arc<dyn Api>> {
     let validated =
         ValidatedConfig { config: with_default_options(server.config.clone()), server: server.clone(), jwt: None };
     etcd_apis(handle, &validated, None, ClientPortApis::default()).0

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_models::tree::HISTORY_EVENTS_MAX;
-use quorate_server::plan::{self, ConfigError, first_fault};
+use quorate_server::validation::{self, ConfigError, first_error};
 
 use super::config::Config;
 use crate::Jwt;
@@ -13,7 +13,7 @@ use crate::Jwt;
 pub struct ValidatedConfig {
     pub(crate) config: Config,
     /// The validated protocol-independent settings.
-    pub(crate) server: plan::Plan,
+    pub(crate) server: validation::ValidatedConfig,
     pub(super) jwt: Option<Arc<Jwt>>,
 }
 
@@ -27,7 +27,7 @@ impl Config {
     /// Returns the first invalid setting, identified by the name of its command-line flag.
     pub fn check(&self) -> Result<ValidatedConfig, ConfigError> {
         let clients = &self.clients;
-        first_fault([
+        first_error([
             (self.etcd3.txn_ops_max == 0, ConfigError::TxnOps),
             (clients.watch_progress_interval.is_zero(), ConfigError::WatchProgress),
             (!(4..=31).contains(&clients.bcrypt_cost), ConfigError::BcryptCost),

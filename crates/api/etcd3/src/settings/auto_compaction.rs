@@ -38,7 +38,7 @@ pub(super) fn parse_rule(mode: &str, retention: &str) -> Result<AutoCompaction, 
     if by_revision {
         return Err(invalid("must be a number of revisions"));
     }
-    match go_values::length_of_time(retention).map_err(|reason| invalid(&reason))? {
+    match go_values::non_negative_duration(retention).map_err(|reason| invalid(&reason))? {
         Duration::ZERO => Ok(AutoCompaction::Off),
         age => Ok(AutoCompaction::OlderThan(age)),
     }

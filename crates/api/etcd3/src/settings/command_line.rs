@@ -1,6 +1,6 @@
 //! Parses the command line of `quorate server`.
 
-use quorate_server::settings::go_flags::{ReadError, walk};
+use quorate_server::settings::go_flags::{FlagError, parse_flags};
 
 use super::values::{ValueSource, FlagValues};
 use super::{ValueKind, find};
@@ -14,10 +14,10 @@ pub enum ParsedCommandLine {
 }
 
 /// Parses the arguments of `quorate server`.
-pub fn read(arguments: &[String]) -> Result<ParsedCommandLine, ReadError> {
+pub fn read(arguments: &[String]) -> Result<ParsedCommandLine, FlagError> {
     let mut values = FlagValues::default();
     let lookup = |name: &str| find(name).map(|flag| (flag, flag.kind == ValueKind::Bool));
-    let is_complete = walk(arguments, lookup, |flag, _, text| values.set(flag, text, ValueSource::Flag))?;
+    let is_complete = parse_flags(arguments, lookup, |flag, _, text| values.set(flag, text, ValueSource::Flag))?;
     Ok(if is_complete { ParsedCommandLine::Values(values) } else { ParsedCommandLine::Help })
 }
 
@@ -33,7 +33,7 @@ mod tests {
         }
     }
 
-    fn error(arguments: &[&str]) -> ReadError {
+    fn error(arguments: &[&str]) -> FlagError {
         let arguments: Vec<String> = arguments.iter().map(|&argument| argument.to_owned()).collect();
         read(&arguments).expect_err("unreadable")
     }
@@ -54,7 +54,7 @@ mod tests {
         assert!(values.bool("strict-reconfig-check"));
         assert!(!values.bool("pre-vote"));
         assert_eq!(values.text("name"), "b");
-        assert_eq!(error(&["--pre-vote", "false"]), ReadError::Extra("false".to_owned()));
+        assert_eq!(error(&["--pre-vote", "false"]), FlagError::UnexpectedArgument("false".to_owned()));
     }
 
     #[test]
@@ -75,10 +75,10 @@ mod tests {
     #[test]
     fn malformed_command_lines_are_rejected_with_go_exit_status() {
         for (arguments, expected) in [
-            (&["--no-such-flag"][..], ReadError::Unknown("no-such-flag".to_owned())),
-            (&["---name", "a"], ReadError::Syntax("---name".to_owned())),
-            (&["--=a"], ReadError::Syntax("--=a".to_owned())),
-            (&["--name"], ReadError::NoValue("name".to_owned())),
+            (&["--no-such-flag"][..], FlagError::Unknown("no-such-flag".to_owned())),
+            (&["---name", "a"], FlagError::Syntax("---name".to_owned())),
+            (&["--=a"], FlagError::Syntax("--=a".to_owned())),
+            (&["--name"], FlagError::NoValue("name".to_owned())),
         ] {
             let error = error(arguments);
             assert_eq!(error, expected);

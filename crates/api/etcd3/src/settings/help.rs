@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use quorate_server::settings::help::wrapped;
+use quorate_server::settings::help::append_wrapped;
 
 use super::{Flag, FlagGroup, FlagSupport, all};
 
@@ -48,7 +48,7 @@ fn describe(page: &mut String, flag: &Flag) {
         default => format!(" (default {default})"),
     };
     let _ = writeln!(page, "  --{}{}{default}", flag.name, flag.kind.placeholder());
-    wrapped(page, &flag_help(flag));
+    append_wrapped(page, &flag_help(flag));
 }
 
 /// Returns a flag's help text, including how Quorate treats it.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_logging::{self as logging, Format, Rotation, RotationError};
 use quorate_member::InitialState;
 use quorate_net::listener::WebRules;
-use quorate_server::plan::ConfigError;
+use quorate_server::validation::ConfigError;
 use quorate_server::settings::Notice;
 use quorate_server::traces::TraceSettings;
 use quorate_tls::{TlsSettings as TlsSettings, TlsError, TlsVersion as TlsVersion, TlsVersionRange as TlsVersions};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_dns::{SrvRecord, Resolver};
 use quorate_http::Ask;
 use quorate_net::listener::{self, ApiSet, ListenError};
-use quorate_server::plan::Plan;
+use quorate_server::validation::ValidatedConfig;
 use quorate_server::ports::listen_config;
 use quorate_server::tls;
 use quorate_tls::{TlsConnector, TlsError};
@@ -112,7 +112,7 @@ async fn fetch_status(seed: Seed, tls: Option<&TlsConnector>) -> Option<Bootstra
 
 /// Polls the other nodes until a cluster is agreed on or found, and meanwhile responds to their polls on the
 /// client ports. The ports are released before it returns.
-pub(crate) async fn discover_cluster(settings: &Settings, seeds: &GossipSeeds, validated: &Plan) -> Result<DiscoveredCluster, GossipError> {
+pub(crate) async fn discover_cluster(settings: &Settings, seeds: &GossipSeeds, validated: &ValidatedConfig) -> Result<DiscoveredCluster, GossipError> {
     let (own_url, size, dir) = (settings.peer_url(), settings.cluster_size, settings.data_dir.as_deref());
     let mut status = BootstrapState {
         own: own_url.clone(),
@@ -123,7 +123,7 @@ pub(crate) async fn discover_cluster(settings: &Settings, seeds: &GossipSeeds, v
     };
     let status_api = BootstrapApi::default();
     status_api.publish(status.clone());
-    let (acceptor, connector) = (tls::client(validated)?, tls::peers(validated)?.connector);
+    let (acceptor, connector) = (tls::client_acceptor(validated)?, tls::peer_tls(validated)?.connector);
     let mut config = listen_config(validated, acceptor.as_ref(), &ApiSet::of(status_api.clone()));
     (config.net_threads, config.stop_timeout) = (1, Duration::ZERO);
     let serving = listener::serve(config)?;

@@ -18,11 +18,11 @@ use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_net::listener::{HostGuard, Api, ApiSet, ListenPort, ProtocolSlot};
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
-use quorate_server::plan::{ConfigError, Plan};
-use quorate_server::ports::{FacePort, listen_config};
-use quorate_server::server::{self, Composition, Server, SharedApis, Shows};
+use quorate_server::validation::{ConfigError, ValidatedConfig};
+use quorate_server::ports::{ApiPort, listen_config};
+use quorate_server::server::{self, ServerParts, Server, SharedApis, ApiBinder};
 use quorate_server::tls;
-use quorate_server::traces::Exporter;
+use quorate_server::traces::TraceExporter;
 use quorate_server::url::Url;
 use quorate_tls::TlsError;
 use tokio::sync::Notify;
@@ -246,7 +246,7 @@ impl Settings {
 
     fn config(&self) -> Result<ServerConfig, ConfigError> {
         if self.accounts.as_ref().is_some_and(|accounts| !accounts.are_valid()) {
-            return Err(ConfigError::FirstPasswords);
+            return Err(ConfigError::DefaultPasswords);
         }
         let mut config = ServerConfig::new(self.name());
         let (mut listen_addresses, mut advertised_addresses) = (
@@ -334,7 +334,7 @@ async fn start_member(settings: &Settings, shared: SharedApis) -> Result<Server,
         // An interrupted bootstrap resumes with the same initial members.
         let config = match bootstrap_vote::read(settings.data_dir.as_deref())? {
             Some(vote) if config.has_data() => {
-                ServerConfig { founding_peer_urls: vote.founders.into_iter().collect(), ..config }
+                ServerConfig { initial_peer_urls: vote.founders.into_iter().collect(), ..config }
             }
             _ => config,
         };
@@ -344,7 +344,7 @@ async fn start_member(settings: &Settings, shared: SharedApis) -> Result<Server,
     let members = match discovered {
         gossip::DiscoveredCluster::New(peers) => {
             tracing::info!(?peers, "discovered the initial nodes of the cluster");
-            let config = ServerConfig { founding_peer_urls: peers.into_iter().collect(), ..config };
+            let config = ServerConfig { initial_peer_urls: peers.into_iter().collect(), ..config };
             return settings.compose(config, shared).await;
         }
         gossip::DiscoveredCluster::Running(members) => members,
@@ -373,7 +373,7 @@ async fn join_running_cluster(
     // An initial member that starts late is already in the member list.
     if members.contains(&own_url) && !settings.read_only {
         let mut as_initial_member =
-            ServerConfig { founding_peer_urls: members.iter().cloned().collect(), ..config.clone() };
+            ServerConfig { initial_peer_urls: members.iter().cloned().collect(), ..config.clone() };
         as_initial_member.member.initial_state = InitialState::Existing;
         match settings.compose(as_initial_member, shared).await {
             Err(StartError::Server(server::StartError::Member(
@@ -405,33 +405,33 @@ fn compose_blocking(
     shared: SharedApis,
 ) -> Result<Server, server::StartError> {
     let validated = config.check()?;
-    let client_tls = tls::client(&validated).map_err(ConfigError::from)?;
-    let peer_tls = tls::peers(&validated).map_err(ConfigError::from)?;
-    let member = validated.member(peer_tls);
+    let client_tls = tls::client_acceptor(&validated).map_err(ConfigError::from)?;
+    let peer_tls = tls::peer_tls(&validated).map_err(ConfigError::from)?;
+    let member = validated.member_config(peer_tls);
     let apis = ApiSet::default();
     let mut listen = listen_config(&validated, client_tls.as_ref(), &apis);
-    let exporter = Exporter::of(&validated)?;
+    let exporter = TraceExporter::from_config(&validated)?;
     let api_config = crate::Config {
         bodies: validated.bodies.clone(),
-        traces: exporter.as_ref().map(Exporter::traces),
+        traces: exporter.as_ref().map(TraceExporter::traces),
         ..api_config
     };
     let tcp_protocol = ProtocolSlot::default();
     if let Some(addr) = tcp {
         let invalid_url = |reason| ConfigError::Url { setting: "ext-tcp-port", text: addr.clone(), reason };
-        let listen_address = Url::parse(&format!("http://{addr}")).and_then(|url| url.place()).map_err(invalid_url)?;
+        let listen_address = Url::parse(&format!("http://{addr}")).and_then(|url| url.listen_address()).map_err(invalid_url)?;
         let port = ListenPort::plain(listen_address, ApiSet::default());
         listen.ports.push(ListenPort { raw_protocol: Some(tcp_protocol.clone()), tls: client_tls.clone(), ..port });
     }
     let api_binder =
         Box::new(NodePorts { validated: validated.clone(), api_config, apis, tcp_protocol, local: ApiSet::default(), shared });
     listen.local = api_binder.local.clone();
-    Server::compose(Composition { plan, member, listen, shows, exporter, shared })
+    Server::compose(ServerParts { validated, member, listen, api_binder, exporter, shared })
 }
 
 /// Binds the APIs of a node's ports to its member.
 struct NodePorts {
-    validated: Plan,
+    validated: ValidatedConfig,
     api_config: crate::Config,
     apis: ApiSet,
     /// The protocol served on the legacy TCP port.
@@ -441,8 +441,8 @@ struct NodePorts {
     shared: SharedApis,
 }
 
-impl Shows for NodePorts {
-    fn show(&self, member: &RunningMember) -> Result<(), server::StartError> {
+impl ApiBinder for NodePorts {
+    fn bind(&self, member: &RunningMember) -> Result<(), server::StartError> {
         let handle = member.handle();
         self.local.replace(self.shared.in_process_apis(&handle, &self.validated));
         let backups =
@@ -465,8 +465,8 @@ pub fn port(
     urls: impl IntoIterator<Item = impl Into<String>>,
     nodes: Vec<NodeAddress>,
     projections: Option<ProjectionsConfig>,
-) -> FacePort {
-    FacePort::new("eventstore-port", urls, move |handle, bodies| {
+) -> ApiPort {
+    ApiPort::new("eventstore-port", urls, move |handle, bodies| {
         let config = crate::Config {
             nodes: nodes.clone(),
             bodies: bodies.clone(),

@@ -1,6 +1,7 @@
-//! Values in the notation of Go's `flag` package, so that command lines written for etcd read the same here.
+//! Parses values in the notation of Go's `flag` package, so that command lines written for etcd have the same
+//! meaning here.
 
-/// `true`, `false` and their short forms.
+/// Parses `true`, `false` or one of their short forms.
 pub fn bool(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
@@ -9,7 +10,8 @@ pub fn bool(text: &str) -> Result<bool, String> {
     }
 }
 
-/// A signed number: decimal, `0x`, `0o`, `0b`, or octal after a leading zero; `_` may separate digits.
+/// Parses a signed integer: decimal, `0x`, `0o`, `0b`, or octal with a leading zero. Digits may be separated
+/// by `_`.
 pub fn int(text: &str) -> Result<i64, String> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
@@ -20,7 +22,7 @@ pub fn int(text: &str) -> Result<i64, String> {
         .map_err(|_| "the number is out of range".to_owned())
 }
 
-/// An unsigned number in the notation of [`int`], without a sign.
+/// Parses an unsigned integer in the notation of [`int`].
 pub fn uint(text: &str) -> Result<u64, String> {
     let lower = text.to_ascii_lowercase();
     let (radix, body) = match lower.get(..2) {
@@ -30,14 +32,14 @@ pub fn uint(text: &str) -> Result<u64, String> {
         _ if lower.len() > 1 && lower.starts_with('0') => (8, &lower[1..]),
         _ => (10, lower.as_str()),
     };
-    let plain = body.replace('_', "");
-    if plain.is_empty() || !plain.chars().all(|c| c.is_digit(radix)) {
-        return Err("must be a whole number".to_owned());
+    let digits = body.replace('_', "");
+    if digits.is_empty() || !digits.chars().all(|c| c.is_digit(radix)) {
+        return Err("must be an integer".to_owned());
     }
-    u64::from_str_radix(&plain, radix).map_err(|_| "the number is out of range".to_owned())
+    u64::from_str_radix(&digits, radix).map_err(|_| "the number is out of range".to_owned())
 }
 
-const NANOS: [(&str, f64); 8] = [
+const UNIT_NANOS: [(&str, f64); 8] = [
     ("ns", 1.0),
     ("us", 1e3),
     ("\u{b5}s", 1e3),
@@ -48,14 +50,14 @@ const NANOS: [(&str, f64); 8] = [
     ("h", 3600e9),
 ];
 
-/// What numbers with their units come to, without a sign before them. `None`: it is something else.
+/// Parses an unsigned Go duration into nanoseconds. Returns `None` if it is malformed.
 #[must_use]
 pub fn go_nanoseconds(mut rest: &str) -> Option<f64> {
     let mut nanos = 0.0;
     loop {
         let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
         let end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (_, unit) = NANOS.iter().find(|(name, _)| *name == &after[..end])?;
+        let (_, unit) = UNIT_NANOS.iter().find(|(name, _)| *name == &after[..end])?;
         nanos += number.parse::<f64>().ok()? * unit;
         rest = &after[end..];
         if rest.is_empty() {
@@ -64,7 +66,7 @@ pub fn go_nanoseconds(mut rest: &str) -> Option<f64> {
     }
 }
 
-/// A length of time such as `300ms`, `1.5h` or `2h45m`; returns nanoseconds.
+/// Parses a duration such as `300ms`, `1.5h` or `2h45m` into nanoseconds.
 pub fn duration(text: &str) -> Result<i64, String> {
     let (sign, rest) = match text.strip_prefix('-') {
         Some(rest) => (-1.0, rest),
@@ -73,15 +75,15 @@ pub fn duration(text: &str) -> Result<i64, String> {
     if rest == "0" {
         return Ok(0);
     }
-    let total = go_nanoseconds(rest).ok_or("must be a length of time such as 300ms, 1.5h or 2h45m")?;
+    let total = go_nanoseconds(rest).ok_or("must be a duration such as 300ms, 1.5h or 2h45m")?;
     if total > i64::MAX as f64 {
-        return Err("the length of time is out of range".to_owned());
+        return Err("the duration is out of range".to_owned());
     }
     Ok((sign * total).round() as i64)
 }
 
-/// A length of time in that notation, which can't be negative.
-pub fn length_of_time(text: &str) -> Result<std::time::Duration, String> {
+/// Parses a non-negative duration in Go's notation.
+pub fn non_negative_duration(text: &str) -> Result<std::time::Duration, String> {
     let nanos = u64::try_from(duration(text)?).map_err(|_| "must not be negative".to_owned())?;
     Ok(std::time::Duration::from_nanos(nanos))
 }
@@ -91,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_in_each_of_gos_notations() {
+    fn integers_parse_in_all_go_notations() {
         assert_eq!(int("42"), Ok(42));
         assert_eq!(int("-0x10"), Ok(-16));
         assert_eq!(int("010"), Ok(8));
@@ -105,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_in_gos_notation() {
+    fn durations_parse_in_go_notation() {
         assert_eq!(duration("100ms"), Ok(100_000_000));
         assert_eq!(duration("1h30m"), Ok(5_400_000_000_000));
         assert_eq!(duration("1.5s"), Ok(1_500_000_000));
@@ -117,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn booleans_in_gos_notation() {
+    fn booleans_parse_in_go_notation() {
         for yes in ["1", "t", "true", "TRUE"] {
             assert_eq!(bool(yes), Ok(true));
         }

@@ -1,10 +1,10 @@
 //! Building blocks for reading command lines, environment variables and configuration files.
 //!
-//! Each API crate has a `settings` module that uses them to read the settings of the system that it replaces. Those modules do not
-//! open ports, log or print, and the only files they read are configuration files.
+//! Each API crate has a `settings` module that uses them to read the settings of the system that it replaces.
+//! Those modules do not open ports, log or print, and the only files they read are configuration files.
 //!
-//! Invariant: whatever is written down gets an answer in words: a setting takes effect, is refused by its name, or a
-//! [`Notice`] says that it has no meaning here.
+//! Invariant: whatever is written down gets an answer in words: a setting takes effect, is refused by its
+//! name, or a [`Notice`] says that it has no meaning here.
 
 pub mod go_flags;
 pub mod go_values;
@@ -12,10 +12,10 @@ pub mod help;
 mod notice;
 pub mod traces;
 
-pub use go_flags::ReadError;
-pub use go_values::length_of_time as duration;
+pub use go_flags::FlagError;
+pub use go_values::non_negative_duration as duration;
 pub use notice::{Notice, Severity};
 
-/// What `--console` does, in every mode.
-pub const CONSOLE_HELP: &str = "Serves the console for browsers, with the TLS and the users of the client ports: at 127.0.0.1:2384, or at \
-                                the PORT or HOST:PORT that is given.";
+/// The help text of `--console`, shared by all subcommands.
+pub const CONSOLE_HELP: &str = "Serve the web console at 127.0.0.1:2384, or at the given PORT or HOST:PORT. It uses the same TLS \
+     settings and users as the client ports.";

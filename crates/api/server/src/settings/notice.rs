@@ -1,6 +1,6 @@
-//! What is to be said about settings once logging runs.
+//! Messages about the settings, to be logged once logging is initialized.
 
-/// Something to log.
+/// A deferred log message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
     pub severity: Severity,
@@ -17,6 +17,7 @@ impl Notice {
     }
 }
 
+/// The level at which a [`Notice`] is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
     Info,
