@@ -1,4 +1,4 @@
-//! How a client is set up.
+//! The builder for [`Client`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use crate::Client;
 use crate::credentials::Credentials;
 use crate::error::Error;
-use crate::pool::{Pool, Settings};
+use crate::pool::{ConnectionPool, ClientSettings};
 use crate::tls::ClientTls;
 
-/// The settings of a [`Client`].
+/// A builder for a [`Client`].
 ///
 /// ```
 /// use std::time::Duration;
@@ -27,46 +27,49 @@ use crate::tls::ClientTls;
 #[must_use]
 pub struct ClientBuilder {
     endpoints: Vec<String>,
-    settings: Settings,
+    settings: ClientSettings,
     user: Option<(String, String)>,
 }
 
 impl ClientBuilder {
     pub(crate) fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let endpoints = endpoints.into_iter().map(Into::into).collect();
-        Self { endpoints, settings: Settings::default(), user: None }
+        Self { endpoints, settings: ClientSettings::default(), user: None }
     }
 
-    /// How long to wait for one connection, TLS included. 2 s by default.
+    /// Sets the timeout for establishing one connection, including the TLS handshake. The default is 2 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.settings.connect_timeout = timeout;
         self
     }
 
-    /// How long a request may take, with all attempts. 5 s by default.
+    /// Sets the timeout for a request, including all retries. The default is 5 s.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.settings.request_timeout = timeout;
         self
     }
 
-    /// TLS settings for `https://` endpoints; endpoints without a scheme are taken for such then.
+    /// Sets the TLS settings for `https://` endpoints. Endpoints without a scheme then use TLS too.
     pub fn tls(mut self, tls: ClientTls) -> Self {
         self.settings.tls = Some(tls);
         self
     }
 
-    /// The user that the client is, and its password. See [`Client::as_user`].
+    /// Sets the user name and password to authenticate with. See [`Client::as_user`].
     pub fn user(self, name: impl Into<String>, password: impl Into<String>) -> Self {
         Self { user: Some((name.into(), password.into())), ..self }
     }
 
-    /// Checks the settings. Nothing is connected yet.
+    /// Validates the settings and creates the client. It connects on the first request.
+    ///
+    /// # Errors
+    /// - `Config`: a timeout is zero, or the endpoint list is empty or invalid; correct the settings.
     pub fn build(self) -> Result<Client, Error> {
         if self.settings.connect_timeout.is_zero() || self.settings.request_timeout.is_zero() {
-            return Err(Error::config("a timeout of zero leaves no time for anything"));
+            return Err(Error::config("the connect and request timeouts must be greater than zero"));
         }
         let credentials = self.user.map(|(name, password)| Arc::new(Credentials::new(name, password)));
-        let pool = Pool::of([], Settings { credentials, ..self.settings });
+        let pool = ConnectionPool::with_endpoints([], ClientSettings { credentials, ..self.settings });
         pool.replace(&self.endpoints)?;
         Ok(Client { pool })
     }

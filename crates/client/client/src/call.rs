@@ -1,7 +1,7 @@
-//! One unary request: whom it is sent to, and when it is sent again.
+//! Sends a unary request, with member selection and retries.
 //!
-//! Invariant: a write is sent again only if it certainly had no effect: it was not sent, or the member said that it
-//! did nothing with it.
+//! Invariant: a write is retried only if it certainly had no effect: it was never sent, or the member
+//! reported that it did not process it.
 
 use std::time::Duration;
 
@@ -10,24 +10,25 @@ use tonic::{Response, Status};
 
 use crate::connection::Connection;
 use crate::error::{Error, ErrorKind, Outcome};
-use crate::pool::{Member, Pool};
+use crate::pool::{PoolMember, ConnectionPool};
 
-/// Between two rounds through all members.
+/// The initial pause between two rounds through all members.
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// How a call is made.
+/// The retry and leader requirements of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Plan {
-    /// It only reads, or a second time changes nothing. A member without a leader is to refuse at once.
+pub(crate) enum CallPolicy {
+    /// The call is read-only or idempotent, so it can always be retried. A member without a leader must
+    /// reject it immediately.
     Read,
-    /// What each member answers from what it has, with or without a leader.
+    /// Any member serves the call from its local state, with or without a leader.
     LocalRead,
-    /// It changes something each time. A member without a leader is to refuse at once.
+    /// The call is not idempotent. A member without a leader must reject it immediately.
     Write,
 }
 
-/// Times between attempts that double, up to a limit.
+/// Exponential backoff with an upper limit.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     next: Duration,
@@ -39,14 +40,14 @@ impl Backoff {
     }
 
     pub fn next(&mut self) -> Duration {
-        let now = self.next;
-        self.next = (now * 2).min(BACKOFF_MAX);
-        now
+        let current = self.next;
+        self.next = (current * 2).min(BACKOFF_MAX);
+        current
     }
 }
 
-/// Makes a call, moving on to other members as far as that is safe, within the time for a request.
-pub(crate) async fn call<T, F, Fut>(pool: &Pool, plan: Plan, send: F) -> Result<T, Error>
+/// Makes a call, failing over to other members as far as that is safe, until the request timeout expires.
+pub(crate) async fn call<T, F, Fut>(pool: &ConnectionPool, policy: CallPolicy, send: F) -> Result<T, Error>
 where
     F: Fn(Connection) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
@@ -54,20 +55,20 @@ where
     let timeout = pool.settings.request_timeout;
     let deadline = Instant::now() + timeout;
     let mut backoff = Backoff::new();
-    let mut last: Option<Error> = None;
+    let mut last_error: Option<Error> = None;
     loop {
         let members = pool.current();
-        let others = members.len() > 1;
-        for member in members.in_turn() {
-            match attempt(pool, &member, deadline, plan, others, &send).await {
-                Ok(answer) => {
+        let has_other_members = members.len() > 1;
+        for member in members.in_try_order() {
+            match attempt(pool, &member, deadline, policy, has_other_members, &send).await {
+                Ok(response) => {
                     members.prefer(&member);
-                    return Ok(answer);
+                    return Ok(response);
                 }
-                Err(error) if error.is_hopeless() => return Err(error),
-                Err(error) if error.is_refused_by_this_member() => last = Some(error),
-                Err(error) if plan == Plan::Write => return Err(error),
-                Err(error) if error.is_passing() => last = Some(error),
+                Err(error) if error.is_unrecoverable() => return Err(error),
+                Err(error) if error.is_member_specific() => last_error = Some(error),
+                Err(error) if policy == CallPolicy::Write => return Err(error),
+                Err(error) if error.is_transient() => last_error = Some(error),
                 Err(error) => return Err(error.with_outcome(Outcome::NotApplied)),
             }
             if Instant::now() >= deadline {
@@ -76,7 +77,7 @@ where
         }
         let pause = backoff.next();
         if Instant::now() + pause >= deadline {
-            let error = last.unwrap_or_else(|| timed_out(timeout));
+            let error = last_error.unwrap_or_else(|| timed_out(timeout));
             return Err(error.with_outcome(Outcome::NotApplied));
         }
         tokio::time::sleep(pause).await;
@@ -84,43 +85,43 @@ where
 }
 
 fn timed_out(after: Duration) -> Error {
-    Error::new(ErrorKind::Timeout, format!("no answer within {after:?}")).with_outcome(Outcome::Unknown)
+    Error::new(ErrorKind::Timeout, format!("no response within {after:?}")).with_outcome(Outcome::Unknown)
 }
 
-/// Asks one member.
+/// Sends the request to one member.
 async fn attempt<T, F, Fut>(
-    pool: &Pool,
-    member: &Member,
+    pool: &ConnectionPool,
+    member: &PoolMember,
     deadline: Instant,
-    plan: Plan,
-    others: bool,
+    policy: CallPolicy,
+    has_other_members: bool,
     send: &F,
 ) -> Result<T, Error>
 where
     F: Fn(Connection) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
-    let left = deadline.saturating_duration_since(Instant::now());
-    let connection = pool.connect(member, left).await?.requiring_leader(plan != Plan::LocalRead);
-    let left = deadline.saturating_duration_since(Instant::now());
-    // What may be asked again elsewhere leaves time for that.
-    let patience = if others && plan != Plan::Write { left / 2 } else { left };
-    match tokio::time::timeout(patience, send(connection)).await {
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    let connection = pool.connect(member, remaining).await?.requiring_leader(policy != CallPolicy::LocalRead);
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    // If the request can be retried on another member, leave half of the remaining time for that.
+    let attempt_timeout = if has_other_members && policy != CallPolicy::Write { remaining / 2 } else { remaining };
+    match tokio::time::timeout(attempt_timeout, send(connection)).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => {
             let error = Error::from_status(status).at(&member.endpoint);
             let error =
                 if pool.settings.credentials.is_some() { error.for_client_with_password() } else { error };
-            if error.is_passing() && error.kind() != ErrorKind::InvalidAuthToken {
+            if error.is_transient() && error.kind() != ErrorKind::InvalidAuthToken {
                 member.mark_failed();
             }
             Err(error)
         }
         Err(_) => {
-            // It may hang rather than be slow: the next request starts afresh.
+            // The connection may be hung rather than slow, so the next request opens a new one.
             member.mark_failed();
             member.forget_connection().await;
-            Err(timed_out(patience).at(&member.endpoint))
+            Err(timed_out(attempt_timeout).at(&member.endpoint))
         }
     }
 }

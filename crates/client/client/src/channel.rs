@@ -1,4 +1,4 @@
-//! A connection for what is not etcd's API: other services of gRPC, and pages.
+//! A raw connection for requests outside the etcd API: other gRPC services and HTTP endpoints.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -16,7 +16,8 @@ use crate::{ClientTls, Error};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One HTTP/2 connection to one server, as generated clients of gRPC take it. Clones share it; nothing is tried again.
+/// One HTTP/2 connection to one server, usable as the transport of a generated gRPC client. Clones share the
+/// connection. Requests are never retried.
 #[derive(Clone, Debug)]
 pub struct Channel {
     connection: Connection,
@@ -24,7 +25,12 @@ pub struct Channel {
 }
 
 impl Channel {
-    /// Connects to an `http://` or `https://` endpoint. Each request has `authorization` as the header of that name.
+    /// Connects to an `http://` or `https://` endpoint, with a timeout of 5 s. If `authorization` is set,
+    /// every request carries it in the `Authorization` header.
+    ///
+    /// # Errors
+    /// - `Config`: the endpoint or the TLS files are invalid; correct them.
+    /// - `Unreachable`: the connection or the TLS handshake failed; it is safe to retry.
     pub async fn open(
         endpoint: &str,
         tls: &ClientTls,
@@ -34,7 +40,11 @@ impl Channel {
         Ok(Self { connection, authorization })
     }
 
-    /// A request without a body.
+    /// Sends a POST request without a body, and returns the response regardless of its status.
+    ///
+    /// # Errors
+    /// Fails if `path` is invalid or the connection is lost. The server may have processed the request; open
+    /// a new channel before sending another.
     pub async fn post(&mut self, path: &str) -> Result<Response<Incoming>, StdError> {
         self.call(Request::post(path).body(Body::empty())?).await
     }

@@ -1,6 +1,6 @@
 //! One HTTP/2 connection to one member.
 //!
-//! Invariant: a request that fails says whether it can have reached the member ([`TransportError`]).
+//! Invariant: a failed request reports whether it can have reached the member ([`TransportError`]).
 
 use std::error::Error as StdError;
 use std::io;
@@ -20,44 +20,48 @@ use tokio::sync::watch;
 use tonic::body::Body;
 
 use crate::credentials::Credentials;
-use crate::endpoint::{Address, Endpoint};
+use crate::endpoint::{EndpointAddress, Endpoint};
 use crate::error::{Error, ErrorKind};
 use crate::tls::ClientTls;
 
-/// While requests are open, the member is asked for a sign of life this often. Servers of etcd object to less than 5 s.
+/// The interval between keep-alive pings while requests are in flight. etcd servers reject intervals below 5
+/// s.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Without one for this long, the connection is given up.
+/// The connection is closed if a ping is not acknowledged within this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection that takes no more requests says within this time why.
+/// How long to wait for the reason why a connection stopped accepting requests.
 const END_TIMEOUT: Duration = Duration::from_millis(100);
-/// What may be under way to this client on one stream.
+/// The flow control window of one stream.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// No bound but the streams': a watch that nobody reads must not hold up what shares its connection.
+/// The largest possible window, so that only the stream windows limit data. A watch that is not being read
+/// must not block other streams on its connection.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
-/// How a request failed below gRPC.
+/// A failure of a request below the gRPC layer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TransportError {
-    /// It never reached the member's handlers.
-    #[error("the connection was closed before the request was sent: {}", told(.0))]
+    /// The request never reached the member's handlers.
+    #[error("the connection was closed before the request was sent: {}", describe(.0))]
     Unsent(#[source] hyper::Error),
-    /// In TLS 1.3 a member judges our certificate only after the handshake is over on our side.
-    #[error("TLS: the member refuses our certificate: {0}")]
-    Untrusted(String),
-    #[error("the connection was lost: {}", told(.0))]
+    /// The member rejected the client certificate. In TLS 1.3 this happens only after the handshake has
+    /// completed on the client side.
+    #[error("TLS: the member rejected the client certificate: {0}")]
+    CertificateRejected(String),
+    #[error("the connection was lost: {}", describe(.0))]
     Lost(#[source] hyper::Error),
 }
 
-/// An open connection. Clones share it; it closes with the last of them.
+/// An open connection. Clones share it, and it closes when the last one is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     sender: SendRequest<Body>,
     pub origin: Uri,
     require_leader: bool,
-    /// Who asks, and what it shows for that.
-    shown: Option<(Arc<Credentials>, Option<HeaderValue>)>,
-    /// Why the member refused our certificate, once the connection has ended for that. Closed once it is over.
-    distrust: watch::Receiver<Option<String>>,
+    /// The client's credentials, and the token to send with each request.
+    auth: Option<(Arc<Credentials>, Option<HeaderValue>)>,
+    /// The reason why the member rejected the client certificate, if that ended the connection. The channel
+    /// closes when the connection ends.
+    cert_rejection: watch::Receiver<Option<String>>,
 }
 
 impl Connection {
@@ -71,37 +75,38 @@ impl Connection {
     }
 
     async fn dial(endpoint: &Endpoint, tls: &ClientTls) -> Result<Self, Error> {
-        let failed = |error: std::io::Error| unreachable_because(format!("cannot connect: {error}"));
-        // First, so that files that can't be used are told of before a member that can't be reached.
+        let failure = |error: std::io::Error| unreachable_because(format!("cannot connect: {error}"));
+        // Load the TLS files first, so that invalid files are reported in preference to an unreachable
+        // member.
         let config = if endpoint.tls { Some(Self::tls_config(tls).await?) } else { None };
         match &endpoint.address {
-            Address::Local(dial) => {
+            EndpointAddress::Local(dial) => {
                 let stream = (dial.0)().map_err(|error| match error.kind() {
                     io::ErrorKind::NotConnected => Error::new(ErrorKind::Gone, error.to_string()),
-                    _ => failed(error),
+                    _ => failure(error),
                 })?;
                 Self::handshake(stream, endpoint).await
             }
-            Address::Unix(path) => {
-                let stream = UnixStream::connect(path).await.map_err(failed)?;
+            EndpointAddress::Unix(path) => {
+                let stream = UnixStream::connect(path).await.map_err(failure)?;
                 Self::secure(stream, endpoint, tls, config, "localhost").await
             }
-            Address::Tcp { host, port } => {
-                let stream = TcpStream::connect((host.as_str(), *port)).await.map_err(failed)?;
-                stream.set_nodelay(true).map_err(failed)?;
+            EndpointAddress::Tcp { host, port } => {
+                let stream = TcpStream::connect((host.as_str(), *port)).await.map_err(failure)?;
+                stream.set_nodelay(true).map_err(failure)?;
                 Self::secure(stream, endpoint, tls, config, host).await
             }
         }
     }
 
     async fn tls_config(tls: &ClientTls) -> Result<ClientConfig, Error> {
-        let reading = tls.clone();
-        tokio::task::spawn_blocking(move || reading.load())
+        let settings = tls.clone();
+        tokio::task::spawn_blocking(move || settings.load())
             .await
-            .map_err(|error| Error::config(format!("reading the TLS files: {error}")))?
+            .map_err(|error| Error::config(format!("cannot read the TLS files: {error}")))?
     }
 
-    /// With TLS where there is a `config` for it.
+    /// Performs the TLS handshake if `config` is set, and then the HTTP/2 handshake.
     async fn secure<S>(
         stream: S,
         endpoint: &Endpoint,
@@ -130,35 +135,35 @@ impl Connection {
             .handshake(TokioIo::new(stream))
             .await
             .map_err(|error| unreachable_because(format!("HTTP/2: {error}")))?;
-        let shown = endpoint.to_string();
-        let (tell, distrust) = watch::channel(None);
+        let endpoint_name = endpoint.to_string();
+        let (rejection_sender, cert_rejection) = watch::channel(None);
         tokio::spawn(async move {
             if let Err(error) = driver.await {
-                tracing::debug!(endpoint = shown, %error, "connection ended");
-                tell.send_replace(untrusted(&error).then(|| told(&error)));
+                tracing::debug!(endpoint = endpoint_name, %error, "connection ended");
+                rejection_sender.send_replace(is_certificate_rejection(&error).then(|| describe(&error)));
             }
         });
-        Ok(Self { sender, origin: endpoint.origin.clone(), require_leader: false, shown: None, distrust })
+        Ok(Self { sender, origin: endpoint.origin.clone(), require_leader: false, auth: None, cert_rejection })
     }
 
-    /// Whether it can still take requests.
+    /// Returns whether the connection still accepts requests.
     pub fn is_open(&self) -> bool {
         !self.sender.is_closed()
     }
 
-    /// Each request shows this token.
-    pub fn showing(self, credentials: Arc<Credentials>, token: Option<HeaderValue>) -> Self {
-        Self { shown: Some((credentials, token)), ..self }
+    /// Returns a connection that sends `token` with each request.
+    pub fn with_token(self, credentials: Arc<Credentials>, token: Option<HeaderValue>) -> Self {
+        Self { auth: Some((credentials, token)), ..self }
     }
 
-    /// Asks the member to refuse what it can't do without a leader, rather than to wait.
-    pub fn requiring_leader(self, yes: bool) -> Self {
-        Self { require_leader: yes, ..self }
+    /// Sets whether a member without a leader must reject requests instead of waiting for one.
+    pub fn requiring_leader(self, required: bool) -> Self {
+        Self { require_leader: required, ..self }
     }
 }
 
-fn unreachable_because(why: String) -> Error {
-    Error::new(ErrorKind::Unreachable, why)
+fn unreachable_because(reason: String) -> Error {
+    Error::new(ErrorKind::Unreachable, reason)
 }
 
 impl tonic::codegen::Service<Request<Body>> for Connection {
@@ -167,7 +172,7 @@ impl tonic::codegen::Service<Request<Body>> for Connection {
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
     fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        // A closed connection says so when a request is tried on it.
+        // A closed connection is reported when a request is sent on it.
         Poll::Ready(Ok(()))
     }
 
@@ -175,54 +180,54 @@ impl tonic::codegen::Service<Request<Body>> for Connection {
         if self.require_leader {
             request.headers_mut().insert("hasleader", HeaderValue::from_static("true"));
         }
-        if let Some((_, Some(token))) = &self.shown {
+        if let Some((_, Some(token))) = &self.auth {
             request.headers_mut().insert("token", token.clone());
         }
-        let credentials = self.shown.as_ref().map(|(credentials, _)| Arc::clone(credentials));
+        let credentials = self.auth.as_ref().map(|(credentials, _)| Arc::clone(credentials));
         let sending = self.sender.try_send_request(request);
-        let mut distrust = self.distrust.clone();
+        let mut cert_rejection = self.cert_rejection.clone();
         Box::pin(async move {
-            let mut failed = match sending.await {
+            let mut failure = match sending.await {
                 Ok(response) => {
-                    credentials.iter().for_each(|credentials| credentials.look(response.headers()));
+                    credentials.iter().for_each(|credentials| credentials.inspect_response(response.headers()));
                     return Ok(response);
                 }
-                Err(failed) => failed,
+                Err(failure) => failure,
             };
-            let unsent = failed.take_message().is_some();
-            let error = failed.into_error();
-            if untrusted(&error) {
-                return Err(TransportError::Untrusted(told(&error)));
+            let unsent = failure.take_message().is_some();
+            let error = failure.into_error();
+            if is_certificate_rejection(&error) {
+                return Err(TransportError::CertificateRejected(describe(&error)));
             }
-            if !unsent && !refused(&error) {
+            if !unsent && !is_refused_stream(&error) {
                 return Err(TransportError::Lost(error));
             }
-            // A connection that is over knows why, and the request does not.
+            // The request only sees a cancellation; the connection task knows the actual reason.
             if error.is_canceled()
-                && let Ok(Ok(why)) =
-                    tokio::time::timeout(END_TIMEOUT, distrust.wait_for(Option::is_some)).await
+                && let Ok(Ok(reason)) =
+                    tokio::time::timeout(END_TIMEOUT, cert_rejection.wait_for(Option::is_some)).await
             {
-                return Err(TransportError::Untrusted(why.clone().unwrap_or_default()));
+                return Err(TransportError::CertificateRejected(reason.clone().unwrap_or_default()));
             }
             Err(TransportError::Unsent(error))
         })
     }
 }
 
-/// What is behind an error, the nearest cause first.
+/// Returns the causes of `error`, nearest first.
 pub(crate) fn causes(error: &dyn StdError) -> impl Iterator<Item = &(dyn StdError + 'static)> {
     std::iter::successors(error.source(), |&cause| cause.source())
 }
 
-/// An error and what is behind it.
-fn told(error: &hyper::Error) -> String {
-    let add = |text: String, why: String| if text.ends_with(&why) { text } else { format!("{text}: {why}") };
+/// Formats an error together with its causes.
+fn describe(error: &hyper::Error) -> String {
+    let add = |text: String, reason: String| if text.ends_with(&reason) { text } else { format!("{text}: {reason}") };
     causes(error).map(ToString::to_string).fold(error.to_string(), add)
 }
 
-/// The member ended the handshake because of our certificate: no request of this connection was looked at. HTTP/2 hands
-/// on no more than the text of TLS's error.
-fn untrusted(error: &hyper::Error) -> bool {
+/// Returns whether the member aborted the handshake because of the client certificate, in which case it
+/// processed no request on this connection. The HTTP/2 layer exposes only the text of the TLS error.
+fn is_certificate_rejection(error: &hyper::Error) -> bool {
     use rustls::AlertDescription as Alert;
     const ALERTS: [Alert; 9] = [
         Alert::CertificateRequired,
@@ -235,12 +240,13 @@ fn untrusted(error: &hyper::Error) -> bool {
         Alert::AccessDenied,
         Alert::DecryptError,
     ];
-    let why = told(error);
-    ALERTS.iter().any(|alert| why.ends_with(&rustls::Error::AlertReceived(*alert).to_string()))
+    let reason = describe(error);
+    ALERTS.iter().any(|alert| reason.ends_with(&rustls::Error::AlertReceived(*alert).to_string()))
 }
 
-/// The member's HTTP/2 said that it did not begin with the request.
-fn refused(error: &hyper::Error) -> bool {
+/// Returns whether the member reset the stream with `REFUSED_STREAM`, which guarantees that it did not
+/// process the request.
+fn is_refused_stream(error: &hyper::Error) -> bool {
     error
         .source()
         .and_then(|source| source.downcast_ref::<h2::Error>())

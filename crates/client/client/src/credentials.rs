@@ -1,7 +1,7 @@
-//! A user's name and password, and what members gave for them.
+//! A user's name and password, and the auth token obtained for them.
 //!
-//! Invariant: the password goes over a connection only to ask for a token; a token that a member does not take is
-//! forgotten, so the next connection asks for another.
+//! Invariant: the password is sent only to request a token. A token that a member rejects is discarded, so
+//! the next request obtains a new one.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -13,19 +13,19 @@ use crate::connection::Connection;
 use crate::error::{Error, ErrorKind};
 
 #[derive(Clone, Default)]
-enum Token {
+enum TokenState {
     #[default]
     Unknown,
-    /// The cluster asks nobody who they are.
+    /// Authentication is disabled on the cluster.
     NotNeeded,
-    Given(HeaderValue),
+    Issued(HeaderValue),
 }
 
-/// The credentials of a client, with the tokens that it got for them.
+/// A client's credentials and its cached token.
 pub(crate) struct Credentials {
     user: String,
     password: String,
-    token: Mutex<Token>,
+    token: Mutex<TokenState>,
 }
 
 impl std::fmt::Debug for Credentials {
@@ -39,30 +39,31 @@ impl Credentials {
         Self { user, password, token: Mutex::default() }
     }
 
-    fn set(&self, token: Token) {
+    fn set(&self, token: TokenState) {
         *self.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
     }
 
-    /// A token for a connection; `None`: there is no need for one.
+    /// Returns the cached token, or authenticates over `connection`. Returns `None` if authentication is
+    /// disabled.
     pub async fn token(&self, connection: &Connection) -> Result<Option<HeaderValue>, Error> {
-        let known = self.token.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        match known {
-            Token::NotNeeded => return Ok(None),
-            Token::Given(token) => return Ok(Some(token)),
-            Token::Unknown => {}
+        let cached = self.token.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        match cached {
+            TokenState::NotNeeded => return Ok(None),
+            TokenState::Issued(token) => return Ok(Some(token)),
+            TokenState::Unknown => {}
         }
         let request = pb::AuthenticateRequest { name: self.user.clone(), password: self.password.clone() };
         let mut client = AuthClient::with_origin(connection.clone(), connection.origin.clone());
         match client.authenticate(request).await {
             Ok(response) => {
                 let token = HeaderValue::from_str(&response.into_inner().token)
-                    .map_err(|_| Error::new(ErrorKind::Other, "the member gave a token that is no text"))?;
-                self.set(Token::Given(token.clone()));
+                    .map_err(|_| Error::new(ErrorKind::Other, "the member returned a token that is not a valid header value"))?;
+                self.set(TokenState::Issued(token.clone()));
                 Ok(Some(token))
             }
             Err(status) => match Error::from_status(status) {
                 error if error.kind() == ErrorKind::AuthNotEnabled => {
-                    self.set(Token::NotNeeded);
+                    self.set(TokenState::NotNeeded);
                     Ok(None)
                 }
                 error => Err(error),
@@ -70,18 +71,18 @@ impl Credentials {
         }
     }
 
-    /// Looks at how a call ended: where it was for who asked, the next connection asks for a token again.
-    pub fn look(&self, headers: &HeaderMap) {
+    /// Discards the token if the response headers report an authentication failure.
+    pub fn inspect_response(&self, headers: &HeaderMap) {
         const UNAUTHENTICATED: &[u8] = b"16";
-        let is =
-            |name: &str, wanted: &[u8]| headers.get(name).is_some_and(|value| value.as_bytes() == wanted);
-        if is("grpc-status", UNAUTHENTICATED)
-            || is("grpc-message", b"etcdserver: user name is empty")
-            || is("grpc-message", b"etcdserver:%20user%20name%20is%20empty")
-            || is("grpc-message", b"etcdserver: revision of auth store is old")
-            || is("grpc-message", b"etcdserver:%20revision%20of%20auth%20store%20is%20old")
+        let has_header =
+            |name: &str, expected: &[u8]| headers.get(name).is_some_and(|value| value.as_bytes() == expected);
+        if has_header("grpc-status", UNAUTHENTICATED)
+            || has_header("grpc-message", b"etcdserver: user name is empty")
+            || has_header("grpc-message", b"etcdserver:%20user%20name%20is%20empty")
+            || has_header("grpc-message", b"etcdserver: revision of auth store is old")
+            || has_header("grpc-message", b"etcdserver:%20revision%20of%20auth%20store%20is%20old")
         {
-            self.set(Token::Unknown);
+            self.set(TokenState::Unknown);
         }
     }
 }

@@ -1,14 +1,15 @@
-//! Elections: one of several candidates leads, and the others are told which. The recipe of etcd's own clients, so that
-//! their candidates and ours stand in one election.
+//! Leader election among clients. It uses the same recipe as etcd's clients, so their candidates and ours can
+//! take part in the same election.
 //!
-//! Invariant: who leads holds the lock of the election's name; what it proclaims is the value of the key that holds it.
+//! Invariant: the leader is the holder of the lock with the election's name, and the value it proclaims is
+//! the value of the key that holds that lock.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
 use crate::Client;
-use crate::call::Plan;
+use crate::call::CallPolicy;
 use crate::error::{Error, ErrorKind};
 use crate::keys::Keys;
 use crate::kv::{KeyValue, PutOptions, RangeOptions, ResponseHeader, SortBy};
@@ -16,7 +17,7 @@ use crate::lock::{Lock, LockLost};
 use crate::txn::{Compare, Is, Op, Txn};
 use crate::watch::{Event, EventKind, Watch, WatchOptions};
 
-/// The leadership of an election, held until it is resigned or its lease is lost.
+/// The leadership of an election. It is held until the holder resigns or its lease is lost.
 #[derive(Debug)]
 pub struct Leadership {
     client: Client,
@@ -24,14 +25,22 @@ pub struct Leadership {
 }
 
 impl Client {
-    /// Stands for election and waits until elected, under a lease of its own that is kept alive while the
-    /// [`Leadership`] is. `value` is what the others are told of the leader.
+    /// Campaigns in the election `name`, and waits until elected.
+    ///
+    /// The candidacy uses its own lease of `ttl_seconds`, which is kept alive as long as the [`Leadership`]
+    /// exists. `value` is published to observers as the leader's value.
+    ///
+    /// # Errors
+    /// - `LeaseNotFound`: the lease was lost while waiting; campaign again.
+    /// - Other failures: see [errors and retries](crate#errors-and-retries).
+    ///
+    /// # Examples
     ///
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::Error> {
     /// let leadership = client.campaign("cleaner", "host-7", 10).await?;
     /// tokio::select! {
-    ///     why = leadership.lost() => println!("no longer leading: {why}"),
+    ///     reason = leadership.lost() => println!("no longer leading: {reason}"),
     ///     () = async { /* lead */ } => leadership.resign().await?,
     /// }
     /// # Ok(()) }
@@ -46,18 +55,22 @@ impl Client {
         Ok(Leadership { client: self.clone(), lock })
     }
 
-    /// The leader's key and value; `None` while nobody leads.
+    /// Returns the leader's key and value, or `None` if the election has no leader.
+    ///
+    /// # Errors
+    /// - `Unreachable`, `NoLeader`, `Timeout`: the cluster did not respond within the request timeout; it is
+    ///   safe to retry.
     pub async fn election_leader(&self, name: &str) -> Result<Option<KeyValue>, Error> {
         Ok(self.leader_and_header(name).await?.0)
     }
 
     async fn leader_and_header(&self, name: &str) -> Result<(Option<KeyValue>, ResponseHeader), Error> {
         let options = RangeOptions::new().ascending(SortBy::CreateRevision).limit(1);
-        let mut found = self.range(candidates(name), options).await?;
-        Ok((found.kvs.pop(), found.header.unwrap_or_default()))
+        let mut response = self.range(candidates(name), options).await?;
+        Ok((response.kvs.pop(), response.header.unwrap_or_default()))
     }
 
-    /// Follows who leads an election, and what the leader proclaims. It begins with the leader of now.
+    /// Observes the leader of an election and the values it proclaims, starting with the current leader.
     #[must_use]
     pub fn observe_election(&self, name: &str) -> Observation {
         Observation { client: self.clone(), name: name.to_owned(), leader: None }
@@ -69,65 +82,79 @@ fn candidates(name: &str) -> Keys {
 }
 
 impl Leadership {
-    /// The key that stands for the leadership.
+    /// Returns the key that represents the leadership.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         self.lock.key()
     }
 
-    /// A number that rises from leader to leader: the fencing token.
+    /// Returns the fencing token: a revision that is greater for each successive leader.
     #[must_use]
     pub fn revision(&self) -> i64 {
         self.lock.revision()
     }
 
-    /// Tells the others something new. Fails with [`ErrorKind::LeaseNotFound`] where the leadership is lost.
+    /// Publishes a new value without a new election.
+    ///
+    /// # Errors
+    /// - `LeaseNotFound`: the leadership has been lost; stop acting as the leader.
+    /// - `Unreachable`, `NoLeader`, `TooManyRequests`: nothing was changed; it is safe to retry.
+    /// - `Timeout`, `ConnectionLost`, `ClusterTimedOut`: the change may or may not have been applied; read
+    ///   the current state before retrying.
     pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
         let key = Bytes::copy_from_slice(self.key());
         let put = PutOptions::new().lease(self.lock.lease());
         let txn = Txn::new()
             .when([Compare::create_revision(&key, Is::Equal, self.revision())])
             .and_then([Op::put_with(&key, value, put)]);
-        // Not repeated: an attempt that comes late could undo what was proclaimed after it.
-        if self.client.txn_planned(txn, Plan::Write).await?.succeeded {
+        // This is not retried, because a delayed attempt could overwrite a value proclaimed later.
+        if self.client.txn_with_policy(txn, CallPolicy::Write).await?.succeeded {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::LeaseNotFound, "the leadership is lost"))
+        Err(Error::new(ErrorKind::LeaseNotFound, "the leadership has been lost"))
     }
 
-    /// Waits until the lease is lost, and with it the leadership.
+    /// Waits until the leadership is lost, and returns the reason.
     pub async fn lost(&self) -> LockLost {
         self.lock.lost().await
     }
 
-    /// Ends the leadership. Where this fails, it ends with its lease.
+    /// Gives up the leadership.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unavailable. No action is needed: the leadership then ends when its lease
+    /// expires.
     pub async fn resign(self) -> Result<(), Error> {
         self.lock.unlock().await
     }
 }
 
-/// Who leads an election, each time that this or what the leader proclaims changes. What was proclaimed between two
-/// looks of a slow reader is all delivered.
+/// A stream of the leaders of an election, which yields an item whenever the leader or its value changes. A
+/// slow reader still receives every value that the observed leader proclaims.
 #[derive(Debug)]
 pub struct Observation {
     client: Client,
     name: String,
-    leader: Option<Led>,
+    leader: Option<LeaderWatch>,
 }
 
-/// The leader's key is watched; these of its events are yet to be looked at.
+/// A watch on the current leader's key, with the events not yet processed.
 #[derive(Debug)]
-struct Led {
+struct LeaderWatch {
     watch: Watch,
     events: VecDeque<Event>,
 }
 
 impl Observation {
-    /// The leader, once there is one that was not told of yet.
+    /// Waits for the next leader or proclaimed value, and returns the leader's key and value.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unavailable or the user may not read the election's keys. Call it again to
+    /// resume with the current leader.
     pub async fn next(&mut self) -> Result<KeyValue, Error> {
         loop {
-            if let Some(led) = &mut self.leader
-                && let Some(proclaimed) = led.next().await?
+            if let Some(leader_watch) = &mut self.leader
+                && let Some(proclaimed) = leader_watch.next().await?
             {
                 return Ok(proclaimed);
             }
@@ -142,14 +169,14 @@ impl Observation {
                 Err(error) if error.kind() == ErrorKind::Compacted => continue,
                 watch => watch?,
             };
-            self.leader = Some(Led { watch, events: VecDeque::new() });
+            self.leader = Some(LeaderWatch { watch, events: VecDeque::new() });
             return Ok(leader);
         }
     }
 }
 
-impl Led {
-    /// The next value that the leader proclaimed; `None` once its leadership is over.
+impl LeaderWatch {
+    /// Returns the next value that the leader proclaims, or `None` once its leadership has ended.
     async fn next(&mut self) -> Result<Option<KeyValue>, Error> {
         loop {
             if let Some(event) = self.events.pop_front() {

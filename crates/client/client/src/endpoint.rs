@@ -1,4 +1,4 @@
-//! Where a member listens: `host:port`, `http://host:port`, `https://host:port` or `unix:///path`.
+//! Parses member addresses: `host:port`, `http://host:port`, `https://host:port` or `unix:///path`.
 
 use std::fmt;
 use std::io;
@@ -11,45 +11,45 @@ use tokio::io::DuplexStream;
 
 use crate::error::Error;
 
-/// Client ports that are not named.
+/// The port used if an endpoint has none.
 const PORT_DEFAULT: u16 = 2379;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Address {
+pub(crate) enum EndpointAddress {
     Tcp {
         host: String,
         port: u16,
     },
     Unix(PathBuf),
     /// A member in this process.
-    Local(Dial),
+    Local(LocalDialer),
 }
 
-/// Opens a connection to a member in this process.
+/// A function that opens a connection to a member in this process.
 #[derive(Clone)]
-pub(crate) struct Dial(pub Arc<dyn Fn() -> io::Result<DuplexStream> + Send + Sync>);
+pub(crate) struct LocalDialer(pub Arc<dyn Fn() -> io::Result<DuplexStream> + Send + Sync>);
 
-impl PartialEq for Dial {
+impl PartialEq for LocalDialer {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl Eq for Dial {}
+impl Eq for LocalDialer {}
 
-impl fmt::Debug for Dial {
+impl fmt::Debug for LocalDialer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Dial")
+        f.write_str("LocalDialer")
     }
 }
 
-/// One parsed endpoint. It is shown as it was given.
+/// A parsed endpoint. It is displayed as it was specified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Endpoint {
     pub text: String,
-    pub address: Address,
+    pub address: EndpointAddress,
     pub tls: bool,
-    /// What requests name as their scheme and authority.
+    /// The scheme and authority of requests.
     pub origin: Uri,
 }
 
@@ -60,17 +60,18 @@ impl fmt::Display for Endpoint {
 }
 
 impl Endpoint {
-    /// A member in this process, shown as `name`.
-    pub fn local(name: String, dial: Dial) -> Self {
+    /// Returns the endpoint of a member in this process, displayed as `name`.
+    pub fn local(name: String, dial: LocalDialer) -> Self {
         let origin = Uri::from_static("http://localhost");
-        Self { text: name, address: Address::Local(dial), tls: false, origin }
+        Self { text: name, address: EndpointAddress::Local(dial), tls: false, origin }
     }
 
-    /// Parses an endpoint. Without a scheme it is TLS exactly where the client has TLS settings.
+    /// Parses an endpoint. An endpoint without a scheme uses TLS if `tls_default` is set.
     pub fn parse(text: &str, tls_default: bool) -> Result<Self, Error> {
-        let bad = |why: &str| {
+        let invalid = |reason: &str| {
             Error::config(format!(
-                "{text:?} is no endpoint: {why}; write host:port, http://host:port, https://host:port or unix:///path"
+                "{text:?} is not a valid endpoint: {reason}; use host:port, http://host:port, \
+                 https://host:port or unix:///path"
             ))
         };
         let text = text.trim();
@@ -80,34 +81,34 @@ impl Endpoint {
             Some(("https", rest)) => (true, rest),
             Some((scheme @ ("unix" | "unixs"), path)) => {
                 if path.is_empty() {
-                    return Err(bad("the path of the socket is missing"));
+                    return Err(invalid("the socket path is missing"));
                 }
                 let tls = scheme == "unixs";
                 let origin = Uri::from_static(if tls { "https://localhost" } else { "http://localhost" });
-                return Ok(Self { text: text.to_owned(), address: Address::Unix(path.into()), tls, origin });
+                return Ok(Self { text: text.to_owned(), address: EndpointAddress::Unix(path.into()), tls, origin });
             }
-            Some((scheme, _)) => return Err(bad(&format!("{scheme:?} is not a scheme known here"))),
+            Some((scheme, _)) => return Err(invalid(&format!("unsupported scheme {scheme:?}"))),
         };
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         if rest.contains(['/', '?', '#', '@']) {
-            return Err(bad("it holds more than a host and a port"));
+            return Err(invalid("it contains more than a host and a port"));
         }
-        let (host, port) = split_port(rest).ok_or_else(|| bad("its port is no number from 1 to 65535"))?;
+        let (host, port) = split_port(rest).ok_or_else(|| invalid("the port must be a number from 1 to 65535"))?;
         let bare = host.trim_start_matches('[').trim_end_matches(']');
         if bare.is_empty() {
-            return Err(bad("the host is missing"));
+            return Err(invalid("the host is missing"));
         }
         let scheme = if tls { "https" } else { "http" };
         let authority =
             if bare.contains(':') { format!("[{bare}]:{port}") } else { format!("{bare}:{port}") };
         let origin =
-            Uri::from_str(&format!("{scheme}://{authority}")).map_err(|_| bad("the host is no name"))?;
-        let address = Address::Tcp { host: bare.to_owned(), port };
+            Uri::from_str(&format!("{scheme}://{authority}")).map_err(|_| invalid("the host name is invalid"))?;
+        let address = EndpointAddress::Tcp { host: bare.to_owned(), port };
         Ok(Self { text: text.to_owned(), address, tls, origin })
     }
 }
 
-/// Host and port; `None` where the port is no port.
+/// Splits `text` into host and port. Returns `None` if the port is invalid.
 fn split_port(text: &str) -> Option<(&str, u16)> {
     let bracket = text.rfind(']');
     match text.rfind(':') {
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_forms_of_an_endpoint() {
+    fn all_endpoint_forms_are_parsed() {
         for (text, host, port, tls) in [
             ("127.0.0.1:2379", "127.0.0.1", 2379, false),
             ("http://h:1/", "h", 1, false),
@@ -133,18 +134,18 @@ mod tests {
             ("https://[::1]", "::1", 2379, true),
         ] {
             let endpoint = Endpoint::parse(text, false).expect(text);
-            assert_eq!(endpoint.address, Address::Tcp { host: host.to_owned(), port }, "{text}");
+            assert_eq!(endpoint.address, EndpointAddress::Tcp { host: host.to_owned(), port }, "{text}");
             assert_eq!(endpoint.tls, tls, "{text}");
         }
         assert!(Endpoint::parse("h:1", true).expect("fine").tls);
         assert_eq!(
             Endpoint::parse("unix:///a/b", false).expect("fine").address,
-            Address::Unix("/a/b".into())
+            EndpointAddress::Unix("/a/b".into())
         );
     }
 
     #[test]
-    fn what_is_no_endpoint_is_refused() {
+    fn invalid_endpoints_are_rejected() {
         for text in
             ["", ":1", "h:0", "h:x", "h:70000", "ftp://h:1", "http://h:1/path", "unix://", "http://a b:1"]
         {

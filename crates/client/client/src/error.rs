@@ -1,6 +1,6 @@
-//! How a request failed: what the server's text means, and whether the request may have had an effect.
+//! Classifies failed requests: the kind of error, and whether the request may have had an effect.
 //!
-//! Invariant: [`Outcome::NotApplied`] is only told where it is certain.
+//! Invariant: [`Outcome::NotApplied`] is reported only when it is certain.
 
 use std::fmt;
 
@@ -9,88 +9,89 @@ use tonic::{Code, Status};
 use crate::connection::{TransportError, causes};
 use crate::endpoint::Endpoint;
 
-/// Whether a request that failed had an effect.
+/// Whether a failed request had an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It had none: it never left, or the cluster refused it. It can be sent again.
+    /// The request had no effect: it was never sent, or the cluster rejected it. It is safe to retry.
     NotApplied,
-    /// Nobody can tell: the answer did not come, or the cluster itself does not know. Look before you send it again.
+    /// The request may or may not have been applied: no response arrived, or the cluster itself does not
+    /// know. Check the state before retrying.
     Unknown,
 }
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident = $text:literal;)*) => {
-        /// What went wrong.
+        /// The category of an [`Error`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[non_exhaustive]
         pub enum ErrorKind {
-            $($(#[$doc])* $kind,)*
-            /// An endpoint, file or setting that the client can't use.
+            $($(#[$doc])* #[doc = concat!("\nThe server reports `", $text, "`.")] $kind,)*
+            /// An endpoint, file or setting of the client is invalid. Correct it; retrying does not help.
             Config,
-            /// No member could be reached; nothing was sent.
+            /// No member could be reached, and the request was not processed. It is safe to retry.
             Unreachable,
-            /// The member in this process has stopped, and will not come back.
+            /// The in-process member has stopped permanently.
             Gone,
-            /// The connection broke while the answer was awaited.
+            /// The connection broke before the response arrived. A write may or may not have been applied.
             ConnectionLost,
-            /// No answer came within the request timeout.
+            /// No response arrived within the request timeout. A write may or may not have been applied.
             Timeout,
-            /// The member does not offer this call.
+            /// The member does not implement this call.
             Unimplemented,
-            /// Anything else; see [`Error::status`].
+            /// Any other error; see [`Error::status`].
             Other,
         }
 
-        /// The texts by which servers tell failures apart.
+        /// The server error messages that identify each kind.
         const TEXTS: &[(&str, ErrorKind)] = &[$(($text, ErrorKind::$kind),)*];
     };
 }
 
 kinds! {
-    /// A key is empty.
+    /// The key is empty.
     KeyNotProvided = "etcdserver: key is not provided";
-    /// The key that must exist does not, or a transaction holds an empty operation.
+    /// A key that must exist does not, or a transaction contains an empty operation.
     KeyNotFound = "etcdserver: key not found";
-    /// A value was given together with the wish to keep the old one.
+    /// A put has a value although it asks to keep the existing one.
     ValueProvided = "etcdserver: value is provided";
-    /// A lease was given together with the wish to keep the old one.
+    /// A put has a lease although it asks to keep the existing one.
     LeaseProvided = "etcdserver: lease is provided";
-    /// The transaction has more operations than the server takes.
+    /// The transaction has more operations than the server allows. Split it.
     TooManyOperations = "etcdserver: too many operations in txn request";
-    /// The transaction changes a key twice.
+    /// The transaction modifies the same key twice.
     DuplicateKey = "etcdserver: duplicate key given in txn request";
     InvalidClientApiVersion = "etcdserver: invalid client api version";
     InvalidSortOption = "etcdserver: invalid sort option";
-    /// A member's peer URLs can't be used.
+    /// A member's peer URLs are invalid.
     InvalidMemberUrls = "etcdserver: given member URLs are invalid";
-    /// The request is larger than the server takes.
+    /// The request exceeds the server's size limit. Send less data, or raise `--max-request-bytes`.
     RequestTooLarge = "etcdserver: request is too large";
     UserNameEmpty = "etcdserver: user name is empty";
     RoleNameEmpty = "etcdserver: role name is empty";
-    /// Wrong user or password.
+    /// The user name or password is wrong.
     AuthenticationFailed = "etcdserver: authentication failed, invalid user ID or password";
     PermissionNotGiven = "etcdserver: permission not given";
     InvalidAuthManagement = "etcdserver: invalid auth management";
     AuthRevisionOld = "etcdserver: revision of auth store is old";
-    /// The revision asked for has been compacted away.
+    /// The requested revision has been compacted. Read at a newer revision.
     Compacted = "etcdserver: mvcc: required revision has been compacted";
-    /// The revision asked for is yet to come.
+    /// The requested revision does not exist yet.
     FutureRevision = "etcdserver: mvcc: required revision is a future revision";
     LeaseTtlTooLarge = "etcdserver: too large lease TTL";
-    /// The store is full; delete something, or raise the quota.
+    /// The store is full. Delete keys and compact, or raise the quota.
     NoSpace = "etcdserver: mvcc: database space exceeded";
-    /// The server is overloaded and did nothing; come back later.
+    /// The server is overloaded and did not process the request. Retry later.
     TooManyRequests = "etcdserver: too many requests";
     LeaseNotFound = "etcdserver: requested lease not found";
     MemberNotFound = "etcdserver: member not found";
     LeaseExists = "etcdserver: lease already exists";
     MemberExists = "etcdserver: member ID already exist";
     PeerUrlExists = "etcdserver: Peer URLs already exists";
-    /// The change would cost the cluster its majority.
+    /// The membership change would leave the cluster without a quorum. Start the members that are down first.
     NotEnoughStartedMembers = "etcdserver: re-configuration failed due to not enough started members";
-    /// Only learners can be promoted.
+    /// The member to promote is not a learner.
     NotLearner = "etcdserver: can only promote a learner member";
-    /// The learner has not caught up yet.
+    /// The learner has not caught up yet. Retry later.
     LearnerNotReady = "etcdserver: can only promote a learner member which is in sync with leader";
     TooManyLearners = "etcdserver: too many learner members in cluster";
     ClusterIdMismatch = "etcdserver: cluster ID mismatch";
@@ -106,19 +107,19 @@ kinds! {
     NotLeader = "etcdserver: not leader";
     NotCapable = "etcdserver: not capable";
     NotSupportedForLearner = "etcdserver: rpc not supported for learner";
-    /// The member that leadership was to move to can't take it.
+    /// The target of a leadership transfer cannot become the leader.
     BadLeaderTransferee = "etcdserver: bad leader transferee";
-    /// The member knows no leader; it did nothing.
+    /// The member has no leader and did not process the request. It is safe to retry.
     NoLeader = "etcdserver: no leader";
     LeaderChanged = "etcdserver: leader changed";
-    /// The member is stopping.
+    /// The member is shutting down.
     Stopped = "etcdserver: server stopped";
-    /// The cluster did not come to a decision in its own time.
+    /// The request timed out within the cluster. A write may or may not have been applied.
     ClusterTimedOut = "etcdserver: request timed out";
     UnhealthyCluster = "etcdserver: unhealthy cluster";
     PermissionDenied = "etcdserver: permission denied";
     InvalidAuthToken = "etcdserver: invalid auth token";
-    /// Members disagree about their data; the cluster refuses to serve.
+    /// The members' data differs, and the cluster refuses to serve requests.
     CorruptCluster = "etcdserver: corrupt cluster";
     WatchCanceled = "etcdserver: watch canceled";
     RequestCanceled = "etcdserver: request canceled";
@@ -126,7 +127,9 @@ kinds! {
     EmptyWatchRange = "mvcc: watcher range is empty";
 }
 
-/// A failed request.
+/// The error of a failed request.
+///
+/// [`Error::kind`] identifies the cause, and [`Error::outcome`] says whether a write may have been applied.
 #[derive(Debug, thiserror::Error)]
 pub struct Error {
     kind: ErrorKind,
@@ -149,37 +152,38 @@ impl fmt::Display for Error {
 }
 
 impl Error {
-    /// What went wrong.
+    /// Returns the category of the error.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.kind
     }
 
-    /// Whether the request may have had an effect. For reads it is always [`Outcome::NotApplied`].
+    /// Returns whether the request may have had an effect. For reads this is always [`Outcome::NotApplied`].
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         self.outcome
     }
 
-    /// The text alone, without the endpoint.
+    /// Returns the error message without the endpoint.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message
     }
 
-    /// Who answered, or was asked last.
+    /// Returns the endpoint that responded, or that was tried last.
     #[must_use]
     pub fn endpoint(&self) -> Option<&str> {
         self.endpoint.as_deref()
     }
 
-    /// With [`ErrorKind::Compacted`] of a watch: the oldest revision that can still be watched.
+    /// Returns the oldest revision that can still be watched, if a watch failed with
+    /// [`ErrorKind::Compacted`].
     #[must_use]
     pub fn compact_revision(&self) -> Option<i64> {
         self.compact_revision
     }
 
-    /// The gRPC status as it came, where one came.
+    /// Returns the original gRPC status, if there was one.
     #[must_use]
     pub fn status(&self) -> Option<&Status> {
         self.status.as_deref()
@@ -212,34 +216,35 @@ impl Error {
         Self { compact_revision: Some(revision), ..self }
     }
 
-    /// What a status of a unary call or a stream means.
+    /// Converts the status of a unary call or a stream.
     pub(crate) fn from_status(status: Status) -> Self {
         let transport = causes(&status).find_map(|cause| cause.downcast_ref::<TransportError>());
         let kind = match transport {
-            Some(TransportError::Unsent(_) | TransportError::Untrusted(_)) => ErrorKind::Unreachable,
+            Some(TransportError::Unsent(_) | TransportError::CertificateRejected(_)) => ErrorKind::Unreachable,
             Some(TransportError::Lost(_)) => ErrorKind::ConnectionLost,
             None if std::error::Error::source(&status).is_some() => ErrorKind::ConnectionLost,
-            None => kind_of(status.code(), status.message()),
+            None => classify(status.code(), status.message()),
         };
         let message = transport.map_or_else(|| status.message().to_owned(), ToString::to_string);
         let message = if message.is_empty() { format!("{:?}", status.code()) } else { message };
-        let outcome = outcome_of(kind, status.code());
+        let outcome = classify_outcome(kind, status.code());
         Self { outcome, status: Some(Box::new(status)), ..Self::new(kind, message) }
     }
 
-    /// What a text inside a watch response means.
+    /// Converts the cancel reason of a watch response.
     pub(crate) fn from_cancel_reason(reason: &str) -> Self {
-        // Some servers put the whole status there.
+        // Some servers put the entire formatted status there.
         let text = reason.split_once("desc = ").map_or(reason, |(_, text)| text);
         let text = if text.is_empty() { "the watch was canceled by the server" } else { text };
-        let kind = match kind_of(Code::Unknown, text) {
+        let kind = match classify(Code::Unknown, text) {
             ErrorKind::Other => ErrorKind::WatchCanceled,
             kind => kind,
         };
         Self::new(kind, text)
     }
 
-    /// Tells a client with a password, whom the member does not know yet or any more, to show it.
+    /// For a client with a password, maps errors about a missing or outdated identity to `InvalidAuthToken`,
+    /// so that it authenticates again.
     pub(crate) fn for_client_with_password(mut self) -> Self {
         if matches!(self.kind, ErrorKind::UserNameEmpty | ErrorKind::AuthRevisionOld) {
             self.kind = ErrorKind::InvalidAuthToken;
@@ -247,17 +252,18 @@ impl Error {
         self
     }
 
-    /// No member was asked, and none can be: trying again is of no use.
-    pub(crate) fn is_hopeless(&self) -> bool {
+    /// Returns whether no member was or can be contacted, so that retrying is pointless.
+    pub(crate) fn is_unrecoverable(&self) -> bool {
         matches!(self.kind, ErrorKind::Config | ErrorKind::Gone)
     }
 
-    /// The member that answered can't serve this now and did nothing: another one may.
-    pub(crate) fn is_refused_by_this_member(&self) -> bool {
+    /// Returns whether this member did not process the request and cannot at present, although another member
+    /// might.
+    pub(crate) fn is_member_specific(&self) -> bool {
         self.outcome == Outcome::NotApplied
             && matches!(
                 self.kind,
-                // A client with a password gets another token.
+                // After `InvalidAuthToken`, a client with a password obtains a new token.
                 ErrorKind::Unreachable
                     | ErrorKind::NoLeader
                     | ErrorKind::NotSupportedForLearner
@@ -265,9 +271,9 @@ impl Error {
             )
     }
 
-    /// Nothing is wrong with the request: the same may succeed elsewhere or later.
-    pub(crate) fn is_passing(&self) -> bool {
-        self.is_refused_by_this_member()
+    /// Returns whether the error is transient: the same request may succeed on another member or later.
+    pub(crate) fn is_transient(&self) -> bool {
+        self.is_member_specific()
             || matches!(
                 self.kind,
                 ErrorKind::ConnectionLost
@@ -280,8 +286,8 @@ impl Error {
     }
 }
 
-fn kind_of(code: Code, text: &str) -> ErrorKind {
-    if let Some((_, kind)) = TEXTS.iter().find(|(known, _)| *known == text) {
+fn classify(code: Code, text: &str) -> ErrorKind {
+    if let Some((_, kind)) = TEXTS.iter().find(|(message, _)| *message == text) {
         return *kind;
     }
     if text.starts_with("etcdserver: request timed out") {
@@ -295,9 +301,9 @@ fn kind_of(code: Code, text: &str) -> ErrorKind {
     }
 }
 
-fn outcome_of(kind: ErrorKind, code: Code) -> Outcome {
+fn classify_outcome(kind: ErrorKind, code: Code) -> Outcome {
     match kind {
-        // Decided before anything is proposed, whatever their code.
+        // These are raised before anything is proposed, regardless of their status code.
         ErrorKind::Unreachable
         | ErrorKind::Gone
         | ErrorKind::NoLeader
@@ -317,7 +323,8 @@ fn outcome_of(kind: ErrorKind, code: Code) -> Outcome {
         | Code::PermissionDenied
         | Code::Unauthenticated
         | Code::Unimplemented => Outcome::NotApplied,
-        // A message that is too long for its receiver has this code too, and that may be the answer.
+        // This code is also used for a message that exceeds the receiver's size limit, which may be the
+        // response. Only `NoSpace` is certain.
         Code::ResourceExhausted if kind == ErrorKind::NoSpace => Outcome::NotApplied,
         _ => Outcome::Unknown,
     }
@@ -328,22 +335,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_decide_before_codes() {
-        let of = |code, text: &str| Error::from_status(Status::new(code, text));
-        let busy = of(Code::Unknown, "etcdserver: too many requests");
+    fn messages_take_precedence_over_status_codes() {
+        let from = |code, text: &str| Error::from_status(Status::new(code, text));
+        let busy = from(Code::Unknown, "etcdserver: too many requests");
         assert_eq!((busy.kind(), busy.outcome()), (ErrorKind::TooManyRequests, Outcome::NotApplied));
         let late =
-            of(Code::Unavailable, "etcdserver: request timed out, possibly due to previous leader failure");
+            from(Code::Unavailable, "etcdserver: request timed out, possibly due to previous leader failure");
         assert_eq!((late.kind(), late.outcome()), (ErrorKind::ClusterTimedOut, Outcome::Unknown));
-        let lonely = of(Code::Unavailable, "etcdserver: no leader");
-        assert!(lonely.is_refused_by_this_member());
-        let odd = of(Code::Internal, "boom");
-        assert_eq!((odd.kind(), odd.outcome()), (ErrorKind::Other, Outcome::Unknown));
-        assert_eq!(odd.to_string(), "boom (the outcome of the request is unknown)");
+        let leaderless = from(Code::Unavailable, "etcdserver: no leader");
+        assert!(leaderless.is_member_specific());
+        let unknown = from(Code::Internal, "boom");
+        assert_eq!((unknown.kind(), unknown.outcome()), (ErrorKind::Other, Outcome::Unknown));
+        assert_eq!(unknown.to_string(), "boom (the outcome of the request is unknown)");
     }
 
     #[test]
-    fn a_canceled_watch_says_why() {
+    fn watch_cancel_reason_is_classified() {
         let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
         assert_eq!(Error::from_cancel_reason(denied).kind(), ErrorKind::PermissionDenied);
         let compacted = "etcdserver: mvcc: required revision has been compacted";

@@ -1,7 +1,7 @@
-//! Keeping a lease alive in the background.
+//! Keeps a lease alive in the background.
 //!
-//! Invariant: the lease is reported lost no later than it may be over: its time is counted from when the last answered
-//! request was sent.
+//! Invariant: a lease is reported lost no later than it may have expired. Its TTL is therefore counted from
+//! when the last acknowledged renewal was sent.
 
 use std::time::Duration;
 
@@ -17,63 +17,67 @@ use crate::Client;
 use crate::call::Backoff;
 use crate::error::{Error, ErrorKind, Outcome};
 
-/// Renewals in a lease's time to live.
+/// The number of renewals per TTL.
 const RENEWALS_PER_TTL: u32 = 3;
-/// One is waited for before the next is sent.
+/// Each renewal is acknowledged before the next is sent.
 const REQUESTS_QUEUED_MAX: usize = 1;
-/// A renewal that takes longer is tried with another member.
-const ANSWER_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+/// A renewal that takes longer than this is retried on another member.
+const RESPONSE_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
-/// Why a lease is no longer held.
+/// The reason why a lease is no longer held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseLost {
-    /// The cluster has no such lease: it expired or was revoked.
+    /// The lease does not exist in the cluster: it expired or was revoked.
     #[error("the lease expired or was revoked")]
     Gone,
-    /// No member renewed it for as long as it lives: it may be over.
+    /// No renewal was acknowledged for a full TTL, so the lease may have expired.
     #[error("no member renewed the lease in time")]
     NotRenewed,
 }
 
-/// The last renewal, or why there will be none.
-type State = Result<LeaseKeepAliveResponse, LeaseLost>;
+/// The last renewal, or the reason why the lease is lost.
+type KeepAliveState = Result<LeaseKeepAliveResponse, LeaseLost>;
 
-/// Keeps a lease alive until it is dropped. Dropping it does not revoke the lease: it ends when its time is over.
+/// A handle that keeps a lease alive until it is dropped. Dropping it does not revoke the lease, which
+/// expires after its TTL.
 #[derive(Debug)]
 pub struct KeepAlive {
     id: i64,
-    state: watch::Receiver<State>,
+    state: watch::Receiver<KeepAliveState>,
     task: JoinHandle<()>,
 }
 
 impl KeepAlive {
-    /// The lease.
+    /// Returns the lease ID.
     #[must_use]
     pub fn id(&self) -> i64 {
         self.id
     }
 
-    /// The time to live that the last renewal gave; `None` once the lease is lost.
+    /// Returns the TTL granted by the last renewal, or `None` once the lease is lost.
     #[must_use]
     pub fn ttl_seconds(&self) -> Option<i64> {
         self.last_renewal().map(|renewal| renewal.ttl)
     }
 
-    /// The last renewal as it was answered, with its header; `None` once the lease is lost.
+    /// Returns the last renewal response, including its header, or `None` once the lease is lost.
     #[must_use]
     pub fn last_renewal(&self) -> Option<LeaseKeepAliveResponse> {
         self.state.borrow().ok()
     }
 
-    /// Waits until the lease is lost.
+    /// Waits until the lease is lost, and returns the reason.
     pub async fn lost(&self) -> LeaseLost {
         let mut state = self.state.clone();
-        let why = state.wait_for(Result::is_err).await.ok().and_then(|state| state.err());
-        // Without a reason the task ended with its runtime: nobody renews it any more.
-        why.unwrap_or(LeaseLost::NotRenewed)
+        let reason = state.wait_for(Result::is_err).await.ok().and_then(|state| state.err());
+        // Without a reason, the task was dropped with its runtime, so the lease is no longer being renewed.
+        reason.unwrap_or(LeaseLost::NotRenewed)
     }
 
-    /// Waits for the next renewal, and answers the time to live that it gave.
+    /// Waits for the next renewal, and returns the granted TTL in seconds.
+    ///
+    /// # Errors
+    /// Returns [`LeaseLost`] if the lease is lost. Stop any work that depends on it, and grant a new lease.
     pub async fn renewed(&mut self) -> Result<i64, LeaseLost> {
         self.state.changed().await.map_err(|_| LeaseLost::NotRenewed)?;
         self.state.borrow_and_update().map(|renewal| renewal.ttl)
@@ -86,34 +90,48 @@ impl Drop for KeepAlive {
     }
 }
 
-/// A stream to one member.
-struct Renewals {
+/// A keep-alive stream to one member.
+struct KeepAliveStream {
     requests: mpsc::Sender<LeaseKeepAliveRequest>,
-    answers: Streaming<LeaseKeepAliveResponse>,
+    responses: Streaming<LeaseKeepAliveResponse>,
 }
 
 impl Client {
-    /// Renews a lease once, and answers the time to live it has now.
+    /// Renews a lease once, and returns its new TTL in seconds.
+    ///
+    /// # Errors
+    /// - `LeaseNotFound`: the lease has expired or was revoked; grant a new one.
+    /// - `Unreachable`, `NoLeader`, `Timeout`: the cluster did not respond within the request timeout; it is
+    ///   safe to retry.
     pub async fn lease_keep_alive_once(&self, id: i64) -> Result<i64, Error> {
-        Ok(self.lease_keep_alive_once_answer(id).await?.ttl)
+        Ok(self.lease_keep_alive_once_response(id).await?.ttl)
     }
 
-    /// The same as it was answered, with its header.
-    pub async fn lease_keep_alive_once_answer(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
+    /// Renews a lease once, and returns the full response with its header.
+    ///
+    /// # Errors
+    /// The same as for [`Client::lease_keep_alive_once`].
+    pub async fn lease_keep_alive_once_response(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         let deadline = Instant::now() + self.pool.settings.request_timeout;
         let (renewal, _, _) = self.renew_by(id, deadline).await?;
         Ok(renewal)
     }
 
-    /// Renews a lease now and then goes on renewing it in the background until the handle is dropped. Fails with
-    /// [`ErrorKind::LeaseNotFound`] where there is no such lease.
+    /// Renews a lease, and keeps renewing it in the background until the returned handle is dropped.
+    ///
+    /// # Errors
+    /// - `LeaseNotFound`: the lease has expired or was revoked; grant a new one.
+    /// - `Unreachable`, `NoLeader`, `Timeout`: the cluster did not respond within the request timeout; it is
+    ///   safe to retry.
+    ///
+    /// # Examples
     ///
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::Error> {
     /// let lease = client.lease_grant(10).await?;
     /// let alive = client.lease_keep_alive(lease.id).await?;
     /// tokio::select! {
-    ///     why = alive.lost() => println!("stop working: {why}"),
+    ///     reason = alive.lost() => println!("stop working: {reason}"),
     ///     () = async { /* work under the lease */ } => {}
     /// }
     /// client.lease_revoke(lease.id).await?;
@@ -121,27 +139,28 @@ impl Client {
     /// ```
     pub async fn lease_keep_alive(&self, id: i64) -> Result<KeepAlive, Error> {
         let deadline = Instant::now() + self.pool.settings.request_timeout;
-        let (renewal, sent, renewals) = self.renew_by(id, deadline).await?;
+        let (renewal, sent_at, stream) = self.renew_by(id, deadline).await?;
         let ttl_seconds = renewal.ttl;
         let (state, receiver) = watch::channel(Ok(renewal));
-        let keeper = Keeper { client: self.clone(), id, ttl_seconds, sent, state };
-        let task = tokio::spawn(keeper.run(renewals));
+        let renewer = KeepAliveTask { client: self.clone(), id, ttl_seconds, sent_at, state };
+        let task = tokio::spawn(renewer.run(stream));
         Ok(KeepAlive { id, state: receiver, task })
     }
 
-    /// Renews a lease with any member that can. What was answered, when the request was sent, and the open stream.
+    /// Renews a lease through any member before `deadline`. Returns the response, the time at which the
+    /// request was sent, and the open stream.
     async fn renew_by(
         &self,
         id: i64,
         deadline: Instant,
-    ) -> Result<(LeaseKeepAliveResponse, Instant, Renewals), Error> {
+    ) -> Result<(LeaseKeepAliveResponse, Instant, KeepAliveStream), Error> {
         let mut backoff = Backoff::new();
         loop {
             let attempt =
-                timeout_at(deadline.min(Instant::now() + ANSWER_TIMEOUT_MAX), self.open_renewals(id));
+                timeout_at(deadline.min(Instant::now() + RESPONSE_TIMEOUT_MAX), self.open_keep_alive_stream(id));
             let error = match attempt.await {
                 Ok(Ok(done)) => return Ok(done),
-                Ok(Err(error)) if !error.is_passing() => return Err(error.with_outcome(Outcome::NotApplied)),
+                Ok(Err(error)) if !error.is_transient() => return Err(error.with_outcome(Outcome::NotApplied)),
                 Ok(Err(error)) => error,
                 Err(_) => Error::new(ErrorKind::Timeout, "no member renewed the lease in time"),
             };
@@ -153,111 +172,113 @@ impl Client {
         }
     }
 
-    /// Opens a stream to the first member that takes it, and renews the lease over it.
-    async fn open_renewals(&self, id: i64) -> Result<(LeaseKeepAliveResponse, Instant, Renewals), Error> {
+    /// Opens a stream to the first member that accepts it, and renews the lease once.
+    async fn open_keep_alive_stream(&self, id: i64) -> Result<(LeaseKeepAliveResponse, Instant, KeepAliveStream), Error> {
         let pool = &self.pool;
         let members = pool.current();
-        let mut last = None;
-        for member in members.in_turn() {
+        let mut last_error = None;
+        for member in members.in_try_order() {
             let connection = match pool.connect(&member, pool.settings.connect_timeout).await {
                 Ok(connection) => connection.requiring_leader(true),
-                Err(error) if error.is_hopeless() => return Err(error),
+                Err(error) if error.is_unrecoverable() => return Err(error),
                 Err(error) => {
-                    last = Some(error);
+                    last_error = Some(error);
                     continue;
                 }
             };
             let (requests, receiver) = mpsc::channel(REQUESTS_QUEUED_MAX);
-            let sent = Instant::now();
-            // Queued first: some servers answer a stream only when it has a message.
+            let sent_at = Instant::now();
+            // Queue the request first, because some servers send the response headers only after receiving a
+            // message.
             let _ = requests.send(LeaseKeepAliveRequest { id }).await;
             let origin = connection.origin.clone();
             let mut client = LeaseClient::with_origin(connection, origin);
             let first = async {
                 let opened = client.lease_keep_alive(ReceiverStream::new(receiver)).await;
-                let answers = opened.map_err(Error::from_status)?.into_inner();
-                let mut renewals = Renewals { requests, answers };
-                let renewal = renewals.answer(id).await?;
-                Ok::<_, Error>((renewal, renewals))
+                let responses = opened.map_err(Error::from_status)?.into_inner();
+                let mut stream = KeepAliveStream { requests, responses };
+                let renewal = stream.receive(id).await?;
+                Ok::<_, Error>((renewal, stream))
             };
-            // A member that hangs must not use up the lease's time.
-            let outcome = tokio::time::timeout(ANSWER_TIMEOUT_MAX / 2, first).await;
-            match outcome.unwrap_or_else(|_| Err(Error::new(ErrorKind::Timeout, "no answer to a renewal"))) {
-                Ok((renewal, renewals)) => {
+            // A hung member must not consume the lease's remaining time.
+            let result = tokio::time::timeout(RESPONSE_TIMEOUT_MAX / 2, first).await;
+            match result.unwrap_or_else(|_| Err(Error::new(ErrorKind::Timeout, "no response to a lease renewal"))) {
+                Ok((renewal, stream)) => {
                     members.prefer(&member);
-                    return Ok((renewal, sent, renewals));
+                    return Ok((renewal, sent_at, stream));
                 }
-                Err(error) if !error.is_passing() => return Err(error.at(&member.endpoint)),
+                Err(error) if !error.is_transient() => return Err(error.at(&member.endpoint)),
                 Err(error) => {
                     member.mark_failed();
-                    last = Some(error.at(&member.endpoint));
+                    last_error = Some(error.at(&member.endpoint));
                 }
             }
         }
-        Err(last.unwrap_or_else(|| Error::new(ErrorKind::Unreachable, "no member could be asked")))
+        Err(last_error.unwrap_or_else(|| Error::new(ErrorKind::Unreachable, "no member is reachable")))
     }
 }
 
-impl Renewals {
-    /// The next answer, of a lease that lives.
-    async fn answer(&mut self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
-        match self.answers.message().await.map_err(Error::from_status)? {
-            Some(answer) if answer.ttl > 0 => Ok(answer),
+impl KeepAliveStream {
+    /// Receives the next response. Fails if the lease no longer exists.
+    async fn receive(&mut self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
+        match self.responses.message().await.map_err(Error::from_status)? {
+            Some(response) if response.ttl > 0 => Ok(response),
             Some(_) => {
                 Err(Error::new(ErrorKind::LeaseNotFound, format!("lease {id:x} expired or was revoked")))
             }
-            None => Err(Error::new(ErrorKind::ConnectionLost, "the member closed the stream of renewals")),
+            None => Err(Error::new(ErrorKind::ConnectionLost, "the member closed the keep-alive stream")),
         }
     }
 
     async fn renew(&mut self, id: i64) -> Result<(LeaseKeepAliveResponse, Instant), Error> {
-        let sent = Instant::now();
+        let sent_at = Instant::now();
         if self.requests.send(LeaseKeepAliveRequest { id }).await.is_err() {
-            return Err(Error::new(ErrorKind::ConnectionLost, "the stream of renewals is closed"));
+            return Err(Error::new(ErrorKind::ConnectionLost, "the keep-alive stream is closed"));
         }
-        Ok((self.answer(id).await?, sent))
+        Ok((self.receive(id).await?, sent_at))
     }
 }
 
-/// What runs in the background.
-struct Keeper {
+/// The background task that renews a lease.
+struct KeepAliveTask {
     client: Client,
     id: i64,
     ttl_seconds: i64,
-    /// When the last answered request was sent: the lease lives from then on.
-    sent: Instant,
-    state: watch::Sender<State>,
+    /// When the last acknowledged renewal was sent. The TTL is counted from this time.
+    sent_at: Instant,
+    state: watch::Sender<KeepAliveState>,
 }
 
-impl Keeper {
+impl KeepAliveTask {
     fn ttl(&self) -> Duration {
         Duration::from_secs(self.ttl_seconds.max(1).unsigned_abs())
     }
 
-    async fn run(mut self, renewals: Renewals) {
-        let why = self.keep(renewals).await;
-        let _ = self.state.send_replace(Err(why));
+    async fn run(mut self, stream: KeepAliveStream) {
+        let reason = self.renew_until_lost(stream).await;
+        let _ = self.state.send_replace(Err(reason));
     }
 
-    /// Ends when the lease is lost.
-    async fn keep(&mut self, first: Renewals) -> LeaseLost {
+    /// Renews the lease until it is lost, and returns the reason.
+    async fn renew_until_lost(&mut self, first: KeepAliveStream) -> LeaseLost {
         let mut open = Some(first);
         loop {
-            let ends = self.sent + self.ttl();
-            sleep_until(self.sent + self.ttl() / RENEWALS_PER_TTL).await;
-            let outcome = timeout_at(ends, self.renew(&mut open)).await;
-            match outcome {
-                Ok(Ok((renewal, sent))) => {
-                    (self.ttl_seconds, self.sent) = (renewal.ttl, sent);
+            let expires_at = self.sent_at + self.ttl();
+            sleep_until(self.sent_at + self.ttl() / RENEWALS_PER_TTL).await;
+            let result = timeout_at(expires_at, self.renew(&mut open)).await;
+            match result {
+                Ok(Ok((renewal, sent_at))) => {
+                    (self.ttl_seconds, self.sent_at) = (renewal.ttl, sent_at);
                     let _ = self.state.send_replace(Ok(renewal));
                 }
                 Ok(Err(error)) if error.kind() == ErrorKind::LeaseNotFound => return LeaseLost::Gone,
                 Ok(Err(error)) => {
-                    tracing::debug!(lease = self.id, %error, "a lease could not be renewed");
-                    if Instant::now() >= ends {
+                    tracing::debug!(lease = self.id, %error, "cannot renew a lease");
+                    if Instant::now() >= expires_at {
                         return LeaseLost::NotRenewed;
                     }
-                    // Refused for good by who was asked; the next one may know better while there is time.
+                    // This member rejected the renewal with a permanent error, but another may accept it
+                    // before the lease expires.
                     sleep(self.ttl().min(Duration::from_secs(1)) / RENEWALS_PER_TTL).await;
                 }
                 Err(_) => return LeaseLost::NotRenewed,
@@ -265,21 +286,21 @@ impl Keeper {
         }
     }
 
-    /// Over the open stream, else over a new one.
-    async fn renew(&self, open: &mut Option<Renewals>) -> Result<(LeaseKeepAliveResponse, Instant), Error> {
-        if let Some(mut renewals) = open.take() {
-            let patience = (self.ttl() / RENEWALS_PER_TTL).min(ANSWER_TIMEOUT_MAX);
-            match tokio::time::timeout(patience, renewals.renew(self.id)).await {
+    /// Renews over the open stream, or over a new one if that fails.
+    async fn renew(&self, open: &mut Option<KeepAliveStream>) -> Result<(LeaseKeepAliveResponse, Instant), Error> {
+        if let Some(mut stream) = open.take() {
+            let attempt_timeout = (self.ttl() / RENEWALS_PER_TTL).min(RESPONSE_TIMEOUT_MAX);
+            match tokio::time::timeout(attempt_timeout, stream.renew(self.id)).await {
                 Ok(Ok(renewed)) => {
-                    *open = Some(renewals);
+                    *open = Some(stream);
                     return Ok(renewed);
                 }
                 Ok(Err(error)) if error.kind() == ErrorKind::LeaseNotFound => return Err(error),
                 Ok(Err(_)) | Err(_) => {}
             }
         }
-        let (renewal, sent, renewals) = self.client.renew_by(self.id, self.sent + self.ttl()).await?;
-        *open = Some(renewals);
-        Ok((renewal, sent))
+        let (renewal, sent_at, stream) = self.client.renew_by(self.id, self.sent_at + self.ttl()).await?;
+        *open = Some(stream);
+        Ok((renewal, sent_at))
     }
 }

@@ -1,8 +1,8 @@
-//! Which keys a request is about.
+//! Selects the keys that a request applies to.
 
 use bytes::Bytes;
 
-/// A key, or a range of keys. Anything that is bytes stands for the one key that it spells.
+/// A single key or a range of keys. Any byte string converts to the single key with those bytes.
 ///
 /// ```
 /// use quorate_client::Keys;
@@ -18,27 +18,28 @@ pub struct Keys {
     pub(crate) range_end: Bytes,
 }
 
-/// As a start the least key, as an end none.
+/// As the start of a range, this is the smallest key. As the end, it means that the range is unbounded.
 const LEAST: &[u8] = b"\0";
 
 impl Keys {
-    /// The one key.
+    /// Selects a single key.
     pub fn one(key: impl AsRef<[u8]>) -> Self {
         Self { key: Bytes::copy_from_slice(key.as_ref()), range_end: Bytes::new() }
     }
 
-    /// From `start` to before `end`.
+    /// Selects the keys from `start` (inclusive) to `end` (exclusive).
     pub fn range(start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Self {
         Self { range_end: Bytes::copy_from_slice(end.as_ref()), ..Self::one(start) }
     }
 
-    /// All keys that begin with these bytes; with none, all keys.
+    /// Selects all keys that start with `prefix`. An empty prefix selects all keys.
     pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
         let prefix = prefix.as_ref();
         if prefix.is_empty() {
             return Self::all();
         }
-        // The end is the prefix with its last byte that can grow grown by one; without such a byte there is no end.
+        // The end is the prefix up to its last byte below 0xff, with that byte incremented. Without such a
+        // byte the range is unbounded.
         let end = prefix.iter().rposition(|byte| *byte < u8::MAX).map(|last| {
             let mut end = prefix[..=last].to_vec();
             end[last] += 1;
@@ -47,21 +48,21 @@ impl Keys {
         Self::range(prefix, end.as_deref().unwrap_or(LEAST))
     }
 
-    /// The keys that begin with `prefix`, from `start` on. To page through a prefix, start at the last key and a zero
-    /// byte.
+    /// Selects the keys that start with `prefix` and are not less than `start`. To paginate, pass the last
+    /// key of the previous page followed by a zero byte.
     pub fn prefix_from(prefix: impl AsRef<[u8]>, start: impl AsRef<[u8]>) -> Self {
         let all = Self::prefix(prefix);
         let start = start.as_ref();
         if *start <= all.key[..] { all } else { Self { key: Bytes::copy_from_slice(start), ..all } }
     }
 
-    /// This key and all that come after it.
+    /// Selects `key` and all greater keys.
     pub fn starting_at(key: impl AsRef<[u8]>) -> Self {
         let key = key.as_ref();
         Self::range(if key.is_empty() { LEAST } else { key }, LEAST)
     }
 
-    /// All keys.
+    /// Selects all keys.
     pub fn all() -> Self {
         Self::range(LEAST, LEAST)
     }
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefixes_end_where_the_next_key_without_them_begins() {
+    fn prefix_range_ends_at_the_first_key_without_the_prefix() {
         assert_eq!(Keys::prefix(b"a\xff\xff"), Keys::range(b"a\xff\xff", b"b"));
         assert_eq!(Keys::prefix(b"\xff\xff"), Keys::range(b"\xff\xff", b"\0"));
         assert_eq!(Keys::starting_at(""), Keys::all());

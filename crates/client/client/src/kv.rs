@@ -6,7 +6,7 @@ use quorate_etcd3_wire::etcdserverpb::kv_client::KvClient;
 use quorate_etcd3_wire::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use crate::Client;
-use crate::call::Plan;
+use crate::call::CallPolicy;
 use crate::error::Error;
 use crate::keys::Keys;
 
@@ -15,20 +15,26 @@ pub use quorate_etcd3_wire::etcdserverpb::{
 };
 pub use quorate_etcd3_wire::mvccpb::KeyValue;
 
-/// The largest message that is taken from a server: what a length in gRPC's own clients can be.
+/// The maximum size of a response. It matches the largest length that the standard gRPC clients support.
 pub(crate) const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
-/// What a range is sorted by.
+/// The field by which the results of a range read are sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SortBy {
+    /// The key, in byte order.
     Key,
+    /// The number of writes since the key was created.
     Version,
+    /// The revision that created the key.
     CreateRevision,
+    /// The revision that last modified the key.
     ModRevision,
+    /// The value, in byte order.
     Value,
 }
 
-/// How a range is read. By default: the newest state that any member acknowledged, all keys, in their order.
+/// Options for a range read. The default is a linearizable read of all matching keys at the latest revision,
+/// in key order.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[must_use]
 pub struct RangeOptions {
@@ -36,28 +42,29 @@ pub struct RangeOptions {
 }
 
 impl RangeOptions {
+    /// Returns the default options.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// At most this many keys; 0: all.
+    /// Limits the result to `keys` keys. 0 means no limit.
     pub fn limit(mut self, keys: i64) -> Self {
         self.request.limit = keys;
         self
     }
 
-    /// As of this revision; 0: the newest.
+    /// Reads the state at `revision`. 0 means the latest.
     pub fn revision(mut self, revision: i64) -> Self {
         self.request.revision = revision;
         self
     }
 
-    /// Sorted by something, rising.
+    /// Sorts the results in ascending order.
     pub fn ascending(self, by: SortBy) -> Self {
         self.sorted(by, SortOrder::Ascend)
     }
 
-    /// Sorted by something, falling.
+    /// Sorts the results in descending order.
     pub fn descending(self, by: SortBy) -> Self {
         self.sorted(by, SortOrder::Descend)
     }
@@ -75,32 +82,33 @@ impl RangeOptions {
         self
     }
 
-    /// What the asked member has, which may be behind: faster, and answered without a majority too.
+    /// Reads the responding member's local state, which may be stale. This has lower latency and works
+    /// without a quorum.
     pub fn serializable(mut self) -> Self {
         self.request.serializable = true;
         self
     }
 
-    /// Without the values.
+    /// Omits the values.
     pub fn keys_only(mut self) -> Self {
         self.request.keys_only = true;
         self
     }
 
-    /// Only how many keys there are.
+    /// Returns only the number of keys.
     pub fn count_only(mut self) -> Self {
         self.request.count_only = true;
         self
     }
 
-    /// Only keys last changed in these revisions; 0 leaves a side open.
+    /// Returns only keys last modified between these revisions, inclusive. 0 leaves that side unbounded.
     pub fn mod_revisions(mut self, min: i64, max: i64) -> Self {
         self.request.min_mod_revision = min;
         self.request.max_mod_revision = max;
         self
     }
 
-    /// Only keys created in these revisions; 0 leaves a side open.
+    /// Returns only keys created between these revisions, inclusive. 0 leaves that side unbounded.
     pub fn create_revisions(mut self, min: i64, max: i64) -> Self {
         self.request.min_create_revision = min;
         self.request.max_create_revision = max;
@@ -112,7 +120,7 @@ impl RangeOptions {
     }
 }
 
-/// How a key is written.
+/// Options for a put.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[must_use]
 pub struct PutOptions {
@@ -120,29 +128,30 @@ pub struct PutOptions {
 }
 
 impl PutOptions {
+    /// Returns the default options.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The key dies with this lease.
+    /// Attaches the key to a lease. The key is deleted when the lease expires or is revoked.
     pub fn lease(mut self, id: i64) -> Self {
         self.request.lease = id;
         self
     }
 
-    /// Answers what was there before.
+    /// Includes the previous key and value in the response.
     pub fn previous(mut self) -> Self {
         self.request.prev_kv = true;
         self
     }
 
-    /// Keeps the value, which must exist; the one given must be empty.
+    /// Keeps the current value. The key must exist, and the value passed to the put must be empty.
     pub fn keep_value(mut self) -> Self {
         self.request.ignore_value = true;
         self
     }
 
-    /// Keeps the lease of the key, which must exist.
+    /// Keeps the current lease. The key must exist.
     pub fn keep_lease(mut self) -> Self {
         self.request.ignore_lease = true;
         self
@@ -157,7 +166,7 @@ impl PutOptions {
     }
 }
 
-/// How keys are deleted.
+/// Options for a delete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub struct DeleteOptions {
@@ -165,11 +174,12 @@ pub struct DeleteOptions {
 }
 
 impl DeleteOptions {
+    /// Returns the default options.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Answers what was there before.
+    /// Includes the deleted keys and values in the response.
     pub fn previous(mut self) -> Self {
         self.previous = true;
         self
@@ -181,59 +191,105 @@ impl DeleteOptions {
 }
 
 impl Client {
-    /// The key's newest version.
+    /// Returns the latest version of `key`, or `None` if it does not exist. The read is linearizable.
+    ///
+    /// # Errors
+    /// - `KeyNotProvided`: the key is empty.
+    /// - `Unreachable`, `NoLeader`, `Timeout`: the cluster did not respond within the request timeout; it is
+    ///   safe to retry.
+    ///
+    /// # Examples
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), quorate_client::Error> {
     /// let client = quorate_client::Client::new(["127.0.0.1:2379"])?;
     /// client.put("greeting", "hello").await?;
-    /// let found = client.get("greeting").await?.expect("just written");
-    /// assert_eq!(found.value, "hello");
+    /// let kv = client.get("greeting").await?.expect("the key was just written");
+    /// assert_eq!(kv.value, "hello");
     /// # Ok(()) }
     /// ```
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Error> {
-        let mut answer = self.range(Keys::one(key), RangeOptions::new()).await?;
-        Ok(answer.kvs.pop())
+        let mut response = self.range(Keys::one(key), RangeOptions::new()).await?;
+        Ok(response.kvs.pop())
     }
 
-    /// Several keys at one revision.
+    /// Reads a range of keys at a single revision. The read is linearizable unless `options` makes it
+    /// serializable.
+    ///
+    /// # Errors
+    /// - `Compacted`, `FutureRevision`: the requested revision is not available; read at another one.
+    /// - `Unreachable`, `NoLeader`, `Timeout`: the cluster did not respond within the request timeout; it is
+    ///   safe to retry.
     pub async fn range(&self, keys: impl Into<Keys>, options: RangeOptions) -> Result<RangeResponse, Error> {
         let request = options.request(keys.into());
-        let plan = if request.serializable { Plan::LocalRead } else { Plan::Read };
-        unary!(self, plan, KvClient, range, request)
+        let policy = if request.serializable { CallPolicy::LocalRead } else { CallPolicy::Read };
+        unary!(self, policy, KvClient, range, request)
     }
 
-    /// Writes a key.
+    /// Sets `key` to `value`. The response header holds the revision of the write.
+    ///
+    /// When this returns `Ok`, a majority of the members has synced the write to disk. Key and value together
+    /// are limited by the server's `--max-request-bytes` (1.5 MiB by default).
+    ///
+    /// # Errors
+    /// - `KeyNotProvided`, `RequestTooLarge`: the key is empty or the request is too large; correct it.
+    /// - `NoSpace`: the store is full; delete keys and compact, or raise the quota.
+    /// - `Unreachable`, `NoLeader`, `TooManyRequests`: nothing was changed; it is safe to retry.
+    /// - `Timeout`, `ConnectionLost`, `ClusterTimedOut`: the change may or may not have been applied; read
+    ///   the current state before retrying.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<PutResponse, Error> {
         self.put_with(key, value, PutOptions::new()).await
     }
 
-    /// Writes a key, with options.
+    /// Like [`Client::put`], with options.
+    ///
+    /// # Errors
+    /// - `LeaseNotFound`: the lease has expired or was revoked; grant a new one.
+    /// - `KeyNotFound`: the options keep the value or lease of a key that does not exist.
+    /// - Otherwise the same as for [`Client::put`].
     pub async fn put_with(
         &self,
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
         options: PutOptions,
     ) -> Result<PutResponse, Error> {
-        unary!(self, Plan::Write, KvClient, put, options.request(key, value))
+        unary!(self, CallPolicy::Write, KvClient, put, options.request(key, value))
     }
 
-    /// Deletes keys. Answers how many there were.
+    /// Deletes keys atomically. The response holds the number of deleted keys.
+    ///
+    /// When this returns `Ok`, a majority of the members has synced the deletion to disk.
+    ///
+    /// # Errors
+    /// - `Unreachable`, `NoLeader`, `TooManyRequests`: nothing was changed; it is safe to retry.
+    /// - `Timeout`, `ConnectionLost`, `ClusterTimedOut`: the change may or may not have been applied; read
+    ///   the current state before retrying.
     pub async fn delete(&self, keys: impl Into<Keys>) -> Result<DeleteRangeResponse, Error> {
         self.delete_with(keys, DeleteOptions::new()).await
     }
 
-    /// Deletes keys, with options.
+    /// Like [`Client::delete`], with options.
+    ///
+    /// # Errors
+    /// The same as for [`Client::delete`].
     pub async fn delete_with(
         &self,
         keys: impl Into<Keys>,
         options: DeleteOptions,
     ) -> Result<DeleteRangeResponse, Error> {
-        unary!(self, Plan::Write, KvClient, delete_range, options.request(keys.into()))
+        unary!(self, CallPolicy::Write, KvClient, delete_range, options.request(keys.into()))
     }
 
-    /// Forgets the history before `revision`. With `physical` it answers when the space is free.
+    /// Discards the history before `revision`. With `physical`, the call returns only after the old revisions
+    /// have been physically removed.
+    ///
+    /// # Errors
+    /// - `Compacted`: the history is already compacted at or beyond this revision; nothing needs to be done.
+    /// - `FutureRevision`: the revision does not exist yet; pass a lower one.
+    /// - `Unreachable`, `NoLeader`, `TooManyRequests`: nothing was changed; it is safe to retry.
+    /// - `Timeout`, `ConnectionLost`, `ClusterTimedOut`: the change may or may not have been applied; read
+    ///   the current state before retrying.
     pub async fn compact(&self, revision: i64, physical: bool) -> Result<CompactionResponse, Error> {
-        unary!(self, Plan::Write, KvClient, compact, pb::CompactionRequest { revision, physical })
+        unary!(self, CallPolicy::Write, KvClient, compact, pb::CompactionRequest { revision, physical })
     }
 }

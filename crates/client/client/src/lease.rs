@@ -1,11 +1,11 @@
-//! Leases: granting, revoking, looking at them. Keeping them alive is in `keep_alive`.
+//! Granting, revoking and inspecting leases. The `keep_alive` module renews them.
 
 use bytes::Bytes;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_etcd3_wire::etcdserverpb::lease_client::LeaseClient;
 
 use crate::Client;
-use crate::call::Plan;
+use crate::call::CallPolicy;
 use crate::error::Error;
 
 pub use quorate_etcd3_wire::etcdserverpb::{
@@ -13,56 +13,91 @@ pub use quorate_etcd3_wire::etcdserverpb::{
     LeaseTimeToLiveResponse,
 };
 
-/// How long a lease has left.
+/// The remaining lifetime of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimeToLive {
+    /// The lease ID.
     pub id: i64,
+    /// The TTL with which the lease was granted.
     pub granted_seconds: i64,
+    /// The time until the lease expires unless it is renewed.
     pub remaining_seconds: i64,
-    /// The keys that die with it, where they were asked for.
+    /// The keys attached to the lease, if they were requested.
     pub keys: Vec<Bytes>,
 }
 
 impl Client {
-    /// Grants a lease of a time to live in seconds, which the server may lengthen; the answer tells. The server picks
-    /// the id.
+    /// Grants a lease with a TTL in seconds. The server chooses the ID and may extend the TTL; the response
+    /// holds both.
+    ///
+    /// # Errors
+    /// - `LeaseTtlTooLarge`: choose a shorter TTL.
+    /// - Other failures: see [errors and retries](crate#errors-and-retries). It is safe to retry after an
+    ///   unknown outcome, because an unused lease simply expires.
     pub async fn lease_grant(&self, ttl_seconds: i64) -> Result<LeaseGrantResponse, Error> {
         self.lease_grant_with_id(ttl_seconds, 0).await
     }
 
-    /// Grants a lease with an id of one's own; fails with [`crate::ErrorKind::LeaseExists`] where there is one.
+    /// Grants a lease with an ID chosen by the caller.
+    ///
+    /// # Errors
+    /// - `LeaseExists`: a lease with this ID exists, possibly from an earlier attempt.
+    /// - `LeaseTtlTooLarge`: choose a shorter TTL.
+    /// - `Unreachable`, `NoLeader`, `TooManyRequests`: nothing was changed; it is safe to retry.
+    /// - `Timeout`, `ConnectionLost`, `ClusterTimedOut`: the change may or may not have been applied; read
+    ///   the current state before retrying.
     pub async fn lease_grant_with_id(&self, ttl_seconds: i64, id: i64) -> Result<LeaseGrantResponse, Error> {
-        unary!(self, Plan::Write, LeaseClient, lease_grant, pb::LeaseGrantRequest { ttl: ttl_seconds, id })
+        unary!(self, CallPolicy::Write, LeaseClient, lease_grant, pb::LeaseGrantRequest { ttl: ttl_seconds, id })
     }
 
-    /// Ends a lease; its keys are deleted.
+    /// Revokes a lease and deletes its keys.
+    ///
+    /// # Errors
+    /// - `LeaseNotFound`: the lease has already expired or been revoked.
+    /// - `Unreachable`, `NoLeader`, `TooManyRequests`: nothing was changed; it is safe to retry.
+    /// - `Timeout`, `ConnectionLost`, `ClusterTimedOut`: the change may or may not have been applied; read
+    ///   the current state before retrying.
     pub async fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse, Error> {
-        unary!(self, Plan::Write, LeaseClient, lease_revoke, pb::LeaseRevokeRequest { id })
+        unary!(self, CallPolicy::Write, LeaseClient, lease_revoke, pb::LeaseRevokeRequest { id })
     }
 
-    /// How long a lease has left; `None` where there is no such lease.
+    /// Returns the remaining lifetime of a lease, or `None` if it does not exist. With `with_keys`, the
+    /// result lists the attached keys.
+    ///
+    /// # Errors
+    /// - `Unreachable`, `NoLeader`, `Timeout`: the cluster did not respond within the request timeout; it is
+    ///   safe to retry.
     pub async fn lease_time_to_live(&self, id: i64, with_keys: bool) -> Result<Option<TimeToLive>, Error> {
-        let answer = self.lease_time_to_live_answer(id, with_keys).await?;
-        Ok((answer.ttl >= 0).then_some(TimeToLive {
-            id: answer.id,
-            granted_seconds: answer.granted_ttl,
-            remaining_seconds: answer.ttl,
-            keys: answer.keys,
+        let response = self.lease_time_to_live_response(id, with_keys).await?;
+        Ok((response.ttl >= 0).then_some(TimeToLive {
+            id: response.id,
+            granted_seconds: response.granted_ttl,
+            remaining_seconds: response.ttl,
+            keys: response.keys,
         }))
     }
 
-    /// The same as it was answered, with its header; a TTL of -1 is that of a lease that is not there.
-    pub async fn lease_time_to_live_answer(
+    /// Like [`Client::lease_time_to_live`], but returns the full response with its header. A TTL of -1 means
+    /// that the lease does not exist.
+    ///
+    /// # Errors
+    /// - `Unreachable`, `NoLeader`, `Timeout`: the cluster did not respond within the request timeout; it is
+    ///   safe to retry.
+    pub async fn lease_time_to_live_response(
         &self,
         id: i64,
         with_keys: bool,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         let request = pb::LeaseTimeToLiveRequest { id, keys: with_keys };
-        unary!(self, Plan::Read, LeaseClient, lease_time_to_live, request)
+        unary!(self, CallPolicy::Read, LeaseClient, lease_time_to_live, request)
     }
 
-    /// All leases.
+    /// Lists all leases.
+    ///
+    /// # Errors
+    /// - `Unreachable`, `NoLeader`, `Timeout`: the cluster did not respond within the request timeout; it is
+    ///   safe to retry.
     pub async fn lease_list(&self) -> Result<LeaseLeasesResponse, Error> {
-        unary!(self, Plan::Read, LeaseClient, lease_leases, pb::LeaseLeasesRequest {})
+        unary!(self, CallPolicy::Read, LeaseClient, lease_leases, pb::LeaseLeasesRequest {})
     }
 }

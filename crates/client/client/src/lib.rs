@@ -1,13 +1,16 @@
-//! A client of Quorate, and of anything else that speaks etcd v3.
+//! A client for Quorate and any other server that implements the etcd v3 API.
 //!
-//! A [`Client`] knows several members of a cluster and stays with one of them until it fails; then it moves on. It is
-//! cheap to clone, and clones share their connections. It needs a tokio runtime with time and I/O.
+//! A [`Client`] is configured with several members of a cluster. It sends requests to one of them, and fails
+//! over to another when that member fails. It is cheap to clone, and clones share their connections. It
+//! requires a tokio runtime with the time and I/O drivers enabled.
 //!
-//! What it promises:
-//! - A write is sent again only if it certainly had no effect. Where nobody can tell, the error says so
+//! Guarantees:
+//!
+//! - A write is retried only if it certainly had no effect. If its outcome is unknown, the error reports that
 //!   ([`Error::outcome`]).
-//! - A [`Watch`] survives the member it hangs on, and delivers every event once and in order.
-//! - A [`KeepAlive`] tells when its lease is lost, also where no member answers.
+//! - A [`Watch`] survives the failure of the member that serves it, and delivers every event exactly once and
+//!   in order.
+//! - A [`KeepAlive`] reports the loss of its lease, even if no member is reachable.
 //!
 //! ```no_run
 //! use quorate_client::{Client, Keys, RangeOptions};
@@ -20,10 +23,22 @@
 //! }
 //! # Ok(()) }
 //! ```
+//!
+//! # Errors and retries
+//!
+//! The client retries a request on other members, as far as that is safe, until the request timeout expires.
+//! Any request can then fail with one of these kinds of [`ErrorKind`]:
+//!
+//! - `Unreachable`, `NoLeader`, `TooManyRequests`: the request had no effect; it is safe to retry.
+//! - `Timeout`, `ConnectionLost`, `ClusterTimedOut`: a read is safe to retry. A write may or may not have
+//!   been applied; read the current state, or use a transaction with a comparison.
+//! - `AuthenticationFailed`, `PermissionDenied`: correct the credentials or the user's roles.
+//! - `Config`, `Gone`: retrying cannot succeed; correct the settings, or create a new client.
 
 #![forbid(unsafe_code)]
 
-/// Makes a unary call: client, plan, the service's client, its method, the request (cloned for each attempt).
+/// Makes a unary call. The arguments are the client, the retry policy, the generated service client, its
+/// method, and the request, which is cloned for each attempt.
 macro_rules! unary {
     ($client:expr, $plan:expr, $service:ident, $method:ident, $request:expr) => {{
         let request = $request;
@@ -63,8 +78,8 @@ use std::sync::Arc;
 
 use tokio::io::DuplexStream;
 
-use endpoint::{Address, Dial, Endpoint};
-use pool::{Pool, Settings};
+use endpoint::{EndpointAddress, LocalDialer, Endpoint};
+use pool::{ConnectionPool, ClientSettings};
 
 pub use builder::ClientBuilder;
 pub use channel::Channel;
@@ -94,72 +109,100 @@ pub use users::{
 };
 pub use watch::{Event, EventKind, Watch, WatchOptions, WatchResponse};
 
-/// A handle on a cluster. Clones share connections and endpoints.
+/// A client of a cluster. Clones share their connections and endpoints.
 #[derive(Clone, Debug)]
 pub struct Client {
-    pool: Arc<Pool>,
+    pool: Arc<ConnectionPool>,
 }
 
 impl Client {
-    /// A client with default settings; see [`Client::builder`]. It connects with the first request.
+    /// Creates a client with default settings; see [`Client::builder`] for others. It connects on the first
+    /// request.
+    ///
+    /// An endpoint is `host:port`, `http://host:port`, `https://host:port` or `unix:///path`.
+    ///
+    /// # Errors
+    /// - `Config`: the list is empty or contains an invalid endpoint; correct the list.
     pub fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Result<Self, Error> {
         Self::builder(endpoints).build()
     }
 
-    /// A client with settings of one's own.
+    /// Returns a builder for a client with custom timeouts, TLS or credentials.
     pub fn builder(endpoints: impl IntoIterator<Item = impl Into<String>>) -> ClientBuilder {
         ClientBuilder::new(endpoints)
     }
 
-    /// A client of a member in the same process: `connect` opens a stream to it, without a socket, or fails with
-    /// [`io::ErrorKind::NotConnected`] once it has stopped for good. `name` stands in errors and for its endpoint. Whoever embeds a member gets one from `quorate::Server::client`.
+    /// Creates a client of a member in the same process.
+    ///
+    /// `connect` opens an in-memory stream to the member, or fails with [`io::ErrorKind::NotConnected`] once
+    /// the member has stopped permanently. `name` is used as the endpoint and in errors. Programs that embed
+    /// a member get such a client from `quorate::Server::client`.
     #[must_use]
     pub fn in_process(
         name: impl Into<String>,
         connect: impl Fn() -> io::Result<DuplexStream> + Send + Sync + 'static,
     ) -> Self {
-        let endpoint = Endpoint::local(name.into(), Dial(Arc::new(connect)));
-        Self { pool: Pool::of([endpoint], Settings::default()) }
+        let endpoint = Endpoint::local(name.into(), LocalDialer(Arc::new(connect)));
+        Self { pool: ConnectionPool::with_endpoints([endpoint], ClientSettings::default()) }
     }
 
-    /// The same client as a user of the cluster, with connections of its own where it is over the network. It shows the
-    /// password when it first needs to, and again by itself where a member asks for that.
+    /// Returns a client with the same settings that authenticates as the given user.
+    ///
+    /// The new client has its own network connections. It exchanges the password for a token on first use,
+    /// and again automatically whenever a member rejects the token.
     #[must_use]
     pub fn as_user(&self, name: impl Into<String>, password: impl Into<String>) -> Self {
         let credentials = Some(Arc::new(credentials::Credentials::new(name.into(), password.into())));
-        Self { pool: Pool::of(self.pool.endpoints(), Settings { credentials, ..self.pool.settings.clone() }) }
+        Self { pool: ConnectionPool::with_endpoints(self.pool.endpoints(), ClientSettings { credentials, ..self.pool.settings.clone() }) }
     }
 
-    /// The endpoints in use, as they were given.
+    /// Returns the current endpoints, as they were specified.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         self.pool.endpoints().into_iter().map(|endpoint| endpoint.text).collect()
     }
 
-    /// Replaces the endpoints, for all clones. Running requests end where they are; a bad list changes nothing.
+    /// Replaces the endpoints for this client and all its clones. Requests in flight complete on their
+    /// current connections.
+    ///
+    /// # Errors
+    /// - `Config`: the list is empty or contains an invalid endpoint. The endpoints are unchanged; correct
+    ///   the list.
     pub fn set_endpoints(&self, endpoints: impl IntoIterator<Item = impl Into<String>>) -> Result<(), Error> {
         let endpoints: Vec<String> = endpoints.into_iter().map(Into::into).collect();
         self.pool.replace(&endpoints)
     }
 
-    /// Replaces the endpoints by the client URLs that the cluster's members announce.
+    /// Replaces the endpoints with the client URLs that the cluster's members advertise.
+    ///
+    /// # Errors
+    /// The endpoints are unchanged after any error.
+    ///
+    /// - `Other`, `Config`: the members advertise no client URLs, or an invalid one; check their
+    ///   configuration.
+    /// - `Unreachable`, `NoLeader`, `Timeout`: the cluster did not respond within the request timeout; it is
+    ///   safe to retry.
     pub async fn discover_endpoints(&self) -> Result<(), Error> {
         let members = self.member_list().await?.members;
         let urls: Vec<String> = members.into_iter().flat_map(|member| member.client_ur_ls).collect();
         if urls.is_empty() {
-            return Err(Error::new(ErrorKind::Other, "the members announce no client URLs"));
+            return Err(Error::new(ErrorKind::Other, "no member advertises a client URL"));
         }
         self.set_endpoints(urls)
     }
 
-    /// A client of the member at one endpoint alone, with the same settings. The endpoint need not be one of the client's.
+    /// Returns a client with the same settings that uses only `endpoint`, which need not be one of this
+    /// client's endpoints.
+    ///
+    /// # Errors
+    /// - `Config`: the endpoint is invalid; correct it.
     pub fn at(&self, endpoint: &str) -> Result<Self, Error> {
         let is_local =
-            |known: &Endpoint| known.text == endpoint && matches!(known.address, Address::Local(_));
+            |candidate: &Endpoint| candidate.text == endpoint && matches!(candidate.address, EndpointAddress::Local(_));
         let endpoint = match self.pool.endpoints().into_iter().find(is_local) {
             Some(local) => local,
             None => Endpoint::parse(endpoint, self.pool.settings.tls.is_some())?,
         };
-        Ok(Self { pool: Pool::of([endpoint], self.pool.settings.clone()) })
+        Ok(Self { pool: ConnectionPool::with_endpoints([endpoint], self.pool.settings.clone()) })
     }
 }

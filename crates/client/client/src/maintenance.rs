@@ -1,4 +1,4 @@
-//! Looking after members: their state, hashes, alarms and leadership.
+//! Maintenance calls: member status, hashes, snapshots, alarms and leadership transfer.
 
 use std::fmt;
 
@@ -8,19 +8,19 @@ use quorate_etcd3_wire::etcdserverpb::alarm_request::AlarmAction;
 use quorate_etcd3_wire::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use crate::Client;
-use crate::call::Plan;
+use crate::call::CallPolicy;
 use crate::error::{Error, ErrorKind};
 
 pub use quorate_etcd3_wire::etcdserverpb::{
     AlarmMember, AlarmResponse, DowngradeInfo, HashKvResponse, StatusResponse,
 };
 
-/// Kinds of alarm.
+/// A type of alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alarm {
-    /// The store has reached its quota: nothing but reads, deletes and compaction.
+    /// The store has reached its quota. Only reads, deletes and compactions are accepted.
     NoSpace,
-    /// A member's data differs from the others'.
+    /// A member's data differs from that of the other members.
     Corrupt,
 }
 
@@ -33,24 +33,28 @@ impl fmt::Display for Alarm {
     }
 }
 
-/// A snapshot on its way from a member: a database file of etcd 3, with its SHA-256 at the end.
+/// A snapshot being downloaded from a member: an etcd 3 database file followed by its SHA-256 hash.
 #[derive(Debug)]
 pub struct Snapshot {
-    answers: tonic::Streaming<pb::SnapshotResponse>,
+    responses: tonic::Streaming<pb::SnapshotResponse>,
     version: String,
 }
 
 impl Snapshot {
-    /// The next bytes of the file. `None`: that was all of it.
+    /// Returns the next chunk of the file, or `None` at the end.
+    ///
+    /// # Errors
+    /// Fails if the transfer is interrupted. Discard the partial file and request a new snapshot.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        let answer = self.answers.message().await.map_err(Error::from_status)?;
-        Ok(answer.map(|answer| {
-            self.version = answer.version;
-            answer.blob
+        let response = self.responses.message().await.map_err(Error::from_status)?;
+        Ok(response.map(|response| {
+            self.version = response.version;
+            response.blob
         }))
     }
 
-    /// The version whose form the file has, once something of it came; empty where the member does not say so.
+    /// Returns the storage version of the file. It is empty before the first chunk, or if the member does not
+    /// report it.
     #[must_use]
     pub fn version(&self) -> &str {
         &self.version
@@ -58,38 +62,63 @@ impl Snapshot {
 }
 
 impl Client {
-    /// Asks a member for all keys as they are now. The member checks that it has everything that was acknowledged.
+    /// Starts downloading a snapshot of all keys. The member ensures that it includes every acknowledged
+    /// write.
+    ///
+    /// # Errors
+    /// - `Unreachable`, `Timeout`: no response arrived within the request timeout; it is safe to retry.
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
-        let answers = unary!(self, Plan::LocalRead, MaintenanceClient, snapshot, pb::SnapshotRequest {})?;
-        Ok(Snapshot { answers, version: String::new() })
+        let responses = unary!(self, CallPolicy::LocalRead, MaintenanceClient, snapshot, pb::SnapshotRequest {})?;
+        Ok(Snapshot { responses, version: String::new() })
     }
 
-    /// The state of the member at one endpoint. The endpoint need not be one of the client's.
+    /// Returns the status of the member at `endpoint`, which need not be one of the client's endpoints.
+    ///
+    /// # Errors
+    /// - `Config`: the endpoint is invalid; correct it.
+    /// - `Unreachable`, `Timeout`: no response arrived within the request timeout; it is safe to retry.
     pub async fn status(&self, endpoint: &str) -> Result<StatusResponse, Error> {
         let client = self.at(endpoint)?;
-        unary!(client, Plan::LocalRead, MaintenanceClient, status, pb::StatusRequest {})
+        unary!(client, CallPolicy::LocalRead, MaintenanceClient, status, pb::StatusRequest {})
     }
 
-    /// The hash of one member's keys as of a revision (0: the newest). Equal revisions have equal hashes on all
-    /// members.
+    /// Returns the hash of one member's keys at `revision` (0 means the latest). All members have the same
+    /// hash at the same revision.
+    ///
+    /// # Errors
+    /// - `Config`: the endpoint is invalid; correct it.
+    /// - `Compacted`, `FutureRevision`: the revision is not available on this member; choose another one.
+    /// - `Unreachable`, `Timeout`: no response arrived within the request timeout; it is safe to retry.
     pub async fn hash_kv(&self, endpoint: &str, revision: i64) -> Result<HashKvResponse, Error> {
         let client = self.at(endpoint)?;
-        unary!(client, Plan::LocalRead, MaintenanceClient, hash_kv, pb::HashKvRequest { revision })
+        unary!(client, CallPolicy::LocalRead, MaintenanceClient, hash_kv, pb::HashKvRequest { revision })
     }
 
-    /// Asks the member at one endpoint to defragment its store. Quorate's members have no need to, and do nothing.
+    /// Defragments the store of the member at `endpoint`. Quorate members do not need this and do nothing.
+    ///
+    /// # Errors
+    /// - `Config`: the endpoint is invalid; correct it.
+    /// - `Unreachable`, `Timeout`: no response arrived within the request timeout; it is safe to retry.
     pub async fn defragment(&self, endpoint: &str) -> Result<(), Error> {
         let client = self.at(endpoint)?;
-        unary!(client, Plan::LocalRead, MaintenanceClient, defragment, pb::DefragmentRequest {}).map(drop)
+        unary!(client, CallPolicy::LocalRead, MaintenanceClient, defragment, pb::DefragmentRequest {}).map(drop)
     }
 
-    /// The alarms that are on.
+    /// Lists the active alarms.
+    ///
+    /// # Errors
+    /// - `Unreachable`, `NoLeader`, `Timeout`: the cluster did not respond within the request timeout; it is
+    ///   safe to retry.
     pub async fn alarm_list(&self) -> Result<AlarmResponse, Error> {
         self.alarm(AlarmAction::Get, 0, pb::AlarmType::None).await
     }
 
-    /// Turns one alarm of one member off. Off twice is off, so it is repeated where a member fails. Answers what was
-    /// turned off.
+    /// Disarms one alarm of one member, and returns the alarms that were disarmed. The call is idempotent, so
+    /// it is retried if a member fails.
+    ///
+    /// # Errors
+    /// - `Unreachable`, `NoLeader`, `Timeout`: the cluster did not respond within the request timeout; it is
+    ///   safe to retry.
     pub async fn alarm_disarm(&self, member_id: u64, alarm: Alarm) -> Result<AlarmResponse, Error> {
         let kind = match alarm {
             Alarm::NoSpace => pb::AlarmType::Nospace,
@@ -100,38 +129,51 @@ impl Client {
 
     async fn alarm(&self, action: AlarmAction, id: u64, kind: pb::AlarmType) -> Result<AlarmResponse, Error> {
         let request = pb::AlarmRequest { action: action.into(), member_id: id, alarm: kind.into() };
-        unary!(self, Plan::Read, MaintenanceClient, timer, request)
+        unary!(self, CallPolicy::Read, MaintenanceClient, timer, request)
     }
 
-    /// Moves leadership to a member. The leader is looked for among the endpoints, then among the members' client URLs.
+    /// Transfers leadership to the member `to`. The current leader is located as in
+    /// [`Client::leader_endpoint`].
+    ///
+    /// # Errors
+    /// - `BadLeaderTransferee`: the target cannot become the leader; choose a voting member.
+    /// - `NotLeader`: the leader changed concurrently; retry.
+    /// - `Unreachable`, `NoLeader`, `TooManyRequests`: nothing was changed; it is safe to retry.
+    /// - `Timeout`, `ConnectionLost`, `ClusterTimedOut`: the change may or may not have been applied; read
+    ///   the current state before retrying.
     pub async fn move_leader(&self, to: u64) -> Result<(), Error> {
         let leader = self.leader_endpoint().await?;
         let client = self.at(&leader)?;
         let request = pb::MoveLeaderRequest { target_id: to };
-        unary!(client, Plan::Write, MaintenanceClient, move_leader, request).map(drop)
+        unary!(client, CallPolicy::Write, MaintenanceClient, move_leader, request).map(drop)
     }
 
-    /// An endpoint at which the leader answers.
+    /// Returns an endpoint of the leader. It tries the client's endpoints first, and then the client URLs
+    /// that the members advertise.
+    ///
+    /// # Errors
+    /// - `NoLeader`: none of these endpoints is the leader; retry later.
+    /// - `Unreachable`, `Timeout`: no response arrived within the request timeout; it is safe to retry.
     pub async fn leader_endpoint(&self) -> Result<String, Error> {
-        let mut asked = self.endpoints();
-        if let Some(found) = self.leader_among(&asked).await {
-            return Ok(found);
+        let mut tried = self.endpoints();
+        if let Some(leader) = self.leader_among(&tried).await {
+            return Ok(leader);
         }
         let members = self.member_list_local().await?.members;
-        let mut announced: Vec<String> = members.into_iter().flat_map(|member| member.client_ur_ls).collect();
-        announced.retain(|url| !asked.contains(url));
-        if let Some(found) = self.leader_among(&announced).await {
-            return Ok(found);
+        let mut advertised: Vec<String> = members.into_iter().flat_map(|member| member.client_ur_ls).collect();
+        advertised.retain(|url| !tried.contains(url));
+        if let Some(leader) = self.leader_among(&advertised).await {
+            return Ok(leader);
         }
-        asked.append(&mut announced);
-        Err(Error::new(ErrorKind::NoLeader, format!("no leader answers at any of {}", asked.join(", "))))
+        tried.append(&mut advertised);
+        Err(Error::new(ErrorKind::NoLeader, format!("none of these endpoints is the leader: {}", tried.join(", "))))
     }
 
     async fn leader_among(&self, endpoints: &[String]) -> Option<String> {
-        // One attempt only, within the time for a connection.
-        let patience = self.pool.settings.connect_timeout;
+        // Give each endpoint only the connect timeout.
+        let attempt_timeout = self.pool.settings.connect_timeout;
         for endpoint in endpoints {
-            if let Ok(Ok(status)) = tokio::time::timeout(patience, self.status(endpoint)).await
+            if let Ok(Ok(status)) = tokio::time::timeout(attempt_timeout, self.status(endpoint)).await
                 && status.header.is_some_and(|header| header.member_id == status.leader)
             {
                 return Some(endpoint.clone());

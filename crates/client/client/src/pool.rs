@@ -1,7 +1,10 @@
-//! The members that a client knows, and which of them it asks.
+//! The members that a client knows, and the choice of which one to use.
 //!
-//! Invariants: at most one connection to a member is open or being opened; requests stay with one member until it fails
-//! them; a member that could not be reached is not tried again for a moment while there are others.
+//! Invariants:
+//!
+//! - At most one connection per member is open or being opened.
+//! - Requests stick to one member until it fails.
+//! - A member that recently failed is tried only after all others.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -15,23 +18,23 @@ use crate::tls::ClientTls;
 
 const CONNECT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// How long a member that could not be reached is passed over.
-const PASS_OVER: Duration = Duration::from_secs(1);
+/// How long a failed member is tried last.
+const FAILURE_COOLDOWN: Duration = Duration::from_secs(1);
 
-/// One member: its endpoint and the connection to it.
+/// A member's endpoint and the connection to it.
 #[derive(Debug)]
-pub(crate) struct Member {
+pub(crate) struct PoolMember {
     pub endpoint: Endpoint,
     connection: tokio::sync::Mutex<Option<Connection>>,
     failed_at: Mutex<Option<Instant>>,
 }
 
-impl Member {
+impl PoolMember {
     fn new(endpoint: Endpoint) -> Arc<Self> {
         Arc::new(Self { endpoint, connection: tokio::sync::Mutex::new(None), failed_at: Mutex::new(None) })
     }
 
-    /// The open connection, or a new one.
+    /// Returns the open connection, or opens a new one.
     async fn connect(&self, tls: Option<&ClientTls>, timeout: Duration) -> Result<Connection, Error> {
         let mut slot = self.connection.lock().await;
         if let Some(open) = slot.as_ref().filter(|connection| connection.is_open()) {
@@ -43,87 +46,87 @@ impl Member {
         Ok(slot.insert(opened?).clone())
     }
 
-    /// Others are asked first for a moment.
+    /// Moves this member to the end of the order for a short time.
     pub fn mark_failed(&self) {
         *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    /// The next request opens a new connection; what runs on this one ends by itself.
+    /// Makes the next request open a new connection. Requests in flight continue on the old one.
     pub async fn forget_connection(&self) {
         *self.connection.lock().await = None;
     }
 
-    fn failed_lately(&self) -> bool {
+    fn failed_recently(&self) -> bool {
         let failed_at = *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner);
-        failed_at.is_some_and(|at| at.elapsed() < PASS_OVER)
+        failed_at.is_some_and(|at| at.elapsed() < FAILURE_COOLDOWN)
     }
 }
 
-/// The endpoints in use at one time.
+/// One version of the endpoint list.
 #[derive(Debug)]
-pub(crate) struct Members {
-    members: Vec<Arc<Member>>,
+pub(crate) struct MemberList {
+    members: Vec<Arc<PoolMember>>,
     preferred: AtomicUsize,
 }
 
-impl Members {
+impl MemberList {
     pub fn len(&self) -> usize {
         self.members.len()
     }
 
-    /// All of them in the order in which they are to be asked: the preferred one first, the lately failed ones last.
-    pub fn in_turn(&self) -> Vec<Arc<Member>> {
+    /// Returns all members in the order to try them: the preferred one first, and recently failed ones last.
+    pub fn in_try_order(&self) -> Vec<Arc<PoolMember>> {
         let start = self.preferred.load(Ordering::Relaxed);
-        let turn = (0..self.members.len()).map(|step| &self.members[(start + step) % self.members.len()]);
-        let (failed, fine): (Vec<_>, Vec<_>) = turn.cloned().partition(|member| member.failed_lately());
-        fine.into_iter().chain(failed).collect()
+        let rotated = (0..self.members.len()).map(|step| &self.members[(start + step) % self.members.len()]);
+        let (failed, healthy): (Vec<_>, Vec<_>) = rotated.cloned().partition(|member| member.failed_recently());
+        healthy.into_iter().chain(failed).collect()
     }
 
-    /// This member serves: it is asked first from now on.
-    pub fn prefer(&self, member: &Arc<Member>) {
+    /// Makes `member` the first to be tried, after it has served a request.
+    pub fn prefer(&self, member: &Arc<PoolMember>) {
         if let Some(index) = self.members.iter().position(|other| Arc::ptr_eq(other, member)) {
             self.preferred.store(index, Ordering::Relaxed);
         }
     }
 }
 
-/// How members are reached, and as whom.
+/// The connection settings and credentials of a client.
 #[derive(Clone, Debug)]
-pub(crate) struct Settings {
-    /// With it, endpoints without a scheme have TLS.
+pub(crate) struct ClientSettings {
+    /// The TLS settings. If they are set, endpoints without a scheme use TLS.
     pub tls: Option<ClientTls>,
     pub connect_timeout: Duration,
     pub request_timeout: Duration,
     pub credentials: Option<Arc<Credentials>>,
 }
 
-impl Default for Settings {
+impl Default for ClientSettings {
     fn default() -> Self {
         let (connect_timeout, request_timeout) = (CONNECT_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_DEFAULT);
         Self { tls: None, connect_timeout, request_timeout, credentials: None }
     }
 }
 
-/// The members, replaceable while requests run.
+/// The member list, which can be replaced while requests are in flight.
 #[derive(Debug)]
-pub(crate) struct Pool {
-    current: RwLock<Arc<Members>>,
-    pub settings: Settings,
+pub(crate) struct ConnectionPool {
+    current: RwLock<Arc<MemberList>>,
+    pub settings: ClientSettings,
 }
 
-impl Pool {
-    /// These members, with connections of their own.
-    pub fn of(endpoints: impl IntoIterator<Item = Endpoint>, settings: Settings) -> Arc<Self> {
-        let members = endpoints.into_iter().map(Member::new).collect();
-        let current = RwLock::new(Arc::new(Members { members, preferred: AtomicUsize::new(0) }));
+impl ConnectionPool {
+    /// Creates a pool with its own connections to `endpoints`.
+    pub fn with_endpoints(endpoints: impl IntoIterator<Item = Endpoint>, settings: ClientSettings) -> Arc<Self> {
+        let members = endpoints.into_iter().map(PoolMember::new).collect();
+        let current = RwLock::new(Arc::new(MemberList { members, preferred: AtomicUsize::new(0) }));
         Arc::new(Self { current, settings })
     }
 
-    pub fn current(&self) -> Arc<Members> {
+    pub fn current(&self) -> Arc<MemberList> {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Replaces the endpoints. Connections to those that stay, stay.
+    /// Replaces the endpoints, keeping the connections to those that remain.
     pub fn replace(&self, endpoints: &[String]) -> Result<(), Error> {
         let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
         *current = Arc::new(members(endpoints, self.settings.tls.is_some(), &current.members)?);
@@ -134,33 +137,33 @@ impl Pool {
         self.current().members.iter().map(|member| member.endpoint.clone()).collect()
     }
 
-    pub async fn connect(&self, member: &Member, within: Duration) -> Result<Connection, Error> {
-        let Settings { tls, connect_timeout, credentials, .. } = &self.settings;
-        let connection = member.connect(tls.as_ref(), within.min(*connect_timeout)).await?;
+    pub async fn connect(&self, member: &PoolMember, time_limit: Duration) -> Result<Connection, Error> {
+        let ClientSettings { tls, connect_timeout, credentials, .. } = &self.settings;
+        let connection = member.connect(tls.as_ref(), time_limit.min(*connect_timeout)).await?;
         let Some(credentials) = credentials else { return Ok(connection) };
-        let token = tokio::time::timeout(within, credentials.token(&connection)).await.unwrap_or_else(|_| {
-            let why = format!("the member did not say within {within:?} whether the password is right");
-            Err(Error::new(ErrorKind::Unreachable, why))
+        let token = tokio::time::timeout(time_limit, credentials.token(&connection)).await.unwrap_or_else(|_| {
+            let reason = format!("the member did not respond to the authentication request within {time_limit:?}");
+            Err(Error::new(ErrorKind::Unreachable, reason))
         });
         let token = token.map_err(|error| error.at(&member.endpoint))?;
-        Ok(connection.showing(Arc::clone(credentials), token))
+        Ok(connection.with_token(Arc::clone(credentials), token))
     }
 }
 
-fn members(endpoints: &[String], tls_default: bool, known: &[Arc<Member>]) -> Result<Members, Error> {
+fn members(endpoints: &[String], tls_default: bool, existing: &[Arc<PoolMember>]) -> Result<MemberList, Error> {
     if endpoints.is_empty() {
         return Err(Error::config("a client needs at least one endpoint"));
     }
-    let mut members: Vec<Arc<Member>> = Vec::with_capacity(endpoints.len());
+    let mut members: Vec<Arc<PoolMember>> = Vec::with_capacity(endpoints.len());
     for text in endpoints {
         let endpoint = Endpoint::parse(text, tls_default)?;
         if members.iter().any(|member| member.endpoint == endpoint) {
             continue;
         }
-        let kept = known.iter().find(|member| member.endpoint == endpoint);
-        members.push(kept.map_or_else(|| Member::new(endpoint), Arc::clone));
+        let reused = existing.iter().find(|member| member.endpoint == endpoint);
+        members.push(reused.map_or_else(|| PoolMember::new(endpoint), Arc::clone));
     }
-    Ok(Members { members, preferred: AtomicUsize::new(0) })
+    Ok(MemberList { members, preferred: AtomicUsize::new(0) })
 }
 
 #[cfg(test)]
@@ -168,17 +171,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_preferred_member_first_and_the_failed_ones_last() {
+    fn preferred_member_is_first_and_failed_members_are_last() {
         let texts = ["a:1", "b:1", "c:1"].map(str::to_owned);
         let members = members(&texts, false, &[]).expect("fine");
-        let shown = |members: &Members| -> Vec<String> {
-            members.in_turn().iter().map(|member| member.endpoint.to_string()).collect()
+        let order = |members: &MemberList| -> Vec<String> {
+            members.in_try_order().iter().map(|member| member.endpoint.to_string()).collect()
         };
-        let second = members.in_turn()[1].clone();
+        let second = members.in_try_order()[1].clone();
         members.prefer(&second);
-        assert_eq!(shown(&members), ["b:1", "c:1", "a:1"]);
+        assert_eq!(order(&members), ["b:1", "c:1", "a:1"]);
         second.mark_failed();
-        assert_eq!(shown(&members), ["c:1", "a:1", "b:1"]);
+        assert_eq!(order(&members), ["c:1", "a:1", "b:1"]);
     }
 
     #[test]
@@ -186,12 +189,12 @@ mod tests {
         let texts = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect::<Vec<_>>();
         let client = crate::Client::new(["a:1", "b:1"]).expect("fine");
         let pool = &client.pool;
-        let before = pool.current().in_turn();
+        let before = pool.current().in_try_order();
         pool.replace(&texts(&["c:1", "b:1", "c:1"])).expect("fine");
-        let after = pool.current().in_turn();
+        let after = pool.current().in_try_order();
         assert_eq!(client.endpoints(), ["c:1", "b:1"]);
         assert!(Arc::ptr_eq(&before[1], &after[1]));
         assert!(pool.replace(&[]).is_err() && pool.replace(&texts(&["x:y"])).is_err());
-        assert_eq!(client.endpoints(), ["c:1", "b:1"], "a bad list changes nothing");
+        assert_eq!(client.endpoints(), ["c:1", "b:1"], "an invalid list changes nothing");
     }
 }

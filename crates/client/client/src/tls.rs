@@ -1,6 +1,7 @@
-//! TLS of a client: whom it trusts, and who it is.
+//! Client TLS settings: the trusted CAs and the client certificate.
 //!
-//! Invariant: files are read anew for each connection, so that renewed certificates are used without a restart.
+//! Invariant: the files are read again for each connection, so renewed certificates take effect without a
+//! restart.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::error::{Error, ErrorKind};
 
-/// Whom a client trusts, and which certificate it shows.
+/// The CAs that a client trusts, and the certificate that it presents.
 ///
 /// ```
 /// use quorate_client::ClientTls;
@@ -36,32 +37,38 @@ pub struct ClientTls {
 }
 
 impl ClientTls {
-    /// Trusts nobody yet: see [`ClientTls::ca_file`].
+    /// Returns settings that trust no CA yet; see [`ClientTls::ca_file`].
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Trusts the servers whose certificates lead to one of the CA certificates in this PEM file.
+    /// Trusts servers whose certificates chain to one of the CA certificates in this PEM file.
     pub fn ca_file(self, file: impl Into<PathBuf>) -> Self {
         Self { ca_file: Some(file.into()), ..self }
     }
 
-    /// Shows this certificate (PEM, the leaf first) with this key (PEM) to servers that ask for one.
+    /// Presents this certificate chain (PEM, leaf first) and private key (PEM) to servers that request a
+    /// client certificate.
     pub fn certificate_files(self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         Self { certificate: Some((certificate.into(), key.into())), ..self }
     }
 
-    /// Expects this name in the server's certificate, rather than the endpoint's host.
+    /// Verifies the server's certificate against this name instead of the endpoint's host.
     pub fn server_name(self, name: impl Into<String>) -> Self {
         Self { server_name: Some(name.into()), ..self }
     }
 
-    /// Trusts whoever answers. Anyone in between can then read and change everything: for trying things out only.
+    /// Disables verification of the server's certificate. A man in the middle can then read and modify all
+    /// traffic, so use this only for testing.
     pub fn insecure_trust_anyone(self) -> Self {
         Self { trust_anyone: true, ..self }
     }
 
-    /// TLS on a connection to the server called `host`, for programs that speak HTTP/1 on it.
+    /// Performs a TLS handshake on `stream` with the server `host`, for callers that use HTTP/1.1.
+    ///
+    /// # Errors
+    /// - `Config`: the TLS files or the server name are invalid; correct them.
+    /// - `Unreachable`: the handshake failed; check the server's certificate, or retry on a new connection.
     pub async fn secure<S>(&self, host: &str, stream: S) -> Result<TlsStream<S>, Error>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -69,7 +76,10 @@ impl ClientTls {
         self.secure_for("http/1.1", host, stream).await
     }
 
-    /// The same for another protocol, by its name in ALPN.
+    /// Like [`ClientTls::secure`], for the protocol with the given ALPN name.
+    ///
+    /// # Errors
+    /// The same as for [`ClientTls::secure`].
     pub async fn secure_for<S>(&self, protocol: &str, host: &str, stream: S) -> Result<TlsStream<S>, Error>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -79,7 +89,7 @@ impl ClientTls {
         self.connect(config, host, stream).await
     }
 
-    /// The handshake with the server that was reached as `host`.
+    /// Performs the handshake with the server that was dialed as `host`.
     pub(crate) async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         config: ClientConfig,
@@ -88,12 +98,12 @@ impl ClientTls {
     ) -> Result<TlsStream<S>, Error> {
         let name = self.server_name.as_deref().unwrap_or(host);
         let name = ServerName::try_from(name.to_owned())
-            .map_err(|_| Error::config(format!("{name:?} is no name that a certificate can hold")))?;
+            .map_err(|_| Error::config(format!("{name:?} is not a valid TLS server name")))?;
         let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
         connected.map_err(|error| Error::new(ErrorKind::Unreachable, format!("TLS: {error}")))
     }
 
-    /// Reads the files.
+    /// Reads the files and builds the rustls configuration.
     pub(crate) fn load(&self) -> Result<ClientConfig, Error> {
         let provider = Arc::new(ring::default_provider());
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -104,7 +114,8 @@ impl ClientTls {
         } else {
             let (roots, trusted) = self.roots()?;
             let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-            // A self-signed certificate is a CA's, too, where openssl made it.
+            // openssl marks self-signed certificates as CA certificates too, so a trusted certificate is also
+            // accepted as the server's own.
             verifier_accepting_trusted_ca_certs(verifier.map_err(|error| Error::config(format!("TLS: {error}")))?, trusted)
         };
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
@@ -113,7 +124,7 @@ impl ClientTls {
             Some((certificate, key)) => {
                 let chain = certificates(certificate)?;
                 let secret = PrivateKeyDer::from_pem_file(key)
-                    .map_err(|error| Error::config(format!("the key file {}: {error}", key.display())))?;
+                    .map_err(|error| Error::config(format!("cannot load the key file {}: {error}", key.display())))?;
                 builder.with_client_auth_cert(chain, secret).map_err(|error| {
                     Error::config(format!("{} and {}: {error}", certificate.display(), key.display()))
                 })?
@@ -126,7 +137,7 @@ impl ClientTls {
     fn roots(&self) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), Error> {
         let Some(file) = &self.ca_file else {
             return Err(Error::config(
-                "an https endpoint needs a CA file to check the server's certificate with",
+                "an https endpoint requires a CA file to verify the server's certificate",
             ));
         };
         let mut roots = RootCertStore::empty();
@@ -134,16 +145,16 @@ impl ClientTls {
         for certificate in &trusted {
             roots
                 .add(certificate.clone())
-                .map_err(|error| Error::config(format!("the CA file {}: {error}", file.display())))?;
+                .map_err(|error| Error::config(format!("cannot load the CA file {}: {error}", file.display())))?;
         }
         Ok((roots, trusted))
     }
 }
 
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let bad = |why: String| Error::config(format!("the certificate file {}: {why}", file.display()));
-    let found = CertificateDer::pem_file_iter(file)
+    let invalid = |reason: String| Error::config(format!("cannot load the certificate file {}: {reason}", file.display()));
+    let parsed = CertificateDer::pem_file_iter(file)
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|error| bad(error.to_string()))?;
-    if found.is_empty() { Err(bad("it holds no certificate".to_owned())) } else { Ok(found) }
+        .map_err(|error| invalid(error.to_string()))?;
+    if parsed.is_empty() { Err(invalid("it contains no certificate".to_owned())) } else { Ok(parsed) }
 }

@@ -1,7 +1,8 @@
 //! Watching keys.
 //!
-//! Invariant: events are delivered once and in the order of their revisions, whatever happens to the member that sends
-//! them: the watch goes on elsewhere from the first revision that was not delivered whole.
+//! Invariant: events are delivered exactly once and in revision order, whatever happens to the member that
+//! sends them. After a failure, the watch resumes on another member at the first revision that was not
+//! completely delivered.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,51 +24,58 @@ use crate::call::Backoff;
 use crate::error::{Error, ErrorKind};
 use crate::keys::Keys;
 use crate::kv::{KeyValue, MESSAGE_BYTES_MAX, ResponseHeader};
-use crate::pool::Member;
+use crate::pool::PoolMember;
 
-/// Responses that wait for the reader; beyond that the member keeps them.
+/// The maximum number of responses queued for the reader. Beyond that, backpressure leaves them on the
+/// member.
 const RESPONSES_QUEUED_MAX: usize = 16;
-/// Requests that wait for the connection.
+/// The maximum number of requests queued for the connection.
 const REQUESTS_QUEUED_MAX: usize = 4;
-/// A member that does not confirm a watch in this time is left for another one.
+/// If a member does not confirm a watch within this time, another member is tried.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What happened to a key.
+/// The type of a change to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
+    /// The key was created or updated.
     Put,
-    /// Deleted, by a client or with its lease.
+    /// The key was deleted by a client or because its lease ended.
     Delete,
 }
 
-/// One change of one key.
+/// One change to one key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
+    /// The type of the change.
     pub kind: EventKind,
-    /// The key as it is now. Of a deleted one, only the key and the revision of the deletion.
+    /// The key's state after the change. For a deletion, only the key and the revision of the deletion are
+    /// set.
     pub kv: KeyValue,
-    /// What was there before, where that was asked for and is not compacted.
+    /// The key's state before the change, if it was requested and has not been compacted.
     pub previous: Option<KeyValue>,
 }
 
-/// The events of one or several whole revisions; none in a sign of progress.
+/// The events of one or more complete revisions, or a progress notification without events.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WatchResponse {
+    /// The response header.
     pub header: Option<ResponseHeader>,
-    /// The store's revision when this was sent. In a sign of progress: all events up to it have been delivered.
+    /// The store's revision when the response was sent. In a progress notification, all events up to this
+    /// revision have been delivered.
     pub revision: i64,
+    /// The events, in revision order.
     pub events: Vec<Event>,
 }
 
 impl WatchResponse {
-    /// Whether it only says how far the watch has come.
+    /// Returns whether this is a progress notification, which has no events.
     #[must_use]
     pub fn is_progress(&self) -> bool {
         self.events.is_empty()
     }
 }
 
-/// How keys are watched. By default: from now on, puts and deletes.
+/// Options for a watch. The default watches future puts and deletes.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[must_use]
 pub struct WatchOptions {
@@ -75,42 +83,43 @@ pub struct WatchOptions {
 }
 
 impl WatchOptions {
+    /// Returns the default options.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// From this revision on, past ones included; 0: from now on.
+    /// Starts at `revision`, which may be in the past. 0 watches only future changes.
     pub fn start_revision(mut self, revision: i64) -> Self {
         self.request.start_revision = revision;
         self
     }
 
-    /// With what was there before.
+    /// Includes the previous state of the key in each event.
     pub fn previous(mut self) -> Self {
         self.request.prev_kv = true;
         self
     }
 
-    /// Signs of progress from time to time while there are no events.
+    /// Requests periodic progress notifications while there are no events.
     pub fn progress(mut self) -> Self {
         self.request.progress_notify = true;
         self
     }
 
-    /// Without puts.
+    /// Filters out puts.
     pub fn no_puts(mut self) -> Self {
         self.request.filters.push(FilterType::Noput.into());
         self
     }
 
-    /// Without deletes.
+    /// Filters out deletes.
     pub fn no_deletes(mut self) -> Self {
         self.request.filters.push(FilterType::Nodelete.into());
         self
     }
 }
 
-/// A running watch: a stream of responses. It ends after its first error; dropped, it is over.
+/// An active watch: a stream of responses that ends after its first error. Dropping it cancels the watch.
 ///
 /// ```no_run
 /// use quorate_client::{Client, Keys, WatchOptions};
@@ -131,13 +140,21 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// The next response; `None` after an error was delivered.
+    /// Returns the next response, or `None` after an error has been delivered.
+    ///
+    /// # Errors
+    /// Member failures are handled internally, so every error is final.
+    ///
+    /// - `Compacted`: events that were not yet delivered have been compacted. Read the current state, and
+    ///   start a new watch from its revision.
+    /// - `PermissionDenied`, `WatchCanceled`: the server canceled the watch; fix the cause and start a new
+    ///   one.
     pub async fn next(&mut self) -> Option<Result<WatchResponse, Error>> {
         self.responses.recv().await
     }
 
-    /// Asks for a sign of progress: a response without events, once all events so far have been sent. What is asked
-    /// for while one is on its way, or just as the member fails, may be answered by one sign or none.
+    /// Requests a progress notification: a response without events, sent after all earlier events. Concurrent
+    /// requests may be coalesced, and a request made while the member fails may get no notification.
     pub fn request_progress(&self) {
         let _ = self.progress.try_send(());
     }
@@ -152,25 +169,32 @@ impl Stream for Watch {
 }
 
 impl Client {
-    /// Watches keys. When this returns, the watch stands: later changes are delivered.
+    /// Starts watching keys. When this returns, the watch is established, and every later change is
+    /// delivered.
+    ///
+    /// # Errors
+    /// - `Timeout`: no member confirmed the watch within the request timeout; it is safe to retry.
+    /// - `Compacted`: the start revision has been compacted; see [`Error::compact_revision`]. This may also
+    ///   be reported by [`Watch::next`].
+    /// - `PermissionDenied`: the user may not read these keys.
     pub async fn watch(&self, keys: impl Into<Keys>, options: WatchOptions) -> Result<Watch, Error> {
         let keys = keys.into();
         let request = pb::WatchCreateRequest { key: keys.key, range_end: keys.range_end, ..options.request };
-        let mut watcher = Watcher { client: self.clone(), next_revision: request.start_revision, request };
+        let mut watcher = WatchTask { client: self.clone(), next_revision: request.start_revision, request };
         let opening = watcher.open_anywhere();
-        let patience = self.pool.settings.request_timeout;
-        let link = tokio::time::timeout(patience, opening).await.unwrap_or_else(|_| {
-            Err(Error::new(ErrorKind::Timeout, format!("no member confirmed the watch within {patience:?}")))
+        let time_limit = self.pool.settings.request_timeout;
+        let stream = tokio::time::timeout(time_limit, opening).await.unwrap_or_else(|_| {
+            Err(Error::new(ErrorKind::Timeout, format!("no member confirmed the watch within {time_limit:?}")))
         })?;
         let (sender, responses) = mpsc::channel(RESPONSES_QUEUED_MAX);
-        let (progress, asked) = mpsc::channel(1);
-        tokio::spawn(watcher.run(link, sender, asked));
+        let (progress, progress_requests) = mpsc::channel(1);
+        tokio::spawn(watcher.run(stream, sender, progress_requests));
         Ok(Watch { responses, progress })
     }
 
-    /// Returns true at the first event, or false where history is compacted that may have had one.
+    /// Returns true at the first event, or false if history that may have contained one has been compacted.
     pub(crate) async fn wait_for_event(&self, keys: Keys, options: WatchOptions) -> Result<bool, Error> {
-        let seen = async {
+        let waiting = async {
             let mut watch = self.watch(keys, options).await?;
             while let Some(response) = watch.next().await {
                 if !response?.is_progress() {
@@ -179,113 +203,115 @@ impl Client {
             }
             Ok::<_, Error>(false)
         };
-        // What was missed is seen by looking again.
-        seen.await.or_else(|error| if error.kind() == ErrorKind::Compacted { Ok(false) } else { Err(error) })
+        // The caller catches up on missed events by reading again.
+        waiting.await.or_else(|error| if error.kind() == ErrorKind::Compacted { Ok(false) } else { Err(error) })
     }
 }
 
-/// The way to whoever reads the watch.
-type Responses = mpsc::Sender<Result<WatchResponse, Error>>;
+/// The channel to the reader of the watch.
+type ResponseSender = mpsc::Sender<Result<WatchResponse, Error>>;
 
-/// The watch on one member.
-struct Link {
+/// The watch stream to one member.
+struct WatchStream {
     requests: mpsc::Sender<pb::WatchRequest>,
-    answers: Streaming<pb::WatchResponse>,
-    member: Arc<Member>,
+    inbound: Streaming<pb::WatchResponse>,
+    member: Arc<PoolMember>,
 }
 
-/// What runs in the background.
-struct Watcher {
+/// The background task that maintains a watch across member failures.
+struct WatchTask {
     client: Client,
     request: pb::WatchCreateRequest,
-    /// The first revision whose events have not all been delivered; 0 until a watch from now on is confirmed.
+    /// The first revision whose events have not all been delivered. It is 0 until a watch without a start
+    /// revision is confirmed.
     next_revision: i64,
 }
 
-impl Watcher {
-    async fn run(mut self, mut link: Link, responses: Responses, mut progress: mpsc::Receiver<()>) {
+impl WatchTask {
+    async fn run(mut self, mut stream: WatchStream, responses: ResponseSender, mut progress: mpsc::Receiver<()>) {
         let error = loop {
-            let Err(why) = self.follow(&mut link, &responses, &mut progress).await else { return };
-            if is_final(&why) {
-                break why;
+            let Err(reason) = self.follow(&mut stream, &responses, &mut progress).await else { return };
+            if is_final(&reason) {
+                break reason;
             }
-            tracing::debug!(revision = self.next_revision, error = %why, "a watch moves on");
-            link.member.mark_failed();
+            tracing::debug!(revision = self.next_revision, error = %reason, "moving a watch to another member");
+            stream.member.mark_failed();
             let opened = tokio::select! {
                 opened = self.open_anywhere() => opened,
                 () = responses.closed() => return,
             };
             match opened {
-                Ok(opened) => link = opened,
+                Ok(opened) => stream = opened,
                 Err(error) => break error,
             }
         };
         let _ = responses.send(Err(error)).await;
     }
 
-    /// Delivers what one member sends, until that fails or nobody reads any more.
+    /// Forwards the responses of one member until the stream fails or the reader is dropped.
     async fn follow(
         &mut self,
-        link: &mut Link,
-        responses: &Responses,
+        stream: &mut WatchStream,
+        responses: &ResponseSender,
         progress: &mut mpsc::Receiver<()>,
     ) -> Result<(), Error> {
         loop {
-            let answer = tokio::select! {
-                answer = link.answers.message() => answer.map_err(Error::from_status)?,
+            let response = tokio::select! {
+                response = stream.inbound.message() => response.map_err(Error::from_status)?,
                 Some(()) = progress.recv() => {
                     let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-                    // A full queue already holds what asks for more than one sign would.
-                    let _ = link.requests.try_send(pb::WatchRequest { request_union: Some(request) });
+                    // If the queue is full, it already holds progress requests, so this one can be dropped.
+                    let _ = stream.requests.try_send(pb::WatchRequest { request_union: Some(request) });
                     continue;
                 }
                 () = responses.closed() => return Ok(()),
             };
-            let answer =
-                answer.ok_or_else(|| Error::new(ErrorKind::ConnectionLost, "the member ended the watch"))?;
-            if answer.canceled {
-                return Err(canceled(&answer));
+            let response =
+                response.ok_or_else(|| Error::new(ErrorKind::ConnectionLost, "the member ended the watch"))?;
+            if response.canceled {
+                return Err(canceled(&response));
             }
-            if responses.send(Ok(self.take(answer)?)).await.is_err() {
+            if responses.send(Ok(self.process(response)?)).await.is_err() {
                 return Ok(());
             }
         }
     }
 
-    /// Notes how far the watch has come with this answer.
-    fn take(&mut self, answer: pb::WatchResponse) -> Result<WatchResponse, Error> {
-        let revision = answer.header.map_or(0, |header| header.revision);
-        if answer.events.is_empty() && answer.watch_id >= 0 {
-            // A sign that the member gave by itself. One that was asked for (watch id -1) is not built on: etcd before
-            // 3.4.25 sent those while events were still on their way.
+    /// Converts a response, drops the events that were already delivered, and advances `next_revision`.
+    fn process(&mut self, response: pb::WatchResponse) -> Result<WatchResponse, Error> {
+        let revision = response.header.map_or(0, |header| header.revision);
+        if response.events.is_empty() && response.watch_id >= 0 {
+            // This is an unsolicited progress notification. Requested ones (watch ID -1) are not relied on,
+            // because etcd before 3.4.25 sent them while events were still pending.
             self.next_revision = self.next_revision.max(revision + 1);
         }
         let next = self.next_revision;
-        let mut events = Vec::with_capacity(answer.events.len());
-        for event in answer.events {
-            let event = read(event)?;
+        let mut events = Vec::with_capacity(response.events.len());
+        for event in response.events {
+            let event = convert_event(event)?;
             if event.kv.mod_revision >= next {
                 self.next_revision = self.next_revision.max(event.kv.mod_revision + 1);
                 events.push(event);
             }
         }
-        Ok(WatchResponse { header: answer.header, revision, events })
+        Ok(WatchResponse { header: response.header, revision, events })
     }
 
-    /// Opens the watch on the first member that takes it, for as long as it takes. Errors are final.
-    async fn open_anywhere(&mut self) -> Result<Link, Error> {
+    /// Opens the watch on the first member that accepts it, retrying indefinitely. Any error returned is
+    /// final.
+    async fn open_anywhere(&mut self) -> Result<WatchStream, Error> {
         let mut backoff = Backoff::new();
         loop {
             let members = self.client.pool.current();
-            for member in members.in_turn() {
+            for member in members.in_try_order() {
                 match self.open(&member).await {
-                    Ok(link) => {
+                    Ok(stream) => {
                         members.prefer(&member);
-                        return Ok(link);
+                        return Ok(stream);
                     }
                     Err(error) if is_final(&error) => return Err(error),
                     Err(error) => {
-                        tracing::debug!(%error, "a watch could not be opened");
+                        tracing::debug!(%error, "cannot open a watch");
                         member.mark_failed();
                     }
                 }
@@ -294,7 +320,7 @@ impl Watcher {
         }
     }
 
-    async fn open(&mut self, member: &Arc<Member>) -> Result<Link, Error> {
+    async fn open(&mut self, member: &Arc<PoolMember>) -> Result<WatchStream, Error> {
         let pool = &self.client.pool;
         let connection = pool.connect(member, pool.settings.connect_timeout).await?.requiring_leader(true);
         let (requests, receiver) = mpsc::channel(REQUESTS_QUEUED_MAX);
@@ -305,70 +331,70 @@ impl Watcher {
         let mut client =
             WatchClient::with_origin(connection, origin).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let confirmed = async {
-            let mut answers = client.watch(ReceiverStream::new(receiver)).await?.into_inner();
-            let first = answers.message().await?;
-            Ok::<_, tonic::Status>((answers, first))
+            let mut inbound = client.watch(ReceiverStream::new(receiver)).await?.into_inner();
+            let first = inbound.message().await?;
+            Ok::<_, tonic::Status>((inbound, first))
         };
-        let (answers, first) = match tokio::time::timeout(CREATE_TIMEOUT, confirmed).await {
+        let (inbound, first) = match tokio::time::timeout(CREATE_TIMEOUT, confirmed).await {
             Ok(confirmed) => confirmed.map_err(Error::from_status),
             Err(_) => Err(Error::new(ErrorKind::Timeout, "the member did not confirm the watch")),
         }
         .map_err(|error| error.at(&member.endpoint))?;
         let first =
-            first.ok_or_else(|| Error::new(ErrorKind::ConnectionLost, "the member refused the watch"))?;
+            first.ok_or_else(|| Error::new(ErrorKind::ConnectionLost, "the member closed the stream before confirming the watch"))?;
         if first.canceled {
             return Err(canceled(&first).at(&member.endpoint));
         }
         if !first.created || !first.events.is_empty() {
-            return Err(Error::new(ErrorKind::Other, "the server did not confirm the watch first"));
+            return Err(Error::new(ErrorKind::Other, "the server's first response was not a watch confirmation"));
         }
         if self.next_revision == 0 {
-            // Where it is opened again, it goes on from here: nothing after this moment is missed.
+            // Resume from this revision after a failover, so that no later change is missed.
             self.next_revision = first.header.map_or(0, |header| header.revision) + 1;
         }
-        Ok(Link { requests, answers, member: Arc::clone(member) })
+        Ok(WatchStream { requests, inbound, member: Arc::clone(member) })
     }
 }
 
-fn read(event: mvccpb::Event) -> Result<Event, Error> {
+fn convert_event(event: mvccpb::Event) -> Result<Event, Error> {
     let kind = match mvccpb::event::EventType::try_from(event.r#type) {
         Ok(mvccpb::event::EventType::Put) => EventKind::Put,
         Ok(mvccpb::event::EventType::Delete) => EventKind::Delete,
         Err(_) => {
-            return Err(Error::new(ErrorKind::Other, format!("an event of unknown type {}", event.r#type)));
+            return Err(Error::new(ErrorKind::Other, format!("received an event of unknown type {}", event.r#type)));
         }
     };
-    let kv = event.kv.ok_or_else(|| Error::new(ErrorKind::Other, "an event without a key"))?;
+    let kv = event.kv.ok_or_else(|| Error::new(ErrorKind::Other, "received an event without a key"))?;
     Ok(Event { kind, kv, previous: event.prev_kv })
 }
 
-fn canceled(answer: &pb::WatchResponse) -> Error {
-    let oldest = answer.compact_revision;
+fn canceled(response: &pb::WatchResponse) -> Error {
+    let oldest = response.compact_revision;
     if oldest > 0 {
-        let why =
-            format!("the revisions to watch have been compacted away; {oldest} is the oldest that is left");
-        return Error::new(ErrorKind::Compacted, why).compacted_at(oldest);
+        let reason =
+            format!("the revisions to watch have been compacted; the oldest available revision is {oldest}");
+        return Error::new(ErrorKind::Compacted, reason).compacted_at(oldest);
     }
-    Error::from_cancel_reason(&answer.cancel_reason)
+    Error::from_cancel_reason(&response.cancel_reason)
 }
 
-/// Whether no member will answer otherwise.
+/// Returns whether every other member would fail in the same way.
 fn is_final(error: &Error) -> bool {
-    // A status that a dying server or a proxy may give does not end a watch.
+    // A status that a dying server or a proxy may return does not end a watch.
     let code = error.status().map(tonic::Status::code);
-    !error.is_passing() && !matches!(code, Some(Code::Unknown | Code::Internal | Code::Cancelled))
+    !error.is_transient() && !matches!(code, Some(Code::Unknown | Code::Internal | Code::Cancelled))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn watcher(next_revision: i64) -> Watcher {
-        let client = Client::new(["127.0.0.1:1"]).expect("a client");
-        Watcher { client, request: pb::WatchCreateRequest::default(), next_revision }
+    fn watcher(next_revision: i64) -> WatchTask {
+        let client = Client::new(["127.0.0.1:1"]).expect("create a client");
+        WatchTask { client, request: pb::WatchCreateRequest::default(), next_revision }
     }
 
-    fn answer(revision: i64, watch_id: i64, events: &[i64]) -> pb::WatchResponse {
+    fn response(revision: i64, watch_id: i64, events: &[i64]) -> pb::WatchResponse {
         let event = |revision: &i64| mvccpb::Event {
             kv: Some(KeyValue { key: "k".into(), mod_revision: *revision, ..Default::default() }),
             ..Default::default()
@@ -382,21 +408,21 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_goes_on_after_the_last_revision_it_delivered() {
+    fn watch_resumes_after_the_last_delivered_revision() {
         let mut watcher = watcher(5);
-        let delivered = watcher.take(answer(9, 0, &[5, 6, 6, 8])).expect("fine");
+        let delivered = watcher.process(response(9, 0, &[5, 6, 6, 8])).expect("the response is valid");
         assert_eq!((delivered.events.len(), watcher.next_revision), (4, 9));
-        let again = watcher.take(answer(9, 0, &[8, 9])).expect("fine");
-        assert_eq!(again.events.len(), 1, "what was delivered is not delivered again");
+        let again = watcher.process(response(9, 0, &[8, 9])).expect("the response is valid");
+        assert_eq!(again.events.len(), 1, "a delivered event is not delivered again");
         assert_eq!(watcher.next_revision, 10);
     }
 
     #[test]
-    fn only_a_sign_of_the_members_own_moves_the_watch() {
+    fn only_unsolicited_progress_advances_the_watch() {
         let mut watcher = watcher(5);
-        assert!(watcher.take(answer(20, -1, &[])).expect("fine").is_progress());
+        assert!(watcher.process(response(20, -1, &[])).expect("the response is valid").is_progress());
         assert_eq!(watcher.next_revision, 5);
-        watcher.take(answer(20, 0, &[])).expect("fine");
+        watcher.process(response(20, 0, &[])).expect("the response is valid");
         assert_eq!(watcher.next_revision, 21);
     }
 }

@@ -83,7 +83,7 @@ impl Lease {
 }
 
 async fn time_to_live(id: i64, with_keys: bool, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-    let left = client.lease_time_to_live_answer(id, with_keys).await?;
+    let left = client.lease_time_to_live_response(id, with_keys).await?;
     if out.output() == Output::Fields {
         return out.fields(|fields| fields.time_to_live(&left));
     }
@@ -128,7 +128,7 @@ impl KeepAlive {
         let id = self.id;
         if self.once {
             // What is not there is an error here, with etcd's words for it.
-            return told(&client.lease_keep_alive_once_answer(id).await.map_err(named)?, out);
+            return told(&client.lease_keep_alive_once_response(id).await.map_err(named)?, out);
         }
         let mut alive = match client.lease_keep_alive(id).await {
             Err(error) if error.kind() == ErrorKind::LeaseNotFound => return gone(id, out),

@@ -1,5 +1,5 @@
-//! The client against a member in this process, or against the cluster that `QUORATE_TEST_ENDPOINTS` names (endpoints
-//! separated by commas): Quorate and etcd must both pass.
+//! Tests the client against an in-process member, or against the cluster in `QUORATE_TEST_ENDPOINTS`
+//! (comma-separated endpoints). Both Quorate and etcd must pass.
 
 mod members;
 mod tls;
@@ -10,10 +10,11 @@ use quorate_client::{
     WatchOptions,
 };
 
-/// A client of the cluster, a prefix of the test's own, and the member that lives as long as the test.
+/// Returns a client, a key prefix unique to the test, and the in-process member, which must live as long as
+/// the test.
 async fn cluster(test: &str) -> (Client, String, Option<Server>) {
     let unique =
-        std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("a clock").as_nanos();
+        std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("the clock is after 1970").as_nanos();
     let prefix = format!("{test}/{unique}/");
     if let Ok(endpoints) = std::env::var("QUORATE_TEST_ENDPOINTS") {
         return (Client::new(endpoints.split(',')).expect("endpoints"), prefix, None);
@@ -22,9 +23,9 @@ async fn cluster(test: &str) -> (Client, String, Option<Server>) {
         .memory_only()
         .listen_client_urls(["http://127.0.0.1:0"])
         .listen_peer_urls(["http://127.0.0.1:0"]);
-    let server = Server::start(config).expect("a member");
+    let server = Server::start(config).expect("the member starts");
     server.ready().await.expect("ready");
-    let client = Client::new([server.client_addrs()[0].to_string()]).expect("an endpoint");
+    let client = Client::new([server.client_addrs()[0].to_string()]).expect("the endpoint is valid");
     (client, prefix, Some(server))
 }
 
@@ -34,7 +35,7 @@ async fn keys_are_written_read_compared_and_deleted() {
     let key = |name: &str| format!("{prefix}{name}");
     client.put(key("a"), "1").await.expect("put");
     let old = client.put_with(key("a"), "2", PutOptions::new().previous()).await.expect("put");
-    assert_eq!(old.prev_kv.expect("the old value").value, "1");
+    assert_eq!(old.prev_kv.expect("the response has the previous value").value, "1");
     client.put(key("b"), "3").await.expect("put");
     assert_eq!(client.get(key("a")).await.expect("get").expect("found").version, 2);
     let all = client.range(Keys::prefix(&prefix), RangeOptions::new().limit(1)).await.expect("range");
@@ -43,55 +44,55 @@ async fn keys_are_written_read_compared_and_deleted() {
         .when([Compare::value(key("a"), Is::Equal, "2"), Compare::version(key("c"), Is::Equal, 0)])
         .and_then([Op::put(key("c"), "4"), Op::txn(Txn::new().and_then([Op::get(key("b"))]))])
         .or_else([Op::get(key("a"))]);
-    let answer = client.txn(txn).await.expect("txn");
-    assert!(answer.succeeded);
-    let OpResponse::Txn(inner) = &answer.responses[1] else { panic!("{answer:?}") };
-    let OpResponse::Get(found) = &inner.responses[0] else { panic!("{answer:?}") };
-    assert_eq!(found.kvs[0].value, "3");
-    let refused = client.put("", "x").await.expect_err("an empty key");
-    assert_eq!(refused.kind(), ErrorKind::KeyNotProvided);
+    let response = client.txn(txn).await.expect("txn");
+    assert!(response.succeeded);
+    let OpResponse::Txn(inner) = &response.responses[1] else { panic!("{response:?}") };
+    let OpResponse::Get(range) = &inner.responses[0] else { panic!("{response:?}") };
+    assert_eq!(range.kvs[0].value, "3");
+    let rejection = client.put("", "x").await.expect_err("an empty key is rejected");
+    assert_eq!(rejection.kind(), ErrorKind::KeyNotProvided);
     assert_eq!(client.delete(Keys::prefix(&prefix)).await.expect("delete").deleted, 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_delivers_what_comes_after_it_stands_and_what_came_before() {
+async fn watch_delivers_future_and_past_events() {
     let (client, prefix, _server) = cluster("watch").await;
     let key = format!("{prefix}k");
-    let before = client.put(&key, "1").await.expect("put").header.expect("a header").revision;
-    let mut live = client.watch(&key, WatchOptions::new().previous()).await.expect("a watch");
+    let before = client.put(&key, "1").await.expect("put").header.expect("the response has a header").revision;
+    let mut live = client.watch(&key, WatchOptions::new().previous()).await.expect("the watch is created");
     client.put(&key, "2").await.expect("put");
-    let response = live.next().await.expect("open").expect("a response");
+    let response = live.next().await.expect("open").expect("a response arrives");
     assert_eq!(response.events[0].kv.value, "2");
     assert_eq!(response.events[0].previous.as_ref().expect("previous").value, "1");
     client.delete(&key).await.expect("delete");
     assert_eq!(live.next().await.expect("open").expect("fine").events[0].kind, EventKind::Delete);
-    let mut past = client.watch(&key, WatchOptions::new().start_revision(before)).await.expect("a watch");
-    let mut seen = Vec::new();
-    while seen.len() < 3 {
-        seen.extend(past.next().await.expect("open").expect("fine").events);
+    let mut past = client.watch(&key, WatchOptions::new().start_revision(before)).await.expect("the watch is created");
+    let mut events = Vec::new();
+    while events.len() < 3 {
+        events.extend(past.next().await.expect("open").expect("fine").events);
     }
-    assert_eq!(seen[0].kv.mod_revision, before);
+    assert_eq!(events[0].kv.mod_revision, before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_lives_while_it_is_kept_alive_and_takes_its_keys_with_it() {
+async fn lease_is_kept_alive_and_revoking_it_deletes_its_keys() {
     let (client, prefix, _server) = cluster("lease").await;
     let key = format!("{prefix}k");
     let lease = client.lease_grant(60).await.expect("grant").id;
     client.put_with(&key, "x", PutOptions::new().lease(lease)).await.expect("put");
     let alive = client.lease_keep_alive(lease).await.expect("alive");
     assert_eq!(alive.ttl_seconds(), Some(60));
-    let left = client.lease_time_to_live(lease, true).await.expect("ttl").expect("a lease");
-    assert_eq!((left.granted_seconds, left.keys.len()), (60, 1));
+    let remaining = client.lease_time_to_live(lease, true).await.expect("ttl").expect("a lease exists");
+    assert_eq!((remaining.granted_seconds, remaining.keys.len()), (60, 1));
     client.lease_revoke(lease).await.expect("revoke");
     assert!(client.get(&key).await.expect("get").is_none());
     assert!(client.lease_time_to_live(lease, false).await.expect("ttl").is_none());
-    let gone = client.lease_keep_alive_once(lease).await.expect_err("revoked");
-    assert_eq!(gone.kind(), ErrorKind::LeaseNotFound);
+    let error = client.lease_keep_alive_once(lease).await.expect_err("revoked");
+    assert_eq!(error.kind(), ErrorKind::LeaseNotFound);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_is_handed_on_with_a_greater_revision() {
+async fn next_lock_holder_has_a_greater_revision() {
     let (client, prefix, _server) = cluster("lock").await;
     let first = client.lock(&prefix, 30).await.expect("free");
     let revision = first.revision();
@@ -99,28 +100,28 @@ async fn a_lock_is_handed_on_with_a_greater_revision() {
         let (client, name) = (client.clone(), prefix.clone());
         async move { client.lock(&name, 30).await }
     });
-    // Its place in the queue shows that it waits.
+    // The second locker is waiting once its key appears in the queue.
     let queue = Keys::prefix(format!("{prefix}/"));
     while client.range(queue.clone(), RangeOptions::new().count_only()).await.expect("range").count < 2 {}
     assert!(!waiting.is_finished());
     first.unlock().await.expect("unlock");
-    let second = waiting.await.expect("no panic").expect("its turn");
+    let second = waiting.await.expect("the task does not panic").expect("the waiter acquires the lock");
     assert!(second.revision() > revision);
     second.unlock().await.expect("unlock");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_leads_and_who_observes_is_told_of_all() {
+async fn observer_sees_every_leader_and_proclaimed_value() {
     let (client, name, _server) = cluster("election").await;
-    assert!(client.election_leader(&name).await.expect("an answer").is_none());
+    assert!(client.election_leader(&name).await.expect("a response arrives").is_none());
     let mut leaders = client.observe_election(&name);
     let observing = tokio::spawn(async move {
-        let told = leaders.next().await.expect("a leader").value;
-        (leaders, told)
+        let observed = leaders.next().await.expect("a leader is elected").value;
+        (leaders, observed)
     });
     let first = client.campaign(&name, "first", 30).await.expect("elected");
     let revision = first.revision();
-    let leader = client.election_leader(&name).await.expect("an answer").expect("a leader");
+    let leader = client.election_leader(&name).await.expect("a response arrives").expect("a leader is elected");
     assert_eq!((&leader.key[..], &leader.value[..]), (first.key(), &b"first"[..]));
     let waiting = tokio::spawn({
         let (client, name) = (client.clone(), name.clone());
@@ -129,23 +130,23 @@ async fn one_leads_and_who_observes_is_told_of_all() {
     let candidates = Keys::prefix(format!("{name}/"));
     while client.range(candidates.clone(), RangeOptions::new().count_only()).await.expect("range").count < 2 {
     }
-    let (mut leaders, told) = observing.await.expect("no panic");
-    assert_eq!(told, "first");
+    let (mut leaders, observed) = observing.await.expect("the task does not panic");
+    assert_eq!(observed, "first");
     for value in ["first, still", "first, again"] {
         first.proclaim(value).await.expect("leading");
-        assert_eq!(leaders.next().await.expect("a leader").value, value);
+        assert_eq!(leaders.next().await.expect("a leader is elected").value, value);
     }
     first.resign().await.expect("resigned");
-    let second = waiting.await.expect("no panic").expect("its turn");
+    let second = waiting.await.expect("the task does not panic").expect("the second candidate is elected");
     assert!(second.revision() > revision);
-    assert_eq!(leaders.next().await.expect("a leader").value, "second");
+    assert_eq!(leaders.next().await.expect("a leader is elected").value, "second");
     second.proclaim("second, still").await.expect("leading");
-    assert_eq!(leaders.next().await.expect("a leader").value, "second, still");
+    assert_eq!(leaders.next().await.expect("a leader is elected").value, "second, still");
     second.resign().await.expect("resigned");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_endpoint_is_passed_over_and_the_state_is_shown() {
+async fn status_is_reported_and_a_dead_endpoint_is_skipped() {
     let (client, prefix, _server) = cluster("endpoints").await;
     let mut endpoints = client.endpoints();
     let status = client.status(&endpoints[0]).await.expect("status");
@@ -153,7 +154,7 @@ async fn a_dead_endpoint_is_passed_over_and_the_state_is_shown() {
     assert!(!client.member_list().await.expect("members").members.is_empty());
     endpoints.insert(0, "127.0.0.1:1".to_owned());
     client.set_endpoints(endpoints).expect("fine");
-    client.put(format!("{prefix}k"), "v").await.expect("another member takes it");
+    client.put(format!("{prefix}k"), "v").await.expect("another member accepts the write");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -161,8 +162,8 @@ async fn without_any_member_the_request_was_certainly_not_applied() {
     let client = Client::builder(["127.0.0.1:1"])
         .request_timeout(std::time::Duration::from_millis(200))
         .build()
-        .expect("a client");
-    let error = client.put("k", "v").await.expect_err("nobody listens");
+        .expect("create a client");
+    let error = client.put("k", "v").await.expect_err("no member is listening");
     assert_eq!(
         (error.kind(), error.outcome()),
         (ErrorKind::Unreachable, quorate_client::Outcome::NotApplied)
