@@ -1,4 +1,5 @@
-//! HTTP/1 requests on a stream that the caller has opened. The caller also sets the `Host` header and enforces timeouts.
+//! HTTP/1 requests on a stream that the caller has opened. The caller also sets the `Host` header and
+//! enforces timeouts.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -22,12 +23,13 @@ impl HttpConnection {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let (sender, connection) = handshake(TokioIo::new(stream)).await?;
-        // Its error is the request's as well.
+        // A connection error is also reported through the request.
         tokio::spawn(async move { drop(connection.with_upgrades().await) });
         Ok(Self { sender })
     }
 
-    /// Waits until the previous response has been read, sends `request`, and returns when the response headers have arrived.
+    /// Waits until the previous response has been read, sends `request`, and returns when the response
+    /// headers have arrived.
     pub async fn send(&mut self, request: Request<Full<Bytes>>) -> hyper::Result<Response<Incoming>> {
         self.sender.ready().await?;
         self.sender.send_request(request).await

@@ -1,12 +1,13 @@
-//! The HTTP/1 client that Quorate's members, tools and tests use. It is built on hyper and has no knowledge of any API.
+//! The HTTP/1 client that Quorate's members, tools and tests use. It is built on hyper and has no knowledge
+//! of any API.
 //!
-//! [`Ask`] is a request by URL: it connects, follows redirects and reads the whole response.
-//! [`send`] and [`HttpConnection`] work on a stream that the caller has opened, with or without TLS.
+//! [`HttpRequest`] is a request by URL: it connects, follows redirects and reads the whole response. [`send`]
+//! and [`HttpConnection`] work on a stream that the caller has opened, with or without TLS.
 
 #![forbid(unsafe_code)]
 
 mod connection;
-mod web;
+mod http_client;
 
 pub use connection::{BodyError, HttpConnection, read_body, send};
-pub use web::{Answer, Ask, WebError, system_cas, system_connector};
+pub use http_client::{HttpResponse, HttpRequest, HttpError, system_cas, system_connector};

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorate_http::{Answer, Ask, WebError, system_connector};
+use quorate_http::{HttpResponse, HttpRequest, HttpError, system_connector};
 use quorate_tls::{TlsConnector, TlsError};
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ pub enum DiscoveryError {
     Url(String),
     /// A request to the discovery service failed.
     #[error("discovery: {0}")]
-    Web(#[from] WebError),
+    Web(#[from] HttpError),
     /// The service responded with an unexpected HTTP status.
     #[error("discovery: {url} responded with status {status}: {text}")]
     Status { url: String, status: u16, text: String },
@@ -72,13 +72,13 @@ impl DiscoveryClient {
     pub async fn discover(&self) -> Result<DiscoveryAction, DiscoveryError> {
         self.register().await?;
         let state = format!("{}/_state?prevExist=false", self.base);
-        let response = Ask::put_form(&state, "value", "started").send(self.tls.as_ref()).await?;
+        let response = HttpRequest::put_form(&state, "value", "started").send(self.tls.as_ref()).await?;
         match response.status {
             200 | 201 => return Ok(DiscoveryAction::Bootstrap),
             412 => {}
             _ => return Err(self.unexpected_status(&state, &response)),
         }
-        let response = Ask::get(&self.base).send(self.tls.as_ref()).await?;
+        let response = HttpRequest::get(&self.base).send(self.tls.as_ref()).await?;
         if response.status != 200 {
             return Err(self.unexpected_status(&self.base, &response));
         }
@@ -89,19 +89,19 @@ impl DiscoveryClient {
     /// Registers this machine's peer URL. It must be called again every [`RENEWAL_INTERVAL`].
     pub async fn register(&self) -> Result<(), DiscoveryError> {
         let url = format!("{}/{}?ttl={REGISTRATION_TTL_SECONDS}", self.base, percent_encoded(&self.name));
-        let response = Ask::put_form(&url, "value", &self.peer_url).send(self.tls.as_ref()).await?;
+        let response = HttpRequest::put_form(&url, "value", &self.peer_url).send(self.tls.as_ref()).await?;
         match response.status {
             200 | 201 => Ok(()),
             _ => Err(self.unexpected_status(&url, &response)),
         }
     }
 
-    fn unexpected_status(&self, url: &str, response: &Answer) -> DiscoveryError {
+    fn unexpected_status(&self, url: &str, response: &HttpResponse) -> DiscoveryError {
         DiscoveryError::Status { url: url.to_owned(), status: response.status, text: response.text() }
     }
 
     /// Extracts the peer URLs of the other machines from a directory listing.
-    fn other_peer_urls(&self, response: &Answer) -> Option<Vec<String>> {
+    fn other_peer_urls(&self, response: &HttpResponse) -> Option<Vec<String>> {
         let response: Value = serde_json::from_slice(&response.body).ok()?;
         let node = response.get("node")?;
         let Some(nodes) = node.get("nodes") else { return Some(Vec::new()) };
@@ -126,7 +126,7 @@ mod tests {
     }
 
     fn other_peer_urls(body: &str) -> Option<Vec<String>> {
-        discovery().other_peer_urls(&Answer { status: 200, body: body.to_owned().into() })
+        discovery().other_peer_urls(&HttpResponse { status: 200, body: body.to_owned().into() })
     }
 
     #[test]

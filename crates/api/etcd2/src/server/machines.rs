@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_http::Ask;
+use quorate_http::HttpRequest;
 use quorate_member::MemberHandle;
 use quorate_replica::{Member, MembershipRequest};
 use quorate_server::background::BackgroundThread;
@@ -130,7 +130,7 @@ impl MachineTask {
             }
             for url in self.other_peer_urls() {
                 let url = format!("{}/v2/admin/machines/{}", url.trim_end_matches('/'), config.name);
-                let response = Ask::put_json(&url, body.clone()).send(self.machine.tls.as_deref()).await;
+                let response = HttpRequest::put_json(&url, body.clone()).send(self.machine.tls.as_deref()).await;
                 let message = match &response {
                     Ok(response) if response.status == 200 => break,
                     Ok(response) => response.text(),

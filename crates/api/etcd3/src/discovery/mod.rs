@@ -11,7 +11,7 @@ mod records;
 mod service;
 mod url;
 
-use quorate_http::WebError;
+use quorate_http::HttpError;
 use quorate_replica::membership::member_id;
 use quorate_server::initial_cluster;
 use quorate_tls::TlsError;
@@ -53,7 +53,7 @@ pub enum DiscoveryError {
     Client(#[from] quorate_client::Error),
     /// A request to the v2 discovery service failed.
     #[error(transparent)]
-    Web(#[from] WebError),
+    Web(#[from] HttpError),
     /// The discovery URL is malformed.
     #[error("discovery: {0:?} must be an http:// or https:// URL with a path")]
     InvalidUrl(String),

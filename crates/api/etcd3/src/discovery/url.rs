@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_http::{Answer, Ask, system_connector};
+use quorate_http::{HttpResponse, HttpRequest, system_connector};
 use quorate_tls::TlsConnector;
 use serde_json::Value;
 
@@ -35,7 +35,7 @@ impl DiscoveryDirectory {
     /// Registers this member, waits for the others, and returns the `initial-cluster` string.
     pub async fn register_and_wait(&self, registration: &Registration) -> Result<String, DiscoveryError> {
         let size_key = format!("{}/_config/size", self.base);
-        let response = self.send(Ask::get(&size_key)).await?;
+        let response = self.send(HttpRequest::get(&size_key)).await?;
         if response.status == 404 {
             return Err(DiscoveryError::NoSize(size_key));
         }
@@ -48,7 +48,7 @@ impl DiscoveryDirectory {
                 return Err(DiscoveryError::Full { size });
             }
             let own_key = format!("{}/{}?prevExist=false", self.base, registration.id);
-            let response = self.send(Ask::put_form(&own_key, "value", &registration.peer_urls)).await?;
+            let response = self.send(HttpRequest::put_form(&own_key, "value", &registration.peer_urls)).await?;
             parse_node(&own_key, &response)?;
         }
         let mut logged_count = 0;
@@ -68,7 +68,7 @@ impl DiscoveryDirectory {
 
     /// Returns the current registrations as `(creation index, member ID, peer URLs)`.
     async fn registrations(&self) -> Result<Vec<(i64, String, String)>, DiscoveryError> {
-        let response = self.send(Ask::get(&self.base)).await?;
+        let response = self.send(HttpRequest::get(&self.base)).await?;
         let node = parse_node(&self.base, &response)?;
         let nodes = node["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
         let entry = |node: &Value| {
@@ -79,12 +79,12 @@ impl DiscoveryDirectory {
         Ok(nodes.iter().filter_map(entry).collect())
     }
 
-    async fn send(&self, request: Ask) -> Result<Answer, DiscoveryError> {
-        Ok(request.through(&self.proxy).send(self.tls.as_ref()).await?)
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, DiscoveryError> {
+        Ok(request.via_proxy(&self.proxy).send(self.tls.as_ref()).await?)
     }
 }
 
-fn parse_node(url: &str, response: &Answer) -> Result<Value, DiscoveryError> {
+fn parse_node(url: &str, response: &HttpResponse) -> Result<Value, DiscoveryError> {
     if !matches!(response.status, 200 | 201) {
         return Err(DiscoveryError::Status {
             url: url.to_owned(),

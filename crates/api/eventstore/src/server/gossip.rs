@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_dns::{SrvRecord, Resolver};
-use quorate_http::Ask;
+use quorate_http::HttpRequest;
 use quorate_net::listener::{self, ApiSet, ListenError};
 use quorate_server::validation::ValidatedConfig;
 use quorate_server::ports::listen_config;
@@ -97,8 +97,8 @@ impl GossipSeeds {
 /// Fetches another node's bootstrap status. If `tls` is given, the node's certificate is verified.
 async fn fetch_status(seed: Seed, tls: Option<&TlsConnector>) -> Option<BootstrapState> {
     let scheme = if tls.is_some() { "https" } else { "http" };
-    let request = Ask::get(format!("{scheme}://{}{PATH}", seed.address));
-    let request = Ask { proven_name: seed.tls_server_name, ..request };
+    let request = HttpRequest::get(format!("{scheme}://{}{PATH}", seed.address));
+    let request = HttpRequest { tls_server_name: seed.tls_server_name, ..request };
     let response = match tokio::time::timeout(GOSSIP_TIMEOUT, request.send(tls)).await.ok()? {
         Ok(response) => response,
         Err(error) => {

@@ -14,74 +14,80 @@ use tokio::net::TcpStream;
 
 use crate::connection::{BodyError, read_body, send};
 
-/// A whole request, redirects included.
+/// The timeout for a complete request, including redirects.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const REDIRECTS_MAX: usize = 5;
 /// The characters that are escaped in a form value: all but the unreserved ones of RFC 3986.
 const FORM_ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-/// Where systems keep the CA certificates that they trust.
-const SYSTEM_CAS: [&str; 3] =
+/// The usual locations of the system's trusted CA certificates.
+const SYSTEM_CA_PATHS: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// The file of CA certificates that this system trusts.
+/// Returns the path of the system's trusted CA certificates.
+///
+/// # Errors
+/// Returns [`TlsError::Setup`] if none of the usual files exists. Install the system's CA bundle or configure
+/// a CA file explicitly.
 pub fn system_cas() -> Result<&'static Path, TlsError> {
-    let found = SYSTEM_CAS.iter().map(Path::new).find(|path| path.exists());
-    found.ok_or_else(|| {
-        let places = SYSTEM_CAS.join(", ");
+    let existing = SYSTEM_CA_PATHS.iter().map(Path::new).find(|path| path.exists());
+    existing.ok_or_else(|| {
+        let paths = SYSTEM_CA_PATHS.join(", ");
         TlsError::Setup(format!(
-            "https:// needs the system's CA certificates, and there are none at {places}"
+            "https:// requires the system's CA certificates, but none were found at {paths}"
         ))
     })
 }
 
-/// For services that prove themselves to everybody.
+/// Returns a connector that trusts the system's CAs, for services with publicly trusted certificates.
 pub fn system_connector() -> Result<TlsConnector, TlsError> {
     let settings = TlsSettings { trusted_ca_file: Some(system_cas()?.into()), ..TlsSettings::default() };
     TlsConnector::new(PortKind::Client, &settings, None, &[])
 }
 
-/// What a request came to.
+/// The status and body of an HTTP response.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     pub body: Bytes,
 }
 
-impl Answer {
+impl HttpResponse {
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim().to_owned()
     }
 }
 
-/// Why a request has no answer.
+/// An HTTP request that failed without a usable response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{url}: {reason}")]
-pub struct WebError {
+pub struct HttpError {
+    /// The URL that was originally requested.
     pub url: String,
+    /// A description of the failure.
     pub reason: String,
 }
 
-/// What is asked.
+/// An outgoing HTTP request.
 #[derive(Clone, Debug, Default)]
-pub struct Ask {
+pub struct HttpRequest {
     pub method: Method,
     pub url: String,
     pub content_type: &'static str,
     pub body: Bytes,
-    /// `host:port` of an HTTP proxy; empty: none.
+    /// The `host:port` of an HTTP proxy, or an empty string for a direct connection.
     pub proxy: String,
-    /// The name that the other side's certificate has to be for, if not the host of the URL.
-    pub proven_name: Option<String>,
+    /// The name for which the server's certificate must be valid, if it differs from the URL's host.
+    pub tls_server_name: Option<String>,
 }
 
-impl Ask {
+impl HttpRequest {
     pub fn get(url: impl Into<String>) -> Self {
         Self { method: Method::GET, url: url.into(), ..Self::default() }
     }
 
-    /// Puts one field of a form.
+    /// Builds a `PUT` request with a single form field.
     pub fn put_form(url: impl Into<String>, name: &str, value: &str) -> Self {
         let body = format!("{name}={}", utf8_percent_encode(value, FORM_ESCAPED)).into();
         let content_type = "application/x-www-form-urlencoded";
@@ -93,54 +99,55 @@ impl Ask {
         Self { method: Method::PUT, content_type, body, ..Self::get(url) }
     }
 
-    /// The same by way of an HTTP proxy, named by its URL or by host and port; empty: directly.
-    pub fn through(self, proxy: &str) -> Self {
+    /// Routes the request through an HTTP proxy, given as a URL or as `host:port`. An empty string means no
+    /// proxy.
+    pub fn via_proxy(self, proxy: &str) -> Self {
         let proxy = proxy.split_once("://").map_or(proxy, |(_, rest)| rest).trim_end_matches('/');
         Self { proxy: proxy.to_owned(), ..self }
     }
 
-    /// Asks, and follows redirects. `tls` is for `https://` URLs.
-    pub async fn send(mut self, tls: Option<&TlsConnector>) -> Result<Answer, WebError> {
-        let first = self.url.clone();
-        let failed = |reason: String| WebError { url: first.clone(), reason };
-        let all = async {
+    /// Sends the request and follows redirects. `tls` is used for `https://` URLs.
+    pub async fn send(mut self, tls: Option<&TlsConnector>) -> Result<HttpResponse, HttpError> {
+        let original_url = self.url.clone();
+        let to_error = |reason: String| HttpError { url: original_url.clone(), reason };
+        let follow_redirects = async {
             for _ in 0..=REDIRECTS_MAX {
-                match self.once(tls).await.map_err(|reason| failed(reason.to_string()))? {
-                    Once::Answer(answer) => return Ok(answer),
-                    Once::Elsewhere(url) => self.url = url,
+                match self.send_once(tls).await.map_err(|reason| to_error(reason.to_string()))? {
+                    AttemptResult::Response(response) => return Ok(response),
+                    AttemptResult::Redirect(url) => self.url = url,
                 }
             }
-            Err(failed(format!("more than {REDIRECTS_MAX} redirects")))
+            Err(to_error(format!("more than {REDIRECTS_MAX} redirects")))
         };
-        let outcome = tokio::time::timeout(REQUEST_TIMEOUT, all).await;
-        outcome.map_err(|_| failed(format!("no answer within {} s", REQUEST_TIMEOUT.as_secs())))?
+        let result = tokio::time::timeout(REQUEST_TIMEOUT, follow_redirects).await;
+        result.map_err(|_| to_error(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())))?
     }
 
-    async fn once(&self, tls: Option<&TlsConnector>) -> Result<Once, Failure> {
-        let uri: Uri = self.url.parse().map_err(|_| Failure::Url)?;
-        let host = uri.host().ok_or(Failure::Url)?;
+    async fn send_once(&self, tls: Option<&TlsConnector>) -> Result<AttemptResult, AttemptError> {
+        let uri: Uri = self.url.parse().map_err(|_| AttemptError::Url)?;
+        let host = uri.host().ok_or(AttemptError::Url)?;
         let secure = match uri.scheme_str() {
             Some("http") => false,
             Some("https") => true,
-            _ => return Err(Failure::Url),
+            _ => return Err(AttemptError::Url),
         };
         let port = uri.port_u16().unwrap_or(if secure { 443 } else { 80 });
-        let bare = host.trim_start_matches('[').trim_end_matches(']');
+        let bare_host = host.trim_start_matches('[').trim_end_matches(']');
         let stream = match self.proxy.as_str() {
-            "" => TcpStream::connect((bare, port)).await?,
+            "" => TcpStream::connect((bare_host, port)).await?,
             proxy if secure => tunnel(proxy, host, port).await?,
             proxy => TcpStream::connect(proxy).await?,
         };
         let stream: MaybeTlsStream<TcpStream> = match (secure, tls) {
             (false, _) => MaybeTlsStream::Plain(stream),
             (true, Some(tls)) => {
-                let name = self.proven_name.as_deref().unwrap_or(bare);
+                let name = self.tls_server_name.as_deref().unwrap_or(bare_host);
                 tls.connect(name, stream, REQUEST_TIMEOUT).await?.into()
             }
-            (true, None) => return Err(Failure::NoTls),
+            (true, None) => return Err(AttemptError::NoTls),
         };
         let path = match uri.path_and_query().map_or("/", |path| path.as_str()) {
-            // A proxy has to be told where the request goes.
+            // A plaintext request to a proxy carries the absolute URL.
             _ if !secure && !self.proxy.is_empty() => self.url.as_str(),
             path => path,
         };
@@ -149,45 +156,46 @@ impl Ask {
         if !self.body.is_empty() {
             request = request.header(CONTENT_TYPE, self.content_type).header(CONTENT_LENGTH, self.body.len());
         }
-        let request = request.body(Full::new(self.body.clone())).map_err(|_| Failure::Url)?;
+        let request = request.body(Full::new(self.body.clone())).map_err(|_| AttemptError::Url)?;
         let response = send(stream, request).await?;
         let status = response.status();
         if status.is_redirection()
-            && let Some(place) = response.headers().get(LOCATION).and_then(|place| place.to_str().ok())
+            && let Some(location) = response.headers().get(LOCATION).and_then(|location| location.to_str().ok())
         {
-            return Ok(Once::Elsewhere(resolved(&uri, place)));
+            return Ok(AttemptResult::Redirect(resolve_redirect(&uri, location)));
         }
-        let body = read_body(response.into_body(), ANSWER_BYTES_MAX).await?;
-        Ok(Once::Answer(Answer { status: status.as_u16(), body }))
+        let body = read_body(response.into_body(), RESPONSE_BYTES_MAX).await?;
+        Ok(AttemptResult::Response(HttpResponse { status: status.as_u16(), body }))
     }
 }
 
-/// A connection through a proxy that does not see what is said on it.
-async fn tunnel(proxy: &str, host: &str, port: u16) -> Result<TcpStream, Failure> {
+/// Opens a `CONNECT` tunnel through a proxy, so that the proxy cannot read the traffic.
+async fn tunnel(proxy: &str, host: &str, port: u16) -> Result<TcpStream, AttemptError> {
     let target = format!("{host}:{port}");
     let request =
-        Request::connect(&target).header(HOST, &target).body(Full::default()).map_err(|_| Failure::Url)?;
+        Request::connect(&target).header(HOST, &target).body(Full::default()).map_err(|_| AttemptError::Url)?;
     let response = send(TcpStream::connect(proxy).await?, request).await?;
     if response.status() != StatusCode::OK {
-        return Err(Failure::Proxy(format!("{:?} {}", response.version(), response.status())));
+        return Err(AttemptError::Proxy(format!("{:?} {}", response.version(), response.status())));
     }
     // The client speaks first in TLS, so hyper has read nothing beyond the proxy's response.
     let upgraded = hyper::upgrade::on(response).await?.downcast::<TokioIo<TcpStream>>();
     Ok(upgraded.expect("the request was sent on a TcpStream").io.into_inner())
 }
 
-enum Once {
-    Answer(Answer),
-    Elsewhere(String),
+/// The result of one request, before any redirect is followed.
+enum AttemptResult {
+    Response(HttpResponse),
+    Redirect(String),
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Failure {
-    #[error("it is no http:// or https:// URL")]
+enum AttemptError {
+    #[error("not an http:// or https:// URL")]
     Url,
-    #[error("it has TLS, and there is no CA to check its certificate with")]
+    #[error("the URL uses TLS, but no CA is configured to verify the certificate")]
     NoTls,
-    #[error("the proxy refuses: {0}")]
+    #[error("the proxy did not open a tunnel: {0}")]
     Proxy(String),
     #[error(transparent)]
     Io(#[from] std::io::Error),
@@ -195,15 +203,15 @@ enum Failure {
     Tls(#[from] quorate_tls::HandshakeError),
     #[error(transparent)]
     Http(#[from] hyper::Error),
-    #[error("its answer can't be read: {0}")]
+    #[error("cannot read the response body: {0}")]
     Body(#[from] BodyError),
 }
 
-/// Where a redirect leads.
-fn resolved(from: &Uri, place: &str) -> String {
-    match (place.starts_with('/'), from.scheme_str(), from.authority()) {
-        (true, Some(scheme), Some(authority)) => format!("{scheme}://{authority}{place}"),
-        _ => place.to_owned(),
+/// Resolves the `Location` of a redirect against the request's URI.
+fn resolve_redirect(from: &Uri, location: &str) -> String {
+    match (location.starts_with('/'), from.scheme_str(), from.authority()) {
+        (true, Some(scheme), Some(authority)) => format!("{scheme}://{authority}{location}"),
+        _ => location.to_owned(),
     }
 }
 
@@ -214,7 +222,8 @@ mod tests {
 
     use super::*;
 
-    /// Starts a proxy that answers one `CONNECT` request with `status` and then echoes what it receives. Returns its address.
+    /// Starts a proxy that answers one `CONNECT` request with `status` and then echoes what it receives.
+    /// Returns its address.
     async fn echoing_proxy(status: &'static str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -242,9 +251,9 @@ mod tests {
     }
 
     #[test]
-    fn redirects_lead_elsewhere_or_to_another_path() {
-        let from: Uri = "http://a:1/x?y".parse().expect("a URL");
-        assert_eq!(resolved(&from, "/z"), "http://a:1/z");
-        assert_eq!(resolved(&from, "http://b:2/z"), "http://b:2/z");
+    fn redirect_resolves_absolute_urls_and_paths() {
+        let from: Uri = "http://a:1/x?y".parse().expect("the URL is valid");
+        assert_eq!(resolve_redirect(&from, "/z"), "http://a:1/z");
+        assert_eq!(resolve_redirect(&from, "http://b:2/z"), "http://b:2/z");
     }
 }
