@@ -1,7 +1,8 @@
-//! The trait that back ends implement, and what it is asked and answers.
+//! The traits that back ends implement, with their request and result types.
 //!
-//! Back ends implement three primitives: read keys, read a page of a prefix, commit under conditions. Everything else
-//! is made of them here, once, so that it means the same everywhere.
+//! A back end implements three primitives: reading keys, reading the keys of a prefix, and committing under
+//! conditions. All other operations are built from those here, so that they behave identically in every back
+//! end.
 
 use std::fmt;
 use std::pin::Pin;
@@ -15,47 +16,59 @@ use crate::error::StorageError;
 use crate::lock::{FencingToken, LockLost};
 use crate::transaction::{Completed, Transaction};
 
-/// What an operation returns: a future, so that storage can be used behind `dyn`.
-pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, StorageError>> + Send + 'a>>;
+/// The future returned by a storage operation. It is boxed so that the traits can be used as trait objects.
+pub type StorageFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, StorageError>> + Send + 'a>>;
 
-/// A key that exists.
+/// An existing key with its value and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
+    /// The key.
     pub key: Bytes,
+    /// The value.
     pub value: Bytes,
     /// The revision that created the key.
     pub create_revision: i64,
-    /// The revision that wrote it last.
+    /// The revision that last modified the key.
     pub mod_revision: i64,
-    /// The lease it dies with; 0: none.
+    /// The ID of the lease that the key is attached to, or 0 for none.
     pub lease: i64,
 }
 
-/// Several keys as of one revision, in the order in which they were asked for.
+/// The state of several keys at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reading {
+    /// The revision at which the keys were read.
     pub revision: i64,
+    /// One item per requested key, in request order. `None` means that the key does not exist.
     pub entries: Vec<Option<Entry>>,
-    /// Which storage's revisions these are, where a [`crate::Switch`] may have changed it; else 0.
+    /// Identifies the storage that the revisions belong to, if a [`crate::Switch`] may replace it. It is 0
+    /// otherwise.
     pub source: u64,
 }
 
-/// A part of the keys with a prefix, in their order.
+/// One page of the keys that have a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
+    /// The revision at which the page was read.
     pub revision: i64,
+    /// The entries, in key order.
     pub entries: Vec<Entry>,
-    /// Whether there are keys behind the last one.
+    /// Whether more keys follow the last entry.
     pub more: bool,
 }
 
-/// What has to be true of a key.
+/// A predicate on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Is {
+    /// The key does not exist.
     Absent,
+    /// The key exists.
     Present,
+    /// The key exists and has this value.
     Value(Bytes),
+    /// The key was last modified at this revision.
     ModRevision(i64),
+    /// The key was created at this revision.
     CreateRevision(i64),
 }
 
@@ -63,30 +76,36 @@ pub enum Is {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Condition {
+    /// The key to check.
     pub key: Bytes,
+    /// The predicate that must hold.
     pub is: Is,
 }
 
 impl Condition {
+    /// Returns the condition that `key` satisfies `is`.
     pub fn new(key: impl AsRef<[u8]>, is: Is) -> Self {
         Self { key: Bytes::copy_from_slice(key.as_ref()), is }
     }
 }
 
-/// One change.
+/// A change to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
+    /// Sets `key` to `value`, attached to `lease` unless that is 0.
     Put { key: Bytes, value: Bytes, lease: i64 },
+    /// Deletes `key` if it exists.
     Delete { key: Bytes },
 }
 
 impl Write {
+    /// Returns a write that sets `key` to `value`.
     #[must_use]
     pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
         Self::put_under_lease(key, value, 0)
     }
 
-    /// Writes a key that is deleted when the lease ends.
+    /// Returns a write of a key that is deleted when `lease` ends.
     #[must_use]
     pub fn put_under_lease(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: i64) -> Self {
         Self::Put {
@@ -96,6 +115,7 @@ impl Write {
         }
     }
 
+    /// Returns a write that deletes `key`.
     #[must_use]
     pub fn delete(key: impl AsRef<[u8]>) -> Self {
         Self::Delete { key: Bytes::copy_from_slice(key.as_ref()) }
@@ -117,26 +137,31 @@ impl Write {
     }
 }
 
-/// Changes that are made together, if all conditions hold and all tokens are those of held locks.
+/// A set of writes that are applied atomically, provided that all conditions hold and all tokens belong to
+/// locks that are still held.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub struct Commit {
+    /// The conditions that must all hold.
     pub conditions: Vec<Condition>,
+    /// The fencing tokens whose locks must still be held.
     pub tokens: Vec<FencingToken>,
+    /// The writes to apply. Each key may be written only once.
     pub writes: Vec<Write>,
-    /// The caller's word that carrying it out twice is the same as once: it is sent again where an answer was lost.
+    /// Whether the commit is idempotent. If so, it is sent again when a response is lost.
     pub repeatable: bool,
-    /// Whose revisions the conditions name ([`Reading::source`]); where that storage is no longer in use, they do not
-    /// hold.
+    /// The storage whose revisions the conditions refer to ([`Reading::source`]). If that storage is no
+    /// longer in use, the conditions fail.
     pub source: Option<u64>,
 }
 
 impl Commit {
+    /// Returns a commit without fencing tokens that is not repeatable.
     pub fn new(conditions: Vec<Condition>, writes: Vec<Write>) -> Self {
         Self { conditions, writes, ..Self::default() }
     }
 
-    /// See [`Commit::repeatable`].
+    /// Marks the commit as idempotent; see the field of the same name.
     pub fn repeatable(self) -> Self {
         Self { repeatable: true, ..self }
     }
@@ -154,115 +179,160 @@ impl Commit {
     }
 }
 
-/// What became of a [`Commit`].
+/// The result of a [`Commit`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Committed {
+    /// The writes were applied.
     Yes {
+        /// The storage's revision after the commit.
         revision: i64,
-        /// Keys that were there to be deleted.
+        /// The number of deleted keys that existed.
         deleted: usize,
     },
-    /// A condition does not hold; nothing was changed.
+    /// A condition or token check failed, and nothing was changed.
     No {
-        /// The keys of the conditions, in their order, as they are.
+        /// The current state of the conditions' keys, in the order of the conditions.
         reading: Reading,
-        /// Whether all tokens are still those of held locks.
+        /// Whether all tokens still belong to held locks.
         tokens_hold: bool,
     },
 }
 
-/// Keys that change atomically.
+/// A key-value storage with atomic conditional updates.
 ///
-/// Keys and values are bytes; a key has at least one. All reads are linearizable. Where a write's outcome is unknown the
-/// error says so ([`StorageError::OutcomeUnknown`]), and it is not sent again by itself.
+/// Keys and values are byte strings, and keys must not be empty. All reads are linearizable. A write whose
+/// outcome is unknown fails with [`StorageError::OutcomeUnknown`], and is not retried automatically.
 pub trait AtomicStorage: Send + Sync {
-    /// Reads keys as of one revision.
-    fn read<'a>(&'a self, keys: &'a [Bytes]) -> Answer<'a, Reading>;
+    /// Reads `keys` at a single revision.
+    ///
+    /// # Errors
+    /// - `EmptyKey`, `TooManyKeys`, `TooLarge`: correct or split the request.
+    /// - `Unavailable`: the cluster did not serve the request; it is safe to retry.
+    fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, Reading>;
 
-    /// Reads up to `limit` keys that begin with `prefix` and come behind `after`, in their order. `limit` 0 means as
-    /// many as there are.
-    fn page<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, limit: usize) -> Answer<'a, Page>;
+    /// Reads up to `limit` keys that start with `prefix` and are greater than `after`, in key order. A
+    /// `limit` of 0 means no limit.
+    ///
+    /// # Errors
+    /// - `Unavailable`: the cluster did not serve the request; it is safe to retry.
+    fn page<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, limit: usize) -> StorageFuture<'a, Page>;
 
-    /// All keys that begin with `prefix`, in their order, as of one revision. For many keys, take [`Self::page`].
-    fn get_prefix<'a>(&'a self, prefix: &'a [u8]) -> Answer<'a, Vec<Entry>>;
+    /// Reads all keys that start with `prefix`, in key order, at a single revision. Use [`Self::page`] if
+    /// there are many keys.
+    ///
+    /// # Errors
+    /// - `Unavailable`: the cluster did not serve the request; it is safe to retry.
+    fn get_prefix<'a>(&'a self, prefix: &'a [u8]) -> StorageFuture<'a, Vec<Entry>>;
 
-    /// Makes changes under conditions.
-    fn commit(&self, commit: Commit) -> Answer<'_, Committed>;
+    /// Applies the writes of `commit` atomically if its conditions hold. A failed condition is not an error.
+    ///
+    /// With [`crate::Cluster`], applied writes have been synced to disk by a majority of the members.
+    ///
+    /// # Errors
+    /// - `Unavailable`: nothing was changed; it is safe to retry.
+    /// - `OutcomeUnknown`: the write may or may not have been applied; read the key before retrying.
+    /// - Other variants of [`StorageError`] say what to change.
+    fn commit(&self, commit: Commit) -> StorageFuture<'_, Committed>;
 
-    /// The key as the undermost storage has it.
+    /// Returns `key` as the innermost storage stores it, with all prefixes applied.
     fn absolute_key(&self, key: &[u8]) -> Bytes {
         Bytes::copy_from_slice(key)
     }
 
-    fn get<'a>(&'a self, key: &'a [u8]) -> Answer<'a, Option<Entry>> {
+    /// Reads one key, and returns `None` if it does not exist.
+    ///
+    /// # Errors
+    /// The same as for [`Self::read`].
+    fn get<'a>(&'a self, key: &'a [u8]) -> StorageFuture<'a, Option<Entry>> {
         Box::pin(async move {
             let keys = [Bytes::copy_from_slice(key)];
             Ok(self.read(&keys).await?.entries.pop().flatten())
         })
     }
 
-    /// Writes a key. Answers the revision.
-    fn put<'a>(&'a self, key: &'a [u8], value: &'a [u8]) -> Answer<'a, i64> {
+    /// Sets `key` to `value`, and returns the revision of the write.
+    ///
+    /// # Errors
+    /// The same as for [`Self::commit`].
+    fn put<'a>(&'a self, key: &'a [u8], value: &'a [u8]) -> StorageFuture<'a, i64> {
         Box::pin(async move {
             match self.commit(Commit::new(vec![], vec![Write::put(key, value)])).await? {
                 Committed::Yes { revision, .. } => Ok(revision),
-                Committed::No { .. } => Err(StorageError::BadAnswer("a put without conditions was refused")),
+                Committed::No { .. } => Err(StorageError::InvalidResponse("an unconditional put reported a failed condition")),
             }
         })
     }
 
-    /// Writes a key that does not exist. Answers whether it did.
-    fn put_if_absent<'a>(&'a self, key: &'a [u8], value: &'a [u8]) -> Answer<'a, bool> {
+    /// Writes `key` only if it does not exist. Returns whether it was written.
+    ///
+    /// # Errors
+    /// The same as for [`Self::commit`].
+    fn put_if_absent<'a>(&'a self, key: &'a [u8], value: &'a [u8]) -> StorageFuture<'a, bool> {
         Box::pin(self.write_if(key, Is::Absent, Write::put(key, value)))
     }
 
-    /// Writes a key whose value is `previous`. Answers whether it did. A key that does not exist has no value, not even
-    /// an empty one.
-    fn compare_and_swap<'a>(&'a self, key: &'a [u8], previous: &'a [u8], next: &'a [u8]) -> Answer<'a, bool> {
+    /// Sets `key` to `next` only if its value is `previous`. Returns whether it was written. A missing key
+    /// matches no value, not even an empty one.
+    ///
+    /// # Errors
+    /// The same as for [`Self::commit`].
+    fn compare_and_swap<'a>(&'a self, key: &'a [u8], previous: &'a [u8], next: &'a [u8]) -> StorageFuture<'a, bool> {
         Box::pin(self.write_if(key, Is::Value(Bytes::copy_from_slice(previous)), Write::put(key, next)))
     }
 
-    /// Deletes a key whose value is `previous`. Answers whether it did.
-    fn compare_and_delete<'a>(&'a self, key: &'a [u8], previous: &'a [u8]) -> Answer<'a, bool> {
+    /// Deletes `key` only if its value is `previous`. Returns whether it was deleted.
+    ///
+    /// # Errors
+    /// The same as for [`Self::commit`].
+    fn compare_and_delete<'a>(&'a self, key: &'a [u8], previous: &'a [u8]) -> StorageFuture<'a, bool> {
         Box::pin(self.write_if(key, Is::Value(Bytes::copy_from_slice(previous)), Write::delete(key)))
     }
 
-    /// Deletes a key. Answers whether it existed.
-    fn delete<'a>(&'a self, key: &'a [u8]) -> Answer<'a, bool> {
+    /// Deletes `key`. Returns whether it existed.
+    ///
+    /// # Errors
+    /// The same as for [`Self::commit`].
+    fn delete<'a>(&'a self, key: &'a [u8]) -> StorageFuture<'a, bool> {
         Box::pin(async move {
             match self.commit(Commit::new(vec![], vec![Write::delete(key)])).await? {
                 Committed::Yes { deleted, .. } => Ok(deleted > 0),
                 Committed::No { .. } => {
-                    Err(StorageError::BadAnswer("a delete without conditions was refused"))
+                    Err(StorageError::InvalidResponse("an unconditional delete reported a failed condition"))
                 }
             }
         })
     }
 
     #[doc(hidden)]
-    fn write_if<'a>(&'a self, key: &'a [u8], is: Is, write: Write) -> Answer<'a, bool> {
+    fn write_if<'a>(&'a self, key: &'a [u8], is: Is, write: Write) -> StorageFuture<'a, bool> {
         Box::pin(async move {
-            let done = self.commit(Commit::new(vec![Condition::new(key, is)], vec![write])).await?;
-            Ok(matches!(done, Committed::Yes { .. }))
+            let result = self.commit(Commit::new(vec![Condition::new(key, is)], vec![write])).await?;
+            Ok(matches!(result, Committed::Yes { .. }))
         })
     }
 
-    /// Reads the keys that a transaction is about. [`crate::StorageExt::execute`] does this and what follows, with
-    /// retries.
-    fn start_transaction<'a>(&'a self, keys: &'a [Bytes]) -> Answer<'a, Transaction> {
+    /// Starts a transaction by reading its keys. [`crate::StorageExt::execute`] runs a complete transaction
+    /// with retries.
+    ///
+    /// # Errors
+    /// The same as for [`Self::read`].
+    fn start_transaction<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, Transaction> {
         Box::pin(async move {
             let reading = self.read(keys).await?;
             Transaction::new(keys, reading)
         })
     }
 
-    /// Makes changes if none of the transaction's keys has changed since it read them; the changes may be of other keys
-    /// too. Where one has, the transaction then knows them as they are now, and may be completed anew.
+    /// Applies `writes`, which may affect any keys, if none of the transaction's keys has changed since it
+    /// was read. Otherwise `transaction` is updated with their current state, and can be completed again.
+    ///
+    /// # Errors
+    /// The same as for [`Self::commit`].
     fn complete_transaction<'a>(
         &'a self,
         transaction: &'a mut Transaction,
         writes: Vec<Write>,
-    ) -> Answer<'a, Completed> {
+    ) -> StorageFuture<'a, Completed> {
         Box::pin(async move {
             let commit = transaction.commit(writes);
             match self.commit(commit).await? {
@@ -276,7 +346,8 @@ pub trait AtomicStorage: Send + Sync {
     }
 }
 
-/// A lease that is kept alive until this is dropped. That does not end it: it ends when its time is over.
+/// A guard that keeps a lease alive until it is dropped. Dropping it does not revoke the lease, which expires
+/// after its TTL.
 #[derive(Debug)]
 pub struct LeaseGuard {
     pub(crate) lost: watch::Receiver<Option<LockLost>>,
@@ -284,22 +355,23 @@ pub struct LeaseGuard {
 }
 
 impl LeaseGuard {
-    /// For back ends: `task` renews the lease, and `lost` tells when it can't any more.
+    /// Creates a guard, for use by back ends. `task` renews the lease, and `lost` receives the reason when it
+    /// can no longer do so.
     #[must_use]
     pub fn new(lost: watch::Receiver<Option<LockLost>>, task: AbortHandle) -> Self {
         Self { lost, task }
     }
 
-    /// Waits until the lease is lost.
+    /// Waits until the lease is lost, and returns the reason.
     pub async fn lost(&self) -> LockLost {
-        why_lost(self.lost.clone()).await
+        wait_for_loss(self.lost.clone()).await
     }
 }
 
-/// Waits until `lost` has a reason. Where nobody is left to give one, nobody renews either.
-pub(crate) async fn why_lost(mut lost: watch::Receiver<Option<LockLost>>) -> LockLost {
-    let why = lost.wait_for(Option::is_some).await.ok().and_then(|why| *why);
-    why.unwrap_or(LockLost::NotRenewed)
+/// Waits until `lost` holds a reason. If its sender is dropped, the lease is no longer being renewed.
+pub(crate) async fn wait_for_loss(mut lost: watch::Receiver<Option<LockLost>>) -> LockLost {
+    let reason = lost.wait_for(Option::is_some).await.ok().and_then(|reason| *reason);
+    reason.unwrap_or(LockLost::NotRenewed)
 }
 
 impl Drop for LeaseGuard {
@@ -308,28 +380,44 @@ impl Drop for LeaseGuard {
     }
 }
 
-/// Leases: what locks live under.
+/// A storage with leases, on which locks are built.
 pub trait LeaseStorage: AtomicStorage {
-    /// Grants a lease; answers its id.
-    fn grant_lease(&self, ttl_seconds: u32) -> Answer<'_, i64>;
+    /// Grants a lease and returns its ID.
+    ///
+    /// # Errors
+    /// - `Unavailable`, `OutcomeUnknown`: it is safe to retry, because an unused lease simply expires.
+    fn grant_lease(&self, ttl_seconds: u32) -> StorageFuture<'_, i64>;
 
-    /// Keeps a lease alive in the background.
-    fn keep_lease_alive(&self, lease: i64) -> Answer<'_, LeaseGuard>;
+    /// Keeps a lease alive in the background until the guard is dropped.
+    ///
+    /// # Errors
+    /// - `NoLease`: the lease has ended; grant a new one.
+    /// - `Unavailable`: the cluster did not serve the request; it is safe to retry.
+    fn keep_lease_alive(&self, lease: i64) -> StorageFuture<'_, LeaseGuard>;
 
-    /// Ends a lease, and deletes its keys. One that has ended already is no error.
-    fn revoke_lease(&self, lease: i64) -> Answer<'_, ()>;
+    /// Revokes a lease and deletes its keys. It is not an error if the lease has already ended.
+    ///
+    /// # Errors
+    /// - `Unavailable`, `OutcomeUnknown`: it is safe to retry, or to let the lease expire.
+    fn revoke_lease(&self, lease: i64) -> StorageFuture<'_, ()>;
 
-    /// Seconds that a lease has left; `None` where there is no such lease.
-    fn lease_seconds_left(&self, lease: i64) -> Answer<'_, Option<i64>>;
+    /// Returns the remaining TTL of a lease in seconds, or `None` if the lease does not exist.
+    ///
+    /// # Errors
+    /// - `Unavailable`: the cluster did not serve the request; it is safe to retry.
+    fn lease_seconds_left(&self, lease: i64) -> StorageFuture<'_, Option<i64>>;
 
-    /// Waits until the key as created by this revision is gone.
-    fn wait_gone<'a>(&'a self, key: &'a [u8], create_revision: i64) -> Answer<'a, ()>;
+    /// Waits until the `key` that was created at `create_revision` no longer exists.
+    ///
+    /// # Errors
+    /// - `Refused`: the cluster rejected the read or the watch; check the user's permissions.
+    fn wait_gone<'a>(&'a self, key: &'a [u8], create_revision: i64) -> StorageFuture<'a, ()>;
 }
 
 macro_rules! delegate {
     ($($on:ty),*) => {$(
         impl<S: AtomicStorage + ?Sized> AtomicStorage for $on {
-            fn read<'a>(&'a self, keys: &'a [Bytes]) -> Answer<'a, Reading> {
+            fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, Reading> {
                 (**self).read(keys)
             }
 
@@ -338,15 +426,15 @@ macro_rules! delegate {
                 prefix: &'a [u8],
                 after: Option<&'a [u8]>,
                 limit: usize,
-            ) -> Answer<'a, Page> {
+            ) -> StorageFuture<'a, Page> {
                 (**self).page(prefix, after, limit)
             }
 
-            fn get_prefix<'a>(&'a self, prefix: &'a [u8]) -> Answer<'a, Vec<Entry>> {
+            fn get_prefix<'a>(&'a self, prefix: &'a [u8]) -> StorageFuture<'a, Vec<Entry>> {
                 (**self).get_prefix(prefix)
             }
 
-            fn commit(&self, commit: Commit) -> Answer<'_, Committed> {
+            fn commit(&self, commit: Commit) -> StorageFuture<'_, Committed> {
                 (**self).commit(commit)
             }
 
@@ -356,23 +444,23 @@ macro_rules! delegate {
         }
 
         impl<S: LeaseStorage + ?Sized> LeaseStorage for $on {
-            fn grant_lease(&self, ttl_seconds: u32) -> Answer<'_, i64> {
+            fn grant_lease(&self, ttl_seconds: u32) -> StorageFuture<'_, i64> {
                 (**self).grant_lease(ttl_seconds)
             }
 
-            fn keep_lease_alive(&self, lease: i64) -> Answer<'_, LeaseGuard> {
+            fn keep_lease_alive(&self, lease: i64) -> StorageFuture<'_, LeaseGuard> {
                 (**self).keep_lease_alive(lease)
             }
 
-            fn revoke_lease(&self, lease: i64) -> Answer<'_, ()> {
+            fn revoke_lease(&self, lease: i64) -> StorageFuture<'_, ()> {
                 (**self).revoke_lease(lease)
             }
 
-            fn lease_seconds_left(&self, lease: i64) -> Answer<'_, Option<i64>> {
+            fn lease_seconds_left(&self, lease: i64) -> StorageFuture<'_, Option<i64>> {
                 (**self).lease_seconds_left(lease)
             }
 
-            fn wait_gone<'a>(&'a self, key: &'a [u8], create_revision: i64) -> Answer<'a, ()> {
+            fn wait_gone<'a>(&'a self, key: &'a [u8], create_revision: i64) -> StorageFuture<'a, ()> {
                 (**self).wait_gone(key, create_revision)
             }
         }

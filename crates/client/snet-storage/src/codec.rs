@@ -1,4 +1,4 @@
-//! How keys and values become bytes.
+//! Codecs, which convert typed keys and values to and from bytes.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Why something is not to be written or read.
+/// An error from encoding or decoding a key or value.
 #[derive(Debug, thiserror::Error)]
 #[error("{reason}")]
 pub struct CodecError {
@@ -15,21 +15,31 @@ pub struct CodecError {
 }
 
 impl CodecError {
+    /// Creates an error with the given message.
     #[must_use]
     pub fn new(reason: impl Display) -> Self {
         Self { reason: reason.to_string() }
     }
 }
 
-/// Turns a type into bytes and back. Bytes may be anything; `decode` has to give back what `encode` was given.
+/// Converts a type to and from bytes. The encoding is arbitrary, but `decode` must return the item that was
+/// passed to `encode`.
 ///
-/// Where values are compared ([`crate::Typed::compare_and_swap`]), equal values have to have equal bytes.
+/// If values are compared ([`crate::Typed::compare_and_swap`]), equal values must have equal encodings.
 pub trait Codec<T>: Send + Sync {
+    /// Encodes `item`.
+    ///
+    /// # Errors
+    /// Fails if the item cannot be represented in this encoding. Retrying does not help.
     fn encode(&self, item: &T) -> Result<Bytes, CodecError>;
+    /// Decodes an item.
+    ///
+    /// # Errors
+    /// Fails if `bytes` is not a valid encoding of `T`, for example because another codec wrote it.
     fn decode(&self, bytes: &[u8]) -> Result<T, CodecError>;
 }
 
-/// JSON, by serde.
+/// A codec that uses JSON, through serde.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Json;
 
@@ -40,11 +50,11 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Json {
 
     fn decode(&self, bytes: &[u8]) -> Result<T, CodecError> {
         serde_json::from_slice(bytes)
-            .map_err(|error| CodecError::new(format!("no JSON of its type: {error}")))
+            .map_err(|error| CodecError::new(format!("not valid JSON for the expected type: {error}")))
     }
 }
 
-/// What [`Display`] writes and [`FromStr`] reads.
+/// A codec that encodes with [`Display`] and decodes with [`FromStr`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Text;
 
@@ -62,7 +72,7 @@ where
     }
 }
 
-/// Bytes as they are.
+/// A codec that passes bytes through unchanged.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Raw;
 

@@ -1,7 +1,8 @@
-//! Copying a namespace, and checking that a copy is one.
+//! Copies a namespace, and verifies a copy.
 //!
-//! Both walk the source and the target side by side, in the order of their keys, a page at a time. Keys that die with a
-//! lease belong to whoever keeps that lease alive: they are neither copied nor compared.
+//! Both operations iterate over the source and the target together, in key order, one page at a time. Keys
+//! attached to a lease belong to the client that keeps the lease alive, so they are neither copied nor
+//! compared.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -10,79 +11,85 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::atomic::{AtomicStorage, Commit, Entry, Write};
-use crate::error::{StorageError, shown};
+use crate::error::{StorageError, display_key};
 
-/// Keys of one read.
+/// The number of keys per read.
 const PAGE_KEYS: usize = 500;
-/// Keys and bytes of one write, below what any server takes; a larger value goes alone.
+/// The limits of one write batch, chosen to be below any server's limits. A larger value is sent in a batch
+/// of its own.
 const BATCH_KEYS_MAX: usize = 100;
 const BATCH_BYTES_MAX: usize = 512 << 10;
 
-/// What a copy did.
+/// The statistics of a copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Copied {
-    /// Keys that were written, because they were missing or different.
+    /// The number of keys written because they were missing or different.
     pub written: usize,
-    /// Keys that were there already.
+    /// The number of keys that already had the same value.
     pub equal: usize,
-    /// Keys that were deleted, because the source does not have them.
+    /// The number of keys deleted because the source does not have them.
     pub deleted: usize,
 }
 
-/// How a key differs.
+/// The way in which a key differs between source and target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DifferenceKind {
-    /// The target does not have it.
+    /// The key is missing in the target.
     Missing,
-    /// The target has it with another value.
+    /// The key has a different value in the target.
     Different,
-    /// Only the target has it.
+    /// The key exists only in the target.
     Extra,
 }
 
-/// A key that source and target do not have alike.
+/// A key that differs between source and target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
+    /// The key.
     pub key: Bytes,
+    /// How the key differs.
     pub kind: DifferenceKind,
 }
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let what = match self.kind {
+        let description = match self.kind {
             DifferenceKind::Missing => "is missing in the target",
-            DifferenceKind::Different => "has another value in the target",
-            DifferenceKind::Extra => "is in the target only",
+            DifferenceKind::Different => "has a different value in the target",
+            DifferenceKind::Extra => "exists only in the target",
         };
-        write!(f, "{} {what}", shown(&self.key))
+        write!(f, "{} {description}", display_key(&self.key))
     }
 }
 
-/// Why a copy was not made, or is none.
+/// An error from copying or verifying a namespace.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
-    #[error("the target holds keys already ({}): clear it, or allow what is there to be replaced", shown(.key))]
+    /// The target already contains `key`. Clear the target, or pass `replace`.
+    #[error("the target already contains keys ({}): clear it, or allow its contents to be replaced", display_key(.key))]
     TargetNotEmpty { key: Bytes },
-    #[error("source and target differ: {first}, and {more} keys more; nothing was switched")]
+    /// Verification found the difference `first` and `more` others. Stop other writers and retry.
+    #[error("source and target differ: {first}, and {more} more keys differ; the storage was not switched")]
     NotEqual { first: Difference, more: usize },
+    /// An operation on the source or the target failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
-/// One side of the walk.
-struct Cursor<'a> {
+/// A paged iterator over the source or the target.
+struct PageCursor<'a> {
     storage: &'a dyn AtomicStorage,
     entries: VecDeque<Entry>,
     after: Option<Bytes>,
     more: bool,
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> PageCursor<'a> {
     fn new(storage: &'a dyn AtomicStorage) -> Self {
         Self { storage, entries: VecDeque::new(), after: None, more: true }
     }
 
-    /// Makes sure that the next entry is at hand, if there is one.
+    /// Reads pages until the next entry is buffered or the end is reached.
     async fn fill(&mut self) -> Result<(), StorageError> {
         while self.entries.is_empty() && self.more {
             let page = self.storage.page(b"", self.after.as_deref(), PAGE_KEYS).await?;
@@ -96,14 +103,14 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// A key of either side or of both.
-enum Step {
+/// The action needed for the next key of either side.
+enum CopyAction {
     Equal,
     Write(DifferenceKind, Entry),
     Delete(Bytes),
 }
 
-async fn step(from: &mut Cursor<'_>, to: &mut Cursor<'_>) -> Result<Option<Step>, StorageError> {
+async fn next_action(from: &mut PageCursor<'_>, to: &mut PageCursor<'_>) -> Result<Option<CopyAction>, StorageError> {
     from.fill().await?;
     to.fill().await?;
     let order = match (from.entries.front(), to.entries.front()) {
@@ -115,39 +122,45 @@ async fn step(from: &mut Cursor<'_>, to: &mut Cursor<'_>) -> Result<Option<Step>
     let source = if order.is_le() { from.entries.pop_front() } else { None };
     let target = if order.is_ge() { to.entries.pop_front() } else { None };
     Ok(match (source, target) {
-        (Some(source), Some(target)) if source.value == target.value => Some(Step::Equal),
-        (Some(source), Some(_)) => Some(Step::Write(DifferenceKind::Different, source)),
-        (Some(source), None) => Some(Step::Write(DifferenceKind::Missing, source)),
-        (None, Some(target)) => Some(Step::Delete(target.key)),
+        (Some(source), Some(target)) if source.value == target.value => Some(CopyAction::Equal),
+        (Some(source), Some(_)) => Some(CopyAction::Write(DifferenceKind::Different, source)),
+        (Some(source), None) => Some(CopyAction::Write(DifferenceKind::Missing, source)),
+        (None, Some(target)) => Some(CopyAction::Delete(target.key)),
         (None, None) => None,
     })
 }
 
-/// Copies all keys of `from` to `to`; take [`crate::Prefixed`] for a part. The target has to be empty, unless `replace`:
-/// then it is made equal to the source, and what only it has is deleted. An interrupted copy is ended with `replace`.
+/// Copies all keys from `from` to `to`. Use [`crate::Prefixed`] to copy only a part.
 ///
-/// What is written to the source meanwhile may be missed: copy again, or see [`crate::Switch`].
+/// The target must be empty unless `replace` is set. With `replace`, the target is made equal to the source,
+/// and keys that exist only in the target are deleted.
+///
+/// Concurrent writes to the source may be missed; copy again, or use [`crate::Switch`].
+///
+/// # Errors
+/// - `TargetNotEmpty`: nothing was copied; clear the target, or pass `replace`.
+/// - `Storage`: the copy may be partial; call again with `replace` to complete it.
 pub async fn copy_namespace(
     from: &dyn AtomicStorage,
     to: &dyn AtomicStorage,
     replace: bool,
 ) -> Result<Copied, CopyError> {
-    if !replace && let Some(found) = to.page(b"", None, 1).await?.entries.into_iter().next() {
-        return Err(CopyError::TargetNotEmpty { key: found.key });
+    if !replace && let Some(existing) = to.page(b"", None, 1).await?.entries.into_iter().next() {
+        return Err(CopyError::TargetNotEmpty { key: existing.key });
     }
-    let (mut source, mut target) = (Cursor::new(from), Cursor::new(to));
+    let (mut source, mut target) = (PageCursor::new(from), PageCursor::new(to));
     let (mut copied, mut batch, mut batch_bytes) = (Copied::default(), Vec::new(), 0);
-    while let Some(step) = step(&mut source, &mut target).await? {
-        let (write, bytes) = match step {
-            Step::Equal => {
+    while let Some(action) = next_action(&mut source, &mut target).await? {
+        let (write, bytes) = match action {
+            CopyAction::Equal => {
                 copied.equal += 1;
                 continue;
             }
-            Step::Write(_, entry) => {
+            CopyAction::Write(_, entry) => {
                 copied.written += 1;
                 (Write::put(&entry.key, &entry.value), entry.key.len() + entry.value.len())
             }
-            Step::Delete(key) => {
+            CopyAction::Delete(key) => {
                 copied.deleted += 1;
                 (Write::delete(&key), key.len())
             }
@@ -167,25 +180,29 @@ async fn send(to: &dyn AtomicStorage, batch: Vec<Write>) -> Result<(), StorageEr
     if batch.is_empty() {
         return Ok(());
     }
-    // The same values twice are the same values.
+    // Writing the same values twice is idempotent.
     to.commit(Commit::new(vec![], batch).repeatable()).await.map(drop)
 }
 
-/// Compares all keys and values; the first `limit` differences. With none, the target is a copy.
+/// Compares all keys and values, and returns the first `limit` differences. An empty result means that the
+/// target is an exact copy.
+///
+/// # Errors
+/// - `Unavailable`: the cluster did not serve the request; it is safe to retry.
 pub async fn verify_copy(
     from: &dyn AtomicStorage,
     to: &dyn AtomicStorage,
     limit: usize,
 ) -> Result<Vec<Difference>, StorageError> {
-    let (mut source, mut target) = (Cursor::new(from), Cursor::new(to));
-    let mut found = Vec::new();
-    while found.len() < limit {
-        match step(&mut source, &mut target).await? {
+    let (mut source, mut target) = (PageCursor::new(from), PageCursor::new(to));
+    let mut differences = Vec::new();
+    while differences.len() < limit {
+        match next_action(&mut source, &mut target).await? {
             None => break,
-            Some(Step::Equal) => {}
-            Some(Step::Write(kind, entry)) => found.push(Difference { key: entry.key, kind }),
-            Some(Step::Delete(key)) => found.push(Difference { key, kind: DifferenceKind::Extra }),
+            Some(CopyAction::Equal) => {}
+            Some(CopyAction::Write(kind, entry)) => differences.push(Difference { key: entry.key, kind }),
+            Some(CopyAction::Delete(key)) => differences.push(Difference { key, kind: DifferenceKind::Extra }),
         }
     }
-    Ok(found)
+    Ok(differences)
 }

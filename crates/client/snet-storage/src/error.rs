@@ -1,45 +1,57 @@
-//! How storage fails.
+//! Storage errors.
 
 use bytes::Bytes;
 use quorate_client::{ErrorKind, Outcome};
 
 use crate::codec::CodecError;
 
-/// A failed operation. Conditions that do not hold are no failure; they are answers.
+/// The error of a storage operation. A condition that does not hold is reported as a result, not as an error.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageError {
-    #[error("a key is empty: the storage takes keys of at least one byte")]
+    /// A key is empty.
+    #[error("a key is empty: keys must have at least one byte")]
     EmptyKey,
-    #[error("the request has {bytes} bytes and at most {max} are taken: store less at a time")]
+    /// The request has `bytes` bytes, more than the limit `max`. Split it.
+    #[error("the request has {bytes} bytes, but the limit is {max}: write less at a time")]
     TooLarge { bytes: usize, max: usize },
-    #[error("the transaction is about {keys} keys and at most {max} are taken: split it")]
+    /// The request has `keys` keys, more than the limit `max`. Split it.
+    #[error("the transaction has {keys} keys, but the limit is {max}: split it")]
     TooManyKeys { keys: usize, max: usize },
-    #[error("the transaction writes the key {} twice", shown(.key))]
+    /// The commit writes `key` more than once.
+    #[error("the transaction writes the key {} twice", display_key(.key))]
     DuplicateKey { key: Bytes },
-    #[error("the key {} is not among those that the transaction read: name it in the plan", shown(.key))]
+    /// The transaction accessed `key` without having read it. Add it to the plan.
+    #[error("the key {} was not read by the transaction: add it to the plan", display_key(.key))]
     NotInSnapshot { key: Bytes },
-    #[error("the key or value of {}: {source}", shown(.key))]
+    /// The key or value of `key` cannot be encoded or decoded.
+    #[error("cannot encode or decode the key or value of {}: {source}", display_key(.key))]
     Codec { key: Bytes, source: CodecError },
-    #[error("there is no lease {lease:x}: it expired or was revoked")]
+    /// The lease has expired or was revoked. Grant a new one.
+    #[error("lease {lease:x} does not exist: it expired or was revoked")]
     NoLease { lease: i64 },
-    #[error("the store is full: delete something, or raise its quota")]
+    /// The store is full. Delete keys, or raise the quota.
+    #[error("the store is full: delete keys, or raise its quota")]
     NoSpace,
+    /// No member served the request. It is safe to retry.
     #[error("no member of the cluster served the request, and nothing was changed: {source}")]
     Unavailable { source: quorate_client::Error },
-    #[error("the request may or may not have been carried out; look before you repeat it: {source}")]
+    /// The request may or may not have been applied. Read the current state before retrying.
+    #[error("the request may or may not have been applied; check the state before retrying: {source}")]
     OutcomeUnknown { source: quorate_client::Error },
-    #[error("the cluster refused the request: {source}")]
-    Refused { source: quorate_client::Error },
-    #[error("the server's answer does not fit the request: {0}")]
-    BadAnswer(&'static str),
+    /// The cluster or the client rejected the request; `source` gives the reason.
+    #[error("the cluster rejected the request: {source}")]
+    Rejected { source: quorate_client::Error },
+    /// The server's response does not match the request. A write may have been applied.
+    #[error("the server's response does not match the request: {0}")]
+    InvalidResponse(&'static str),
 }
 
 impl StorageError {
-    /// Whether the operation may have had an effect all the same.
+    /// Returns whether the operation may have had an effect despite the error.
     #[must_use]
     pub fn is_outcome_unknown(&self) -> bool {
-        matches!(self, Self::OutcomeUnknown { .. } | Self::BadAnswer(_))
+        matches!(self, Self::OutcomeUnknown { .. } | Self::InvalidResponse(_))
     }
 }
 
@@ -57,15 +69,15 @@ impl From<quorate_client::Error> for StorageError {
             | ErrorKind::LeaderChanged
             | ErrorKind::Stopped
             | ErrorKind::TooManyRequests => Self::Unavailable { source },
-            _ => Self::Refused { source },
+            _ => Self::Rejected { source },
         }
     }
 }
 
-/// A key for people: as text with escapes, cut where it is long.
-pub(crate) fn shown(key: &[u8]) -> String {
+/// Formats a key for messages: quoted, escaped, and truncated if it is long.
+pub(crate) fn display_key(key: &[u8]) -> String {
     const BYTES_MAX: usize = 120;
-    let cut = &key[..key.len().min(BYTES_MAX)];
-    let dots = if key.len() > BYTES_MAX { "..." } else { "" };
-    format!("\"{}{dots}\"", cut.escape_ascii())
+    let truncated = &key[..key.len().min(BYTES_MAX)];
+    let ellipsis = if key.len() > BYTES_MAX { "..." } else { "" };
+    format!("\"{}{ellipsis}\"", truncated.escape_ascii())
 }

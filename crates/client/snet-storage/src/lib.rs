@@ -1,13 +1,15 @@
-//! What a daemon keeps its state with: keys that change atomically, transactions over several of them, and locks that
-//! a crash frees.
+//! State storage for daemons: atomic key updates, multi-key transactions, and locks that are released after a
+//! crash.
 //!
-//! - [`AtomicStorage`] is the trait, [`Memory`] and [`Cluster`] are the back ends; both pass one suite of tests. Keys and
-//!   values are opaque bytes: nothing is cleaned, split or escaped.
-//! - [`StorageExt::execute`] runs a transaction: it reads keys, asks a function what to do, and commits that only if
-//!   none of them has changed; else it tries again, as often as a [`RetryPolicy`] allows.
-//! - [`Locks`] takes locks that live under a lease. A lock's [`FencingToken`] makes a commit fail once the lock is lost.
-//! - [`Prefixed`] is a part of a storage, [`Typed`] gives keys and values types, [`Switch`] moves a namespace while its
-//!   users hold on to it.
+//! - [`AtomicStorage`] is the storage trait, and [`Memory`] and [`Cluster`] are its back ends. Both pass the
+//!   same test suite. Keys and values are opaque bytes, which are never normalized, split or escaped.
+//! - [`StorageExt::execute`] runs an optimistic transaction: it reads keys, calls a function to decide on the
+//!   writes, and commits them only if none of those keys has changed. Otherwise it retries as the
+//!   [`RetryPolicy`] allows.
+//! - [`Locks`] acquires locks that are backed by a lease. A lock's [`FencingToken`] makes a commit fail once
+//!   the lock is lost.
+//! - [`Prefixed`] restricts a storage to a key prefix, [`Typed`] adds typed keys and values, and [`Switch`]
+//!   moves a namespace while it is in use.
 //!
 //! ```
 //! use quorate_snet_storage::{AtomicStorage, Decision, Memory, Outcome, Plan, StorageExt, Write};
@@ -16,8 +18,8 @@
 //! let storage = Memory::new();
 //! storage.put(b"balance", b"10").await?;
 //! let outcome: Outcome<&str> = storage
-//!     .execute(&Plan::on(["balance"]), |now| {
-//!         let balance = now.get(b"balance")?.map_or(&b"0"[..], |entry| &entry.value);
+//!     .execute(&Plan::on(["balance"]), |snapshot| {
+//!         let balance = snapshot.get(b"balance")?.map_or(&b"0"[..], |entry| &entry.value);
 //!         Ok(match balance {
 //!             b"0" => Decision::Abort("nothing left"),
 //!             _ => Decision::Commit(vec![Write::put("balance", "0"), Write::put("paid", balance)]),
@@ -26,7 +28,7 @@
 //!     .await?;
 //! assert!(outcome.is_committed());
 //! # Ok(()) }
-//! # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(example()).unwrap();
+//! # tokio::runtime::IndexBuilder::new_current_thread().enable_all().build().unwrap().block_on(example()).unwrap();
 //! ```
 
 #![forbid(unsafe_code)]
@@ -49,7 +51,7 @@ mod transaction;
 mod typed;
 
 pub use atomic::{
-    Answer, AtomicStorage, Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Page, Reading,
+    StorageFuture, AtomicStorage, Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Page, Reading,
     Write,
 };
 pub use cluster::{Cluster, Probe};

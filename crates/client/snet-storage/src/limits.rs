@@ -1,16 +1,18 @@
-//! What one request may hold. The same in every back end, so that what works in memory works in a cluster.
+//! Request size limits. Every back end enforces them, so that code that works in memory also works with a
+//! cluster.
 
 use std::collections::BTreeSet;
 
 use crate::atomic::{Commit, Write};
 use crate::error::StorageError;
 
-/// The limits of one request: those of a server with etcd's defaults.
+/// The limits of one request. The defaults match those of etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Keys that a transaction compares, reads or writes (`--max-txn-ops` of the server).
+    /// The maximum number of keys that a transaction compares, reads or writes (the server's
+    /// `--max-txn-ops`).
     pub keys_max: usize,
-    /// Bytes of all keys and values of one request (`--max-request-bytes` of the server).
+    /// The maximum total size of the keys and values in one request (the server's `--max-request-bytes`).
     pub request_bytes_max: usize,
 }
 
@@ -46,7 +48,7 @@ impl Limits {
         Ok(())
     }
 
-    /// Whether a commit can be sent at all.
+    /// Checks that a commit is valid and within the limits.
     pub(crate) fn check(&self, commit: &Commit) -> Result<(), StorageError> {
         let conditions = commit.conditions.iter().map(|condition| &condition.key[..]);
         let compared: Vec<&[u8]> =
@@ -54,8 +56,8 @@ impl Limits {
         self.check_keys(compared.into_iter())?;
         self.check_keys(commit.writes.iter().map(Write::key))?;
         let mut written = BTreeSet::new();
-        if let Some(twice) = commit.writes.iter().find(|write| !written.insert(write.key())) {
-            return Err(StorageError::DuplicateKey { key: twice.key_bytes().clone() });
+        if let Some(duplicate) = commit.writes.iter().find(|write| !written.insert(write.key())) {
+            return Err(StorageError::DuplicateKey { key: duplicate.key_bytes().clone() });
         }
         self.check_bytes(commit.size_bytes())
     }

@@ -1,9 +1,13 @@
-//! Locks that live under a lease, with the keys of etcd's own recipe: `<name>/<lease in hex>`.
+//! Locks backed by a lease, using the key layout of etcd's lock recipe: `<name>/<lease in hex>`.
 //!
-//! Invariants: of the keys in a lock's queue, the one created first holds the lock; a lock is handed out only when its
-//! own key was seen to be that one; the creation revision of that key is the fencing token, which rises from holder to
-//! holder. A holder that is gone, or cut off, loses the lock when its lease ends, and a commit that names its token
-//! then fails.
+//! Invariants:
+//!
+//! - Among the keys in a lock's queue, the one created first holds the lock.
+//! - A lock is returned only after its key has been seen to be that one.
+//! - The creation revision of that key is the fencing token, which increases with each holder.
+//!
+//! A holder that crashes or is partitioned loses the lock when its lease ends. Any later commit with its
+//! token fails.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,61 +17,69 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use crate::atomic::{Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Write, why_lost};
-use crate::error::{StorageError, shown};
+use crate::atomic::{Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Write, wait_for_loss};
+use crate::error::{StorageError, display_key};
 
-/// The time to live of a lock's lease, if nothing else is said.
+/// The default TTL of a lock's lease.
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
 
-/// Why a lock is no longer held.
+/// The reason why a lock is no longer held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LockLost {
+    /// The lock's lease expired or was revoked.
     #[error("the lock's lease expired or was revoked")]
     LeaseEnded,
+    /// No renewal was acknowledged in time, so the lease may have expired.
     #[error("no member renewed the lock's lease in time")]
     NotRenewed,
-    #[error("the lock was taken away by force")]
+    /// The lock's key was deleted while its lease was still alive.
+    #[error("the lock was forcibly released")]
     Removed,
 }
 
-/// The proof that a lock was taken. A commit that names it ([`crate::Plan::fenced_by`]) changes nothing once that lock is
-/// lost, however late it comes.
+/// Proof that a lock was acquired. A commit fenced by it ([`crate::Plan::fenced_by`]) has no effect once the
+/// lock is lost, however long it was delayed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FencingToken {
-    /// The lock's key, as the undermost storage has it.
+    /// The lock's key as the innermost storage stores it.
     pub(crate) key: Bytes,
     pub(crate) revision: i64,
 }
 
 impl FencingToken {
-    /// A number that rises from holder to holder, for what lies outside of the storage.
+    /// Returns a number that increases with each holder, for fencing resources outside the storage.
     #[must_use]
     pub fn number(&self) -> i64 {
         self.revision
     }
 }
 
-/// Who holds a lock.
+/// The holder of a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// What the holder calls itself; empty for locks that etcd's own clients took.
+    /// The name that the holder chose. It is empty for locks acquired by etcd's own clients.
     pub owner: Bytes,
+    /// The ID of the holder's lease.
     pub lease: i64,
+    /// The holder's fencing token.
     pub token: FencingToken,
 }
 
-/// Why a lock was not taken.
+/// The reason why a lock was not acquired.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    #[error("the lock {} is held by {} (lease {:x})", shown(.name), shown(&.holder.owner), .holder.lease)]
+    /// The lock `name` is held by `holder`. Retry later.
+    #[error("the lock {} is held by {} (lease {:x})", display_key(.name), display_key(&.holder.owner), .holder.lease)]
     Held { name: Bytes, holder: Holder },
-    #[error("the lease ended while the lock {} was waited for", shown(.name))]
+    /// The caller's lease ended while it waited for the lock `name`. It is safe to retry.
+    #[error("the lease ended while waiting for the lock {}", display_key(.name))]
     LeaseEnded { name: Bytes },
+    /// A storage operation failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
-/// Takes locks in a storage, in the name of one owner.
+/// Acquires locks in a storage on behalf of one owner.
 #[derive(Clone)]
 pub struct Locks {
     storage: Arc<dyn LeaseStorage>,
@@ -77,64 +89,73 @@ pub struct Locks {
 
 impl fmt::Debug for Locks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Locks").field("owner", &shown(&self.owner)).field("ttl", &self.ttl).finish()
+        f.debug_struct("Locks").field("owner", &display_key(&self.owner)).field("ttl", &self.ttl).finish()
     }
 }
 
 impl Locks {
-    /// `owner` is shown to whoever looks at a lock. Leases last 10 s.
+    /// Creates a lock client. `owner` is reported to anyone who inspects a lock. The lease TTL is 10 s.
     #[must_use]
     pub fn new(storage: Arc<dyn LeaseStorage>, owner: impl AsRef<[u8]>) -> Self {
         Self { storage, owner: Bytes::copy_from_slice(owner.as_ref()), ttl: TTL_DEFAULT }
     }
 
-    /// How long a lock outlives its holder, in whole seconds, at least one. The cluster may lengthen it.
+    /// Sets the lease TTL, which is how long a lock outlives a crashed holder. It is rounded down to whole
+    /// seconds, with a minimum of one. The cluster may extend it.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl, ..self }
     }
 
-    /// Takes the lock if nobody has it; else [`LockError::Held`] says who does.
+    /// Acquires the lock if it is free, without waiting.
+    ///
+    /// # Errors
+    /// - `Held`: another owner holds the lock; retry later, or use [`Locks::lock`].
+    /// - `LeaseEnded`, `Storage`: the lock was not acquired; it is safe to retry.
     pub async fn try_lock(&self, name: &[u8]) -> Result<Lock, LockError> {
-        check(name)?;
+        check_name(name)?;
         if let Some(holder) = queue(&*self.storage, name).await?.into_iter().next() {
-            return Err(self.held(name, holder));
+            return Err(self.held_error(name, holder));
         }
-        let place = self.enqueue(name).await?;
-        let Some(front) = self.front(name, &place).await? else { return Ok(place.into_lock(name)) };
-        place.leave().await?;
-        Err(self.held(name, front))
+        let ticket = self.enqueue(name).await?;
+        let Some(ahead) = self.find_predecessor(name, &ticket).await? else { return Ok(ticket.into_lock(name)) };
+        ticket.leave().await?;
+        Err(self.held_error(name, ahead))
     }
 
-    /// Waits for the lock for up to `patience`; then [`LockError::Held`] says who has it.
-    pub async fn lock(&self, name: &[u8], patience: Duration) -> Result<Lock, LockError> {
-        check(name)?;
-        let deadline = Instant::now() + patience;
-        let place = self.enqueue(name).await?;
+    /// Waits up to `timeout` for the lock, and acquires it. Waiters are served in arrival order.
+    ///
+    /// # Errors
+    /// - `Held`: the lock was still held after `timeout`; retry later.
+    /// - `LeaseEnded`, `Storage`: the lock was not acquired; it is safe to retry.
+    pub async fn lock(&self, name: &[u8], timeout: Duration) -> Result<Lock, LockError> {
+        check_name(name)?;
+        let deadline = Instant::now() + timeout;
+        let ticket = self.enqueue(name).await?;
         loop {
-            let Some(front) = self.front(name, &place).await? else { return Ok(place.into_lock(name)) };
-            let waiting = self.storage.wait_gone(&front.key, front.create_revision);
+            let Some(ahead) = self.find_predecessor(name, &ticket).await? else { return Ok(ticket.into_lock(name)) };
+            let waiting = self.storage.wait_gone(&ahead.key, ahead.create_revision);
             tokio::select! {
                 gone = timeout_at(deadline, waiting) => match gone {
                     Ok(gone) => gone?,
                     Err(_) => {
-                        let holder = queue(&*self.storage, name).await?.into_iter().next().unwrap_or(front);
-                        place.leave().await?;
-                        return Err(self.held(name, holder));
+                        let holder = queue(&*self.storage, name).await?.into_iter().next().unwrap_or(ahead);
+                        ticket.leave().await?;
+                        return Err(self.held_error(name, holder));
                     }
                 },
-                _ = place.guard.lost() => return Err(LockError::LeaseEnded { name: Bytes::copy_from_slice(name) }),
+                _ = ticket.guard.lost() => return Err(LockError::LeaseEnded { name: Bytes::copy_from_slice(name) }),
             }
         }
     }
 
-    fn held(&self, name: &[u8], front: Entry) -> LockError {
-        let holder = holder(&*self.storage, &front);
+    fn held_error(&self, name: &[u8], first: Entry) -> LockError {
+        let holder = holder(&*self.storage, &first);
         LockError::Held { name: Bytes::copy_from_slice(name), holder }
     }
 
-    /// Puts a key of its own into the queue.
-    async fn enqueue(&self, name: &[u8]) -> Result<Place, StorageError> {
+    /// Grants a lease, and adds a key under it to the lock's queue.
+    async fn enqueue(&self, name: &[u8]) -> Result<QueueTicket, StorageError> {
         let seconds = u32::try_from(self.ttl.as_secs().max(1)).unwrap_or(u32::MAX);
         let lease = self.storage.grant_lease(seconds).await?;
         let guard = match self.storage.keep_lease_alive(lease).await {
@@ -145,52 +166,52 @@ impl Locks {
             }
         };
         let key = Bytes::from([name, b"/", format!("{lease:x}").as_bytes()].concat());
-        // From here on, whoever gives up half way gives the place up too.
-        let mut place =
-            Place { storage: self.storage.clone(), key: key.clone(), lease, revision: 0, guard, kept: true };
+        // From here on, dropping the future also removes the queue entry.
+        let mut ticket =
+            QueueTicket { storage: self.storage.clone(), key: key.clone(), lease, revision: 0, guard, revoke_on_drop: true };
         let condition = Condition::new(&key, Is::Absent);
         let put = Write::put_under_lease(&key, &self.owner, lease);
-        // Only this owner knows the lease, so finding the key there means that it was put already.
+        // Only this owner knows the lease, so if the key exists, an earlier attempt created it.
         let commit = Commit::new(vec![condition], vec![put]).repeatable();
-        place.revision = match self.storage.commit(commit).await? {
+        ticket.revision = match self.storage.commit(commit).await? {
             Committed::Yes { revision, .. } => revision,
             Committed::No { reading, .. } => match reading.entries.into_iter().next().flatten() {
-                Some(own) => own.create_revision,
-                None => return Err(StorageError::BadAnswer("a key is there and is not")),
+                Some(own_entry) => own_entry.create_revision,
+                None => return Err(StorageError::InvalidResponse("the key was reported as both present and absent")),
             },
         };
-        Ok(place)
+        Ok(ticket)
     }
 
-    /// Who is in front of this place; `None` where it is the first.
-    async fn front(&self, name: &[u8], place: &Place) -> Result<Option<Entry>, LockError> {
+    /// Returns the entry directly ahead of `ticket` in the queue, or `None` if it is first.
+    async fn find_predecessor(&self, name: &[u8], ticket: &QueueTicket) -> Result<Option<Entry>, LockError> {
         let queue = queue(&*self.storage, name).await?;
-        let own =
-            queue.iter().position(|entry| entry.key == place.key && entry.create_revision == place.revision);
-        match own {
+        let position =
+            queue.iter().position(|entry| entry.key == ticket.key && entry.create_revision == ticket.revision);
+        match position {
             Some(0) => Ok(None),
-            // The next in front is waited for, not the first: one end wakes one waiter.
-            Some(place) => Ok(queue.into_iter().nth(place - 1)),
+            // Wait for the predecessor rather than the holder, so that each release wakes only one waiter.
+            Some(ticket) => Ok(queue.into_iter().nth(ticket - 1)),
             None => Err(LockError::LeaseEnded { name: Bytes::copy_from_slice(name) }),
         }
     }
 }
 
-fn check(name: &[u8]) -> Result<(), StorageError> {
+fn check_name(name: &[u8]) -> Result<(), StorageError> {
     if name.is_empty() { Err(StorageError::EmptyKey) } else { Ok(()) }
 }
 
-/// A lock's queue, the holder first.
+/// Returns a lock's queue, with the holder first.
 pub(crate) async fn queue(storage: &dyn LeaseStorage, name: &[u8]) -> Result<Vec<Entry>, StorageError> {
     let prefix = [name, b"/"].concat();
     let mut entries = storage.get_prefix(&prefix).await?;
-    // Other locks may lie below this one's name.
+    // Skip the keys of other locks whose names start with this one's.
     entries.retain(|entry| lock_name(entry) == Some(name));
     entries.sort_by_key(|entry| entry.create_revision);
     Ok(entries)
 }
 
-/// The name of the lock whose queue the key stands in; `None` where it is no lock's.
+/// Returns the name of the lock whose queue contains `entry`, or `None` if it is not a lock key.
 pub(crate) fn lock_name(entry: &Entry) -> Option<&[u8]> {
     if entry.lease == 0 {
         return None;
@@ -204,24 +225,24 @@ pub(crate) fn holder(storage: &dyn LeaseStorage, entry: &Entry) -> Holder {
     Holder { owner: entry.value.clone(), lease: entry.lease, token }
 }
 
-/// A place in a lock's queue. Dropped, it is given up.
-struct Place {
+/// An entry in a lock's queue. Dropping it removes the entry.
+struct QueueTicket {
     storage: Arc<dyn LeaseStorage>,
     key: Bytes,
     lease: i64,
     revision: i64,
     guard: LeaseGuard,
-    /// Whether there is something to give up.
-    kept: bool,
+    /// Whether the lease must be revoked on drop.
+    revoke_on_drop: bool,
 }
 
-impl Place {
-    /// Takes the key out of the queue and ends its lease. Answers whether the key was still there.
+impl QueueTicket {
+    /// Removes the key from the queue and revokes its lease. Returns whether the key still existed.
     async fn leave(mut self) -> Result<bool, StorageError> {
-        let held = remove(&*self.storage, &self.key, self.revision).await?;
+        let existed = remove(&*self.storage, &self.key, self.revision).await?;
         self.storage.revoke_lease(self.lease).await?;
-        self.kept = false;
-        Ok(held)
+        self.revoke_on_drop = false;
+        Ok(existed)
     }
 
     fn into_lock(self, name: &[u8]) -> Lock {
@@ -231,33 +252,33 @@ impl Place {
             (self.storage.clone(), self.key.clone(), self.revision, self.lease);
         let lease = self.guard.lost.clone();
         let task = tokio::spawn(async move {
-            let why = tokio::select! {
-                why = why_lost(lease.clone()) => why,
+            let reason = tokio::select! {
+                reason = wait_for_loss(lease.clone()) => reason,
                 gone = storage.wait_gone(&key, revision) => match gone {
-                    Ok(()) => why_gone(&*storage, &lease, id).await,
-                    // It can't be watched; the lease alone tells then.
+                    Ok(()) => deletion_reason(&*storage, &lease, id).await,
+                    // If the key cannot be watched, only the keep-alive can detect the loss.
                     Err(error) => {
-                        tracing::warn!(lock = shown(&key), %error, "cannot watch a lock's key");
-                        why_lost(lease.clone()).await
+                        tracing::warn!(lock = display_key(&key), %error, "cannot watch a lock's key");
+                        wait_for_loss(lease.clone()).await
                     }
                 },
             };
-            sender.send_replace(Some(why));
+            sender.send_replace(Some(reason));
         });
-        let watching = LeaseGuard::new(lost, task.abort_handle());
-        Lock { name: Bytes::copy_from_slice(name), token, watching, place: self }
+        let loss_monitor = LeaseGuard::new(lost, task.abort_handle());
+        Lock { name: Bytes::copy_from_slice(name), token, loss_monitor, ticket: self }
     }
 }
 
-/// A key goes with its lease or without it.
-async fn why_gone(
+/// Determines whether a lock's key was deleted because its lease ended, or by force.
+async fn deletion_reason(
     storage: &dyn LeaseStorage,
     lease: &watch::Receiver<Option<LockLost>>,
     id: i64,
 ) -> LockLost {
-    let known = *lease.borrow();
-    match known {
-        Some(why) => why,
+    let reported = *lease.borrow();
+    match reported {
+        Some(reason) => reason,
         None => match storage.lease_seconds_left(id).await {
             Ok(Some(_)) => LockLost::Removed,
             Ok(None) | Err(_) => LockLost::LeaseEnded,
@@ -265,46 +286,47 @@ async fn why_gone(
     }
 }
 
-/// Takes the key that `revision` created out of its queue. Answers whether it was still there.
+/// Removes the key that was created at `revision` from its queue. Returns whether it still existed.
 pub(crate) async fn remove(
     storage: &dyn LeaseStorage,
     key: &[u8],
     revision: i64,
 ) -> Result<bool, StorageError> {
     let condition = Condition::new(key, Is::CreateRevision(revision));
-    // A second time it finds nothing to delete.
+    // This is idempotent, because a retry finds nothing to delete.
     let commit = Commit::new(vec![condition], vec![Write::delete(key)]).repeatable();
     Ok(matches!(storage.commit(commit).await?, Committed::Yes { .. }))
 }
 
-impl Drop for Place {
+impl Drop for QueueTicket {
     fn drop(&mut self) {
-        // Without a runtime it frees itself when its lease ends.
-        if self.kept
+        // Without a runtime, the lock is released when its lease expires.
+        if self.revoke_on_drop
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let (storage, key, lease) = (self.storage.clone(), self.key.clone(), self.lease);
             runtime.spawn(async move {
                 if let Err(error) = storage.revoke_lease(lease).await {
-                    tracing::debug!(lock = shown(&key), %error, "a lock frees itself when its lease ends");
+                    tracing::debug!(lock = display_key(&key), %error, "cannot revoke a lock's lease; the lock is released when it expires");
                 }
             });
         }
     }
 }
 
-/// A held lock. Dropped, it is freed in the background.
+/// A held lock. Dropping it releases the lock in the background.
 pub struct Lock {
     name: Bytes,
     token: FencingToken,
-    /// Tells when the lease or the key is gone. It ends before the place is given up.
-    watching: LeaseGuard,
-    place: Place,
+    /// Reports the loss of the lease or the key. It is declared first, so that it is dropped before the queue
+    /// entry.
+    loss_monitor: LeaseGuard,
+    ticket: QueueTicket,
 }
 
 impl fmt::Debug for Lock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lock").field("name", &shown(&self.name)).field("token", &self.token).finish()
+        f.debug_struct("Lock").field("name", &display_key(&self.name)).field("token", &self.token).finish()
     }
 }
 
@@ -314,31 +336,35 @@ impl Lock {
         &self.name
     }
 
-    /// What makes commits fail once the lock is lost.
+    /// Returns the fencing token, which makes commits fail once the lock is lost.
     #[must_use]
     pub fn token(&self) -> &FencingToken {
         &self.token
     }
 
-    /// Why the lock is lost; `None` while it is held, as far as is known here. Only a commit with its token knows for
-    /// certain.
+    /// Returns why the lock was lost, or `None` if no loss has been detected yet. Only a commit fenced by the
+    /// token is certain to notice a loss.
     #[must_use]
     pub fn why_lost(&self) -> Option<LockLost> {
-        *self.watching.lost.borrow()
+        *self.loss_monitor.lost.borrow()
     }
 
-    /// Waits until the lock is lost.
+    /// Waits until the lock is lost, and returns the reason.
     pub async fn lost(&self) -> LockLost {
-        self.watching.lost().await
+        self.loss_monitor.lost().await
     }
 
-    /// Frees the lock. Answers whether it was still held. Where this fails, it frees itself when its lease ends.
+    /// Releases the lock. Returns whether it was still held.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unavailable. No action is needed: the lock is then released when its lease
+    /// ends.
     pub async fn unlock(self) -> Result<bool, StorageError> {
-        self.place.leave().await
+        self.ticket.leave().await
     }
 
-    /// Lets go of the lock without freeing it, as a crash would: it frees itself when its lease ends.
+    /// Stops renewing the lock without releasing it, as a crash would. It is released when its lease expires.
     pub fn abandon(mut self) {
-        self.place.kept = false;
+        self.ticket.revoke_on_drop = false;
     }
 }

@@ -1,4 +1,4 @@
-//! Looking at locks, and taking them away by force.
+//! Inspecting locks and releasing them by force.
 
 use bytes::Bytes;
 
@@ -6,18 +6,25 @@ use crate::atomic::{Entry, LeaseStorage};
 use crate::error::StorageError;
 use crate::lock::{FencingToken, Holder, holder, lock_name, queue, remove};
 
-/// A lock that is held.
+/// The state of a held lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockState {
+    /// The name of the lock.
     pub name: Bytes,
+    /// The current holder.
     pub holder: Holder,
-    /// Seconds until the lock frees itself, unless its holder renews it; `None` where it has just ended.
+    /// The seconds until the lock is released unless its holder renews it, or `None` if the lease has just
+    /// ended.
     pub seconds_left: Option<i64>,
-    /// How many wait for it.
+    /// The number of waiters.
     pub waiting: usize,
 }
 
-/// The locks whose names begin with `prefix`, by name. It also finds locks that etcd's own clients took.
+/// Lists the held locks whose names start with `prefix`, sorted by name. This includes locks acquired by
+/// etcd's own clients.
+///
+/// # Errors
+/// - `Unavailable`: the cluster did not serve the request; it is safe to retry.
 pub async fn list_locks(storage: &dyn LeaseStorage, prefix: &[u8]) -> Result<Vec<LockState>, StorageError> {
     let entries = storage.get_prefix(prefix).await?;
     let mut queues: std::collections::BTreeMap<Bytes, Vec<Entry>> = std::collections::BTreeMap::new();
@@ -34,7 +41,10 @@ pub async fn list_locks(storage: &dyn LeaseStorage, prefix: &[u8]) -> Result<Vec
     Ok(states)
 }
 
-/// Who holds a lock; `None` where nobody does.
+/// Returns the state of a lock, or `None` if it is not held.
+///
+/// # Errors
+/// - `Unavailable`: the cluster did not serve the request; it is safe to retry.
 pub async fn inspect_lock(
     storage: &dyn LeaseStorage,
     name: &[u8],
@@ -48,25 +58,31 @@ async fn state(
     name: Bytes,
     queue: &[Entry],
 ) -> Result<Option<LockState>, StorageError> {
-    let Some(front) = queue.first() else { return Ok(None) };
-    let seconds_left = storage.lease_seconds_left(front.lease).await?;
-    Ok(Some(LockState { name, holder: holder(storage, front), seconds_left, waiting: queue.len() - 1 }))
+    let Some(first) = queue.first() else { return Ok(None) };
+    let seconds_left = storage.lease_seconds_left(first.lease).await?;
+    Ok(Some(LockState { name, holder: holder(storage, first), seconds_left, waiting: queue.len() - 1 }))
 }
 
-/// Takes a lock away from its holder, and answers who that was; `None` where nobody held it. With `only`, it is taken
-/// from that holder alone: give the token that an inspection showed, so that nobody else loses it. The holder is told,
-/// and its commits fail.
+/// Forcibly releases a lock. Returns its former holder, or `None` if nothing was released. The holder is
+/// notified, and its fenced commits fail.
+///
+/// If `only` is set, the lock is released only if that token holds it. Pass the token from an inspection, so
+/// that a newer holder does not lose the lock.
+///
+/// # Errors
+/// - `Unavailable`: the lock may or may not have been released. It is safe to retry with `only`.
 pub async fn force_unlock(
     storage: &dyn LeaseStorage,
     name: &[u8],
     only: Option<&FencingToken>,
 ) -> Result<Option<Holder>, StorageError> {
-    let Some(front) = queue(storage, name).await?.into_iter().next() else { return Ok(None) };
-    let found = holder(storage, &front);
-    if only.is_some_and(|only| *only != found.token) {
+    let Some(first) = queue(storage, name).await?.into_iter().next() else { return Ok(None) };
+    let current = holder(storage, &first);
+    if only.is_some_and(|only| *only != current.token) {
         return Ok(None);
     }
-    // Where it is not there any more it was freed in this moment, or deleted by the first of two sendings.
-    remove(storage, &front.key, front.create_revision).await?;
-    Ok(Some(found))
+    // If the key is already gone, it was released concurrently or deleted by an earlier attempt of this
+    // request.
+    remove(storage, &first.key, first.create_revision).await?;
+    Ok(Some(current))
 }

@@ -1,7 +1,9 @@
-//! Storage in this process's memory: for one replica, and for tests. It is gone with the process.
+//! In-memory storage, for a single replica and for tests. Its data is lost when the process exits.
 //!
-//! Invariants: every operation holds the one lock from its first look to its last change, so each is atomic; a lease
-//! whose time is over has taken its keys with it before anything is looked at.
+//! Invariants:
+//!
+//! - Every operation holds the single mutex from its first read to its last write, so it is atomic.
+//! - Expired leases and their keys are removed before anything is read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,39 +16,39 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::atomic::{
-    Answer, AtomicStorage, Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Page, Reading,
+    StorageFuture, AtomicStorage, Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Page, Reading,
     Write,
 };
 use crate::error::StorageError;
 use crate::limits::Limits;
 use crate::lock::LockLost;
 
-/// Renewals in a lease's time to live.
+/// The number of renewals per TTL.
 const RENEWALS_PER_TTL: u32 = 3;
 
-/// Storage in memory. Clones share what is stored.
+/// The in-memory back end. Clones share the same data.
 #[derive(Clone)]
 pub struct Memory {
-    shared: Arc<Shared>,
+    inner: Arc<MemoryInner>,
 }
 
-struct Shared {
+struct MemoryInner {
     limits: Limits,
-    state: Mutex<State>,
-    /// Told after each change.
+    state: Mutex<MemoryState>,
+    /// Notified after each change.
     changed: watch::Sender<()>,
 }
 
-struct State {
+struct MemoryState {
     revision: i64,
     keys: BTreeMap<Bytes, Entry>,
-    leases: BTreeMap<i64, Lease>,
+    leases: BTreeMap<i64, MemoryLease>,
     last_lease: i64,
 }
 
-struct Lease {
+struct MemoryLease {
     ttl: Duration,
-    ends: Instant,
+    expires_at: Instant,
     keys: BTreeSet<Bytes>,
 }
 
@@ -64,36 +66,36 @@ impl Default for Memory {
 }
 
 impl Memory {
-    /// An empty storage.
+    /// Creates an empty storage with the default limits.
     #[must_use]
     pub fn new() -> Self {
         Self::with_limits(Limits::default())
     }
 
-    /// An empty storage with limits of one's own.
+    /// Creates an empty storage with the given limits.
     #[must_use]
     pub fn with_limits(limits: Limits) -> Self {
-        let state = State { revision: 1, keys: BTreeMap::new(), leases: BTreeMap::new(), last_lease: 0 };
+        let state = MemoryState { revision: 1, keys: BTreeMap::new(), leases: BTreeMap::new(), last_lease: 0 };
         let changed = watch::Sender::new(());
-        Self { shared: Arc::new(Shared { limits, state: Mutex::new(state), changed }) }
+        Self { inner: Arc::new(MemoryInner { limits, state: Mutex::new(state), changed }) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        let mut state = self.shared.state.lock().unwrap_or_else(PoisonError::into_inner);
+    fn state(&self) -> MutexGuard<'_, MemoryState> {
+        let mut state = self.inner.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.expire(Instant::now());
         state
     }
 
-    /// Renews a lease; whether it still exists.
+    /// Renews a lease. Returns whether it still exists.
     fn renew(&self, id: i64) -> bool {
         let mut state = self.state();
         let Some(lease) = state.leases.get_mut(&id) else { return false };
-        lease.ends = Instant::now() + lease.ttl;
+        lease.expires_at = Instant::now() + lease.ttl;
         true
     }
 }
 
-impl State {
+impl MemoryState {
     fn read<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Reading {
         let entries = keys.map(|key| self.keys.get(key).cloned()).collect();
         Reading { revision: self.revision, entries, source: 0 }
@@ -157,7 +159,7 @@ impl State {
         self.keys.remove(key).is_some()
     }
 
-    /// Takes the key away from its lease, if it has one.
+    /// Detaches `key` from its lease, if it has one.
     fn detach(&mut self, key: &Bytes) {
         let lease = self.keys.get(key).map_or(0, |row| row.lease);
         if let Some(lease) = self.leases.get_mut(&lease) {
@@ -176,9 +178,9 @@ impl State {
     }
 
     fn expire(&mut self, now: Instant) {
-        let over: Vec<i64> =
-            self.leases.iter().filter(|(_, lease)| lease.ends <= now).map(|(id, _)| *id).collect();
-        for id in over {
+        let expired: Vec<i64> =
+            self.leases.iter().filter(|(_, lease)| lease.expires_at <= now).map(|(id, _)| *id).collect();
+        for id in expired {
             self.end_lease(id);
         }
     }
@@ -188,56 +190,56 @@ impl State {
             Some(after) => Bound::Excluded(after),
             None => Bound::Included(prefix),
         };
-        let mut found = self
+        let mut matching = self
             .keys
             .range::<[u8], _>((from, Bound::Unbounded))
             .take_while(|(key, _)| key.starts_with(prefix));
         let limit = if limit == 0 { usize::MAX } else { limit };
-        let entries = found.by_ref().take(limit).map(|(_, row)| row.clone()).collect();
-        Page { revision: self.revision, entries, more: found.next().is_some() }
+        let entries = matching.by_ref().take(limit).map(|(_, row)| row.clone()).collect();
+        Page { revision: self.revision, entries, more: matching.next().is_some() }
     }
 }
 
 impl AtomicStorage for Memory {
-    fn read<'a>(&'a self, keys: &'a [Bytes]) -> Answer<'a, Reading> {
+    fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, Reading> {
         Box::pin(async move {
-            self.shared.limits.check_keys(keys.iter().map(|key| &key[..]))?;
+            self.inner.limits.check_keys(keys.iter().map(|key| &key[..]))?;
             Ok(self.state().read(keys.iter()))
         })
     }
 
-    fn page<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, limit: usize) -> Answer<'a, Page> {
+    fn page<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, limit: usize) -> StorageFuture<'a, Page> {
         Box::pin(async move { Ok(self.state().page(prefix, after, limit)) })
     }
 
-    fn get_prefix<'a>(&'a self, prefix: &'a [u8]) -> Answer<'a, Vec<Entry>> {
+    fn get_prefix<'a>(&'a self, prefix: &'a [u8]) -> StorageFuture<'a, Vec<Entry>> {
         Box::pin(async move { Ok(self.state().page(prefix, None, 0).entries) })
     }
 
-    fn commit(&self, commit: Commit) -> Answer<'_, Committed> {
+    fn commit(&self, commit: Commit) -> StorageFuture<'_, Committed> {
         Box::pin(async move {
-            self.shared.limits.check(&commit)?;
-            let done = self.state().commit(commit)?;
-            if matches!(done, Committed::Yes { .. }) {
-                self.shared.changed.send_replace(());
+            self.inner.limits.check(&commit)?;
+            let result = self.state().commit(commit)?;
+            if matches!(result, Committed::Yes { .. }) {
+                self.inner.changed.send_replace(());
             }
-            Ok(done)
+            Ok(result)
         })
     }
 }
 
 impl LeaseStorage for Memory {
-    fn grant_lease(&self, ttl_seconds: u32) -> Answer<'_, i64> {
+    fn grant_lease(&self, ttl_seconds: u32) -> StorageFuture<'_, i64> {
         Box::pin(async move {
             let mut state = self.state();
             state.last_lease += 1;
             let (id, ttl) = (state.last_lease, Duration::from_secs(u64::from(ttl_seconds.max(1))));
-            state.leases.insert(id, Lease { ttl, ends: Instant::now() + ttl, keys: BTreeSet::new() });
+            state.leases.insert(id, MemoryLease { ttl, expires_at: Instant::now() + ttl, keys: BTreeSet::new() });
             Ok(id)
         })
     }
 
-    fn keep_lease_alive(&self, lease: i64) -> Answer<'_, LeaseGuard> {
+    fn keep_lease_alive(&self, lease: i64) -> StorageFuture<'_, LeaseGuard> {
         Box::pin(async move {
             let pause = match self.state().leases.get(&lease) {
                 Some(lease) => lease.ttl / RENEWALS_PER_TTL,
@@ -255,41 +257,41 @@ impl LeaseStorage for Memory {
         })
     }
 
-    fn revoke_lease(&self, lease: i64) -> Answer<'_, ()> {
+    fn revoke_lease(&self, lease: i64) -> StorageFuture<'_, ()> {
         Box::pin(async move {
             self.state().end_lease(lease);
-            self.shared.changed.send_replace(());
+            self.inner.changed.send_replace(());
             Ok(())
         })
     }
 
-    fn lease_seconds_left(&self, lease: i64) -> Answer<'_, Option<i64>> {
+    fn lease_seconds_left(&self, lease: i64) -> StorageFuture<'_, Option<i64>> {
         Box::pin(async move {
             let state = self.state();
-            let left = state.leases.get(&lease).map(|lease| lease.ends - Instant::now());
-            Ok(left.map(|left| i64::try_from(left.as_secs()).unwrap_or(i64::MAX)))
+            let remaining = state.leases.get(&lease).map(|lease| lease.expires_at - Instant::now());
+            Ok(remaining.map(|remaining| i64::try_from(remaining.as_secs()).unwrap_or(i64::MAX)))
         })
     }
 
-    fn wait_gone<'a>(&'a self, key: &'a [u8], create_revision: i64) -> Answer<'a, ()> {
+    fn wait_gone<'a>(&'a self, key: &'a [u8], create_revision: i64) -> StorageFuture<'a, ()> {
         Box::pin(async move {
-            let mut changed = self.shared.changed.subscribe();
+            let mut changed = self.inner.changed.subscribe();
             loop {
-                let ends = {
+                let expires_at = {
                     let state = self.state();
                     let row = state.keys.get(key).filter(|row| row.create_revision == create_revision);
                     let Some(row) = row else { return Ok(()) };
-                    state.leases.get(&row.lease).map(|lease| lease.ends)
+                    state.leases.get(&row.lease).map(|lease| lease.expires_at)
                 };
-                let over = async {
-                    match ends {
-                        Some(ends) => sleep_until(ends).await,
+                let expired = async {
+                    match expires_at {
+                        Some(expires_at) => sleep_until(expires_at).await,
                         None => std::future::pending().await,
                     }
                 };
                 tokio::select! {
                     _ = changed.changed() => {}
-                    () = over => {}
+                    () = expired => {}
                 }
             }
         })

@@ -1,44 +1,44 @@
-//! A part of a storage: the keys under a prefix and a slash.
+//! A view of the keys of a storage that start with a prefix and a slash.
 //!
-//! The rule: the key `k` under the prefix `p` is `p/k`, byte for byte. One slash is put in between, always, and nothing is
-//! cleaned: `p` may end with a slash and `k` may begin with one, and `//` in the middle is kept. Where keys are read
-//! back, exactly `p/` is taken off again.
+//! The key `k` under the prefix `p` is stored as `p/k`, byte for byte. Exactly one slash is always inserted,
+//! and nothing is normalized: `p` may end with a slash, `k` may start with one, and `//` is preserved.
+//! Exactly `p/` is removed from keys that are read back.
 
 use bytes::Bytes;
 
 use crate::atomic::{
-    Answer, AtomicStorage, Commit, Committed, Entry, LeaseGuard, LeaseStorage, Page, Reading, Write,
+    StorageFuture, AtomicStorage, Commit, Committed, Entry, LeaseGuard, LeaseStorage, Page, Reading, Write,
 };
 use crate::error::StorageError;
 
-/// The part of a storage below one prefix.
+/// A view of a storage that is restricted to one key prefix.
 #[derive(Clone, Debug)]
 pub struct Prefixed<S> {
     storage: S,
-    /// With the slash.
+    /// The prefix, including the trailing slash.
     prefix: Bytes,
 }
 
 impl<S> Prefixed<S> {
-    /// The keys of `storage` that begin with `prefix` and a slash.
+    /// Returns a view of the keys in `storage` that start with `prefix` followed by a slash.
     #[must_use]
     pub fn new(storage: S, prefix: impl AsRef<[u8]>) -> Self {
         Self { storage, prefix: [prefix.as_ref(), b"/"].concat().into() }
     }
 
-    /// The storage that this is a part of.
+    /// Returns the underlying storage.
     #[must_use]
     pub fn storage(&self) -> &S {
         &self.storage
     }
 
-    fn full(&self, key: &[u8]) -> Bytes {
+    fn with_prefix(&self, key: &[u8]) -> Bytes {
         [&self.prefix, key].concat().into()
     }
 
-    /// A key of a user, who may not leave it empty here either.
+    /// Adds the prefix to a caller's key, which must not be empty even though the result would not be.
     fn full_key(&self, key: &[u8]) -> Result<Bytes, StorageError> {
-        if key.is_empty() { Err(StorageError::EmptyKey) } else { Ok(self.full(key)) }
+        if key.is_empty() { Err(StorageError::EmptyKey) } else { Ok(self.with_prefix(key)) }
     }
 
     fn stripped(&self, mut entry: Entry) -> Entry {
@@ -53,32 +53,32 @@ impl<S> Prefixed<S> {
 }
 
 impl<S: AtomicStorage> AtomicStorage for Prefixed<S> {
-    fn read<'a>(&'a self, keys: &'a [Bytes]) -> Answer<'a, Reading> {
+    fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, Reading> {
         Box::pin(async move {
             let keys: Vec<Bytes> = keys.iter().map(|key| self.full_key(key)).collect::<Result<_, _>>()?;
             Ok(self.stripped_reading(self.storage.read(&keys).await?))
         })
     }
 
-    fn page<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, limit: usize) -> Answer<'a, Page> {
+    fn page<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, limit: usize) -> StorageFuture<'a, Page> {
         Box::pin(async move {
-            let (prefix, after) = (self.full(prefix), after.map(|after| self.full(after)));
+            let (prefix, after) = (self.with_prefix(prefix), after.map(|after| self.with_prefix(after)));
             let page = self.storage.page(&prefix, after.as_deref(), limit).await?;
             let entries = page.entries.into_iter().map(|entry| self.stripped(entry)).collect();
             Ok(Page { entries, ..page })
         })
     }
 
-    fn get_prefix<'a>(&'a self, prefix: &'a [u8]) -> Answer<'a, Vec<Entry>> {
+    fn get_prefix<'a>(&'a self, prefix: &'a [u8]) -> StorageFuture<'a, Vec<Entry>> {
         Box::pin(async move {
-            let entries = self.storage.get_prefix(&self.full(prefix)).await?;
+            let entries = self.storage.get_prefix(&self.with_prefix(prefix)).await?;
             Ok(entries.into_iter().map(|entry| self.stripped(entry)).collect())
         })
     }
 
-    fn commit(&self, mut commit: Commit) -> Answer<'_, Committed> {
+    fn commit(&self, mut commit: Commit) -> StorageFuture<'_, Committed> {
         Box::pin(async move {
-            // Tokens name their keys as the undermost storage has them, so that they hold across prefixes.
+            // Tokens are not prefixed: they hold absolute keys, so that they are valid across prefixes.
             let compared = commit.conditions.iter_mut().map(|condition| &mut condition.key);
             for key in compared.chain(commit.writes.iter_mut().map(Write::key_mut)) {
                 *key = self.full_key(key)?;
@@ -87,34 +87,34 @@ impl<S: AtomicStorage> AtomicStorage for Prefixed<S> {
                 Committed::No { reading, tokens_hold } => {
                     Committed::No { reading: self.stripped_reading(reading), tokens_hold }
                 }
-                done => done,
+                result => result,
             })
         })
     }
 
     fn absolute_key(&self, key: &[u8]) -> Bytes {
-        self.storage.absolute_key(&self.full(key))
+        self.storage.absolute_key(&self.with_prefix(key))
     }
 }
 
 impl<S: LeaseStorage> LeaseStorage for Prefixed<S> {
-    fn grant_lease(&self, ttl_seconds: u32) -> Answer<'_, i64> {
+    fn grant_lease(&self, ttl_seconds: u32) -> StorageFuture<'_, i64> {
         self.storage.grant_lease(ttl_seconds)
     }
 
-    fn keep_lease_alive(&self, lease: i64) -> Answer<'_, LeaseGuard> {
+    fn keep_lease_alive(&self, lease: i64) -> StorageFuture<'_, LeaseGuard> {
         self.storage.keep_lease_alive(lease)
     }
 
-    fn revoke_lease(&self, lease: i64) -> Answer<'_, ()> {
+    fn revoke_lease(&self, lease: i64) -> StorageFuture<'_, ()> {
         self.storage.revoke_lease(lease)
     }
 
-    fn lease_seconds_left(&self, lease: i64) -> Answer<'_, Option<i64>> {
+    fn lease_seconds_left(&self, lease: i64) -> StorageFuture<'_, Option<i64>> {
         self.storage.lease_seconds_left(lease)
     }
 
-    fn wait_gone<'a>(&'a self, key: &'a [u8], create_revision: i64) -> Answer<'a, ()> {
-        Box::pin(async move { self.storage.wait_gone(&self.full(key), create_revision).await })
+    fn wait_gone<'a>(&'a self, key: &'a [u8], create_revision: i64) -> StorageFuture<'a, ()> {
+        Box::pin(async move { self.storage.wait_gone(&self.with_prefix(key), create_revision).await })
     }
 }

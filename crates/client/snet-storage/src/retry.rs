@@ -1,24 +1,25 @@
-//! How often a transaction is tried, and how long it waits in between.
+//! The number of attempts of a transaction, and the backoff between them.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::time::Duration;
 
-/// When a transaction whose keys were changed by others is given up.
+/// Limits on retrying a transaction whose keys were changed concurrently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct RetryPolicy {
-    /// Attempts in all; at least one is made.
+    /// The maximum number of attempts. At least one is always made.
     pub attempts_max: u32,
-    /// After this time no attempt begins any more. One that runs is not cut off: its outcome would be unknown.
+    /// The time after which no new attempt starts. A running attempt is not cancelled, because its outcome
+    /// would be unknown.
     pub deadline: Duration,
-    /// The longest wait before the second attempt; it doubles from attempt to attempt.
+    /// The maximum wait before the second attempt. It doubles with each further attempt.
     pub backoff_min: Duration,
-    /// The longest wait before any attempt.
+    /// The maximum wait before any attempt.
     pub backoff_max: Duration,
 }
 
 impl Default for RetryPolicy {
-    /// 100 attempts within 10 s, waits from 5 to 500 ms.
+    /// Allows 100 attempts within 10 s, with a backoff from 5 ms to 500 ms.
     fn default() -> Self {
         Self {
             attempts_max: 100,
@@ -30,32 +31,34 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// One attempt: a transaction whose keys were changed by others fails at once.
+    /// Returns a policy without retries: a transaction fails on the first conflict.
     pub fn once() -> Self {
         Self { attempts_max: 1, ..Self::default() }
     }
 
-    /// So many attempts.
+    /// Sets the maximum number of attempts.
     pub fn attempts(self, max: u32) -> Self {
         Self { attempts_max: max, ..self }
     }
 
-    /// No new attempt after this time.
+    /// Sets the time after which no new attempt starts.
     pub fn deadline(self, after: Duration) -> Self {
         Self { deadline: after, ..self }
     }
 
-    /// Waits up to `min` before the second attempt, twice as long before each further one, and never longer than `max`.
+    /// Sets the backoff: up to `min` before the second attempt, doubling with each further attempt, and never
+    /// more than `max`.
     pub fn backoff(mut self, min: Duration, max: Duration) -> Self {
         (self.backoff_min, self.backoff_max) = (min, max.max(min));
         self
     }
 
-    /// The wait after so many attempts: a random part of the longest one, so that those who collided part.
+    /// Returns the wait after `attempts` attempts. It is a random 50 to 100 percent of the maximum, so that
+    /// conflicting transactions do not collide again.
     pub(crate) fn pause(&self, attempts: u32) -> Duration {
         let doubled = self.backoff_min.saturating_mul(1_u32.checked_shl(attempts - 1).unwrap_or(u32::MAX));
         let longest = doubled.min(self.backoff_max);
-        // The standard library's hasher keys come from the operating system's generator.
+        // The standard library seeds its hasher keys from the operating system's random number generator.
         let random = RandomState::new().build_hasher().finish();
         longest.mul_f64(0.5 + (random >> 11) as f64 / (1_u64 << 54) as f64)
     }
@@ -68,10 +71,10 @@ mod tests {
     #[test]
     fn pauses_grow_to_their_limit_and_differ() {
         let policy = RetryPolicy::default().backoff(Duration::from_millis(4), Duration::from_millis(100));
-        let seen: Vec<Duration> = (1..40).map(|attempts| policy.pause(attempts)).collect();
-        assert!(seen[0] >= Duration::from_millis(2) && seen[0] <= Duration::from_millis(4), "{seen:?}");
-        assert!(seen[20..].iter().all(|pause| *pause >= Duration::from_millis(50)), "{seen:?}");
-        assert!(seen.iter().all(|pause| *pause <= Duration::from_millis(100)), "{seen:?}");
-        assert!(seen[20..].iter().any(|pause| *pause != seen[20]), "{seen:?}");
+        let pauses: Vec<Duration> = (1..40).map(|attempts| policy.pause(attempts)).collect();
+        assert!(pauses[0] >= Duration::from_millis(2) && pauses[0] <= Duration::from_millis(4), "{pauses:?}");
+        assert!(pauses[20..].iter().all(|pause| *pause >= Duration::from_millis(50)), "{pauses:?}");
+        assert!(pauses.iter().all(|pause| *pause <= Duration::from_millis(100)), "{pauses:?}");
+        assert!(pauses[20..].iter().any(|pause| *pause != pauses[20]), "{pauses:?}");
     }
 }

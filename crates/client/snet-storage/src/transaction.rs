@@ -1,4 +1,5 @@
-//! Transactions: keys are read, a function decides, and its changes are committed only if none of the keys changed.
+//! Optimistic transactions: keys are read, a function decides on the writes, and those are committed only if
+//! none of the keys has changed.
 
 use std::time::Instant;
 
@@ -9,7 +10,7 @@ use crate::error::StorageError;
 use crate::lock::FencingToken;
 use crate::retry::RetryPolicy;
 
-/// The keys of a transaction as of one revision, in the order in which they were named.
+/// The keys of a transaction at one revision, in the order in which they were specified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
     revision: i64,
@@ -18,21 +19,24 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The key, or `None` where it does not exist. A key that the transaction did not read is an error: it could change
-    /// unnoticed.
+    /// Returns the entry of `key`, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// - `NotInSnapshot`: the transaction did not read this key, so a change to it would go unnoticed; add it
+    ///   to the plan.
     pub fn get(&self, key: &[u8]) -> Result<Option<&Entry>, StorageError> {
-        match self.keys.iter().find(|(known, _)| known == key) {
+        match self.keys.iter().find(|(existing, _)| existing == key) {
             Some((_, entry)) => Ok(entry.as_ref()),
             None => Err(StorageError::NotInSnapshot { key: Bytes::copy_from_slice(key) }),
         }
     }
 
-    /// All keys, those that do not exist too.
+    /// Iterates over all keys of the transaction, including those that do not exist.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&Bytes, Option<&Entry>)> {
         self.keys.iter().map(|(key, entry)| (key, entry.as_ref()))
     }
 
-    /// The revision as of which the keys were read.
+    /// Returns the revision at which the keys were read.
     #[must_use]
     pub fn revision(&self) -> i64 {
         self.revision
@@ -49,19 +53,19 @@ pub struct Transaction {
 impl Transaction {
     pub(crate) fn new(keys: &[Bytes], reading: Reading) -> Result<Self, StorageError> {
         let keys = keys.iter().map(|key| (key.clone(), None)).collect();
-        let mut made = Self { snapshot: Snapshot { revision: 0, source: 0, keys }, tokens: Vec::new() };
-        made.refresh(reading)?;
-        Ok(made)
+        let mut transaction = Self { snapshot: Snapshot { revision: 0, source: 0, keys }, tokens: Vec::new() };
+        transaction.refresh(reading)?;
+        Ok(transaction)
     }
 
-    /// Lets it commit only while the lock is held that the token is of.
+    /// Makes the transaction commit only while the lock of `token` is held.
     #[must_use]
     pub fn fenced_by(mut self, token: &FencingToken) -> Self {
         self.tokens.push(token.clone());
         self
     }
 
-    /// The keys as they were read last.
+    /// Returns the keys as they were last read.
     #[must_use]
     pub fn snapshot(&self) -> &Snapshot {
         &self.snapshot
@@ -69,11 +73,11 @@ impl Transaction {
 
     pub(crate) fn refresh(&mut self, reading: Reading) -> Result<(), StorageError> {
         if reading.entries.len() != self.snapshot.keys.len() {
-            return Err(StorageError::BadAnswer("not every key of the transaction was answered"));
+            return Err(StorageError::InvalidResponse("the response does not cover every key of the transaction"));
         }
         (self.snapshot.revision, self.snapshot.source) = (reading.revision, reading.source);
-        for ((_, known), entry) in self.snapshot.keys.iter_mut().zip(reading.entries) {
-            *known = entry;
+        for ((_, existing), entry) in self.snapshot.keys.iter_mut().zip(reading.entries) {
+            *existing = entry;
         }
         Ok(())
     }
@@ -93,54 +97,58 @@ impl Transaction {
     }
 }
 
-/// What [`AtomicStorage::complete_transaction`] came to.
+/// The result of [`AtomicStorage::complete_transaction`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completed {
+    /// The writes were applied at `revision`.
     Committed {
         revision: i64,
     },
+    /// A key has changed or a lock was lost, and nothing was written.
     ConditionFailed {
-        /// A lock is lost, so it would fail again.
+        /// Whether a lock was lost, in which case a retry would fail too.
         stale_token: bool,
     },
 }
 
-/// What a transaction does with what it has read.
+/// The decision of a transaction function.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision<E> {
-    /// Make these changes; they may be of other keys too. Without any, it only makes sure that nothing has changed.
+    /// Apply these writes, which may affect any keys. An empty list only verifies that nothing has changed.
     Commit(Vec<Write>),
-    /// Change nothing.
+    /// Write nothing, and return this value.
     Abort(E),
 }
 
-/// What a transaction came to.
+/// The final result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<E> {
+    /// The writes were applied at `revision`.
     Committed {
         revision: i64,
     },
-    /// A condition does not hold and trying again was not allowed, or makes no sense: nothing was changed.
+    /// A condition failed, and a retry was either not allowed or could not succeed. Nothing was changed.
     ConditionFailed {
-        /// A lock that the plan names is lost.
+        /// Whether a lock that fences the plan was lost.
         stale_token: bool,
     },
-    /// Others changed the keys each time: nothing was changed.
+    /// The keys were changed concurrently in each of the `attempts` attempts. Nothing was changed.
     RetriesExhausted {
         attempts: u32,
     },
-    /// The function decided so: nothing was changed.
+    /// The transaction function aborted. Nothing was changed.
     Aborted(E),
 }
 
 impl<E> Outcome<E> {
+    /// Returns whether the writes were applied.
     #[must_use]
     pub fn is_committed(&self) -> bool {
         matches!(self, Self::Committed { .. })
     }
 }
 
-/// What a transaction is about, and how often it is tried.
+/// The keys, fencing tokens and retry policy of a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub struct Plan {
@@ -150,19 +158,18 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The keys that the transaction reads, and that must not change until it commits. One that is named twice counts
-    /// once.
+    /// Returns a plan that reads `keys`, which must not change before the commit. Duplicates are ignored.
     pub fn on(keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
         let mut plan = Self::default();
         for key in keys {
-            if !plan.keys.iter().any(|known| known == key.as_ref()) {
+            if !plan.keys.iter().any(|existing| existing == key.as_ref()) {
                 plan.keys.push(Bytes::copy_from_slice(key.as_ref()));
             }
         }
         plan
     }
 
-    /// Commits only while the lock is held that the token is of.
+    /// Makes the transaction commit only while the lock of `token` is held.
     pub fn fenced_by(mut self, token: &FencingToken) -> Self {
         self.tokens.push(token.clone());
         self
@@ -173,10 +180,19 @@ impl Plan {
     }
 }
 
-/// Transactions with retries, on any storage.
+/// Transactions with retries, available on every storage.
 pub trait StorageExt: AtomicStorage {
-    /// Reads the plan's keys, asks `decide`, and commits its changes only if none of the keys has changed meanwhile; if
-    /// one has, it reads them anew and asks again, as often as the plan allows. An error of `decide` ends it.
+    /// Runs a transaction: reads the plan's keys, calls `decide`, and commits its writes only if none of the
+    /// keys has changed. On a conflict, it reads the keys and calls `decide` again, as often as the plan's
+    /// retry policy allows.
+    ///
+    /// Conflicts and aborts are reported in the [`Outcome`], not as errors.
+    ///
+    /// # Errors
+    /// - An error returned by `decide` ends the transaction without writing anything.
+    /// - `Unavailable`: nothing was changed; it is safe to retry.
+    /// - `OutcomeUnknown`: the write may or may not have been applied; read the key before retrying.
+    /// - Other variants of [`StorageError`] say what to change.
     fn execute<E, F>(
         &self,
         plan: &Plan,
@@ -187,7 +203,7 @@ pub trait StorageExt: AtomicStorage {
         F: FnMut(&Snapshot) -> Result<Decision<E>, StorageError> + Send,
     {
         async move {
-            let began = Instant::now();
+            let started = Instant::now();
             let mut attempts = 0;
             loop {
                 attempts += 1;
@@ -195,7 +211,7 @@ pub trait StorageExt: AtomicStorage {
                 transaction.tokens.clone_from(&plan.tokens);
                 let writes = match decide(transaction.snapshot())? {
                     Decision::Commit(writes) => writes,
-                    Decision::Abort(why) => return Ok(Outcome::Aborted(why)),
+                    Decision::Abort(reason) => return Ok(Outcome::Aborted(reason)),
                 };
                 match self.complete_transaction(&mut transaction, writes).await? {
                     Completed::Committed { revision } => return Ok(Outcome::Committed { revision }),
@@ -208,7 +224,7 @@ pub trait StorageExt: AtomicStorage {
                     return Ok(Outcome::ConditionFailed { stale_token: false });
                 }
                 let pause = plan.retry.pause(attempts);
-                if attempts >= plan.retry.attempts_max || began.elapsed() + pause >= plan.retry.deadline {
+                if attempts >= plan.retry.attempts_max || started.elapsed() + pause >= plan.retry.deadline {
                     return Ok(Outcome::RetriesExhausted { attempts });
                 }
                 tokio::time::sleep(pause).await;

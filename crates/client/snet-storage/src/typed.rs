@@ -1,4 +1,4 @@
-//! Storage of one type of keys and one type of values.
+//! Storage with typed keys and values.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -13,7 +13,7 @@ use crate::lock::FencingToken;
 use crate::retry::RetryPolicy;
 use crate::transaction::{Decision, Outcome, Plan, Snapshot, StorageExt as _};
 
-/// Typed keys and values over any storage. By default keys are text and values are JSON.
+/// A view of any storage with typed keys and values. By default, keys are encoded as text and values as JSON.
 pub struct Typed<K, V, KC = Text, VC = Json> {
     storage: Arc<dyn AtomicStorage>,
     key_codec: KC,
@@ -38,21 +38,25 @@ impl<K, V, KC: Clone, VC: Clone> Clone for Typed<K, V, KC, VC> {
     }
 }
 
-/// One change of a typed transaction.
+/// A change to one key in a typed transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TypedWrite<K, V> {
+    /// Sets the key to the value.
     Put(K, V),
+    /// Deletes the key if it exists.
     Delete(K),
 }
 
-/// What a typed transaction does with what it has read.
+/// The decision of a typed transaction function.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TypedDecision<K, V, E> {
+    /// Apply these writes, which may affect any keys.
     Commit(Vec<TypedWrite<K, V>>),
+    /// Write nothing, and return this value.
     Abort(E),
 }
 
-/// What a typed transaction is about; see [`Plan`].
+/// The keys, fencing tokens and retry policy of a typed transaction; see [`Plan`].
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct TypedPlan<K> {
@@ -62,11 +66,12 @@ pub struct TypedPlan<K> {
 }
 
 impl<K> TypedPlan<K> {
+    /// Returns a plan that reads `keys`, which must not change before the commit.
     pub fn on(keys: impl IntoIterator<Item = K>) -> Self {
         Self { keys: keys.into_iter().collect(), tokens: Vec::new(), retry: RetryPolicy::default() }
     }
 
-    /// Commits only while the lock is held that the token is of.
+    /// Makes the transaction commit only while the lock of `token` is held.
     pub fn fenced_by(mut self, token: &FencingToken) -> Self {
         self.tokens.push(token.clone());
         self
@@ -77,14 +82,18 @@ impl<K> TypedPlan<K> {
     }
 }
 
-/// The keys of a typed transaction as of one revision.
+/// The keys of a typed transaction at one revision.
 pub struct TypedSnapshot<'a, K, V, KC, VC> {
     snapshot: &'a Snapshot,
     typed: &'a Typed<K, V, KC, VC>,
 }
 
 impl<K, V, KC: Codec<K>, VC: Codec<V>> TypedSnapshot<'_, K, V, KC, VC> {
-    /// The value of a key; `None` where there is none. A key that the plan does not name is an error.
+    /// Returns the value of `key`, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// - `NotInSnapshot`: the plan does not include this key; add it.
+    /// - `Codec`: the key cannot be encoded, or the stored value cannot be decoded.
     pub fn get(&self, key: &K) -> Result<Option<V>, StorageError> {
         let key = self.typed.key(key)?;
         let entry = self.snapshot.get(&key)?;
@@ -92,12 +101,12 @@ impl<K, V, KC: Codec<K>, VC: Codec<V>> TypedSnapshot<'_, K, V, KC, VC> {
     }
 }
 
-fn failed(key: &[u8]) -> impl FnOnce(CodecError) -> StorageError + '_ {
+fn codec_error(key: &[u8]) -> impl FnOnce(CodecError) -> StorageError + '_ {
     |source| StorageError::Codec { key: Bytes::copy_from_slice(key), source }
 }
 
 impl<K, V> Typed<K, V> {
-    /// Keys as text, values as JSON.
+    /// Creates a view that encodes keys as text and values as JSON.
     #[must_use]
     pub fn new(storage: Arc<dyn AtomicStorage>) -> Self {
         Self::with_codecs(storage, Text, Json)
@@ -105,12 +114,13 @@ impl<K, V> Typed<K, V> {
 }
 
 impl<K, V, KC, VC> Typed<K, V, KC, VC> {
+    /// Creates a view with the given codecs for keys and values.
     #[must_use]
     pub fn with_codecs(storage: Arc<dyn AtomicStorage>, key_codec: KC, value_codec: VC) -> Self {
         Self { storage, key_codec, value_codec, types: PhantomData }
     }
 
-    /// The storage underneath.
+    /// Returns the underlying storage.
     #[must_use]
     pub fn storage(&self) -> &Arc<dyn AtomicStorage> {
         &self.storage
@@ -119,63 +129,98 @@ impl<K, V, KC, VC> Typed<K, V, KC, VC> {
 
 impl<K, V, KC: Codec<K>, VC: Codec<V>> Typed<K, V, KC, VC> {
     fn key(&self, key: &K) -> Result<Bytes, StorageError> {
-        self.key_codec.encode(key).map_err(failed(b"a key that can't be written"))
+        self.key_codec.encode(key).map_err(codec_error(b"<unencodable key>"))
     }
 
     fn bytes(&self, key: &[u8], value: &V) -> Result<Bytes, StorageError> {
-        self.value_codec.encode(value).map_err(failed(key))
+        self.value_codec.encode(value).map_err(codec_error(key))
     }
 
     fn value(&self, entry: &Entry) -> Result<V, StorageError> {
-        self.value_codec.decode(&entry.value).map_err(failed(&entry.key))
+        self.value_codec.decode(&entry.value).map_err(codec_error(&entry.key))
     }
 
+    /// Returns the value of `key`, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// - `Codec`: the key cannot be encoded, or the stored value cannot be decoded.
+    /// - `Unavailable`: the cluster did not serve the request; it is safe to retry.
     pub async fn get(&self, key: &K) -> Result<Option<V>, StorageError> {
         let entry = self.storage.get(&self.key(key)?).await?;
         entry.map(|entry| self.value(&entry)).transpose()
     }
 
-    /// All keys and values, in the order of the keys' bytes.
+    /// Returns all keys and values, in the order of the encoded keys.
+    ///
+    /// # Errors
+    /// - `Codec`: a stored key or value cannot be decoded; use [`crate::Prefixed`] to keep other data out of
+    ///   this view.
+    /// - `Unavailable`: the cluster did not serve the request; it is safe to retry.
     pub async fn get_all(&self) -> Result<Vec<(K, V)>, StorageError> {
         let entries = self.storage.get_prefix(b"").await?;
         let read = |entry: &Entry| {
-            let key = self.key_codec.decode(&entry.key).map_err(failed(&entry.key))?;
+            let key = self.key_codec.decode(&entry.key).map_err(codec_error(&entry.key))?;
             Ok((key, self.value(entry)?))
         };
         entries.iter().map(read).collect()
     }
 
-    /// Writes a key. Answers the revision.
+    /// Sets `key` to `value`, and returns the revision of the write.
+    ///
+    /// # Errors
+    /// - `Codec`: the key or value cannot be encoded; nothing was changed.
+    /// - Otherwise the same as for [`AtomicStorage::commit`].
     pub async fn put(&self, key: &K, value: &V) -> Result<i64, StorageError> {
         let key = self.key(key)?;
         self.storage.put(&key, &self.bytes(&key, value)?).await
     }
 
-    /// Writes a key that does not exist. Answers whether it did.
+    /// Writes `key` only if it does not exist. Returns whether it was written.
+    ///
+    /// # Errors
+    /// - `Codec`: the key or value cannot be encoded; nothing was changed.
+    /// - Otherwise the same as for [`AtomicStorage::commit`].
     pub async fn put_if_absent(&self, key: &K, value: &V) -> Result<bool, StorageError> {
         let key = self.key(key)?;
         self.storage.put_if_absent(&key, &self.bytes(&key, value)?).await
     }
 
-    /// Writes a key whose value is `previous`. Answers whether it did.
+    /// Sets `key` to `next` only if its value is `previous`. Returns whether it was written.
+    ///
+    /// # Errors
+    /// - `Codec`: the key or value cannot be encoded; nothing was changed.
+    /// - Otherwise the same as for [`AtomicStorage::commit`].
     pub async fn compare_and_swap(&self, key: &K, previous: &V, next: &V) -> Result<bool, StorageError> {
         let key = self.key(key)?;
         let (previous, next) = (self.bytes(&key, previous)?, self.bytes(&key, next)?);
         self.storage.compare_and_swap(&key, &previous, &next).await
     }
 
-    /// Deletes a key whose value is `previous`. Answers whether it did.
+    /// Deletes `key` only if its value is `previous`. Returns whether it was deleted.
+    ///
+    /// # Errors
+    /// - `Codec`: the key or value cannot be encoded; nothing was changed.
+    /// - Otherwise the same as for [`AtomicStorage::commit`].
     pub async fn compare_and_delete(&self, key: &K, previous: &V) -> Result<bool, StorageError> {
         let key = self.key(key)?;
         self.storage.compare_and_delete(&key, &self.bytes(&key, previous)?).await
     }
 
-    /// Deletes a key. Answers whether it existed.
+    /// Deletes `key`. Returns whether it existed.
+    ///
+    /// # Errors
+    /// - `Codec`: the key or value cannot be encoded; nothing was changed.
+    /// - Otherwise the same as for [`AtomicStorage::commit`].
     pub async fn delete(&self, key: &K) -> Result<bool, StorageError> {
         self.storage.delete(&self.key(key)?).await
     }
 
-    /// See [`crate::StorageExt::execute`].
+    /// Runs a typed transaction; see [`crate::StorageExt::execute`].
+    ///
+    /// # Errors
+    /// - An error returned by `decide` ends the transaction without writing anything.
+    /// - `Codec`: the key or value cannot be encoded; nothing was changed.
+    /// - Otherwise the same as for [`AtomicStorage::commit`].
     pub async fn execute<E, F>(&self, plan: TypedPlan<K>, mut decide: F) -> Result<Outcome<E>, StorageError>
     where
         E: Send,
@@ -184,7 +229,7 @@ impl<K, V, KC: Codec<K>, VC: Codec<V>> Typed<K, V, KC, VC> {
         let keys: Vec<Bytes> = plan.keys.iter().map(|key| self.key(key)).collect::<Result<_, _>>()?;
         let untyped = Plan { tokens: plan.tokens, retry: plan.retry, ..Plan::on(keys) };
         let decide = |snapshot: &Snapshot| match decide(&TypedSnapshot { snapshot, typed: self })? {
-            TypedDecision::Abort(why) => Ok(Decision::Abort(why)),
+            TypedDecision::Abort(reason) => Ok(Decision::Abort(reason)),
             TypedDecision::Commit(writes) => {
                 writes.iter().map(|write| self.write(write)).collect::<Result<_, _>>().map(Decision::Commit)
             }

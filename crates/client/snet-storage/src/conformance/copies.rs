@@ -19,13 +19,13 @@ pub async fn a_namespace_is_copied_and_verified(storage: Subject) {
     let (old, new) = (Prefixed::new(storage.clone(), "old"), Prefixed::new(storage.clone(), "new"));
     fill(&old, KEYS).await;
     let lease = storage.grant_lease(60).await.expect("grant");
-    let held = Write::put_under_lease("lock/1", "me", lease);
-    old.commit(Commit::new(vec![], vec![held])).await.expect("put");
+    let leased = Write::put_under_lease("lock/1", "me", lease);
+    old.commit(Commit::new(vec![], vec![leased])).await.expect("put");
     let copied = copy_namespace(&old, &new, false).await.expect("copy");
-    assert_eq!(copied, Copied { written: KEYS, equal: 0, deleted: 0 }, "what has a lease is not copied");
+    assert_eq!(copied, Copied { written: KEYS, equal: 0, deleted: 0 }, "leased keys are not copied");
     assert!(verify_copy(&old, &new, 10).await.expect("verify").is_empty());
-    let refused = copy_namespace(&old, &new, false).await.expect_err("the target is not empty");
-    assert!(matches!(refused, CopyError::TargetNotEmpty { .. }), "{refused}");
+    let rejection = copy_namespace(&old, &new, false).await.expect_err("the target is not empty");
+    assert!(matches!(rejection, CopyError::TargetNotEmpty { .. }), "{rejection}");
     new.put(b"//k0001", b"other").await.expect("put");
     new.delete(b"//k0002").await.expect("delete");
     new.put(b"zz", b"extra").await.expect("put");
@@ -42,13 +42,13 @@ pub async fn a_namespace_is_copied_and_verified(storage: Subject) {
     ];
     assert_eq!(kinds, expected);
     assert_eq!(verify_copy(&old, &new, 2).await.expect("verify").len(), 2);
-    let mended = copy_namespace(&old, &new, true).await.expect("copy");
-    assert_eq!(mended, Copied { written: 2, equal: KEYS - 2, deleted: 1 });
+    let repaired = copy_namespace(&old, &new, true).await.expect("copy");
+    assert_eq!(repaired, Copied { written: 2, equal: KEYS - 2, deleted: 1 });
     assert!(verify_copy(&old, &new, 10).await.expect("verify").is_empty());
     storage.revoke_lease(lease).await.expect("revoke");
 }
 
-pub async fn a_switch_moves_what_its_users_hold(storage: Subject) {
+pub async fn switch_migrates_data_while_in_use(storage: Subject) {
     let (old, new) = (Prefixed::new(storage.clone(), "old"), Prefixed::new(storage.clone(), "new"));
     fill(&old, 20).await;
     let switch = Arc::new(Switch::new(Arc::new(old.clone())));
@@ -63,21 +63,21 @@ pub async fn a_switch_moves_what_its_users_hold(storage: Subject) {
         }
     });
     switch.migrate(Arc::new(new.clone()), false).await.expect("migrate");
-    writer.await.expect("no panic");
+    writer.await.expect("the task does not panic");
     assert_eq!(new.get(b"counter").await.expect("get").expect("moved").value[..], [99]);
     assert!(new.get(b"//k0003").await.expect("get").is_some());
-    // A revision of the old place says nothing of the new one, even where the numbers are the same.
+    // A revision of the old storage means nothing in the new one, even if the numbers are equal.
     let write = || vec![Write::put("//k0003", "x")];
     let failed = switch.complete_transaction(&mut transaction, write()).await.expect("complete");
     assert_eq!(failed, Completed::ConditionFailed { stale_token: false });
-    let done = switch.complete_transaction(&mut transaction, write()).await.expect("complete");
-    assert!(matches!(done, Completed::Committed { .. }), "{done:?}");
+    let result = switch.complete_transaction(&mut transaction, write()).await.expect("complete");
+    assert!(matches!(result, Completed::Committed { .. }), "{result:?}");
     assert_ne!(
         old.get(b"//k0003").await.expect("get").expect("kept").value,
         "x",
-        "the old place is left alone"
+        "the old storage is not modified"
     );
-    let back = switch.migrate(Arc::new(old.clone()), false).await.expect_err("it holds keys");
+    let back = switch.migrate(Arc::new(old.clone()), false).await.expect_err("the old storage still contains keys");
     assert!(matches!(back, CopyError::TargetNotEmpty { .. }), "{back}");
-    assert_eq!(switch.get(b"//k0003").await.expect("get").expect("still here").value, "x");
+    assert_eq!(switch.get(b"//k0003").await.expect("get").expect("the key exists in the new storage").value, "x");
 }

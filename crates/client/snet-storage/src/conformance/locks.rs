@@ -6,16 +6,16 @@ use crate::lock::{LockError, LockLost, Locks};
 use crate::lock_admin::{force_unlock, inspect_lock, list_locks};
 use crate::transaction::{Decision, Outcome, Plan, StorageExt as _};
 
-/// Longer than any wait here; only a failure takes as long.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// What a crashed holder's lock lasts.
+/// A timeout that only a failing test reaches.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The TTL of a lock whose holder crashes.
 const TTL_SHORT: Duration = Duration::from_secs(2);
 
 fn locks(storage: &Subject, owner: &str) -> Locks {
     Locks::new(storage.clone(), owner).ttl(Duration::from_secs(30))
 }
 
-/// Waits until so many wait for the lock.
+/// Waits until the lock has exactly `waiting` waiters.
 async fn until_waiting(storage: &Subject, name: &[u8], waiting: usize) {
     while inspect_lock(&**storage, name).await.expect("inspect").map(|state| state.waiting) != Some(waiting) {
         tokio::task::yield_now().await;
@@ -28,7 +28,7 @@ async fn commit_under(storage: &Subject, token: &crate::FencingToken, value: &st
     storage.execute(&plan, write).await.expect("execute")
 }
 
-pub async fn a_lock_has_one_holder_and_tokens_rise(storage: Subject) {
+pub async fn a_lock_has_one_holder_and_tokens_increase(storage: Subject) {
     let first = locks(&storage, "one").try_lock(b"l").await.expect("free");
     assert_eq!(first.name(), b"l");
     assert!(commit_under(&storage, first.token(), "1").await.is_committed());
@@ -40,18 +40,18 @@ pub async fn a_lock_has_one_holder_and_tokens_rise(storage: Subject) {
     }
     assert!(first.why_lost().is_none());
     let before = first.token().clone();
-    assert!(first.unlock().await.expect("unlock"), "it was held");
+    assert!(first.unlock().await.expect("unlock"), "the lock was still held");
     let stale = commit_under(&storage, &before, "late").await;
-    assert_eq!(stale, Outcome::ConditionFailed { stale_token: true }, "also after an unlock");
-    let second = locks(&storage, "two").try_lock(b"l").await.expect("free again");
+    assert_eq!(stale, Outcome::ConditionFailed { stale_token: true }, "the token is stale after an unlock too");
+    let second = locks(&storage, "two").try_lock(b"l").await.expect("the lock is free again");
     assert!(second.token().number() > before.number());
     assert!(second.unlock().await.expect("unlock"));
     assert!(list_locks(&*storage, b"").await.expect("list").is_empty());
-    assert_eq!(storage.get(b"channel").await.expect("get").expect("there").value, "1");
+    assert_eq!(storage.get(b"channel").await.expect("get").expect("the key exists").value, "1");
     assert!(locks(&storage, "x").try_lock(b"").await.is_err(), "a lock needs a name");
 }
 
-pub async fn a_waiter_gives_up_in_time_and_leaves_no_trace(storage: Subject) {
+pub async fn a_waiter_times_out_and_leaves_the_queue(storage: Subject) {
     let held = locks(&storage, "holder").try_lock(b"l").await.expect("free");
     let late = locks(&storage, "waiter").lock(b"l", Duration::from_millis(50)).await;
     match late {
@@ -60,10 +60,10 @@ pub async fn a_waiter_gives_up_in_time_and_leaves_no_trace(storage: Subject) {
     }
     let state = inspect_lock(&*storage, b"l").await.expect("inspect").expect("held");
     assert_eq!((state.waiting, &state.holder.owner[..]), (0, &b"holder"[..]));
-    // Whoever drops the future half way leaves the queue too.
+    // Dropping the future also leaves the queue.
     let waiting = tokio::spawn({
         let locks = locks(&storage, "impatient");
-        async move { locks.lock(b"l", PATIENCE).await.map(drop) }
+        async move { locks.lock(b"l", TIMEOUT).await.map(drop) }
     });
     until_waiting(&storage, b"l", 1).await;
     waiting.abort();
@@ -71,41 +71,41 @@ pub async fn a_waiter_gives_up_in_time_and_leaves_no_trace(storage: Subject) {
     held.unlock().await.expect("unlock");
 }
 
-pub async fn a_crash_frees_the_lock_and_its_commit_is_refused(storage: Subject) {
+pub async fn a_crash_releases_the_lock_and_fences_its_commits(storage: Subject) {
     let crashed = locks(&storage, "crashed").ttl(TTL_SHORT).try_lock(b"l").await.expect("free");
     let token = crashed.token().clone();
     assert!(commit_under(&storage, &token, "before").await.is_committed());
     crashed.abandon();
-    let next = locks(&storage, "next").lock(b"l", PATIENCE).await.expect("it frees itself");
+    let next = locks(&storage, "next").lock(b"l", TIMEOUT).await.expect("the lock is released when its lease expires");
     assert!(next.token().number() > token.number());
     let stale = commit_under(&storage, &token, "too late").await;
     assert_eq!(stale, Outcome::ConditionFailed { stale_token: true });
     assert!(commit_under(&storage, next.token(), "mine").await.is_committed());
-    assert_eq!(storage.get(b"channel").await.expect("get").expect("there").value, "mine");
+    assert_eq!(storage.get(b"channel").await.expect("get").expect("the key exists").value, "mine");
     next.unlock().await.expect("unlock");
 }
 
-pub async fn a_forced_unlock_is_told_and_fences(storage: Subject) {
+pub async fn a_forced_unlock_notifies_and_fences_the_holder(storage: Subject) {
     let held = locks(&storage, "stuck").try_lock(b"net//{ID: 1}").await.expect("free");
     let states = list_locks(&*storage, b"net/").await.expect("list");
     assert_eq!(states.len(), 1);
     assert_eq!((&states[0].name, &states[0].holder.owner), (&bytes("net//{ID: 1}"), &bytes("stuck")));
-    assert!(states[0].seconds_left.expect("it has a lease") > 0);
+    assert!(states[0].seconds_left.expect("the lock has a lease") > 0);
     let waiter = tokio::spawn({
         let locks = locks(&storage, "next");
-        async move { locks.lock(b"net//{ID: 1}", PATIENCE).await }
+        async move { locks.lock(b"net//{ID: 1}", TIMEOUT).await }
     });
     until_waiting(&storage, b"net//{ID: 1}", 1).await;
     let taken = force_unlock(&*storage, b"net//{ID: 1}", Some(held.token())).await.expect("force");
-    assert_eq!(taken.expect("it was held").owner, "stuck");
+    assert_eq!(taken.expect("the lock was held").owner, "stuck");
     assert_eq!(held.lost().await, LockLost::Removed);
     assert_eq!(held.why_lost(), Some(LockLost::Removed));
-    let next = waiter.await.expect("no panic").expect("its turn");
+    let next = waiter.await.expect("the task does not panic").expect("the waiter acquires the lock");
     let stale = commit_under(&storage, held.token(), "too late").await;
     assert_eq!(stale, Outcome::ConditionFailed { stale_token: true });
     let other = force_unlock(&*storage, b"net//{ID: 1}", Some(held.token())).await.expect("force");
-    assert!(other.is_none(), "the new holder keeps it");
-    assert!(!held.unlock().await.expect("unlock"), "it was not held any more");
+    assert!(other.is_none(), "the new holder keeps the lock");
+    assert!(!held.unlock().await.expect("unlock"), "the lock was already lost");
     assert!(next.unlock().await.expect("unlock"));
     assert!(force_unlock(&*storage, b"net//{ID: 1}", None).await.expect("force").is_none());
     assert!(inspect_lock(&*storage, b"net//{ID: 1}").await.expect("inspect").is_none());
@@ -113,18 +113,18 @@ pub async fn a_forced_unlock_is_told_and_fences(storage: Subject) {
 
 pub async fn a_dropped_lock_is_freed(storage: Subject) {
     drop(locks(&storage, "one").try_lock(b"l").await.expect("free"));
-    let next = locks(&storage, "two").lock(b"l", PATIENCE).await.expect("freed");
-    // Its lease ends while it is held.
+    let next = locks(&storage, "two").lock(b"l", TIMEOUT).await.expect("freed");
+    // Revoke the lease while the lock is held.
     let lease = inspect_lock(&*storage, b"l").await.expect("inspect").expect("held").holder.lease;
     storage.revoke_lease(lease).await.expect("revoke");
     assert_eq!(next.lost().await, LockLost::LeaseEnded);
     assert!(!next.unlock().await.expect("unlock"));
 }
 
-pub async fn locks_below_a_locks_name_are_others(storage: Subject) {
+pub async fn nested_lock_names_are_independent(storage: Subject) {
     let below = locks(&storage, "below").try_lock(b"l/b").await.expect("free");
     storage.put(b"l/x", b"no lock").await.expect("put");
-    let above = locks(&storage, "above").try_lock(b"l").await.expect("another lock");
+    let above = locks(&storage, "above").try_lock(b"l").await.expect("a lock with a longer name does not conflict");
     let names: Vec<_> =
         list_locks(&*storage, b"l").await.expect("list").into_iter().map(|state| state.name).collect();
     assert_eq!(names, [bytes("l"), bytes("l/b")]);
@@ -137,7 +137,7 @@ pub async fn waiters_are_served_in_their_order(storage: Subject) {
     for number in 0..3_u8 {
         let (locks, shared) = (locks(&storage, "waiter"), storage.clone());
         waiters.push(tokio::spawn(async move {
-            let lock = locks.lock(b"l", PATIENCE).await.expect("its turn");
+            let lock = locks.lock(b"l", TIMEOUT).await.expect("the waiter acquires the lock");
             shared
                 .put(format!("turn/{:020}", lock.token().number()).as_bytes(), &[number])
                 .await
@@ -150,6 +150,6 @@ pub async fn waiters_are_served_in_their_order(storage: Subject) {
     }
     assert!(held.unlock().await.expect("unlock"));
     for (number, waiter) in waiters.into_iter().enumerate() {
-        assert_eq!(waiter.await.expect("no panic"), number + 1, "who came first was served first");
+        assert_eq!(waiter.await.expect("the task does not panic"), number + 1, "waiters are served in arrival order");
     }
 }

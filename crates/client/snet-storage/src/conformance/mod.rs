@@ -1,7 +1,7 @@
-//! The suite that every back end has to pass: what is promised, seen from outside. With the feature `conformance`.
+//! The black-box test suite that every back end must pass. It requires the `conformance` feature.
 //!
-//! A case panics where the storage does not keep a promise. Each has a namespace of its own, so that all can run against
-//! one storage, over and over. They need tokio's runtime of several threads.
+//! A case panics if the storage violates a guarantee. Each case has its own namespace, so all of them can run
+//! repeatedly against one storage. They require tokio's multi-threaded runtime.
 
 mod copies;
 mod keys;
@@ -20,15 +20,17 @@ use crate::prefixed::Prefixed;
 /// A storage under test.
 pub type Subject = Arc<dyn LeaseStorage>;
 
-/// One promise.
+/// A test case for one guarantee.
 pub struct Case {
+    /// The name of the case.
     pub name: &'static str,
+    /// Runs the case against an empty storage.
     pub run: fn(Subject) -> Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
 macro_rules! cases {
     ($($module:ident: $($name:ident),*;)*) => {
-        /// All of them.
+        /// All test cases.
         pub const CASES: &[Case] = &[$($(
             Case { name: stringify!($name), run: |subject| Box::pin($module::$name(subject)) },
         )*)*];
@@ -38,18 +40,18 @@ macro_rules! cases {
 cases! {
     keys: keys_and_values_are_opaque_bytes, an_empty_value_is_not_an_absent_key, put_if_absent_writes_once,
         swaps_and_deletes_compare_values, a_prefix_is_listed_in_order_and_in_pages, limits_are_the_same_everywhere,
-        a_key_dies_with_its_lease;
-    transactions: a_transaction_fails_once_a_key_changed_and_knows_it_then, absent_keys_are_conditions_too,
+        a_key_is_deleted_with_its_lease;
+    transactions: a_conflict_fails_the_transaction_and_refreshes_its_snapshot, absent_keys_are_conditions_too,
         other_keys_may_be_written_and_keys_deleted, an_abort_is_final_and_changes_nothing,
-        retries_see_the_newest_state_and_end, a_snapshot_does_not_guess, increments_are_never_lost,
-        three_keys_keep_their_invariant, typed_keys_and_values, one_slash_is_put_and_taken;
-    locks: a_lock_has_one_holder_and_tokens_rise, a_waiter_gives_up_in_time_and_leaves_no_trace,
-        a_crash_frees_the_lock_and_its_commit_is_refused, a_forced_unlock_is_told_and_fences,
-        a_dropped_lock_is_freed, locks_below_a_locks_name_are_others, waiters_are_served_in_their_order;
-    copies: a_namespace_is_copied_and_verified, a_switch_moves_what_its_users_hold;
+        retries_see_the_latest_state_and_are_limited, a_snapshot_rejects_keys_it_did_not_read, increments_are_never_lost,
+        three_keys_keep_their_invariant, typed_keys_and_values, a_prefix_adds_and_strips_exactly_one_slash;
+    locks: a_lock_has_one_holder_and_tokens_increase, a_waiter_times_out_and_leaves_the_queue,
+        a_crash_releases_the_lock_and_fences_its_commits, a_forced_unlock_notifies_and_fences_the_holder,
+        a_dropped_lock_is_freed, nested_lock_names_are_independent, waiters_are_served_in_their_order;
+    copies: a_namespace_is_copied_and_verified, switch_migrates_data_while_in_use;
 }
 
-/// Runs one case in a namespace of its own.
+/// Runs one case in its own namespace under `namespace`.
 pub async fn run(case: &Case, storage: Subject, namespace: &str) {
     let prefix = format!("{namespace}/{}", case.name);
     (case.run)(Arc::new(Prefixed::new(storage, prefix))).await;
@@ -59,7 +61,7 @@ fn bytes(text: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(text.as_ref())
 }
 
-/// A counter's value; 0 where there is none.
+/// Returns a counter's value, or 0 if the key does not exist.
 fn number(value: Option<&crate::Entry>) -> i64 {
-    value.map_or(0, |entry| std::str::from_utf8(&entry.value).expect("text").parse().expect("a number"))
+    value.map_or(0, |entry| std::str::from_utf8(&entry.value).expect("text").parse().expect("the value is a number"))
 }

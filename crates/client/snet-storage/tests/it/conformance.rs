@@ -1,4 +1,4 @@
-//! One suite, both back ends.
+//! Runs the conformance suite against both back ends.
 
 use std::sync::Arc;
 

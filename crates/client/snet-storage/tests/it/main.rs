@@ -1,5 +1,5 @@
-//! The back ends from outside. `QUORATE_TEST_ENDPOINTS` (endpoints separated by commas) names a cluster to use instead of
-//! a member in this process: Quorate and etcd must both pass.
+//! Black-box tests of the back ends. Set `QUORATE_TEST_ENDPOINTS` (comma-separated endpoints) to use an
+//! external cluster instead of an in-process member. Both Quorate and etcd must pass.
 
 mod cluster;
 mod conformance;
@@ -10,27 +10,28 @@ use quorate::{Config, Server};
 use quorate_client::Client;
 use quorate_snet_storage::Cluster;
 
-/// A member in this process, on free ports, that forgets everything.
+/// Starts an in-process member with in-memory storage on free ports.
 async fn member() -> Server {
     let config = Config::new("alone")
         .memory_only()
         .listen_client_urls(["http://127.0.0.1:0"])
         .listen_peer_urls(["http://127.0.0.1:0"]);
-    let server = Server::start(config).expect("a member");
+    let server = Server::start(config).expect("the member starts");
     server.ready().await.expect("ready");
     server
 }
 
-/// Storage in the cluster under test, a namespace of the test's own, and the member that lives as long as the test.
+/// Returns a storage in the cluster under test, a namespace unique to the test, and the in-process member,
+/// which must live as long as the test.
 async fn cluster(test: &str) -> (Cluster, String, Option<Server>) {
     let unique =
-        std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("a clock").as_nanos();
+        std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("the clock is after 1970").as_nanos();
     let namespace = format!("{test}/{unique}");
     if let Ok(endpoints) = std::env::var("QUORATE_TEST_ENDPOINTS") {
         let client = Client::new(endpoints.split(',')).expect("endpoints");
         return (Cluster::new(client), namespace, None);
     }
     let server = member().await;
-    let client = Client::new([server.client_addrs()[0].to_string()]).expect("an endpoint");
+    let client = Client::new([server.client_addrs()[0].to_string()]).expect("the endpoint is valid");
     (Cluster::new(client), namespace, Some(server))
 }

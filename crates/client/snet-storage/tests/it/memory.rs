@@ -1,4 +1,4 @@
-//! What only memory has: it is gone with the process, and renews its own leases.
+//! Tests specific to the in-memory back end: lease renewal, lease expiry and custom limits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,22 +19,22 @@ async fn a_held_lock_is_renewed_beyond_its_ttl() {
 }
 
 #[tokio::test]
-async fn a_lease_that_nobody_renews_takes_its_keys_along() {
+async fn expired_lease_deletes_its_keys() {
     let storage = Memory::new();
     let lease = storage.grant_lease(1).await.expect("grant");
     let put = quorate_snet_storage::Write::put_under_lease("k", "v", lease);
     storage.commit(quorate_snet_storage::Commit::new(vec![], vec![put])).await.expect("put");
     let guard = storage.keep_lease_alive(lease).await.expect("alive");
-    let created = storage.get(b"k").await.expect("get").expect("there").create_revision;
+    let created = storage.get(b"k").await.expect("get").expect("the key exists").create_revision;
     drop(guard);
-    storage.wait_gone(b"k", created).await.expect("it goes");
+    storage.wait_gone(b"k", created).await.expect("the key is deleted when the lease expires");
     assert!(storage.lease_seconds_left(lease).await.expect("left").is_none());
 }
 
 #[tokio::test]
-async fn limits_may_be_ones_own() {
+async fn custom_limits_are_enforced() {
     let storage = Memory::with_limits(Limits { keys_max: 1, request_bytes_max: 10 });
-    storage.put(b"k", b"123456789").await.expect("ten bytes");
-    let refused = storage.put(b"k", b"1234567890").await;
-    assert!(matches!(refused, Err(StorageError::TooLarge { bytes: 11, max: 10 })), "{refused:?}");
+    storage.put(b"k", b"123456789").await.expect("ten bytes are within the limit");
+    let rejection = storage.put(b"k", b"1234567890").await;
+    assert!(matches!(rejection, Err(StorageError::TooLarge { bytes: 11, max: 10 })), "{rejection:?}");
 }
