@@ -47,7 +47,7 @@ async fn main() -> Result<(), Error> {
 
 /// The body of the answer.
 fn ask(member: &Server, request: &str) -> Result<String, Error> {
-    let mut stream = TcpStream::connect(member.face_addrs(API_PORT_SETTING)[0])?;
+    let mut stream = TcpStream::connect(member.api_addrs(API_PORT_SETTING)[0])?;
     write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;

@@ -1,6 +1,6 @@
-//! A member inside this program: `cargo run -p quorate --example embedded`.
+//! Runs a member inside this program: `cargo run -p quorate --example embedded`.
 //!
-//! It keeps its data in memory; `data_dir` in the place of `memory_only` keeps it in a folder.
+//! The member keeps its data in memory. Replace `memory_only` with `data_dir` to store it on disk.
 
 use quorate::{Config, Server};
 
@@ -15,9 +15,9 @@ pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let client = server.client();
     client.put("greeting", "hello").await?;
-    let found = client.get("greeting").await?.ok_or("it was just written")?;
-    println!("greeting = {}", String::from_utf8_lossy(&found.value));
-    println!("other programs reach this member at {}", server.client_addrs()[0]);
+    let entry = client.get("greeting").await?.ok_or("the key that was just written is missing")?;
+    println!("greeting = {}", String::from_utf8_lossy(&entry.value));
+    println!("other programs can reach this member at {}", server.client_addrs()[0]);
 
     server.shutdown().await;
     Ok(())

@@ -1,7 +1,9 @@
-//! A small daemon that keeps payment channels, as snet-daemon does: three replicas that share one storage.
+//! A small daemon that manages payment channels as snet-daemon does, with three replicas that share one
+//! storage.
 //!
-//! Without arguments, three replicas run in this process, each with a member inside, and show what is promised. As a
-//! process of its own, a replica has the daemon's configuration file; it runs a member where that says so:
+//! Without arguments, three replicas with embedded members run in this process and demonstrate the storage's
+//! guarantees. A replica can also run as a separate process with the daemon's configuration file. It then
+//! runs an embedded member if the file enables one:
 //!
 //! ```text
 //! payment_channels --config snetd.config.json serve              run until standard input closes
@@ -25,12 +27,12 @@ use quorate::storage::{
 };
 use serde::{Deserialize, Serialize};
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
-/// How long a crashed replica keeps a channel.
+/// How long a channel stays locked after the replica that holds the lock crashes.
 const LOCK_TTL: Duration = Duration::from_secs(2);
-/// How long a payment waits for its channel.
-const LOCK_PATIENCE: Duration = Duration::from_secs(30);
+/// How long a payment waits for its channel's lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 const FREE_CALLS: u64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,12 +52,12 @@ struct Channel {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Refused {
+enum PaymentRejection {
     NotEnough { left: u64 },
     NoFreeCallsLeft,
 }
 
-/// What one replica does with the storage.
+/// The storage operations of one replica.
 struct Daemon {
     storage: Prefixed<Arc<dyn LeaseStorage>>,
     locks: Locks,
@@ -64,7 +66,8 @@ struct Daemon {
 
 impl Daemon {
     fn new(storage: Arc<dyn LeaseStorage>, owner: &str) -> Self {
-        // The keys of a daemon: network, organization, group; what is below begins with a slash of its own.
+        // A daemon's keys are prefixed with its network, organization and group. Each prefix below the root
+        // begins with its own slash.
         let root = Prefixed::new(storage, "sepolia/org/Z3JvdXA=");
         let locks =
             Locks::new(Arc::new(Prefixed::new(root.clone(), "/payment-channel/lock")), owner).ttl(LOCK_TTL);
@@ -76,8 +79,8 @@ impl Daemon {
         format!("/payment-channel/storage/{id}")
     }
 
-    fn channel(now: &Snapshot, key: &str) -> Result<Channel, StorageError> {
-        let Some(entry) = now.get(key.as_bytes())? else { return Ok(Channel::default()) };
+    fn channel(snapshot: &Snapshot, key: &str) -> Result<Channel, StorageError> {
+        let Some(entry) = snapshot.get(key.as_bytes())? else { return Ok(Channel::default()) };
         Json.decode(&entry.value).map_err(|source| StorageError::Codec { key: entry.key.clone(), source })
     }
 
@@ -87,26 +90,26 @@ impl Daemon {
         Ok(Write::put(key, value))
     }
 
-    async fn open_channel(&self, id: ChannelId, deposited: u64) -> Result<(), Failure> {
+    async fn open_channel(&self, id: ChannelId, deposited: u64) -> Result<(), BoxError> {
         let channel = Channel { deposited, ..Channel::default() };
         self.storage.put_if_absent(Self::channel_key(id).as_bytes(), &Json.encode(&channel)?).await?;
         Ok(())
     }
 
     async fn lock(&self, id: ChannelId) -> Result<Lock, LockError> {
-        self.locks.lock(id.to_string().as_bytes(), LOCK_PATIENCE).await
+        self.locks.lock(id.to_string().as_bytes(), LOCK_TIMEOUT).await
     }
 
-    /// Takes a payment, while the channel's lock is held.
-    async fn pay(&self, lock: &Lock, id: ChannelId, amount: u64) -> Result<Outcome<Refused>, StorageError> {
+    /// Records a payment. The caller must hold the channel's lock.
+    async fn pay(&self, lock: &Lock, id: ChannelId, amount: u64) -> Result<Outcome<PaymentRejection>, StorageError> {
         let key = Self::channel_key(id);
         let plan = Plan::on([&key]).fenced_by(lock.token());
         self.storage
-            .execute(&plan, |now| {
-                let mut channel = Self::channel(now, &key)?;
+            .execute(&plan, |snapshot| {
+                let mut channel = Self::channel(snapshot, &key)?;
                 let left = channel.deposited - channel.spent;
                 if left < amount {
-                    return Ok(Decision::Abort(Refused::NotEnough { left }));
+                    return Ok(Decision::Abort(PaymentRejection::NotEnough { left }));
                 }
                 channel.spent += amount;
                 Ok(Decision::Commit(vec![Self::write(&key, &channel)?]))
@@ -114,13 +117,14 @@ impl Daemon {
             .await
     }
 
-    /// Closes the channel's books under one nonce: the channel and the payment change together, or neither does.
-    async fn claim(&self, lock: &Lock, id: ChannelId) -> Result<Outcome<Refused>, StorageError> {
+    /// Claims the amount spent under the current nonce. The channel and the payment record are updated
+    /// atomically.
+    async fn claim(&self, lock: &Lock, id: ChannelId) -> Result<Outcome<PaymentRejection>, StorageError> {
         let key = Self::channel_key(id);
         let plan = Plan::on([&key]).fenced_by(lock.token());
         self.storage
-            .execute(&plan, |now| {
-                let mut channel = Self::channel(now, &key)?;
+            .execute(&plan, |snapshot| {
+                let mut channel = Self::channel(snapshot, &key)?;
                 let payment = Self::write(&format!("/payment/storage/{id}/{}", channel.nonce), &channel)?;
                 channel.nonce += 1;
                 channel.deposited -= std::mem::take(&mut channel.spent);
@@ -129,61 +133,61 @@ impl Daemon {
             .await
     }
 
-    /// Counts a free call. No lock is needed: the count is read and written in one transaction.
-    async fn free_call(&self, user: &str) -> Result<Outcome<Refused>, StorageError> {
+    /// Counts a free call. No lock is needed, because the count is read and written in one transaction.
+    async fn free_call(&self, user: &str) -> Result<Outcome<PaymentRejection>, StorageError> {
         let key = format!("freecall/{user}");
-        let plan = TypedPlan::on([key.clone()]).retry(patient());
-        let count = |now: &quorate::storage::TypedSnapshot<'_, String, u64, _, _>| {
-            let used = now.get(&key)?.unwrap_or(0);
+        let plan = TypedPlan::on([key.clone()]).retry(contended_retry_policy());
+        let count = |snapshot: &quorate::storage::TypedSnapshot<'_, String, u64, _, _>| {
+            let used = snapshot.get(&key)?.unwrap_or(0);
             Ok(match used {
-                FREE_CALLS.. => TypedDecision::Abort(Refused::NoFreeCallsLeft),
+                FREE_CALLS.. => TypedDecision::Abort(PaymentRejection::NoFreeCallsLeft),
                 _ => TypedDecision::Commit(vec![TypedWrite::Put(key.clone(), used + 1)]),
             })
         };
         self.counters.execute(plan, count).await
     }
 
-    /// Uses prepaid units: what is used never passes what is planned and refunded.
-    async fn use_prepaid(&self, units: u64) -> Result<Outcome<Refused>, StorageError> {
+    /// Consumes prepaid units. The used amount never exceeds the planned amount plus the refunds.
+    async fn use_prepaid(&self, units: u64) -> Result<Outcome<PaymentRejection>, StorageError> {
         let [used, planned, refund] = ["prepaid/U", "prepaid/P", "prepaid/R"].map(str::to_owned);
-        let plan = TypedPlan::on([used.clone(), planned.clone(), refund.clone()]).retry(patient());
+        let plan = TypedPlan::on([used.clone(), planned.clone(), refund.clone()]).retry(contended_retry_policy());
         self.counters
-            .execute(plan, |now| {
-                let value = |key: &String| Ok::<_, StorageError>(now.get(key)?.unwrap_or(0));
+            .execute(plan, |snapshot| {
+                let value = |key: &String| Ok::<_, StorageError>(snapshot.get(key)?.unwrap_or(0));
                 let left = value(&planned)? + value(&refund)? - value(&used)?;
                 if left < units {
-                    return Ok(TypedDecision::Abort(Refused::NotEnough { left }));
+                    return Ok(TypedDecision::Abort(PaymentRejection::NotEnough { left }));
                 }
                 Ok(TypedDecision::Commit(vec![TypedWrite::Put(used.clone(), value(&used)? + units)]))
             })
             .await
     }
 
-    async fn show(&self, id: ChannelId) -> Result<Channel, Failure> {
+    async fn read_channel(&self, id: ChannelId) -> Result<Channel, BoxError> {
         match self.storage.get(Self::channel_key(id).as_bytes()).await? {
             Some(entry) => Ok(Json.decode(&entry.value)?),
-            None => Err(format!("there is no channel {id}").into()),
+            None => Err(format!("channel {id} does not exist").into()),
         }
     }
 }
 
-/// Many replicas may want the same keys at the same moment.
-fn patient() -> RetryPolicy {
+/// Returns a generous retry policy, because many replicas may contend for the same keys.
+fn contended_retry_policy() -> RetryPolicy {
     RetryPolicy::default().attempts(1000).deadline(Duration::from_secs(60))
 }
 
-fn check(holds: bool, what: &str) -> Result<(), Failure> {
-    if holds { Ok(()) } else { Err(format!("this does not hold: {what}").into()) }
+fn check(condition: bool, description: &str) -> Result<(), BoxError> {
+    if condition { Ok(()) } else { Err(format!("check failed: {description}").into()) }
 }
 
-/// One replica: its member, where it has one, and its part of the storage.
+/// One replica: its embedded member, if it has one, and its access to the storage.
 struct Replica {
     server: Option<EmbeddedServer>,
     daemon: Daemon,
 }
 
 impl Replica {
-    async fn start(json: String, name: &str) -> Result<Self, Failure> {
+    async fn start(json: String, name: &str) -> Result<Self, BoxError> {
         let sources = Sources::json(json).variables(std::env::vars());
         let settings = Settings::read(&sources)?;
         let server = match settings.server.enabled {
@@ -203,22 +207,23 @@ impl Replica {
     }
 }
 
-/// Ports for clients and for peers. All are held until the last is found, so that none comes twice.
+/// Finds three pairs of free client and peer ports. All stay bound until the last is found, so that no port
+/// is returned twice.
 fn free_ports() -> std::io::Result<Vec<(u16, u16)>> {
-    let take = || std::net::TcpListener::bind("127.0.0.1:0");
-    let taken = [(take()?, take()?), (take()?, take()?), (take()?, take()?)];
-    taken.iter().map(|(client, peer)| Ok((client.local_addr()?.port(), peer.local_addr()?.port()))).collect()
+    let bind = || std::net::TcpListener::bind("127.0.0.1:0");
+    let listeners = [(bind()?, bind()?), (bind()?, bind()?), (bind()?, bind()?)];
+    listeners.iter().map(|(client, peer)| Ok((client.local_addr()?.port(), peer.local_addr()?.port()))).collect()
 }
 
-/// The configurations of three replicas that run a member each.
-fn configurations(folder: &Path) -> std::io::Result<Vec<String>> {
+/// Returns the configurations of three replicas, each with an embedded member.
+fn configurations(dir: &Path) -> std::io::Result<Vec<String>> {
     let ports = free_ports()?;
     let cluster: Vec<String> =
         ports.iter().enumerate().map(|(n, (_, peer))| format!("storage-{n}=127.0.0.1:{peer}")).collect();
     let endpoints: Vec<String> =
         ports.iter().map(|(client, _)| format!("http://127.0.0.1:{client}")).collect();
-    let one = |(n, (client, peer)): (usize, &(u16, u16))| {
-        let data_dir = folder.join(format!("storage-{n}"));
+    let configuration = |(n, (client, peer)): (usize, &(u16, u16))| {
+        let data_dir = dir.join(format!("storage-{n}"));
         format!(
             r#"{{
                 "payment_channel_storage_client": {{"request_timeout": "10s", "endpoints": {endpoints:?}}},
@@ -230,24 +235,24 @@ fn configurations(folder: &Path) -> std::io::Result<Vec<String>> {
             cluster.join(",")
         )
     };
-    Ok(ports.iter().enumerate().map(one).collect())
+    Ok(ports.iter().enumerate().map(configuration).collect())
 }
 
-/// Three replicas in one process, and what they promise.
-pub fn in_one_process(folder: &Path) -> Result<(), Failure> {
+/// Runs three replicas in one process and checks the storage's guarantees.
+pub fn run_in_one_process(dir: &Path) -> Result<(), BoxError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
         let mut replicas = Vec::new();
-        let starting = configurations(folder)?.into_iter().enumerate();
+        let starting = configurations(dir)?.into_iter().enumerate();
         let starting: Vec<_> = starting
             .map(|(n, json)| tokio::spawn(async move { Replica::start(json, &format!("replica {n}")).await }))
             .collect();
         for started in starting {
             replicas.push(Arc::new(started.await??));
         }
-        println!("three replicas serve");
-        payments_from_all(&replicas).await?;
-        counters_from_all(&replicas).await?;
+        println!("three replicas are serving");
+        check_concurrent_payments(&replicas).await?;
+        check_concurrent_counters(&replicas).await?;
         crash_between_lock_and_commit(&replicas).await?;
         for replica in replicas {
             if let Some(replica) = Arc::into_inner(replica) {
@@ -258,8 +263,8 @@ pub fn in_one_process(folder: &Path) -> Result<(), Failure> {
     })
 }
 
-/// Each replica pays from the same channel; none of the payments is lost, and none is made twice.
-async fn payments_from_all(replicas: &[Arc<Replica>]) -> Result<(), Failure> {
+/// All replicas pay from the same channel. No payment is lost or applied twice.
+async fn check_concurrent_payments(replicas: &[Arc<Replica>]) -> Result<(), BoxError> {
     const PAYMENTS: u64 = 5;
     let id = ChannelId(42);
     replicas[0].daemon.open_channel(id, 100).await?;
@@ -271,33 +276,33 @@ async fn payments_from_all(replicas: &[Arc<Replica>]) -> Result<(), Failure> {
                 for _ in 0..PAYMENTS {
                     let lock = replica.daemon.lock(id).await?;
                     let paid = replica.daemon.pay(&lock, id, 2).await?;
-                    check(paid.is_committed(), "a payment within the deposit is taken")?;
+                    check(paid.is_committed(), "a payment within the deposit is accepted")?;
                     lock.unlock().await?;
                 }
-                Ok::<_, Failure>(())
+                Ok::<_, BoxError>(())
             })
         })
         .collect();
     for paid in paying {
         paid.await??;
     }
-    let spent = replicas[1].daemon.show(id).await?.spent;
+    let spent = replicas[1].daemon.read_channel(id).await?.spent;
     check(spent == 2 * PAYMENTS * 3, "every payment of every replica counts once")?;
     let lock = replicas[2].daemon.lock(id).await?;
     let too_much = replicas[2].daemon.pay(&lock, id, 71).await?;
     check(
-        too_much == Outcome::Aborted(Refused::NotEnough { left: 70 }),
+        too_much == Outcome::Aborted(PaymentRejection::NotEnough { left: 70 }),
         "no more is paid than was deposited",
     )?;
     check(replicas[2].daemon.claim(&lock, id).await?.is_committed(), "the channel is claimed")?;
     lock.unlock().await?;
-    let claimed = replicas[0].daemon.show(id).await?;
-    check(claimed == Channel { nonce: 1, deposited: 70, spent: 0 }, "the claim took what was spent")?;
+    let claimed = replicas[0].daemon.read_channel(id).await?;
+    check(claimed == Channel { nonce: 1, deposited: 70, spent: 0 }, "the claim deducts the amount spent")?;
     println!("channel 42 after 15 payments and a claim: {claimed:?}");
     Ok(())
 }
 
-async fn counters_from_all(replicas: &[Arc<Replica>]) -> Result<(), Failure> {
+async fn check_concurrent_counters(replicas: &[Arc<Replica>]) -> Result<(), BoxError> {
     let planned = "prepaid/P".to_owned();
     replicas[0].daemon.counters.put(&planned, &10).await?;
     let tasks: Vec<_> = replicas
@@ -312,7 +317,7 @@ async fn counters_from_all(replicas: &[Arc<Replica>]) -> Result<(), Failure> {
                 while replica.daemon.use_prepaid(3).await?.is_committed() {
                     prepaid += 3;
                 }
-                Ok::<_, Failure>((free, prepaid))
+                Ok::<_, BoxError>((free, prepaid))
             })
         })
         .collect();
@@ -321,14 +326,14 @@ async fn counters_from_all(replicas: &[Arc<Replica>]) -> Result<(), Failure> {
         let (calls, units) = task.await??;
         (free, prepaid) = (free + calls, prepaid + units);
     }
-    check(free == FREE_CALLS, "a user has as many free calls as are given, on all replicas together")?;
-    check(prepaid == 9, "of ten prepaid units, three can be used three times")?;
+    check(free == FREE_CALLS, "the free call limit applies across all replicas")?;
+    check(prepaid == 9, "ten prepaid units allow three uses of three units")?;
     println!("{free} free calls and {prepaid} prepaid units, over three replicas");
     Ok(())
 }
 
-/// A replica dies between lock and commit: the channel frees itself, and what the dead one sends later changes nothing.
-async fn crash_between_lock_and_commit(replicas: &[Arc<Replica>]) -> Result<(), Failure> {
+/// A replica crashes between locking and committing. Its lock expires, and its late commit has no effect.
+async fn crash_between_lock_and_commit(replicas: &[Arc<Replica>]) -> Result<(), BoxError> {
     let id = ChannelId(7);
     replicas[0].daemon.open_channel(id, 10).await?;
     let stale = replicas[0].daemon.lock(id).await?;
@@ -336,28 +341,28 @@ async fn crash_between_lock_and_commit(replicas: &[Arc<Replica>]) -> Result<(), 
     stale.abandon();
     let next = replicas[1].daemon.lock(id).await?;
     println!(
-        "the channel of a crashed replica freed itself; its token {} is older than {}",
+        "the lock of a crashed replica expired; its fencing token {} is older than {}",
         token.number(),
         next.token().number()
     );
     let key = Daemon::channel_key(id);
     let plan = Plan::on([&key]).fenced_by(&token);
-    let late: Outcome<Refused> = replicas[0]
+    let late: Outcome<PaymentRejection> = replicas[0]
         .daemon
         .storage
         .execute(&plan, |_| Ok(Decision::Commit(vec![Write::put(&key, "late")])))
         .await?;
-    check(late == Outcome::ConditionFailed { stale_token: true }, "a late commit is refused by its token")?;
+    check(late == Outcome::ConditionFailed { stale_token: true }, "a late commit is rejected because of its stale fencing token")?;
     check(replicas[1].daemon.pay(&next, id, 1).await?.is_committed(), "the new holder commits")?;
     next.unlock().await?;
-    check(replicas[2].daemon.show(id).await?.spent == 1, "only the new holder's payment is there")
+    check(replicas[2].daemon.read_channel(id).await?.spent == 1, "only the new holder's payment was applied")
 }
 
-/// One replica as a process of its own.
-pub fn as_a_process(words: &[&str]) -> Result<(), Failure> {
-    let (file, rest) = match words {
+/// Runs one replica as a separate process.
+pub fn run_as_process(args: &[&str]) -> Result<(), BoxError> {
+    let (file, rest) = match args {
         ["--config", file, rest @ ..] => (*file, rest),
-        _ => return Err("use: payment_channels [--config FILE serve|pay ID AMOUNT|hold ID|show ID]".into()),
+        _ => return Err("usage: payment_channels [--config FILE serve|pay ID AMOUNT|hold ID|show ID]".into()),
     };
     let json = std::fs::read_to_string(file).map_err(|error| format!("{file}: {error}"))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
@@ -381,22 +386,22 @@ pub fn as_a_process(words: &[&str]) -> Result<(), Failure> {
                 println!("holding");
                 std::future::pending::<()>().await;
             }
-            ["show", id] => println!("{:?}", daemon.show(ChannelId(id.parse()?)).await?),
-            _ => return Err("a replica can serve, pay ID AMOUNT, hold ID, show ID".into()),
+            ["show", id] => println!("{:?}", daemon.read_channel(ChannelId(id.parse()?)).await?),
+            _ => return Err("unknown command; expected serve, pay ID AMOUNT, hold ID or show ID".into()),
         }
         replica.stop().await;
         Ok(())
     })
 }
 
-#[allow(dead_code, reason = "the tests call what is above")]
-fn main() -> Result<(), Failure> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    if !words.is_empty() {
-        return as_a_process(&words.iter().map(String::as_str).collect::<Vec<_>>());
+#[allow(dead_code, reason = "the integration tests include this file and call its other functions")]
+fn main() -> Result<(), BoxError> {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    if !args.is_empty() {
+        return run_as_process(&args.iter().map(String::as_str).collect::<Vec<_>>());
     }
-    let folder = std::env::temp_dir().join(format!("payment-channels-{}", std::process::id()));
-    let outcome = in_one_process(&folder);
-    let _ = std::fs::remove_dir_all(&folder);
-    outcome
+    let dir = std::env::temp_dir().join(format!("payment-channels-{}", std::process::id()));
+    let result = run_in_one_process(&dir);
+    let _ = std::fs::remove_dir_all(&dir);
+    result
 }

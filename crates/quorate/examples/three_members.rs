@@ -1,4 +1,4 @@
-//! Three members in this process; one stops, and the cluster goes on:
+//! Runs three members in this process, stops one, and shows that the cluster stays available:
 //! `cargo run -p quorate --example three_members`.
 
 use std::net::TcpListener;
@@ -9,10 +9,10 @@ type Error = Box<dyn std::error::Error>;
 
 #[tokio::main(flavor = "current_thread")]
 pub async fn main() -> Result<(), Error> {
-    // The members have to know each other's peer ports beforehand; those of clients may be any that are free.
+    // The members must know each other's peer ports in advance. The client ports can be any free ports.
     let ports = free_ports(3)?;
     let url = |port: &u16| format!("http://127.0.0.1:{port}");
-    let founders: Vec<String> =
+    let initial_members: Vec<String> =
         ports.iter().zip(1..).map(|(port, number)| format!("m{number}={}", url(port))).collect();
     let mut members = Vec::new();
     for (port, number) in ports.iter().zip(1..) {
@@ -20,7 +20,7 @@ pub async fn main() -> Result<(), Error> {
             .memory_only()
             .listen_client_urls(["http://127.0.0.1:0"])
             .listen_peer_urls([url(port)])
-            .initial_cluster(founders.join(","));
+            .initial_cluster(initial_members.join(","));
         members.push(Server::start(config)?);
     }
     for member in &members {
@@ -42,13 +42,13 @@ pub async fn main() -> Result<(), Error> {
 }
 
 async fn read(client: &Client) -> Result<String, Error> {
-    let found = client.get("color/sky").await?.ok_or("color/sky is gone")?;
-    Ok(String::from_utf8_lossy(&found.value).into_owned())
+    let entry = client.get("color/sky").await?.ok_or("color/sky is missing")?;
+    Ok(String::from_utf8_lossy(&entry.value).into_owned())
 }
 
-/// Ports that are free now.
+/// Returns ports that are currently free.
 fn free_ports(count: usize) -> Result<Vec<u16>, Error> {
-    let taken: Vec<TcpListener> =
+    let listeners: Vec<TcpListener> =
         (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    Ok(taken.iter().map(|listener| Ok(listener.local_addr()?.port())).collect::<std::io::Result<_>>()?)
+    Ok(listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect::<std::io::Result<_>>()?)
 }

@@ -1,6 +1,8 @@
-//! A balsa node: a member that founds a cluster of its own or joins one by request, with balsa's face on its HTTP port.
+//! A balsa node: a member that serves the balsa API on its HTTP port and either bootstraps its own cluster or
+//! asks to join an existing one.
 //!
-//! It is a [`Server`] like any other, with balsa's face, and a console that tells people what goes on.
+//! The node is an ordinary [`Server`] with the balsa API and a console that prints cluster events for the
+//! operator.
 
 use std::sync::Arc;
 
@@ -10,8 +12,14 @@ use crate::{Server, StartError};
 pub use quorate_api_balsa::server::Settings;
 pub use quorate_api_balsa::{NullSink, ConsoleSink};
 
-/// Starts a node: opens its data, or founds or joins a cluster; binds its ports. Returns before a leader is known. It may
-/// block for the disk, and for other nodes where it has to ask them.
+/// Starts a node: opens its data, or bootstraps or joins a cluster, and binds its ports. Console output goes
+/// to `sink`.
+///
+/// Returns before a leader is known. The call may block on disk I/O and, when joining, on other nodes.
+///
+/// # Errors
+/// Returns a [`StartError`] if the settings are invalid, the volume cannot be used, a port cannot be bound,
+/// or the join fails. Fix the cause named in the message and call it again.
 pub fn start(settings: &Settings, sink: Arc<dyn ConsoleSink>) -> Result<Server, StartError> {
     quorate_api_balsa::server::start(settings, sink, SHARED_APIS).map(Server)
 }

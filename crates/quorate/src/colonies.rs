@@ -1,11 +1,11 @@
-//! A server of Colonies: a member with that system's API on a port of its own, and etcd's clients on another.
+//! A Colonies server: a member that serves the Colonies API on one port and the etcd API on another.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! use quorate::colonies::{Server, Settings};
 //!
 //! let mut settings = Settings::new("server1", "/var/lib/colonies/server1.etcd");
-//! settings.terms.server_id = Some("039231c7644e04b6895471dd5335cf332681c54e27f81fac54f9067b3f2c0103".to_owned());
+//! settings.policy.server_id = Some("039231c7644e04b6895471dd5335cf332681c54e27f81fac54f9067b3f2c0103".to_owned());
 //! let server = Server::start(&settings)?;
 //! server.ready().await?;
 //! # server.shutdown().await;
@@ -24,60 +24,75 @@ pub use quorate_api_colonies::{
     ColonyCensus, BootstrapError, HistoryBacklog, HistoryError, HistoryMark, NoncePolicy, HistoryPage, ServerPorts, ClusterSettings,
 };
 
-/// A running server. Dropped without [`Server::shutdown`], it stops at once.
+/// A running Colonies server. If it is dropped without [`Server::shutdown`], it stops immediately.
 pub struct Server {
     member: server::Server,
-    terms: ClusterSettings,
+    policy: ClusterSettings,
 }
 
 impl Server {
-    /// Starts a server. Returns before a leader is known; see [`Server::ready`]. It may block for the disk.
+    /// Starts a server. Returns before a leader is known; see [`Server::ready`]. The call may block on disk
+    /// I/O.
+    ///
+    /// # Errors
+    /// Returns a [`StartError`] if the settings are invalid, the data directory cannot be used, or a port
+    /// cannot be bound. Fix the cause named in the message and call it again.
     pub fn start(settings: &Settings) -> Result<Self, StartError> {
         let member = server::Server::start(with_default_options(server_config(settings)))?;
-        Ok(Self { member, terms: settings.policy.clone() })
+        Ok(Self { member, policy: settings.policy.clone() })
     }
 
-    /// Waits until the server serves: a leader is known, and the cluster is its owner's.
+    /// Waits until the server can serve requests: a leader is known and the cluster's owner is recorded.
+    ///
+    /// # Errors
+    /// Returns [`NotReadyError`] if the member stopped or the cluster rejected this server's settings.
+    /// Waiting again does not help; fix the cause and restart the server.
     pub async fn ready(&self) -> Result<(), NotReadyError> {
         self.member.ready().await?;
-        own(&self.member, &self.terms).await
+        bootstrap_cluster(&self.member, &self.policy).await
     }
 
-    /// Waits until the server stops by itself; returns why.
+    /// Waits until the server stops on its own, and returns the reason.
     pub async fn stopped(&self) -> MemberStopped {
         self.member.stopped().await
     }
 
-    /// Returns whenever this server came to lead: from then on it does what one alone may do.
-    pub async fn came_to_lead(&self) {
-        self.member.came_to_lead().await;
+    /// Waits until this server becomes the leader. Use it to start work that only one server may do.
+    pub async fn became_leader(&self) {
+        self.member.became_leader().await;
     }
 
-    /// Where the API is listened for.
+    /// Returns the addresses on which the Colonies API listens.
     #[must_use]
     pub fn api_addrs(&self) -> &[SocketAddr] {
-        self.member.face_addrs(API_PORT_SETTING)
+        self.member.api_addrs(API_PORT_SETTING)
     }
 
-    /// What waits to be written to a history, where [`Terms::backlog_max`] asks for one.
+    /// Returns the backlog of records to be written to a history database. The backlog is maintained only if
+    /// [`ClusterSettings::backlog_max`] enables it.
     #[must_use]
     pub fn history(&self) -> HistoryBacklog {
         HistoryBacklog::new(self.member.handle())
     }
 
-    /// The member that the server is.
+    /// Returns the underlying member.
     #[must_use]
     pub fn member(&self) -> &server::Server {
         &self.member
     }
 
-    /// Stops cleanly: hands leadership on if this server leads, and lets running requests finish.
+    /// Shuts down gracefully: transfers leadership if this server is the leader, and lets in-flight requests
+    /// finish.
     pub async fn shutdown(self) {
         self.member.shutdown().await;
     }
 }
 
-/// Tells a cluster whose it is and what holds for all its servers, until it has heard.
-pub async fn own(member: &server::Server, terms: &ClusterSettings) -> Result<(), NotReadyError> {
-    quorate_api_colonies::server::bootstrap_cluster(&member.0, terms).await
+/// Records the cluster's owner and its cluster-wide settings, retrying until the cluster accepts them.
+///
+/// # Errors
+/// Returns [`NotReadyError`] if the member stopped or the cluster rejected the settings. Retrying does not
+/// help; fix the cause and restart the server.
+pub async fn bootstrap_cluster(member: &server::Server, policy: &ClusterSettings) -> Result<(), NotReadyError> {
+    quorate_api_colonies::server::bootstrap_cluster(&member.0, policy).await
 }

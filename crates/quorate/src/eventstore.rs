@@ -13,8 +13,9 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Nodes have no names of their own: a node is called by the address at which the others find it. Where there are to be several, a
-//! node without data waits until a majority found each other, or joins the cluster that is there.
+//! Nodes have no names of their own: a node is called by the address at which the others find it. Where there
+//! are to be several, a node without data waits until a majority found each other, or joins the cluster that
+//! is there.
 
 use crate::Server;
 use crate::server::SHARED_APIS;
@@ -24,8 +25,14 @@ pub use quorate_api_eventstore::server::{
 };
 pub use quorate_api_eventstore::{InitialAccounts, NodeAddress, ProjectionsConfig, VERSION};
 
-/// Starts a node: finds its cluster where it has no data, opens its data, binds its ports. Returns before a leader is known. Whoever
-/// does not want to wait for the other nodes any more drops the future.
+/// Starts a node: discovers its cluster if it has no data, opens its data and binds its ports.
+///
+/// Returns before a leader is known. Discovery waits indefinitely for the other nodes; drop the future to
+/// cancel it.
+///
+/// # Errors
+/// Returns a [`StartError`] if the settings are invalid, discovery or the join fails, the data directory
+/// cannot be used, or a port cannot be bound. Fix the cause named in the message and call it again.
 pub async fn start(settings: &Settings) -> Result<Server, StartError> {
     quorate_api_eventstore::server::start(settings, SHARED_APIS).await.map(Server)
 }

@@ -1,8 +1,9 @@
-//! Quorate: a Raft-replicated store that existing clients talk to unchanged, and that a Rust program can embed.
+//! Quorate: a Raft-replicated store that existing clients talk to unchanged, and that a Rust program can
+//! embed.
 //!
-//! [`Server`] starts a member inside a program: settings are checked, data is opened, ports are bound, and a bounded
-//! number of threads of its own does the work. It never uses the host's runtime, and never ends the process. Several
-//! members can live in one process.
+//! [`Server`] starts a member inside a program: settings are checked, data is opened, ports are bound, and a
+//! bounded number of threads of its own does the work. It never uses the host's runtime, and never ends the
+//! process. Several members can live in one process.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -27,15 +28,16 @@
 //! # Ok(()) }
 //! ```
 //!
-//! [`Server::client`] speaks to the member without a socket. [`Client::new`] speaks to members anywhere: with Quorate,
-//! and with anything else that speaks etcd v3. It stays with one member until that fails and then moves on; its watches
-//! go on elsewhere without a gap.
+//! [`Server::client`] speaks to the member without a socket. [`Client::new`] speaks to members anywhere: with
+//! Quorate, and with anything else that speaks etcd v3. It stays with one member until that fails and then
+//! moves on; its watches go on elsewhere without a gap.
 //!
 //! `examples/embedded.rs` and `examples/three_members.rs` are whole programs.
 //!
 //! # Cargo features
 //!
-//! Each API is a feature. Only `etcd3` is enabled by default. Every member stores the data of all APIs, whichever features it has.
+//! Each API is a feature. Only `etcd3` is enabled by default. Every member stores the data of all APIs,
+//! whichever features it has.
 //!
 //! | feature | adds |
 //! |---|---|
@@ -68,7 +70,7 @@ pub mod snet;
 pub use quorate_api_etcd3::server::{ClientLimits, Config, ValidatedConfig};
 #[cfg(feature = "etcd3")]
 pub use quorate_api_etcd3::{AutoCompaction, JwtAlgorithm, JwtSettings};
-/// The client: requests, watches, leases, locks and elections.
+/// The client library: requests, watches, leases, locks and elections.
 #[cfg(feature = "etcd3")]
 pub use quorate_client as client;
 #[cfg(feature = "etcd3")]

@@ -37,19 +37,28 @@ const CLIENT_PORT_APIS: ClientPortApis = ClientPortApis {
     balsa: None,
 };
 
-/// A running member. Dropped without [`Server::shutdown`], it stops at once and hands leadership to nobody.
+/// A running member. If it is dropped without [`Server::shutdown`], it stops immediately and does not
+/// transfer leadership.
 pub struct Server(pub(crate) quorate_server::server::Server);
 
 impl Server {
-    /// Starts a member: checks its settings, opens its data, binds its ports and starts its threads. Returns before a
-    /// leader is known; see [`Server::ready`]. It may block for the disk.
+    /// Starts a member: validates the configuration, opens the data directory, binds the ports and spawns the
+    /// threads.
+    ///
+    /// Returns before a leader is known; see [`Server::ready`]. The call may block on disk I/O.
+    ///
+    /// # Errors
+    /// Returns a [`StartError`] if the configuration is invalid, the data directory cannot be used, or a port
+    /// cannot be bound. Nothing is left running, so fix the cause named in the message and call it again.
     #[cfg(feature = "etcd3")]
     pub fn start(config: Config) -> Result<Self, StartError> {
         quorate_api_etcd3::server::start(&config, SHARED_APIS, CLIENT_PORT_APIS).map(Self)
     }
 
-    /// A client of this member, without a socket in between: everything that a client of etcd v3 can do over the network, on
-    /// the runtime of the caller, whatever the ports speak. It does not keep the member running; after [`Server::shutdown`] its requests fail.
+    /// Returns an in-process client of this member. It needs no socket, runs on the caller's runtime, and
+    /// supports the complete etcd v3 API regardless of which APIs the ports serve.
+    ///
+    /// The client does not keep the member running. After [`Server::shutdown`], its requests fail.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -71,79 +80,95 @@ impl Server {
         Client::in_process(self.0.name().to_owned(), move || port.connect())
     }
 
-    /// Waits until this member serves: a leader is known, this member has applied all that was acknowledged before,
-    /// and the cluster knows its name and client URLs. Needs a tokio runtime with its timer.
+    /// Waits until this member can serve requests: a leader is known, the member has applied every previously
+    /// acknowledged write, and its name and client URLs are published.
+    ///
+    /// There is no timeout. The call requires a tokio runtime with the timer enabled.
+    ///
+    /// # Errors
+    /// Returns [`MemberStopped`] if the member stops first. It will not recover; fix the cause and start a
+    /// new server.
     pub async fn ready(&self) -> Result<(), MemberStopped> {
         self.0.ready().await
     }
 
-    /// Waits until the member stops by itself, for good; returns why. One that is joined to another cluster goes on.
+    /// Waits until the member permanently stops on its own, and returns the reason. A merge into another
+    /// cluster does not count as stopping.
     pub async fn stopped(&self) -> MemberStopped {
         self.0.stopped().await
     }
 
-    /// Returns whenever this member came to lead. After the server was stopped it never does.
-    pub async fn came_to_lead(&self) {
+    /// Waits until this member next becomes the leader. If it is already the leader, it must first lose
+    /// leadership. Never returns after the server has stopped.
+    pub async fn became_leader(&self) {
         self.0.became_leader().await;
     }
 
-    /// Where clients are listened for; the real ports where 0 was asked for.
+    /// Returns the addresses that listen for clients, with the actual ports if port 0 was configured.
     #[must_use]
     pub fn client_addrs(&self) -> &[SocketAddr] {
         self.0.client_addrs()
     }
 
-    /// Where metrics and health alone are served; the real ports where 0 was asked for.
+    /// Returns the addresses that serve only metrics and health checks, with the actual ports if port 0 was
+    /// configured.
     #[must_use]
     pub fn metrics_addrs(&self) -> &[SocketAddr] {
         self.0.metrics_addrs()
     }
 
-    /// Where the clients of a [`FacePort`](crate::FacePort) are listened for, by the name of its setting; the real ports
-    /// where 0 was asked for.
+    /// Returns the addresses of the [`ApiPort`](crate::ApiPort) with the given setting name, with the actual
+    /// ports if port 0 was configured. The result is empty if there is no such port.
     #[must_use]
-    pub fn face_addrs(&self, setting: &str) -> &[SocketAddr] {
+    pub fn api_addrs(&self, setting: &str) -> &[SocketAddr] {
         self.0.api_addrs(setting)
     }
 
-    /// Where a browser finds the console, if there is one: see [`Config::console`].
+    /// Returns the URL of the web console, if it is enabled; see [`Config::console`].
     #[must_use]
     pub fn console_url(&self) -> Option<&str> {
         self.0.console_url()
     }
 
-    /// Where the other members are listened for; the real ports where 0 was asked for.
+    /// Returns the addresses that listen for other members, including Unix sockets, with the actual ports if
+    /// port 0 was configured.
     #[must_use]
-    pub fn peer_places(&self) -> &[ListenAddress] {
+    pub fn peer_listen_addresses(&self) -> &[ListenAddress] {
         self.0.peer_listen_addresses()
     }
 
-    /// Where they are listened for over TCP.
+    /// Returns the TCP addresses that listen for other members.
     #[must_use]
     pub fn peer_addrs(&self) -> Vec<SocketAddr> {
         self.0.peer_addrs()
     }
 
+    /// Returns this member's ID.
     #[must_use]
     pub fn member_id(&self) -> MemberId {
         self.0.member_id()
     }
 
+    /// Returns the ID of this member's cluster.
     #[must_use]
     pub fn cluster_id(&self) -> ClusterId {
         self.0.cluster_id()
     }
 
-    /// The member's parts as faces use them: for programs that bring a protocol of their own. See [`Server::client`]
-    /// for reading and writing keys. After the member was joined to another cluster it is another one.
+    /// Returns the low-level member handle that the APIs use, for programs that serve their own protocol. To
+    /// read and write keys, use [`Server::client`].
+    ///
+    /// The handle changes when the member is merged into another cluster.
     #[must_use]
     pub fn handle(&self) -> MemberHandle {
         self.0.handle()
     }
 
-    /// Stops cleanly: hands leadership on if this member leads and another can take it, lets running requests finish,
-    /// closes ports and files. Takes a bounded time, with or without a majority: where no leader is there, requests that
-    /// need one are not waited for.
+    /// Shuts down gracefully: transfers leadership if this member is the leader and another member can take
+    /// over, lets in-flight requests finish, and closes ports and files.
+    ///
+    /// Shutdown takes bounded time with or without a quorum. If there is no leader, it does not wait for
+    /// requests that need one.
     pub async fn shutdown(self) {
         self.0.shutdown().await;
     }

@@ -1,8 +1,8 @@
-//! `payment_channel_storage_client`.
+//! The `payment_channel_storage_client` section of the configuration.
 
 use std::time::Duration;
 
-use super::document::{Findings, Section, SettingsError};
+use super::document::{Diagnostics, Section, SettingsError};
 use super::endpoints;
 use super::settings::TlsFiles;
 
@@ -10,76 +10,78 @@ const CONNECTION_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 const ENDPOINT_DEFAULT: &str = "http://127.0.0.1:2379";
 
-/// How the storage is reached.
+/// The settings for connecting to the storage cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientSettings {
-    /// How long one connection may take.
+    /// The timeout for establishing one connection.
     pub connection_timeout: Duration,
-    /// How long one request may take, with all attempts.
+    /// The timeout for one request, including all retries.
     pub request_timeout: Duration,
-    /// Each with its scheme.
+    /// The endpoints, each with its scheme.
     pub endpoints: Vec<String>,
-    /// Whether the daemon changes the endpoints when its organization does: it listens for that, and calls
-    /// `set_endpoints` of the storage.
+    /// Whether the daemon follows changes to its organization's endpoints. The daemon itself listens for such
+    /// changes and calls the storage's `set_endpoints`.
     pub hot_reload: bool,
-    /// What `https://` endpoints are checked with, and what is shown to them.
+    /// The CA used to verify `https://` endpoints, and the client certificate presented to them.
     pub tls: TlsFiles,
 }
 
 impl ClientSettings {
-    /// Checks the settings as they are now, also those that a program has changed: the error names each field that can't
-    /// be used, and what to do.
+    /// Validates the current settings, including any changes that the program has made.
+    ///
+    /// # Errors
+    /// Returns a [`SettingsError`] that names each invalid field and says how to correct it.
     pub fn validate(&self) -> Result<(), SettingsError> {
         const SECTION: &str = "payment_channel_storage_client";
-        let mut findings = Findings::default();
+        let mut diagnostics = Diagnostics::default();
         let field = |name: &str| format!("{SECTION}.{name}");
         for (name, timeout) in
             [("connection_timeout", self.connection_timeout), ("request_timeout", self.request_timeout)]
         {
             if timeout.is_zero() {
-                findings
-                    .problem(field(name), "it is zero, and nothing is done in no time: write one such as 5s");
+                diagnostics
+                    .problem(field(name), "must be greater than zero, for example 5s");
             }
         }
         if self.endpoints.is_empty() {
-            findings.problem(field("endpoints"), "there is none: write one such as http://127.0.0.1:2379");
+            diagnostics.problem(field("endpoints"), "at least one endpoint is required, for example http://127.0.0.1:2379");
         }
-        let endpoints = endpoints::normalize(&field("endpoints"), &self.endpoints, &mut findings);
+        let endpoints = endpoints::normalize(&field("endpoints"), &self.endpoints, &mut diagnostics);
         if endpoints.iter().any(|endpoint| endpoint.starts_with("https://")) {
-            self.tls.check_dialling(&field("endpoints"), &mut findings);
+            self.tls.check_for_client(&field("endpoints"), &mut diagnostics);
         }
-        findings.problems()
+        diagnostics.problems()
     }
 }
 
-/// What one source says.
+/// The client settings given by one source. Unset fields are `None`.
 #[derive(Debug, Default)]
-pub(super) struct Said {
+pub(super) struct PartialClientSettings {
     connection_timeout: Option<Duration>,
     request_timeout: Option<Duration>,
     endpoints: Option<(String, Vec<String>)>,
     hot_reload: Option<bool>,
 }
 
-/// Reads the section, of the configuration or of the metadata.
-pub(super) fn read(section: &mut Section<'_>, findings: &mut Findings) -> Said {
-    let field = section.name_of("endpoints");
-    let said = Said {
-        connection_timeout: section.duration("connection_timeout", findings),
-        request_timeout: section.duration("request_timeout", findings),
-        endpoints: section.list("endpoints", findings).map(|endpoints| (field, endpoints)),
-        hot_reload: section.flag("hot_reload", findings),
+/// Reads the section from the configuration or from the metadata.
+pub(super) fn read(section: &mut Section<'_>, diagnostics: &mut Diagnostics) -> PartialClientSettings {
+    let field = section.full_name("endpoints");
+    let partial = PartialClientSettings {
+        connection_timeout: section.duration("connection_timeout", diagnostics),
+        request_timeout: section.duration("request_timeout", diagnostics),
+        endpoints: section.list("endpoints", diagnostics).map(|endpoints| (field, endpoints)),
+        hot_reload: section.flag("hot_reload", diagnostics),
     };
-    section.report_unknown(findings, |_| true);
-    said
+    section.report_unknown(diagnostics, |_| true);
+    partial
 }
 
-/// Configuration beats metadata, metadata beats the defaults.
+/// Merges the sources. The configuration overrides the metadata, which overrides the defaults.
 pub(super) fn merge(
-    configuration: Said,
-    metadata: Said,
+    configuration: PartialClientSettings,
+    metadata: PartialClientSettings,
     tls: &TlsFiles,
-    findings: &mut Findings,
+    diagnostics: &mut Diagnostics,
 ) -> ClientSettings {
     let (field, endpoints) = configuration.endpoints.or(metadata.endpoints).unwrap_or_else(|| {
         ("payment_channel_storage_client.endpoints".to_owned(), vec![ENDPOINT_DEFAULT.to_owned()])
@@ -93,12 +95,12 @@ pub(super) fn merge(
             .request_timeout
             .or(metadata.request_timeout)
             .unwrap_or(REQUEST_TIMEOUT_DEFAULT),
-        endpoints: endpoints::normalize(&field, &endpoints, findings),
+        endpoints: endpoints::normalize(&field, &endpoints, diagnostics),
         hot_reload: configuration.hot_reload.unwrap_or(false),
         tls: tls.clone(),
     };
     if settings.endpoints.iter().any(|endpoint| endpoint.starts_with("https://")) {
-        tls.check_dialling(&field, findings);
+        tls.check_for_client(&field, diagnostics);
     }
     settings
 }

@@ -1,12 +1,12 @@
-//! Lengths of time as Go writes them: `5s`, `1m30s`, `1.5h`, `250ms`.
+//! Durations in Go's format: `5s`, `1m30s`, `1.5h`, `250ms`.
 
 use std::time::Duration;
 
 use quorate_server::settings::go_values::go_nanoseconds;
 
-/// What is wrong with a text that is no length of time.
-const FORM: &str = "write a number and a unit, such as 5s, 1m30s or 250ms";
-/// What Go's type holds: 292 years.
+/// The hint for a string that is not a duration.
+const FORMAT_HINT: &str = "use a number and a unit, such as 5s, 1m30s or 250ms";
+/// The maximum of Go's `time.Duration`, about 292 years.
 const NANOS_MAX: f64 = i64::MAX as f64;
 
 pub(super) fn parse(text: &str) -> Result<Duration, &'static str> {
@@ -17,7 +17,7 @@ pub(super) fn parse(text: &str) -> Result<Duration, &'static str> {
     if text.starts_with('-') {
         return Err("it must not be negative");
     }
-    let nanos = go_nanoseconds(text.strip_prefix('+').unwrap_or(text)).ok_or(FORM)?;
+    let nanos = go_nanoseconds(text.strip_prefix('+').unwrap_or(text)).ok_or(FORMAT_HINT)?;
     if nanos > NANOS_MAX { Err("it is too long") } else { Ok(Duration::from_nanos(nanos.round() as u64)) }
 }
 
@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_go_takes_is_taken() {
+    fn durations_valid_in_go_are_accepted() {
         for (text, millis) in [
             ("5s", 5000),
             ("0s", 0),
@@ -42,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn what_go_refuses_is_refused() {
+    fn invalid_durations_are_rejected() {
         for text in ["", "5", "s", "5 s", "5x", "-1s", "1e3s", "5s5", "..s", "9999999h", "five"] {
             assert!(parse(text).is_err(), "{text}");
         }

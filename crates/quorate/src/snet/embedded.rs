@@ -1,7 +1,7 @@
-//! The member inside a daemon.
+//! The member embedded in a daemon.
 //!
-//! Invariant: where starting fails, nothing is left of it: no thread, no port, no lock on its folder. What it has written
-//! to its data folder stays, because others may have heard of it.
+//! Invariant: a failed start leaves no thread, port or directory lock behind. Data already written to the
+//! data directory is kept, because other members may depend on it.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -13,30 +13,38 @@ use super::document::SettingsError;
 use super::server::ServerSettings;
 use crate::{MemberStopped, Server, StartError};
 
-/// Why a server did not start.
+/// The reason why the embedded server failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum EmbeddedError {
-    #[error("payment_channel_storage_server.enabled is false: no server is to be started")]
+    /// The settings disable the server.
+    #[error("cannot start the server because payment_channel_storage_server.enabled is false")]
     NotEnabled,
+    /// The settings are invalid.
     #[error(transparent)]
     Settings(#[from] SettingsError),
+    /// A log output cannot be opened.
     #[error("payment_channel_storage_server.log_outputs: {0}")]
     Log(#[from] LogError),
+    /// The member could not open its data or its ports.
     #[error("etcd server {id} cannot start: {source}")]
     Start { id: String, source: StartError },
-    #[error("etcd server {id} stopped while it started: {source}")]
+    /// The member stopped before it became ready.
+    #[error("etcd server {id} stopped during startup: {source}")]
     Stopped { id: String, source: MemberStopped },
+    /// The member did not become ready within `startup_timeout`.
     #[error(
-        "etcd server took too long to start: {id}: it knew no leader within {within:?}; start the other members of \
-         payment_channel_storage_server.cluster, or raise startup_timeout"
+        "etcd server took too long to start: {id}: no leader within {timeout:?}; start the other members \
+         of payment_channel_storage_server.cluster, or raise startup_timeout"
     )]
-    TookTooLong { id: String, within: Duration },
-    #[error("etcd server {id}: the thread that starts it ended")]
+    StartupTimeout { id: String, timeout: Duration },
+    /// The thread that starts the member panicked or was cancelled.
+    #[error("etcd server {id}: the startup thread exited unexpectedly")]
     Thread { id: String },
 }
 
-/// A running member, with a log of its own.
+/// A running embedded member with its own log output.
 pub struct EmbeddedServer {
+    /// Returns the member's name, which is the `id` setting.
     id: String,
     scheme: &'static str,
     server: Server,
@@ -44,7 +52,14 @@ pub struct EmbeddedServer {
 }
 
 impl EmbeddedServer {
-    /// Starts the member, and waits until it serves, for `startup_timeout` at most.
+    /// Starts the member and waits up to `startup_timeout` until it can serve requests.
+    ///
+    /// # Errors
+    /// - [`EmbeddedError::StartupTimeout`]: no leader was elected in time. Start the other members or raise
+    ///   the timeout, and retry.
+    /// - Any other error: fix the setting, directory or port named in the message and call it again.
+    ///
+    /// Nothing is left running after an error.
     pub async fn start(settings: &ServerSettings) -> Result<Self, EmbeddedError> {
         if !settings.enabled {
             return Err(EmbeddedError::NotEnabled);
@@ -58,32 +73,37 @@ impl EmbeddedServer {
         Self::start_with_log(settings, log).await
     }
 
-    /// As [`Self::start`], with the log of the caller's choice rather than that of the settings.
+    /// Works like [`Self::start`], but logs to `log` instead of the outputs in the settings, and does not
+    /// check `enabled`.
+    ///
+    /// # Errors
+    /// The same as for [`Self::start`].
     pub async fn start_with_log(
         settings: &ServerSettings,
         log: tracing::Dispatch,
     ) -> Result<Self, EmbeddedError> {
         settings.validate()?;
-        let began = Instant::now();
+        let started_at = Instant::now();
         let id = settings.id.clone();
-        let (config, opening_log) = (settings.config(), log.clone());
-        // It may wait for the disk. What is started inherits the log of the thread that starts it.
-        let opening = tokio::task::spawn_blocking(move || {
-            tracing::dispatcher::with_default(&opening_log, || Server::start(config))
+        let (config, startup_log) = (settings.config(), log.clone());
+        // Starting may block on disk I/O. The server's threads inherit the dispatcher of the thread that
+        // starts them.
+        let starting = tokio::task::spawn_blocking(move || {
+            tracing::dispatcher::with_default(&startup_log, || Server::start(config))
         });
-        let server = match opening.await {
+        let server = match starting.await {
             Ok(Ok(server)) => server,
             Ok(Err(source)) => return Err(EmbeddedError::Start { id, source }),
             Err(_) => return Err(EmbeddedError::Thread { id }),
         };
-        let left = settings.startup_timeout.saturating_sub(began.elapsed());
+        let remaining = settings.startup_timeout.saturating_sub(started_at.elapsed());
         let ready = server.ready().with_subscriber(log.clone());
-        let failed = match tokio::time::timeout(left, ready).await {
+        let failure = match tokio::time::timeout(remaining, ready).await {
             Ok(Ok(())) => None,
             Ok(Err(source)) => Some(EmbeddedError::Stopped { id: id.clone(), source }),
-            Err(_) => Some(EmbeddedError::TookTooLong { id: id.clone(), within: settings.startup_timeout }),
+            Err(_) => Some(EmbeddedError::StartupTimeout { id: id.clone(), timeout: settings.startup_timeout }),
         };
-        if let Some(error) = failed {
+        if let Some(error) = failure {
             server.shutdown().with_subscriber(log).await;
             return Err(error);
         }
@@ -100,34 +120,37 @@ impl EmbeddedServer {
         &self.id
     }
 
-    /// What clients connect to, with the real port where 0 was asked for.
+    /// Returns the client URLs, with the actual port if port 0 was configured.
     #[must_use]
     pub fn client_endpoints(&self) -> Vec<String> {
         self.server.client_addrs().iter().map(|addr| format!("{}://{addr}", self.scheme)).collect()
     }
 
+    /// Returns the addresses that listen for clients.
     #[must_use]
     pub fn client_addrs(&self) -> &[SocketAddr] {
         self.server.client_addrs()
     }
 
+    /// Returns the addresses that listen for other members.
     #[must_use]
     pub fn peer_addrs(&self) -> Vec<SocketAddr> {
         self.server.peer_addrs()
     }
 
-    /// The member itself.
+    /// Returns the underlying server.
     #[must_use]
     pub fn server(&self) -> &Server {
         &self.server
     }
 
-    /// Waits until the member stops by itself; returns why.
+    /// Waits until the member stops on its own, and returns the reason.
     pub async fn stopped(&self) -> MemberStopped {
         self.server.stopped().await
     }
 
-    /// Stops it: hands leadership on where another can take it, lets requests finish, closes ports and files.
+    /// Shuts down gracefully: transfers leadership if another member can take over, lets in-flight requests
+    /// finish, and closes ports and files.
     pub async fn stop(self) {
         self.server.shutdown().with_subscriber(self.log).await;
     }

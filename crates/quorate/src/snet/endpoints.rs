@@ -1,28 +1,28 @@
-//! Endpoints as daemons write them.
+//! Endpoints in the format of the daemon's configuration.
 
 use quorate_client::Client;
 
-use super::document::Findings;
+use super::document::Diagnostics;
 
-/// Checks endpoints and gives each a scheme. As in the daemon, one with `https://` means that those without a scheme
-/// have TLS too.
-pub(super) fn normalize(field: &str, endpoints: &[String], findings: &mut Findings) -> Vec<String> {
+/// Validates the endpoints and adds missing schemes. As in the daemon, if any endpoint uses `https://`, those
+/// without a scheme use TLS too.
+pub(super) fn normalize(field: &str, endpoints: &[String], diagnostics: &mut Diagnostics) -> Vec<String> {
     let tls = endpoints.iter().any(|endpoint| endpoint.to_lowercase().starts_with("https://"));
-    let mut normal = Vec::with_capacity(endpoints.len());
+    let mut normalized = Vec::with_capacity(endpoints.len());
     for endpoint in endpoints {
-        let full = match endpoint.split_once("://") {
+        let with_scheme = match endpoint.split_once("://") {
             Some((scheme, rest)) => format!("{}://{rest}", scheme.to_lowercase()),
             None if tls => format!("https://{endpoint}"),
             None => format!("http://{endpoint}"),
         };
-        // The client knows best what it can reach.
-        match Client::new([&full]) {
-            Ok(_) if normal.contains(&full) => {
-                findings.notices.push(format!("{field}: {endpoint} is given twice"));
+        // Let the client library decide which endpoints are valid.
+        match Client::new([&with_scheme]) {
+            Ok(_) if normalized.contains(&with_scheme) => {
+                diagnostics.notices.push(format!("{field}: {endpoint} is listed more than once"));
             }
-            Ok(_) => normal.push(full),
-            Err(error) => findings.problem(field, error.to_string()),
+            Ok(_) => normalized.push(with_scheme),
+            Err(error) => diagnostics.problem(field, error.to_string()),
         }
     }
-    normal
+    normalized
 }

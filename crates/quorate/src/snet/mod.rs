@@ -1,15 +1,15 @@
-//! The payment channel storage of snet-daemon: its configuration as daemons have it, and what it describes.
+//! The payment channel storage of snet-daemon, configured from the daemon's existing configuration format.
 //!
-//! [`Settings::read`] takes the daemon's JSON file, the variables of its environment and the organization's metadata, and
-//! says what they come to: configuration beats metadata, metadata beats the defaults. [`EmbeddedServer`] runs the member
-//! that it describes inside the daemon, [`Settings::open`] opens the storage.
+//! [`Settings::read`] merges the daemon's JSON file, its environment variables and the organization's
+//! metadata. The configuration overrides the metadata, which overrides the defaults. [`EmbeddedServer`] runs
+//! the configured member inside the daemon, and [`Settings::open`] opens the storage.
 //!
 //! ```
 //! use quorate::snet::{Settings, Sources};
 //!
 //! let file = r#"{"payment_channel_storage_server": {"client_port": 0, "peer_port": 0}}"#;
-//! let settings = Settings::read(&Sources::json(file)).expect("fine");
-//! assert!(settings.server.enabled, "the section is there, and does not say otherwise");
+//! let settings = Settings::read(&Sources::json(file)).expect("the settings are valid");
+//! assert!(settings.server.enabled, "the server is enabled by default if its section is present");
 //! assert_eq!(settings.client.endpoints, ["http://127.0.0.1:2379"]);
 //! ```
 
@@ -23,7 +23,7 @@ mod server;
 mod settings;
 
 pub use client::ClientSettings;
-pub use document::{Problem, SettingsError};
+pub use document::{SettingProblem, SettingsError};
 pub use embedded::{EmbeddedError, EmbeddedServer};
 pub use open::{OpenError, OpenStorage};
 pub use quorate_logging::LogError;

@@ -1,4 +1,4 @@
-//! Opening the storage that settings describe.
+//! Opens the storage selected by the settings.
 
 use std::sync::Arc;
 
@@ -8,29 +8,33 @@ use quorate_snet_storage::{Cluster, LeaseStorage, Memory};
 use super::client::ClientSettings;
 use super::settings::{Settings, StorageKind};
 
-/// Why the storage can't be used.
+/// The reason why the storage cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
+    /// The client cannot be built from the settings.
     #[error("payment_channel_storage_client: {0}")]
     Client(quorate_client::Error),
+    /// No endpoint is reachable and has a leader.
     #[error(
-        "etcd not healthy: none of {endpoints} serves: {last}; check payment_channel_storage_client.endpoints, and that \
-         the cluster runs"
+        "etcd not healthy: no endpoint in {endpoints} is serving: {last_error}; check \
+         payment_channel_storage_client.endpoints and that the cluster is running"
     )]
-    NotHealthy { endpoints: String, last: String },
+    NotHealthy { endpoints: String, last_error: String },
 }
 
-/// The storage.
+/// An opened payment channel storage.
 #[derive(Clone, Debug)]
 pub enum OpenStorage {
-    /// The blockchain is not enabled: nothing is stored.
+    /// The blockchain is disabled, so nothing is stored.
     Unused,
+    /// Storage in this process's memory, which is lost on exit.
     Memory(Memory),
+    /// Storage in a Quorate or etcd cluster.
     Cluster(Cluster),
 }
 
 impl OpenStorage {
-    /// What channels are kept in; `None` where nothing is stored.
+    /// Returns the storage for payment channels, or `None` if nothing is stored.
     #[must_use]
     pub fn storage(&self) -> Option<Arc<dyn LeaseStorage>> {
         match self {
@@ -40,26 +44,35 @@ impl OpenStorage {
         }
     }
 
-    /// Makes sure that a member of the cluster serves; all endpoints are asked, not the first one alone.
+    /// Checks that at least one member of the cluster is serving. All endpoints are probed, not only the
+    /// first. Other kinds of storage are always healthy.
+    ///
+    /// # Errors
+    /// Returns [`OpenError::NotHealthy`] if no endpoint is reachable and has a leader. Check the endpoints
+    /// and the cluster; it is safe to retry.
     pub async fn check_health(&self) -> Result<(), OpenError> {
         let Self::Cluster(cluster) = self else { return Ok(()) };
         let Err(probes) = cluster.wait_healthy().await else { return Ok(()) };
-        let last = probes.last().map_or_else(String::new, |probe| match &probe.status {
-            Ok(_) => "the member knows no leader".to_owned(),
+        let last_error = probes.last().map_or_else(String::new, |probe| match &probe.status {
+            Ok(_) => "the member has no leader".to_owned(),
             Err(error) => error.to_string(),
         });
-        Err(OpenError::NotHealthy { endpoints: cluster.client().endpoints().join(", "), last })
+        Err(OpenError::NotHealthy { endpoints: cluster.client().endpoints().join(", "), last_error })
     }
 }
 
 impl ClientSettings {
-    /// A client with these settings. Certificate files are read for each new connection.
+    /// Builds a client with these settings. Certificate files are read again for each new connection.
+    ///
+    /// # Errors
+    /// Returns [`OpenError::Client`] if the endpoints or TLS settings are invalid. Correct them and try
+    /// again.
     pub fn client(&self) -> Result<Client, OpenError> {
         let mut builder = Client::builder(&self.endpoints)
             .connect_timeout(self.connection_timeout)
             .request_timeout(self.request_timeout);
         let files = &self.tls;
-        // Also where no endpoint has TLS now: one that has may be set later.
+        // Configure TLS even if no endpoint uses it yet, because the endpoints may change later.
         if let Some(ca) = &files.ca {
             let mut tls = ClientTls::new().ca_file(ca);
             if let (Some(cert), Some(key)) = (&files.cert, &files.key) {
@@ -72,7 +85,11 @@ impl ClientSettings {
 }
 
 impl Settings {
-    /// Opens the storage. A cluster is connected with the first request; see [`OpenStorage::check_health`].
+    /// Opens the storage. The connection to a cluster is made on the first request; use
+    /// [`OpenStorage::check_health`] to test it.
+    ///
+    /// # Errors
+    /// Returns [`OpenError::Client`] if the client settings are invalid. Correct them and try again.
     pub fn open(&self) -> Result<OpenStorage, OpenError> {
         Ok(match self.storage {
             StorageKind::Unused => OpenStorage::Unused,

@@ -1,4 +1,4 @@
-//! All settings of the storage, from all sources.
+//! The complete storage settings, merged from all sources.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,13 +7,13 @@ use serde_json::Value;
 use strsim::levenshtein;
 
 use super::client::{self, ClientSettings};
-use super::document::{self, Findings, Problem, Section, SettingsError, TYPO_LETTERS_MAX};
+use super::document::{self, Diagnostics, SettingProblem, Section, SettingsError, TYPO_DISTANCE_MAX};
 use super::server::{self, ServerSettings};
 
-/// The group that a daemon belongs to, if its configuration does not say.
+/// The daemon's group if its configuration names none.
 const GROUP_DEFAULT: &str = "default_group";
 
-/// Where settings come from.
+/// The sources of settings: a JSON configuration, environment variables and the organization's metadata.
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct Sources {
@@ -23,51 +23,57 @@ pub struct Sources {
 }
 
 impl Sources {
-    /// The text of the daemon's configuration file.
+    /// Uses `text` as the contents of the daemon's configuration file.
     pub fn json(text: impl Into<String>) -> Self {
         Self { json: text.into(), ..Self::default() }
     }
 
-    /// The daemon's configuration file.
+    /// Reads the daemon's configuration file.
+    ///
+    /// # Errors
+    /// Returns a [`SettingsError`] if the file cannot be read. Check its path and permissions.
     pub fn file(path: &Path) -> Result<Self, SettingsError> {
         std::fs::read_to_string(path).map(Self::json).map_err(|error| {
             let reason = format!("cannot read the configuration file: {error}");
-            SettingsError { problems: vec![Problem { field: path.display().to_string(), reason }] }
+            SettingsError { problems: vec![SettingProblem { field: path.display().to_string(), reason }] }
         })
     }
 
-    /// The environment: variables whose names begin with `SNET_` beat the file. `SNET_PAYMENT_CHANNEL_STORAGE_TYPE`, and
-    /// `SNET_PAYMENT_CHANNEL_STORAGE_SERVER_ID` for a field of a section (a point before the field will do too).
+    /// Adds environment variables. Those whose names begin with `SNET_` override the file.
+    ///
+    /// Examples are `SNET_PAYMENT_CHANNEL_STORAGE_TYPE` and, for a field of a section,
+    /// `SNET_PAYMENT_CHANNEL_STORAGE_SERVER_ID`. A dot may replace the underscore before the field name.
     pub fn variables(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Self {
-        let ours = variables.into_iter().map(|(name, text)| (name.to_uppercase(), text));
-        self.variables = ours.filter(|(name, _)| name.starts_with("SNET_")).collect();
+        let uppercased = variables.into_iter().map(|(name, text)| (name.to_uppercase(), text));
+        self.variables = uppercased.filter(|(name, _)| name.starts_with("SNET_")).collect();
         self
     }
 
-    /// The organization's metadata, as JSON.
+    /// Adds the organization's metadata, as JSON.
     pub fn metadata(self, text: impl Into<String>) -> Self {
         Self { metadata: Some(text.into()), ..self }
     }
 }
 
-/// Where payment channels are kept.
+/// The kind of storage used for payment channels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StorageKind {
-    /// `blockchain_enabled` is false: there are none.
+    /// `blockchain_enabled` is false, so there are no payment channels.
     Unused,
+    /// This process's memory.
     Memory,
-    /// In the cluster that the client's settings name.
+    /// The cluster named in the client settings.
     Etcd,
 }
 
-/// The certificate files of `https://`.
+/// The certificate files for `https://` URLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// `payment_channel_cert_path`
+    /// The certificate, from `payment_channel_cert_path`.
     pub cert: Option<PathBuf>,
-    /// `payment_channel_key_path`
+    /// The certificate's private key, from `payment_channel_key_path`.
     pub key: Option<PathBuf>,
-    /// `payment_channel_ca_path`
+    /// The trusted CA, from `payment_channel_ca_path`.
     pub ca: Option<PathBuf>,
 }
 
@@ -76,68 +82,74 @@ const KEY: &str = "payment_channel_key_path";
 const CA: &str = "payment_channel_ca_path";
 
 impl TlsFiles {
-    fn read(root: &mut Section<'_>, findings: &mut Findings) -> Self {
-        let mut path = |name| root.text(name, findings).map(PathBuf::from);
+    fn read(root: &mut Section<'_>, diagnostics: &mut Diagnostics) -> Self {
+        let mut path = |name| root.text(name, diagnostics).map(PathBuf::from);
         Self { cert: path(CERT), key: path(KEY), ca: path(CA) }
     }
 
-    /// What an `https://` endpoint needs.
-    pub(super) fn check_dialling(&self, field: &str, findings: &mut Findings) {
+    /// Checks the files required to connect to an `https://` endpoint.
+    pub(super) fn check_for_client(&self, field: &str, diagnostics: &mut Diagnostics) {
         if self.ca.is_none() {
             let reason =
-                format!("{field} has https:// endpoints: name the CA file that their certificates lead to");
-            findings.problem(CA, reason);
+                format!("{field} has https:// endpoints: set the CA file that verifies their certificates");
+            diagnostics.problem(CA, reason);
         }
-        self.check_files(findings);
+        self.check_files(diagnostics);
     }
 
-    /// What a server with `schema: https` needs.
-    pub(super) fn check_serving(&self, dials: bool, findings: &mut Findings) {
-        const WHY: &str = "payment_channel_storage_server has the schema https";
+    /// Checks the files required by a server with `schema: https`.
+    pub(super) fn check_for_server(&self, has_peers: bool, diagnostics: &mut Diagnostics) {
+        const CONTEXT: &str = "payment_channel_storage_server uses the schema https";
         if self.cert.is_none() && self.key.is_none() {
-            findings
-                .problem(CERT, format!("{WHY}: name the server's certificate file, and its key in {KEY}"));
+            diagnostics
+                .problem(CERT, format!("{CONTEXT}: set the server's certificate file, and its key in {KEY}"));
         }
-        if dials && self.ca.is_none() {
+        if has_peers && self.ca.is_none() {
             let reason =
-                format!("{WHY}, and other members: name the CA file that their certificates lead to");
-            findings.problem(CA, reason);
+                format!("{CONTEXT} and has other members: set the CA file that verifies their certificates");
+            diagnostics.problem(CA, reason);
         }
-        self.check_files(findings);
+        self.check_files(diagnostics);
     }
 
-    fn check_files(&self, findings: &mut Findings) {
+    fn check_files(&self, diagnostics: &mut Diagnostics) {
         match (&self.cert, &self.key) {
-            (Some(_), None) => findings.problem(KEY, format!("{CERT} is given, so its key is needed too")),
+            (Some(_), None) => diagnostics.problem(KEY, format!("{CERT} is set, so its key is required too")),
             (None, Some(_)) => {
-                findings.problem(CERT, format!("{KEY} is given, so its certificate is needed too"))
+                diagnostics.problem(CERT, format!("{KEY} is set, so its certificate is required too"))
             }
             _ => {}
         }
         for (field, path) in [(CERT, &self.cert), (KEY, &self.key), (CA, &self.ca)] {
             let Some(path) = path else { continue };
             if let Err(error) = std::fs::File::open(path)
-                && !findings.problems.iter().any(|known| known.field == field)
+                && !diagnostics.problems.iter().any(|known| known.field == field)
             {
-                findings.problem(field, format!("cannot read {}: {error}", path.display()));
+                diagnostics.problem(field, format!("cannot read {}: {error}", path.display()));
             }
         }
     }
 }
 
-/// What all sources come to.
+/// The storage settings, merged from all sources.
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// The kind of storage.
     pub storage: StorageKind,
+    /// The settings for connecting to a cluster.
     pub client: ClientSettings,
+    /// The settings of the embedded server.
     pub server: ServerSettings,
-    /// What is worth a line in the log: keys that are not known, mostly.
+    /// Warnings that the caller should log, mostly about unknown keys.
     pub notices: Vec<String>,
 }
 
 impl Settings {
-    /// Checks the settings as they are now, also those that a program has changed: those of the client where there is a
-    /// cluster, those of the server where it is enabled.
+    /// Validates the current settings, including any changes that the program has made. The client settings
+    /// are checked if the storage is a cluster, and the server settings if the server is enabled.
+    ///
+    /// # Errors
+    /// Returns a [`SettingsError`] that names each invalid field and says how to correct it.
     pub fn validate(&self) -> Result<(), SettingsError> {
         let mut problems = Vec::new();
         if self.storage == StorageKind::Etcd {
@@ -149,49 +161,53 @@ impl Settings {
         if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
     }
 
-    /// Reads and checks everything; the error names each field that can't be used, and what to do.
+    /// Reads, merges and validates the settings.
+    ///
+    /// # Errors
+    /// Returns a [`SettingsError`] that names each invalid field and says how to correct it.
     pub fn read(sources: &Sources) -> Result<Self, SettingsError> {
-        let mut findings = Findings::default();
-        let document = document::parse("the configuration", &sources.json, &mut findings);
+        let mut diagnostics = Diagnostics::default();
+        let document = document::parse("the configuration", &sources.json, &mut diagnostics);
         let mut root = Section::root(document, &sources.variables);
-        let enabled = root.flag("blockchain_enabled", &mut findings).unwrap_or(true);
-        let group = root.text("daemon_group_name", &mut findings).unwrap_or_else(|| GROUP_DEFAULT.to_owned());
-        let kind = root.text("payment_channel_storage_type", &mut findings);
-        let tls = TlsFiles::read(&mut root, &mut findings);
-        let (mut client, _) = root.section("payment_channel_storage_client", &mut findings);
-        let client = client::read(&mut client, &mut findings);
-        let (mut server, there) = root.section("payment_channel_storage_server", &mut findings);
-        let server = server::read(&mut server, there, &tls, &mut findings);
-        root.report_unknown(&mut findings, is_meant_for_storage);
-        report_unknown_variables(&sources.variables, &mut findings);
-        let of_group = sources.metadata.as_ref().and_then(|text| metadata(text, &group, &mut findings));
-        let (metadata_kind, metadata_client) = of_group.unwrap_or_default();
-        let client = client::merge(client, metadata_client, &tls, &mut findings);
-        let storage = storage_kind(enabled, kind.or(metadata_kind), &mut findings);
-        let notices = std::mem::take(&mut findings.notices);
-        findings.problems().map(|()| Self { storage, client, server, notices })
+        let enabled = root.flag("blockchain_enabled", &mut diagnostics).unwrap_or(true);
+        let group = root.text("daemon_group_name", &mut diagnostics).unwrap_or_else(|| GROUP_DEFAULT.to_owned());
+        let kind = root.text("payment_channel_storage_type", &mut diagnostics);
+        let tls = TlsFiles::read(&mut root, &mut diagnostics);
+        let (mut client, _) = root.section("payment_channel_storage_client", &mut diagnostics);
+        let client = client::read(&mut client, &mut diagnostics);
+        let (mut server, is_present) = root.section("payment_channel_storage_server", &mut diagnostics);
+        let server = server::read(&mut server, is_present, &tls, &mut diagnostics);
+        root.report_unknown(&mut diagnostics, is_meant_for_storage);
+        report_unknown_variables(&sources.variables, &mut diagnostics);
+        let group_settings = sources.metadata.as_ref().and_then(|text| metadata(text, &group, &mut diagnostics));
+        let (metadata_kind, metadata_client) = group_settings.unwrap_or_default();
+        let client = client::merge(client, metadata_client, &tls, &mut diagnostics);
+        let storage = storage_kind(enabled, kind.or(metadata_kind), &mut diagnostics);
+        let notices = std::mem::take(&mut diagnostics.notices);
+        diagnostics.problems().map(|()| Self { storage, client, server, notices })
     }
 }
 
-fn storage_kind(enabled: bool, text: Option<String>, findings: &mut Findings) -> StorageKind {
+fn storage_kind(enabled: bool, text: Option<String>, diagnostics: &mut Diagnostics) -> StorageKind {
     let kind = match text.as_deref() {
         None | Some("etcd") => StorageKind::Etcd,
         Some("memory") => StorageKind::Memory,
         Some(other) => {
             let reason = format!(
-                "{other:?} is neither \"etcd\" nor \"memory\": write one of the two, because payments would be lost in \
-                 the wrong one"
+                "{other:?} is neither \"etcd\" nor \"memory\": set one of the two; there is no fallback, \
+                 because payments could be lost in the wrong storage"
             );
-            findings.problem("payment_channel_storage_type", reason);
+            diagnostics.problem("payment_channel_storage_type", reason);
             StorageKind::Etcd
         }
     };
     if enabled { kind } else { StorageKind::Unused }
 }
 
-/// The document is the whole daemon's; these are the keys of it that can only be meant for the storage.
+/// Returns whether a top-level key is evidently meant for the storage. The document also configures the rest
+/// of the daemon.
 fn is_meant_for_storage(name: &str) -> bool {
-    const OURS: [&str; 6] = [
+    const STORAGE_KEYS: [&str; 6] = [
         "payment_channel_storage_type",
         "payment_channel_storage_client",
         "payment_channel_storage_server",
@@ -200,10 +216,10 @@ fn is_meant_for_storage(name: &str) -> bool {
         CA,
     ];
     name.starts_with("payment_channel_")
-        || OURS.iter().any(|ours| levenshtein(ours, name) <= TYPO_LETTERS_MAX)
+        || STORAGE_KEYS.iter().any(|key| levenshtein(key, name) <= TYPO_DISTANCE_MAX)
 }
 
-fn report_unknown_variables(variables: &BTreeMap<String, String>, findings: &mut Findings) {
+fn report_unknown_variables(variables: &BTreeMap<String, String>, diagnostics: &mut Diagnostics) {
     const FIELDS: [&str; 18] = [
         "TYPE",
         "CLIENT.CONNECTION_TIMEOUT",
@@ -227,40 +243,40 @@ fn report_unknown_variables(variables: &BTreeMap<String, String>, findings: &mut
     for name in variables.keys() {
         let Some(field) = name.strip_prefix("SNET_PAYMENT_CHANNEL_STORAGE_") else { continue };
         if !FIELDS.iter().any(|known| *known == field || known.replace('.', "_") == field) {
-            findings.notices.push(format!("the variable {name} is not known and has no effect"));
+            diagnostics.notices.push(format!("unknown variable {name}, ignored"));
         }
     }
 }
 
-/// What the organization's metadata says for a group.
-fn metadata(text: &str, group: &str, findings: &mut Findings) -> Option<(Option<String>, client::Said)> {
-    const WHAT: &str = "the organization metadata";
-    let problems = findings.problems.len();
-    let document = document::parse(WHAT, text, findings);
-    if findings.problems.len() > problems {
+/// Reads a group's storage type and client settings from the organization's metadata.
+fn metadata(text: &str, group: &str, diagnostics: &mut Diagnostics) -> Option<(Option<String>, client::PartialClientSettings)> {
+    const SOURCE_NAME: &str = "the organization metadata";
+    let problems = diagnostics.problems.len();
+    let document = document::parse(SOURCE_NAME, text, diagnostics);
+    if diagnostics.problems.len() > problems {
         return None;
     }
     let groups = match document.get("groups") {
         Some(Value::Array(groups)) => groups.as_slice(),
         None => &[],
         Some(_) => {
-            findings.problem(WHAT, "groups is no list");
+            diagnostics.problem(SOURCE_NAME, "groups is not a list");
             return None;
         }
     };
-    let named = |found: &&Value| found.get("group_name").and_then(Value::as_str) == Some(group);
-    let Some(Value::Object(found)) = groups.iter().find(named) else {
+    let has_name = |entry: &&Value| entry.get("group_name").and_then(Value::as_str) == Some(group);
+    let Some(Value::Object(entry)) = groups.iter().find(has_name) else {
         let reason = format!(
             "group name {group} in config is invalid, there was no group found with this name in the metadata"
         );
-        findings.problem("daemon_group_name", reason);
+        diagnostics.problem("daemon_group_name", reason);
         return None;
     };
-    let path = format!("{WHAT}, groups[{group}]");
-    let fields = found.iter().map(|(key, value)| (key.to_lowercase(), value.clone())).collect();
-    let mut found = Section::apart(path, fields);
-    let (mut payment, _) = found.section("payment", findings);
-    let kind = payment.text("payment_channel_storage_type", findings);
-    let (mut client, _) = payment.section("payment_channel_storage_client", findings);
-    Some((kind, client::read(&mut client, findings)))
+    let path = format!("{SOURCE_NAME}, groups[{group}]");
+    let fields = entry.iter().map(|(key, value)| (key.to_lowercase(), value.clone())).collect();
+    let mut entry = Section::without_variables(path, fields);
+    let (mut payment, _) = entry.section("payment", diagnostics);
+    let kind = payment.text("payment_channel_storage_type", diagnostics);
+    let (mut client, _) = payment.section("payment_channel_storage_client", diagnostics);
+    Some((kind, client::read(&mut client, diagnostics)))
 }

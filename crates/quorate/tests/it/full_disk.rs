@@ -1,4 +1,4 @@
-//! A full disk: each protocol's own word for it, and what goes on nevertheless.
+//! Tests of a full disk: the error that each protocol returns, and the operations that still succeed.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,11 +20,11 @@ use tonic::{Code, Status};
 const MIB: u64 = 1 << 20;
 const WAL_SEGMENT_BYTES: u64 = 5 * MIB;
 
-fn port(face: impl Api + 'static) -> RunningListener {
-    let mut listen = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], &ApiSet::of(face));
+fn start_listener(api: impl Api + 'static) -> RunningListener {
+    let mut listen = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], &ApiSet::of(api));
     listen.stop_timeout = Duration::from_millis(100);
     listen.net_threads = 1;
-    serve(listen).expect("a free port")
+    serve(listen).expect("a port is available")
 }
 
 async fn put(keys: &mut KvClient<Channel>, key: String) -> Result<(), Status> {
@@ -33,12 +33,12 @@ async fn put(keys: &mut KvClient<Channel>, key: String) -> Result<(), Status> {
 }
 
 fn is_full(status: &Status) -> bool {
-    let said = (status.code(), status.message());
-    said == (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
+    let actual = (status.code(), status.message());
+    actual == (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_in_each_protocols_words_and_lets_through_what_empties_it() {
+async fn full_disk_rejects_writes_in_every_protocol_but_allows_deletes() {
     let memory = MemoryDisk::new();
     memory.set_capacity(40 * MIB);
     let member = quorate_member::Config {
@@ -52,24 +52,24 @@ async fn a_full_disk_refuses_in_each_protocols_words_and_lets_through_what_empti
         log_retained_bytes: 0,
         ..quorate_member::Config::new("machine1")
     };
-    let running = start(member).expect("a member in memory starts");
+    let running = start(member).expect("the in-memory member starts");
     let handle = running.handle();
-    handle.read_index().await.expect("a cluster of one elects itself");
-    let etcd3 = port(Etcd3Api::new(running.handle(), etcd3::Config::default()));
-    let etcd2 = port(Etcd2Api::new(running.handle(), etcd2::Config::new(Dialect::V2, "machine1")));
-    let balsa = port(BalsaApi::new(running.handle(), balsa::Config::default()));
-    let (v2, sets) = (etcd2.addrs()[0], balsa.addrs()[0]);
-    let endpoint = Endpoint::from_shared(format!("http://{}", etcd3.addrs()[0])).expect("an address");
+    handle.read_index().await.expect("the only member elects itself");
+    let etcd3 = start_listener(Etcd3Api::new(running.handle(), etcd3::Config::default()));
+    let etcd2 = start_listener(Etcd2Api::new(running.handle(), etcd2::Config::new(Dialect::V2, "machine1")));
+    let balsa = start_listener(BalsaApi::new(running.handle(), balsa::Config::default()));
+    let (v2_addr, balsa_addr) = (etcd2.addrs()[0], balsa.addrs()[0]);
+    let endpoint = Endpoint::from_shared(format!("http://{}", etcd3.addrs()[0])).expect("the address is valid");
     let channel = endpoint.connect().await.expect("the port is open");
     let mut keys = KvClient::new(channel.clone());
     let mut leases = LeaseClient::new(channel.clone());
 
-    let old = ask(v2, "PUT", "/v2/keys/old", "value=v").await;
+    let old = ask(v2_addr, "PUT", "/v2/keys/old", "value=v").await;
     assert_eq!(old.status, 201, "{}", old.body);
-    assert_eq!(ask(sets, "POST", "/set", "key=old&value=v").await.status, 200);
-    leases.lease_grant(pb::LeaseGrantRequest { ttl: 1000, id: 7 }).await.expect("a lease");
+    assert_eq!(ask(balsa_addr, "POST", "/set", "key=old&value=v").await.status, 200);
+    leases.lease_grant(pb::LeaseGrantRequest { ttl: 1000, id: 7 }).await.expect("the lease is granted");
 
-    // Somebody goes on filling what comes free: of the log, for instance.
+    // Keep filling any space that becomes free, for example when the log is truncated.
     let mut filler = keys.clone();
     let filling = tokio::spawn(async move {
         for number in 0.. {
@@ -79,9 +79,9 @@ async fn a_full_disk_refuses_in_each_protocols_words_and_lets_through_what_empti
         }
     });
     let (probe, granting) = (keys.clone(), leases.clone());
-    until("a put is refused", async || put(&mut probe.clone(), "p".into()).await.is_err_and(|e| is_full(&e)))
+    until("a put is rejected", async || put(&mut probe.clone(), "p".into()).await.is_err_and(|e| is_full(&e)))
         .await;
-    until("a lease is refused", async || {
+    until("a lease grant is rejected", async || {
         granting
             .clone()
             .lease_grant(pb::LeaseGrantRequest { ttl: 1000, id: 0 })
@@ -89,42 +89,42 @@ async fn a_full_disk_refuses_in_each_protocols_words_and_lets_through_what_empti
             .is_err_and(|error| is_full(&error))
     })
     .await;
-    until("v2 says so", async || {
-        let refused = ask(v2, "PUT", "/v2/keys/new", "value=v").await;
-        refused.status == 500
-            && refused.body.contains("\"errorCode\":300")
-            && refused.body.contains("no space is left on the disk")
+    until("the v2 API reports the full disk", async || {
+        let response = ask(v2_addr, "PUT", "/v2/keys/new", "value=v").await;
+        response.status == 500
+            && response.body.contains("\"errorCode\":300")
+            && response.body.contains("no space is left on the disk")
     })
     .await;
-    until("balsa says so", async || {
-        let refused = ask(sets, "POST", "/set", "key=new&value=v").await;
-        refused.status == 507 && refused.body.contains("no space is left on the disk")
+    until("the balsa API reports the full disk", async || {
+        let response = ask(balsa_addr, "POST", "/set", "key=new&value=v").await;
+        response.status == 507 && response.body.contains("no space is left on the disk")
     })
     .await;
-    until("endpoint status says so", async || {
+    until("the endpoint status reports the full disk", async || {
         let status = MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await;
-        status.expect("a status").into_inner().errors.iter().any(|error| error.contains("disk is full"))
+        status.expect("the status request succeeds").into_inner().errors.iter().any(|error| error.contains("disk is full"))
     })
     .await;
 
-    leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await.expect("revocations go on");
-    assert_eq!(ask(v2, "GET", "/v2/keys/old", "").await.status, 200);
-    let deleted = ask(v2, "DELETE", "/v2/keys/old", "").await;
+    leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await.expect("revocations still succeed");
+    assert_eq!(ask(v2_addr, "GET", "/v2/keys/old", "").await.status, 200);
+    let deleted = ask(v2_addr, "DELETE", "/v2/keys/old", "").await;
     assert_eq!(deleted.status, 200, "{}", deleted.body);
-    let got = ask(sets, "POST", "/get", "key=old").await;
-    assert!(got.status == 200 && got.body.contains('v'), "{}", got.body);
-    assert_eq!(ask(sets, "POST", "/remove", "key=old").await.status, 200);
+    let read = ask(balsa_addr, "POST", "/get", "key=old").await;
+    assert!(read.status == 200 && read.body.contains('v'), "{}", read.body);
+    assert_eq!(ask(balsa_addr, "POST", "/remove", "key=old").await.status, 200);
 
     filling.abort();
     let everything =
         pb::DeleteRangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
-    let deleted = keys.delete_range(everything).await.expect("deletes go on").into_inner();
-    let revision = deleted.header.expect("a header").revision;
+    let deleted = keys.delete_range(everything).await.expect("deletes still succeed").into_inner();
+    let revision = deleted.header.expect("the response has a header").revision;
     let compact = pb::CompactionRequest { revision, physical: false };
-    keys.compact(compact).await.expect("compaction goes on");
-    until("puts are taken again", async || put(&mut keys.clone(), "new".into()).await.is_ok()).await;
-    until("v2 takes them", async || ask(v2, "PUT", "/v2/keys/again", "value=v").await.status == 201).await;
-    assert_eq!(ask(sets, "POST", "/set", "key=again&value=v").await.status, 200);
+    keys.compact(compact).await.expect("compaction still succeeds");
+    until("puts are accepted again", async || put(&mut keys.clone(), "new".into()).await.is_ok()).await;
+    until("v2 writes are accepted again", async || ask(v2_addr, "PUT", "/v2/keys/again", "value=v").await.status == 201).await;
+    assert_eq!(ask(balsa_addr, "POST", "/set", "key=again&value=v").await.status, 200);
 
     [etcd3, etcd2, balsa].into_iter().for_each(RunningListener::stop);
     running.stop();

@@ -1,4 +1,4 @@
-//! The client without a socket.
+//! Tests for the in-process client.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ async fn member(name: &str) -> Server {
         .memory_only()
         .listen_client_urls(["http://127.0.0.1:0"])
         .listen_peer_urls(["http://127.0.0.1:0"]);
-    let server = Server::start(config).expect("a member");
+    let server = Server::start(config).expect("the member starts");
     server.ready().await.expect("ready");
     server
 }
@@ -21,13 +21,13 @@ async fn member(name: &str) -> Server {
 async fn keys_watches_leases_and_locks_work_without_a_socket() {
     let server = member("alone").await;
     let client = server.client();
-    let mut watch = client.watch(Keys::prefix("k/"), WatchOptions::new()).await.expect("a watch");
-    let lease = client.lease_grant(60).await.expect("a lease").id;
+    let mut watch = client.watch(Keys::prefix("k/"), WatchOptions::new()).await.expect("the watch is created");
+    let lease = client.lease_grant(60).await.expect("the lease is granted").id;
     client.put_with("k/a", "1", PutOptions::new().lease(lease)).await.expect("put");
-    let event = &watch.next().await.expect("open").expect("a response").events[0];
+    let event = &watch.next().await.expect("open").expect("the watch delivers an event").events[0];
     assert_eq!((event.kind, &event.kv.value[..]), (EventKind::Put, &b"1"[..]));
     client.lease_revoke(lease).await.expect("revoke");
-    let event = &watch.next().await.expect("open").expect("a response").events[0];
+    let event = &watch.next().await.expect("open").expect("the watch delivers an event").events[0];
     assert_eq!(event.kind, EventKind::Delete);
     let lock = client.lock("l", 30).await.expect("free");
     lock.unlock().await.expect("unlock");
@@ -38,7 +38,7 @@ async fn keys_watches_leases_and_locks_work_without_a_socket() {
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn a_large_answer_comes_whole() {
+async fn large_response_is_delivered_completely() {
     const KEYS: usize = 40;
     let server = member("large").await;
     let client = server.client();
@@ -52,48 +52,48 @@ async fn a_large_answer_comes_whole() {
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn clients_of_a_stopped_member_are_told_so_and_keep_nothing_running() {
+async fn clients_of_a_stopped_member_get_an_error_and_do_not_keep_it_running() {
     let server = member("stopping").await;
     let (client, never_used) = (server.client(), server.client());
     client.put("k", "v").await.expect("put");
-    let mut watch = client.watch("k", WatchOptions::new()).await.expect("a watch");
+    let mut watch = client.watch("k", WatchOptions::new()).await.expect("the watch is created");
     let addr = server.client_addrs()[0];
     server.shutdown().await;
     assert!(std::net::TcpListener::bind(addr).is_ok(), "the port is free again");
     for client in [&client, &never_used] {
-        let error = client.put("k", "w").await.expect_err("it has stopped");
+        let error = client.put("k", "w").await.expect_err("the member has stopped");
         assert_eq!((error.kind(), error.outcome()), (ErrorKind::Gone, Outcome::NotApplied));
-        let error = client.get("k").await.expect_err("it has stopped");
+        let error = client.get("k").await.expect_err("the member has stopped");
         assert_eq!(error.to_string(), "stopping: the member has stopped");
     }
-    let last = watch.next().await.expect("it says why").expect_err("it is over");
+    let last = watch.next().await.expect("the watch reports why it ended").expect_err("the watch ends with an error");
     assert_eq!(last.kind(), ErrorKind::Gone);
     assert!(watch.next().await.is_none());
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn two_members_in_one_process_do_not_mix() {
-    let (one, other) = (member("same").await, member("same").await);
-    one.client().put("k", "one").await.expect("put");
-    assert!(other.client().get("k").await.expect("get").is_none());
-    assert_ne!(one.client_addrs(), other.client_addrs());
-    one.shutdown().await;
-    other.client().put("k", "other").await.expect("the other one goes on");
-    other.shutdown().await;
+async fn two_members_in_one_process_are_independent() {
+    let (first, second) = (member("same").await, member("same").await);
+    first.client().put("k", "one").await.expect("put");
+    assert!(second.client().get("k").await.expect("get").is_none());
+    assert_ne!(first.client_addrs(), second.client_addrs());
+    first.shutdown().await;
+    second.client().put("k", "other").await.expect("the other member keeps running");
+    second.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_of_balsa_is_its_programs_own_whatever_its_port_demands() {
-    let folder = tempfile::tempdir().expect("a folder");
+async fn in_process_client_of_a_balsa_node_needs_no_token() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let port = || SocketAddr::from(([127, 0, 0, 1], free_port()));
     let settings = balsa::Settings {
         token: Some("secret".to_owned()),
-        ..balsa::Settings::new("n1", folder.path(), port(), port())
+        ..balsa::Settings::new("n1", dir.path(), port(), port())
     };
-    let node = balsa::start(&settings, Arc::new(balsa::NullSink)).expect("a node");
+    let node = balsa::start(&settings, Arc::new(balsa::NullSink)).expect("the node starts");
     node.ready().await.expect("ready");
     node.client().put("balsa/k", "v").await.expect("put");
-    let outside = quorate::Client::new([node.client_addrs()[0].to_string()]).expect("a client");
-    assert!(outside.get("balsa/k").await.is_err(), "nobody without the token reads it");
+    let network_client = quorate::Client::new([node.client_addrs()[0].to_string()]).expect("the endpoint is valid");
+    assert!(network_client.get("balsa/k").await.is_err(), "a network client without the token cannot read the key");
     node.shutdown().await;
 }

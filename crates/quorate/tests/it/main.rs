@@ -1,8 +1,8 @@
-//! The crate as other programs use it.
+//! Integration tests that use the crate through its public API.
 
 mod full_disk;
 mod in_process;
-mod joined;
+mod merge;
 mod payment_channels;
 mod ports;
 mod snet_embedded;
@@ -17,11 +17,11 @@ mod embedded;
 mod three_members;
 
 #[test]
-fn the_example_of_an_embedded_member_runs() {
-    embedded::main().expect("it runs to its end");
+fn embedded_example_runs() {
+    embedded::main().expect("the example completes");
 }
 
 #[test]
-fn the_example_of_three_members_runs() {
-    three_members::main().expect("it runs to its end");
+fn three_members_example_runs() {
+    three_members::main().expect("the example completes");
 }

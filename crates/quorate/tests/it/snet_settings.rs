@@ -1,4 +1,4 @@
-//! The configuration of snet-daemon: taken as it is, and told what is wrong with it.
+//! Tests that snet-daemon's configuration is accepted unchanged and that errors in it are explained.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ fn read(json: &str) -> Settings {
 
 fn problems(json: &str) -> Vec<String> {
     match Settings::read(&Sources::json(json)) {
-        Ok(settings) => panic!("{json} was taken: {settings:?}"),
+        Ok(settings) => panic!("{json} was accepted: {settings:?}"),
         Err(error) => error.problems.iter().map(ToString::to_string).collect(),
     }
 }
 
 #[test]
-fn the_documented_examples_are_taken_as_they_are() {
+fn documented_examples_are_accepted_unchanged() {
     let client = r#"{
         "payment_channel_storage_client": {
             "connection_timeout": "5s",
@@ -51,7 +51,7 @@ fn the_documented_examples_are_taken_as_they_are() {
 }
 
 #[test]
-fn the_documented_defaults() {
+fn defaults_match_the_documentation() {
     let Settings { storage, client, server, notices } = read("{}");
     assert_eq!((storage, notices.len()), (StorageKind::Etcd, 0));
     assert_eq!(client.connection_timeout, Duration::from_secs(5));
@@ -69,14 +69,14 @@ fn the_documented_defaults() {
 }
 
 #[test]
-fn a_section_that_does_not_say_otherwise_is_enabled() {
+fn server_section_is_enabled_by_default() {
     assert!(read(r#"{"payment_channel_storage_server": {}}"#).server.enabled);
     assert!(!read(r#"{"payment_channel_storage_server": null}"#).server.enabled);
     assert!(!read(r#"{"payment_channel_storage_server": {"enabled": "false"}}"#).server.enabled);
 }
 
 #[test]
-fn keys_do_not_tell_upper_from_lower_case_and_values_have_many_forms() {
+fn keys_are_case_insensitive_and_values_have_several_forms() {
     let settings = read(
         r#"{
             "Payment_Channel_Storage_Server": {
@@ -92,7 +92,7 @@ fn keys_do_not_tell_upper_from_lower_case_and_values_have_many_forms() {
     assert_eq!(settings.server.log_outputs, ["stdout"]);
     assert_eq!(settings.server.startup_timeout, Duration::from_secs(90));
     assert_eq!(settings.client.endpoints, ["http://10.0.0.1:2379", "http://10.0.0.2:2379"]);
-    assert!(settings.notices.is_empty(), "the rest of the file is the daemon's: {:?}", settings.notices);
+    assert!(settings.notices.is_empty(), "other keys belong to the daemon and are not reported: {:?}", settings.notices);
     for (level, expected) in
         [("error", LogLevel::Error), ("warn", LogLevel::Warn), ("debug", LogLevel::Debug)]
     {
@@ -105,7 +105,7 @@ fn keys_do_not_tell_upper_from_lower_case_and_values_have_many_forms() {
 }
 
 #[test]
-fn configuration_beats_metadata_and_metadata_beats_defaults() {
+fn configuration_overrides_metadata_and_metadata_overrides_defaults() {
     let metadata = r#"{
         "org_name": "x",
         "groups": [
@@ -127,8 +127,8 @@ fn configuration_beats_metadata_and_metadata_beats_defaults() {
             "connection_timeout": "0s", "request_timeout": "1s", "endpoints": ["http://config:1"]
         }}"#,
     );
-    assert_eq!(mixed.client.endpoints, ["http://config:1"], "not empty, it wins");
-    assert_eq!(mixed.client.connection_timeout, Duration::from_secs(11), "zero means not given");
+    assert_eq!(mixed.client.endpoints, ["http://config:1"], "a non-empty configured list overrides the metadata");
+    assert_eq!(mixed.client.connection_timeout, Duration::from_secs(11), "zero means unset");
     assert_eq!(mixed.client.request_timeout, Duration::from_secs(1));
     assert_eq!(
         with(r#"{"payment_channel_storage_client": {"endpoints": []}}"#).client.endpoints,
@@ -136,11 +136,11 @@ fn configuration_beats_metadata_and_metadata_beats_defaults() {
     );
     assert_eq!(with(r#"{"daemon_group_name": "other"}"#).storage, StorageKind::Memory);
     let bare = with(r#"{"daemon_group_name": "other"}"#);
-    assert_eq!(bare.client.endpoints, ["http://127.0.0.1:2379"], "what nobody gives has its default");
+    assert_eq!(bare.client.endpoints, ["http://127.0.0.1:2379"], "a field that no source sets has its default");
     let both = with(r#"{"daemon_group_name": "other", "payment_channel_storage_type": "etcd"}"#);
     assert_eq!(both.storage, StorageKind::Etcd);
     let wrong = Settings::read(&Sources::json(r#"{"daemon_group_name": "gone"}"#).metadata(metadata));
-    let text = wrong.expect_err("no such group").to_string();
+    let text = wrong.expect_err("the group does not exist").to_string();
     assert_eq!(
         text,
         "daemon_group_name: group name gone in config is invalid, there was no group found with this name in the \
@@ -150,7 +150,7 @@ fn configuration_beats_metadata_and_metadata_beats_defaults() {
 }
 
 #[test]
-fn variables_beat_the_file() {
+fn environment_variables_override_the_file() {
     let variable = |name: &str, text: &str| (name.to_owned(), text.to_owned());
     let sources = Sources::json(r#"{"payment_channel_storage_server": {"id": "a", "enabled": true}}"#)
         .variables([
@@ -168,12 +168,12 @@ fn variables_beat_the_file() {
     assert_eq!(settings.client.endpoints, ["http://h:1", "http://h:2"]);
     assert_eq!(
         settings.notices,
-        ["the variable SNET_PAYMENT_CHANNEL_STORAGE_SERVER_IDD is not known and has no effect"]
+        ["unknown variable SNET_PAYMENT_CHANNEL_STORAGE_SERVER_IDD, ignored"]
     );
 }
 
 #[test]
-fn keys_that_are_not_known_are_told() {
+fn unknown_keys_are_reported() {
     let settings = read(
         r#"{
             "payment_channel_storage_servr": {},
@@ -185,11 +185,11 @@ fn keys_that_are_not_known_are_told() {
     assert_eq!(
         settings.notices,
         [
-            "payment_channel_storage_client.endpoint: this key is not known and has no effect; is endpoints meant?",
-            "payment_channel_storage_client.x: this key is not known and has no effect",
-            "payment_channel_something: this key is not known and has no effect",
-            "payment_channel_storage_servr: this key is not known and has no effect; is \
-             payment_channel_storage_server meant?",
+            "payment_channel_storage_client.endpoint: unknown key, ignored; did you mean endpoints?",
+            "payment_channel_storage_client.x: unknown key, ignored",
+            "payment_channel_something: unknown key, ignored",
+            "payment_channel_storage_servr: unknown key, ignored; did you mean \
+             payment_channel_storage_server?",
         ]
     );
 }
@@ -198,7 +198,7 @@ fn keys_that_are_not_known_are_told() {
 fn without_the_blockchain_the_storage_is_unused() {
     let settings = read(r#"{"blockchain_enabled": false, "payment_channel_storage_type": "memory"}"#);
     assert_eq!(settings.storage, StorageKind::Unused);
-    assert!(settings.open().expect("nothing to open").storage().is_none());
+    assert!(settings.open().expect("unused storage opens without error").storage().is_none());
     let memory = read(r#"{"payment_channel_storage_type": "memory"}"#);
     assert!(matches!(memory.open().expect("memory"), OpenStorage::Memory(_)));
 }
@@ -206,7 +206,7 @@ fn without_the_blockchain_the_storage_is_unused() {
 #[test]
 fn settings_that_a_program_has_changed_are_checked_again() {
     let mut settings = read(r#"{"payment_channel_storage_server": {"cluster": "storage-1=127.0.0.1:2380"}}"#);
-    settings.validate().expect("as they were read");
+    settings.validate().expect("the unmodified settings are valid");
     settings.server.id = "other".to_owned();
     settings.server.peer_port = settings.server.client_port;
     settings.server.startup_timeout = Duration::ZERO;
@@ -214,102 +214,103 @@ fn settings_that_a_program_has_changed_are_checked_again() {
     settings.server.token = String::new();
     settings.client.endpoints = vec!["h:port".to_owned()];
     settings.client.request_timeout = Duration::ZERO;
-    let all = settings.validate().expect_err("all of them").to_string();
+    let all = settings.validate().expect_err("the modified settings are invalid").to_string();
     for expected in [
-        "payment_channel_storage_client.request_timeout: it is zero",
-        "payment_channel_storage_client.endpoints: \"http://h:port\" is no endpoint",
-        "payment_channel_storage_server.cluster: there is no other in it",
-        "payment_channel_storage_server.peer_port: 2379 is the client_port too",
-        "payment_channel_storage_server.startup_timeout: it is zero",
-        "payment_channel_storage_server.log_outputs: it is empty",
-        "payment_channel_storage_server.token: it is empty",
+        "payment_channel_storage_client.request_timeout: must be greater than zero",
+        "payment_channel_storage_client.endpoints: \"http://h:port\" is not a valid endpoint",
+        "payment_channel_storage_server.cluster: this server's id other is not listed",
+        "payment_channel_storage_server.peer_port: 2379 is also the client_port",
+        "payment_channel_storage_server.startup_timeout: must be greater than zero",
+        "payment_channel_storage_server.log_outputs: must not be empty",
+        "payment_channel_storage_server.token: must not be empty",
     ] {
-        assert!(all.contains(expected), "{all}\ndoes not say {expected}");
+        assert!(all.contains(expected), "{all}\ndoes not contain {expected}");
     }
-    // What is not used is not checked.
+    // Unused settings are not validated.
     settings.server.enabled = false;
     settings.storage = StorageKind::Memory;
-    settings.validate().expect("neither a server nor a cluster");
+    settings.validate().expect("neither the server nor the client settings are used");
     let mut none = read("{}");
     none.client.endpoints.clear();
-    let told = none.validate().expect_err("no endpoint").to_string();
+    let message = none.validate().expect_err("an endpoint is required").to_string();
     assert_eq!(
-        told,
-        "payment_channel_storage_client.endpoints: there is none: write one such as http://127.0.0.1:2379"
+        message,
+        "payment_channel_storage_client.endpoints: at least one endpoint is required, for example \
+         http://127.0.0.1:2379"
     );
 }
 
 #[test]
-fn what_can_not_be_used_is_named_with_its_cure() {
+fn invalid_setting_is_reported_with_its_field_and_a_fix() {
     let server = |fields: &str| format!(r#"{{"payment_channel_storage_server": {{{fields}}}}}"#);
     let client = |fields: &str| format!(r#"{{"payment_channel_storage_client": {{{fields}}}}}"#);
     for (json, expected) in [
-        ("{".to_owned(), "the configuration: it is no JSON: "),
-        ("[]".to_owned(), "the configuration: it is no JSON object"),
+        ("{".to_owned(), "the configuration: invalid JSON: "),
+        ("[]".to_owned(), "the configuration: not a JSON object"),
         (
             r#"{"payment_channel_storage_type": "etcdd"}"#.to_owned(),
-            "is neither \"etcd\" nor \"memory\": write one",
+            "is neither \"etcd\" nor \"memory\": set one",
         ),
         (r#"{"payment_channel_storage_type": "Etcd"}"#.to_owned(), "payment_channel_storage_type: \"Etcd\""),
         (
             r#"{"blockchain_enabled": "perhaps"}"#.to_owned(),
             "blockchain_enabled: \"perhaps\" is neither true",
         ),
-        (r#"{"payment_channel_storage_server": []}"#.to_owned(), "[] is no section"),
-        (server(r#""id": "a", "ID": "b""#), "the key \"id\" is given twice"),
+        (r#"{"payment_channel_storage_server": []}"#.to_owned(), "[] is not a section"),
+        (server(r#""id": "a", "ID": "b""#), "the key \"id\" appears twice"),
         (
             server(r#""client_port": 70000"#),
-            "server.client_port: 70000 is no port: write a number from 0 to 65535",
+            "server.client_port: 70000 is not a port: use a number between 0 and 65535",
         ),
-        (server(r#""peer_port": "x""#), "server.peer_port: \"x\" is no port"),
-        (server(r#""peer_port": -1"#), "server.peer_port: -1 is no port"),
-        (server(r#""client_port": 2380"#), "server.peer_port: 2380 is the client_port too"),
-        (server(r#""id": "a,b""#), "server.id: it must not hold"),
-        (server(r#""host": "storage.example""#), "server.host: \"storage.example\" can't be listened on"),
+        (server(r#""peer_port": "x""#), "server.peer_port: \"x\" is not a port"),
+        (server(r#""peer_port": -1"#), "server.peer_port: -1 is not a port"),
+        (server(r#""client_port": 2380"#), "server.peer_port: 2380 is also the client_port"),
+        (server(r#""id": "a,b""#), "server.id: must not contain"),
+        (server(r#""host": "storage.example""#), "server.host: cannot listen on \"storage.example\""),
         (server(r#""schema": "ftp""#), "server.schema: \"ftp\" is neither http nor https"),
-        (server(r#""schema": "http", "scheme": "https""#), "scheme says https: keep one"),
-        (server(r#""log_level": "loud""#), "server.log_level: \"loud\" is no level: write error, warning"),
-        (server(r#""log_outputs": 7"#), "server.log_outputs: 7 is no list"),
-        (server(r#""startup_timeout": "soon""#), "server.startup_timeout: \"soon\" is no length of time"),
+        (server(r#""schema": "http", "scheme": "https""#), "scheme is https: remove one"),
+        (server(r#""log_level": "loud""#), "server.log_level: \"loud\" is not a log level: use error, warning"),
+        (server(r#""log_outputs": 7"#), "server.log_outputs: 7 is not a list"),
+        (server(r#""startup_timeout": "soon""#), "server.startup_timeout: \"soon\" is not a valid duration"),
         (server(r#""startup_timeout": 5"#), "such as \"5s\""),
         (server(r#""startup_timeout": "-5s""#), "it must not be negative"),
         (
             server(r#""cluster": "storage-1""#),
-            "server.cluster: \"storage-1\" must have the form name=url: write id=",
+            "server.cluster: \"storage-1\" must have the form name=url: use id=",
         ),
         (server(r#""cluster": "storage-1=127.0.0.1:x""#), "server.cluster: "),
         (server(r#""cluster": "storage-1=127.0.0.1:2380,""#), "server.cluster: "),
         (
             server(r#""cluster": "a=127.0.0.1:2380""#),
-            "there is no storage-1 in it, which is this server's id: it has a",
+            "this server's id storage-1 is not listed; the listed ids are a",
         ),
-        (server(r#""cluster": "storage-1=127.0.0.1:2381""#), "make them the same"),
+        (server(r#""cluster": "storage-1=127.0.0.1:2381""#), "they must match"),
         (
             server(r#""cluster": "storage-1=127.0.0.1:2380,storage-1=127.0.0.1:2390""#),
-            "the id storage-1 is given twice",
+            "the id storage-1 is listed more than once",
         ),
-        (server(r#""cluster": "storage-1=127.0.0.1:2380,b=127.0.0.1:2380""#), "is given twice"),
+        (server(r#""cluster": "storage-1=127.0.0.1:2380,b=127.0.0.1:2380""#), "is listed more than once"),
         (
             server(r#""peer_port": 0, "cluster": "storage-1=127.0.0.1:2380,b=127.0.0.1:2390""#),
-            "server.peer_port: 0 takes any free port",
+            "server.peer_port: port 0 is not allowed",
         ),
         (
             server(r#""schema": "https""#),
-            "payment_channel_cert_path: payment_channel_storage_server has the schema",
+            "payment_channel_cert_path: payment_channel_storage_server uses the schema",
         ),
-        (client(r#""endpoints": ["h:x"]"#), "client.endpoints: \"http://h:x\" is no endpoint"),
-        (client(r#""endpoints": ["http://h:1/path"]"#), "is no endpoint: it holds more"),
-        (client(r#""endpoints": [7]"#), "client.endpoints: [7] is no list of texts"),
+        (client(r#""endpoints": ["h:x"]"#), "client.endpoints: \"http://h:x\" is not a valid endpoint"),
+        (client(r#""endpoints": ["http://h:1/path"]"#), "is not a valid endpoint: it must contain only"),
+        (client(r#""endpoints": [7]"#), "client.endpoints: [7] is not a list of strings"),
         (
             client(r#""endpoints": ["https://h:1"]"#),
             "payment_channel_ca_path: payment_channel_storage_client.endpoints",
         ),
-        (client(r#""request_timeout": "3 s""#), "client.request_timeout: \"3 s\" is no length of time"),
+        (client(r#""request_timeout": "3 s""#), "client.request_timeout: \"3 s\" is not a valid duration"),
         (
             r#"{"payment_channel_cert_path": "/no/such", "payment_channel_ca_path": "/no/ca",
                 "payment_channel_storage_client": {"endpoints": ["https://h:1"]}}"#
                 .to_owned(),
-            "payment_channel_key_path: payment_channel_cert_path is given",
+            "payment_channel_key_path: payment_channel_cert_path is set",
         ),
         (
             r#"{"payment_channel_ca_path": "/no/ca",
@@ -318,14 +319,14 @@ fn what_can_not_be_used_is_named_with_its_cure() {
             "payment_channel_ca_path: cannot read /no/ca",
         ),
     ] {
-        let found = problems(&json);
+        let reported = problems(&json);
         assert!(
-            found.iter().any(|problem| problem.contains(expected)),
-            "{json}\nsays {found:?}\nnot {expected}"
+            reported.iter().any(|problem| problem.contains(expected)),
+            "{json}\nreports {reported:?}\nexpected {expected}"
         );
     }
     let all = problems(&server(r#""client_port": "x", "log_level": "loud", "id": "a=b""#));
-    assert_eq!(all.len(), 3, "all of them at once: {all:?}");
-    let missing = Sources::file(std::path::Path::new("/no/such.json")).expect_err("no file").to_string();
+    assert_eq!(all.len(), 3, "all problems are reported together: {all:?}");
+    let missing = Sources::file(std::path::Path::new("/no/such.json")).expect_err("the file does not exist").to_string();
     assert!(missing.starts_with("/no/such.json: cannot read the configuration file"), "{missing}");
 }

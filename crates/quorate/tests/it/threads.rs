@@ -1,4 +1,4 @@
-//! What a member takes of its host's process.
+//! Tests the threads that an embedded member uses in its host process.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -7,13 +7,13 @@ use quorate::client::WatchOptions;
 use quorate::{Config, Server};
 use quorate_interop::wait_until;
 
-/// Set in the process that is the host.
-const HOST: &str = "QUORATE_TEST_HOST";
-const NAME: &str = "threads::a_member_takes_few_threads_that_bear_its_name_and_gives_them_back";
-/// Besides one for each core.
+/// The environment variable that marks the child process that hosts the member.
+const HOST_VAR: &str = "QUORATE_TEST_HOST";
+const TEST_NAME: &str = "threads::member_uses_few_named_threads_and_joins_them_on_shutdown";
+/// The thread limit, in addition to one thread per core.
 const THREADS_MAX: usize = 12;
 
-/// The threads of this process, by their ids.
+/// Returns the names of this process's threads, by thread ID.
 fn threads() -> BTreeMap<String, String> {
     let tasks = std::fs::read_dir("/proc/self/task").expect("threads").flatten();
     let named = tasks.filter_map(|task| {
@@ -24,39 +24,39 @@ fn threads() -> BTreeMap<String, String> {
 }
 
 #[test]
-fn a_member_takes_few_threads_that_bear_its_name_and_gives_them_back() {
-    if std::env::var_os(HOST).is_none() {
-        // A process of its own: other tests have members in this one.
-        let mut host = Command::new(std::env::current_exe().expect("this program"));
-        let output = host.args(["--exact", NAME, "--nocapture"]).env(HOST, "1").output().expect("it runs");
+fn member_uses_few_named_threads_and_joins_them_on_shutdown() {
+    if std::env::var_os(HOST_VAR).is_none() {
+        // Run in a separate process, because other tests run members in this one.
+        let mut host = Command::new(std::env::current_exe().expect("the test binary's path is known"));
+        let output = host.args(["--exact", TEST_NAME, "--nocapture"]).env(HOST_VAR, "1").output().expect("the child process runs");
         assert!(output.status.success(), "{output:?}");
         return;
     }
     let before = threads();
-    let taken = || {
+    let new_threads = || {
         let mut now = threads();
         now.retain(|id, _| !before.contains_key(id));
         now
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be built");
     runtime.block_on(async {
         let config = Config::new("guest")
             .memory_only()
             .listen_client_urls(["http://127.0.0.1:0"])
             .listen_peer_urls(["http://127.0.0.1:0"]);
-        let server = Server::start(config).expect("a member");
+        let server = Server::start(config).expect("the member starts");
         server.ready().await.expect("ready");
         let mut watches = Vec::new();
         for number in 0..50 {
             let client = server.client();
-            watches.push(client.watch(format!("k/{number}"), WatchOptions::new()).await.expect("a watch"));
+            watches.push(client.watch(format!("k/{number}"), WatchOptions::new()).await.expect("the watch is created"));
             client.put(format!("k/{number}"), "v").await.expect("put");
         }
-        let working = taken();
+        let running = new_threads();
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        assert!(working.len() <= THREADS_MAX + cores, "{working:?}");
-        assert!(working.values().all(|name| name.starts_with("quorate-")), "{working:?}");
+        assert!(running.len() <= THREADS_MAX + cores, "{running:?}");
+        assert!(running.values().all(|name| name.starts_with("quorate-")), "{running:?}");
         server.shutdown().await;
     });
-    wait_until("its threads have ended", || taken().is_empty()).expect("nothing of it goes on");
+    wait_until("the member's threads have exited", || new_threads().is_empty()).expect("no thread outlives the shutdown");
 }

@@ -1,4 +1,4 @@
-//! Traces of calls reach a collector.
+//! Tests that request traces reach a collector.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use quorate_otlp::{ExportTraceServiceRequest, ResourceSpans, any_value};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Takes what is exported, and says so.
+/// Starts a collector. Returns its address and a receiver for the spans exported to it.
 async fn collector() -> (String, mpsc::UnboundedReceiver<ResourceSpans>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("an address").to_string();
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+    let address = listener.local_addr().expect("the listener is bound").to_string();
     let (sender, received) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -32,11 +32,11 @@ async fn collector() -> (String, mpsc::UnboundedReceiver<ResourceSpans>) {
                         request.uri().path(),
                         "/opentelemetry.proto.collector.trace.v1.TraceService/Export"
                     );
-                    let body = request.into_body().collect().await.expect("a body").to_bytes();
-                    let message = ExportTraceServiceRequest::decode(body.slice(5..)).expect("a message");
+                    let body = request.into_body().collect().await.expect("the body is readable").to_bytes();
+                    let message = ExportTraceServiceRequest::decode(body.slice(5..)).expect("the message is valid");
                     message.resource_spans.into_iter().for_each(|spans| drop(sender.send(spans)));
                     let mut trailers = HeaderMap::new();
-                    trailers.insert("grpc-status", "0".parse().expect("a value"));
+                    trailers.insert("grpc-status", "0".parse().expect("the header value is valid"));
                     let body =
                         Full::new(Bytes::from_static(&[0; 5])).with_trailers(async { Some(Ok(trailers)) });
                     Ok::<_, Infallible>(Response::new(body))
@@ -50,7 +50,7 @@ async fn collector() -> (String, mpsc::UnboundedReceiver<ResourceSpans>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_are_told_to_a_collector_as_those_of_the_service() {
+async fn spans_are_exported_with_the_service_name() {
     let (address, mut received) = collector().await;
     let config = Config::new("traced")
         .memory_only()
@@ -62,13 +62,13 @@ async fn calls_are_told_to_a_collector_as_those_of_the_service() {
             instance_id: String::new(),
             sampled_per_million: 1_000_000,
         });
-    let server = Server::start(config).expect("a member");
+    let server = Server::start(config).expect("the member starts");
     server.ready().await.expect("ready");
     server.client().put("k", "v").await.expect("put");
-    // What is not sent yet goes with the stop.
+    // Shutdown flushes the spans that have not been exported yet.
     server.shutdown().await;
-    let spans = tokio::time::timeout(PATIENCE, received.recv()).await.expect("in time").expect("spans");
-    let attributes = spans.resource.expect("a resource").attributes;
+    let spans = tokio::time::timeout(TIMEOUT, received.recv()).await.expect("the spans arrive in time").expect("spans");
+    let attributes = spans.resource.expect("the spans have a resource").attributes;
     let name = attributes[0].value.as_ref().and_then(|value| value.value.clone());
     assert_eq!((attributes.len(), name), (1, Some(any_value::Value::StringValue("store".into()))));
     let spans = &spans.scope_spans[0].spans;

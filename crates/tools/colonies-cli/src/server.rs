@@ -208,7 +208,7 @@ async fn serve(settings: &facade::Settings, target: Option<history::Target>) -> 
                 signals.stop_with(server.shutdown()).await;
                 return Ok(if stopped.removed { ExitCode::SUCCESS } else { ExitCode::FAILURE });
             }
-            () = server.came_to_lead() => info!("Colonies server came leader"),
+            () = server.became_leader() => info!("Colonies server came leader"),
         }
     }
 }

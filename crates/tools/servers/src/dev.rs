@@ -149,7 +149,7 @@ fn run(options: &Options) -> anyhow::Result<ExitCode> {
                 server.ready().await?;
             }
             let terms = colonies::ClusterSettings { server_id: Some(trial.server_id()), ..colonies::ClusterSettings::default() };
-            colonies::own(&servers[0], &terms).await?;
+            colonies::bootstrap_cluster(&servers[0], &terms).await?;
             trial.settle(table[0].colonies).await
         };
         tokio::select! {

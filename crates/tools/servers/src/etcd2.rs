@@ -68,7 +68,7 @@ fn run(values: &FlagValues, config: &Config, chosen: Option<Notice>) -> anyhow::
             name = config.name,
             member = %server.member_id(),
             cluster = %server.cluster_id(),
-            peers = ?server.peer_places(),
+            peers = ?server.peer_listen_addresses(),
             clients = ?server.client_addrs(),
             "machine started"
         );

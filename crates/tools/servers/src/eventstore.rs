@@ -139,7 +139,7 @@ async fn guide(node: &Server, settings: &Settings) -> quorate::MemberStopped {
     }
     let leading = async {
         loop {
-            node.came_to_lead().await;
+            node.became_leader().await;
             leads();
         }
     };

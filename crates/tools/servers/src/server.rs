@@ -65,7 +65,7 @@ fn run(settings: Settings, chosen: Option<Notice>) -> anyhow::Result<ExitCode> {
             name,
             member = %server.member_id(),
             cluster = %server.cluster_id(),
-            peers = ?server.peer_places(),
+            peers = ?server.peer_listen_addresses(),
             clients = ?server.client_addrs(),
             metrics = ?server.metrics_addrs(),
             "member started"
