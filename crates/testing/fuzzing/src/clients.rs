@@ -1,4 +1,5 @@
-//! What clients send: connections of HTTP/2, messages of etcd v3, parameters of etcd v2's API and of balsa's.
+//! Fuzz targets for client input: HTTP/2 connections, etcd v3 messages, and the request parameters of the
+//! etcd v2 and balsa APIs.
 
 use bytes::Bytes;
 use prost::Message;
@@ -11,30 +12,30 @@ use quorate_models::keys;
 use quorate_net::grpc;
 use quorate_net::listener::fuzzing as http2_fuzzing;
 
-use crate::Outcome;
+use crate::FuzzOutcome;
 
-/// Serves an HTTP/2 connection on which the input comes behind the preface.
-pub fn http2_connection(input: &[u8]) -> Outcome {
-    Outcome::taken_if(http2_fuzzing::connection(input))
+/// Serves an HTTP/2 connection that carries the preface followed by the input.
+pub fn http2_connection(input: &[u8]) -> FuzzOutcome {
+    FuzzOutcome::accepted_if(http2_fuzzing::connection(input))
 }
 
-/// What clients of HTTP/2 send.
+/// Returns seed inputs that resemble the traffic of HTTP/2 clients.
 pub fn http2_seeds() -> Vec<(String, Vec<u8>)> {
     http2_fuzzing::seeds()
 }
 
-/// Decodes the message of a call, its method chosen by the first byte, and makes a command or query of it where it is
-/// one: what comes out, the model takes.
-pub fn etcd3_request(input: &[u8]) -> Outcome {
-    let Some((method, rest)) = input.split_first() else { return Outcome::Refused };
+/// Decodes a request message for the method selected by the first byte and, where applicable, converts it to
+/// a command or query. The model must be able to decode any resulting command.
+pub fn etcd3_request(input: &[u8]) -> FuzzOutcome {
+    let Some((method, rest)) = input.split_first() else { return FuzzOutcome::Rejected };
     let bytes = Bytes::copy_from_slice(rest);
-    let taken = match method {
+    let accepted = match method {
         0 => message(bytes, |put: pb::PutRequest| {
-            requests::put(put).map(|put| in_log(&keys::Command::Put(put))).is_ok()
+            requests::put(put).map(|put| check_log_round_trip(&keys::Command::Put(put))).is_ok()
         }),
         1 => message(bytes, |range: pb::RangeRequest| requests::range(range).is_ok()),
         2 => message(bytes, |delete: pb::DeleteRangeRequest| {
-            requests::delete_range(delete).map(|delete| in_log(&keys::Command::DeleteRange(delete))).is_ok()
+            requests::delete_range(delete).map(|delete| check_log_round_trip(&keys::Command::DeleteRange(delete))).is_ok()
         }),
         3 => message(bytes, transaction),
         4 => message(bytes, |_: pb::WatchRequest| true),
@@ -43,33 +44,33 @@ pub fn etcd3_request(input: &[u8]) -> Outcome {
         7 => message(bytes, |_: pb::MemberAddRequest| true),
         8 => message(bytes, |_: pb::CompactionRequest| true),
         9 => message(bytes, |_: pb::AlarmRequest| true),
-        _ => return Outcome::Refused,
+        _ => return FuzzOutcome::Rejected,
     };
-    Outcome::taken_if(taken)
+    FuzzOutcome::accepted_if(accepted)
 }
 
-/// Decodes a message, which must survive being encoded, and hands it on.
-fn message<M: Message + Default + Clone + PartialEq>(bytes: Bytes, look: impl FnOnce(M) -> bool) -> bool {
+/// Decodes a message, checks that it survives a round trip, and passes it to `check`.
+fn message<M: Message + Default + Clone + PartialEq>(bytes: Bytes, check: impl FnOnce(M) -> bool) -> bool {
     let Ok(message) = grpc::decode::<M>(bytes) else { return false };
-    let again = grpc::decode::<M>(message.encode_to_vec().into());
-    assert!(again.is_ok_and(|again| again == message), "a message decodes to another one");
-    look(message)
+    let round_tripped = grpc::decode::<M>(message.encode_to_vec().into());
+    assert!(round_tripped.is_ok_and(|round_tripped| round_tripped == message), "the message changed in an encode/decode round trip");
+    check(message)
 }
 
 fn transaction(request: pb::TxnRequest) -> bool {
     let _ = requests::is_serializable_read(&request);
     let Ok(txn) = requests::txn(request, Config::default().txn_ops_max) else { return false };
     let _ = txn.has_put();
-    in_log(&keys::Command::Txn(txn));
+    check_log_round_trip(&keys::Command::Txn(txn));
     true
 }
 
-fn in_log(command: &keys::Command) {
+fn check_log_round_trip(command: &keys::Command) {
     let decoded = keys::decode(&keys::encode(command));
-    assert_eq!(decoded.as_ref(), Ok(command), "a command that a face made is another one in the log");
+    assert_eq!(decoded.as_ref(), Ok(command), "the command built by the API changed in a round trip through the log encoding");
 }
 
-/// Paths of the JSON gateway, chosen by the first byte of an input.
+/// The JSON gateway paths. The first byte of an input selects one.
 const JSON_PATHS: [&str; 6] = [
     "/v3/kv/put",
     "/v3/kv/range",
@@ -79,26 +80,26 @@ const JSON_PATHS: [&str; 6] = [
     "/v3beta/cluster/member/add",
 ];
 
-/// Reads the JSON of a call. What it means is told as JSON that means the same.
-pub fn etcd3_json(input: &[u8]) -> Outcome {
+/// Parses a JSON request body, and checks that the message survives a round trip back through JSON.
+pub fn etcd3_json(input: &[u8]) -> FuzzOutcome {
     thread_local! {
         static GATEWAY: Gateway = Gateway::default();
     }
-    let Some((path, body)) = input.split_first() else { return Outcome::Refused };
-    let Some(path) = JSON_PATHS.get(usize::from(*path)) else { return Outcome::Refused };
+    let Some((path, body)) = input.split_first() else { return FuzzOutcome::Rejected };
+    let Some(path) = JSON_PATHS.get(usize::from(*path)) else { return FuzzOutcome::Rejected };
     GATEWAY.with(|gateway| {
-        let Ok(message) = gateway.request(path, body).expect("a path of the gateway") else {
-            return Outcome::Refused;
+        let Ok(message) = gateway.request(path, body).expect("the gateway serves this path") else {
+            return FuzzOutcome::Rejected;
         };
-        let told =
-            gateway.body(path, message.clone()).expect("the same path").expect("what was read can be told");
-        let again = gateway.request(path, &told).expect("the same path");
-        assert_eq!(again, Ok(message), "{}", String::from_utf8_lossy(&told));
-        Outcome::Taken
+        let json =
+            gateway.body(path, message.clone()).expect("the gateway serves this path").expect("a parsed message can be serialized");
+        let round_tripped = gateway.request(path, &json).expect("the gateway serves this path");
+        assert_eq!(round_tripped, Ok(message), "{}", String::from_utf8_lossy(&json));
+        FuzzOutcome::Accepted
     })
 }
 
-/// A body for each path.
+/// Returns one request body for each path.
 pub fn json_seeds() -> Vec<(String, Vec<u8>)> {
     let bodies = [
         r#"{"key":"Zm9v","value":"YmFy","lease":"7","prev_kv":true,"ignoreLease":false}"#,
@@ -108,14 +109,15 @@ pub fn json_seeds() -> Vec<(String, Vec<u8>)> {
         r#"{"TTL":60,"ID":"-9223372036854775808"}"#,
         r#"{"peerURLs":["http://127.0.0.1:2380"],"isLearner":true}"#,
     ];
-    let each = bodies.iter().zip(JSON_PATHS).enumerate().map(|(number, (body, path))| {
+    let seeds = bodies.iter().zip(JSON_PATHS).enumerate().map(|(number, (body, path))| {
         let name = path.trim_start_matches('/').replace('/', "-");
         (name, [&[number as u8], body.as_bytes()].concat())
     });
-    each.collect()
+    seeds.collect()
 }
 
-/// A message for each method; of transactions, one with everything, and one that nests deep.
+/// Returns one message for each method. There are two transactions: one that uses every feature and one that
+/// is deeply nested.
 pub fn etcd3_seeds() -> Vec<(String, Vec<u8>)> {
     use pb::request_op::Request;
     let key = || Bytes::from_static(b"key");
@@ -188,28 +190,29 @@ pub fn etcd3_seeds() -> Vec<(String, Vec<u8>)> {
     ]
 }
 
-/// Reads what a request for a key asks for: the first byte chooses dialect and method, a line feed separates body and
-/// query. With 255 it is a cluster's settings as JSON.
-pub fn etcd2_request(input: &[u8]) -> Outcome {
+/// Parses the parameters of a keys request. The first byte selects the dialect and the method, and a line
+/// feed separates the body from the query string. If the first byte is 255, the rest is parsed as cluster
+/// settings in JSON.
+pub fn etcd2_request(input: &[u8]) -> FuzzOutcome {
     use http::Method;
-    let Some((how, rest)) = input.split_first() else { return Outcome::Refused };
-    if *how == 255 {
-        return Outcome::taken_if(etcd2_fuzzing::cluster_settings(rest));
+    let Some((selector, rest)) = input.split_first() else { return FuzzOutcome::Rejected };
+    if *selector == 255 {
+        return FuzzOutcome::accepted_if(etcd2_fuzzing::cluster_settings(rest));
     }
-    let dialect = if how & 1 == 0 { Dialect::V04 } else { Dialect::V2 };
-    let method = [Method::GET, Method::PUT, Method::POST, Method::DELETE][usize::from(how >> 1 & 3)].clone();
+    let dialect = if selector & 1 == 0 { Dialect::V04 } else { Dialect::V2 };
+    let method = [Method::GET, Method::PUT, Method::POST, Method::DELETE][usize::from(selector >> 1 & 3)].clone();
     let (body, query) = split_lines(rest);
-    Outcome::taken_if(etcd2::fuzzing::parameters(dialect, &method, body, query))
+    FuzzOutcome::accepted_if(etcd2::fuzzing::parameters(dialect, &method, body, query))
 }
 
 fn split_lines(text: &[u8]) -> (&[u8], &[u8]) {
     match text.iter().position(|byte| *byte == b'\n') {
-        Some(at) => (&text[..at], &text[at + 1..]),
+        Some(position) => (&text[..position], &text[position + 1..]),
         None => (text, b""),
     }
 }
 
-/// Requests of each method, in both dialects where both take it.
+/// Returns requests for each method, in both dialects.
 pub fn etcd2_seeds() -> Vec<(String, Vec<u8>)> {
     let texts = [
         ("get", 0, "\nrecursive=true&quorum=true"),
@@ -221,9 +224,9 @@ pub fn etcd2_seeds() -> Vec<(String, Vec<u8>)> {
         ("compare-and-delete", 6, "\nprevIndex=18446744073709551615"),
     ];
     let mut seeds = Vec::new();
-    for (name, how, text) in texts {
+    for (name, selector, text) in texts {
         for (dialect, number) in [("04", 0), ("2", 1)] {
-            seeds.push((format!("{name}-{dialect}"), [&[how | number], text.as_bytes()].concat()));
+            seeds.push((format!("{name}-{dialect}"), [&[selector | number], text.as_bytes()].concat()));
         }
     }
     let refresh = b"refresh=true&ttl=3&prevExist=true&noValueOnSuccess=1\n";
@@ -233,40 +236,43 @@ pub fn etcd2_seeds() -> Vec<(String, Vec<u8>)> {
     seeds
 }
 
-/// Reads what a request of balsa's asks for: with 0, form and query, separated by a line feed; with 1, an uploaded
-/// snapshot; with 2, its lines without the last, which is put behind them.
-pub fn balsa_request(input: &[u8]) -> Outcome {
-    let Some((how, rest)) = input.split_first() else { return Outcome::Refused };
-    let taken = match how {
+/// Parses a balsa request. The first byte selects the format of the rest:
+///
+/// - 0: a form body and a query string, separated by a line feed.
+/// - 1: an uploaded snapshot.
+/// - 2: a snapshot without its trailer line, which is computed and appended.
+pub fn balsa_request(input: &[u8]) -> FuzzOutcome {
+    let Some((selector, rest)) = input.split_first() else { return FuzzOutcome::Rejected };
+    let accepted = match selector {
         0 => {
             let (form, query) = split_lines(rest);
             balsa::fuzzing::parameters(form, query)
         }
         1 => balsa::fuzzing::snapshot(rest),
-        2 => balsa::fuzzing::snapshot(&ended(rest)),
+        2 => balsa::fuzzing::snapshot(&with_trailer(rest)),
         _ => false,
     };
-    Outcome::taken_if(taken)
+    FuzzOutcome::accepted_if(accepted)
 }
 
-/// The lines of a snapshot, with its last line.
-fn ended(lines: &[u8]) -> Vec<u8> {
+/// Appends a valid trailer line to the lines of a snapshot.
+fn with_trailer(lines: &[u8]) -> Vec<u8> {
     let keys = lines.iter().filter(|byte| **byte == b'\n').count().saturating_sub(1);
     let crc = crc32c::crc32c(lines);
     [lines, format!("{{\"keys\":{keys},\"with_ttl\":0,\"crc32c\":\"{crc:08x}\"}}\n").as_bytes()].concat()
 }
 
-/// Parameters of several endpoints, and a snapshot.
+/// Returns parameters for several endpoints, and a snapshot.
 pub fn balsa_seeds() -> Vec<(String, Vec<u8>)> {
     let lines = "{\"format\":\"balsa-snapshot\",\"version\":1}\n{\"key\":\"a\",\"value\":\"1\"}\n\
                  {\"key_hex\":\"00ff\",\"value_hex\":\"\"}\n";
-    let seed = |name: &str, how: u8, text: &[u8]| (name.to_owned(), [&[how], text].concat());
+    let seed = |name: &str, selector: u8, text: &[u8]| (name.to_owned(), [&[selector], text].concat());
     vec![
         seed("set", 0, b"key=a%20b&value=%00%ff&ttl=60\nforward=false"),
         seed("keys", 0, b"\nprefix=a&limit=10&after=b&level=weak"),
         seed("join", 0, b"\nnodeId=n2&raftAddr=[::1]:9001&voter=true"),
         seed("join-port", 0, b"nodeId=n2&raftPort=9001&raftHost=node-2.example\n"),
-        seed("snapshot", 1, &ended(lines.as_bytes())),
+        seed("snapshot", 1, &with_trailer(lines.as_bytes())),
         seed("snapshot-lines", 2, lines.as_bytes()),
     ]
 }

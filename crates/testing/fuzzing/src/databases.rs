@@ -1,4 +1,4 @@
-//! What `quorate restore` reads: a database file of etcd 3.
+//! The fuzz target for etcd 3 database files, which `quorate restore` reads.
 
 use quorate_bolt::etcd::{
     AUTH, AUTH_ENABLED, BUCKETS, COMPACT_FINISHED, KEYS, LEASES, META, ROLES, RevisionKey, USERS,
@@ -6,32 +6,33 @@ use quorate_bolt::etcd::{
 use quorate_bolt::write::{Bucket, Image, Piece};
 use quorate_migrate::etcd3;
 
-use crate::Outcome;
+use crate::FuzzOutcome;
 
-/// Reads all that the file has. Changes come in the order of their revisions, however many there seem to be.
-pub fn etcd3_database(input: &[u8]) -> Outcome {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("db");
-    std::fs::write(&file, input).expect("written");
-    let Ok(mut keys) = etcd3::snapshot(&file, false) else { return Outcome::Refused };
+/// Reads the entire database file and checks that the changes are returned in revision order, whatever count
+/// the file claims.
+pub fn etcd3_database(input: &[u8]) -> FuzzOutcome {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let file = dir.path().join("db");
+    std::fs::write(&file, input).expect("the file can be written");
+    let Ok(mut keys) = etcd3::snapshot(&file, false) else { return FuzzOutcome::Rejected };
     let mut last = None;
     loop {
         match keys.next_change() {
             Ok(Some(change)) => {
-                let place = Some((change.revision, change.sub));
-                assert!(place >= last, "{place:?} follows after {last:?}");
-                last = place;
+                let position = Some((change.revision, change.sub));
+                assert!(position >= last, "change {position:?} is out of order after {last:?}");
+                last = position;
             }
-            Ok(None) => return Outcome::Taken,
+            Ok(None) => return FuzzOutcome::Accepted,
             Err(error) => {
                 assert!(!error.to_string().is_empty());
-                return Outcome::Refused;
+                return FuzzOutcome::Rejected;
             }
         }
     }
 }
 
-/// A small database: two versions of a key, a deleted one, a lease, a user and a role.
+/// Returns a small database with two versions of a key, a deletion, a lease, a user and a role.
 pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     let change =
         |main, is_delete, value: &[u8]| (RevisionKey { main, sub: 0, is_delete }.bytes(), value.to_vec());
@@ -50,8 +51,8 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     };
     let mut image = Image::new(BUCKETS.map(|name| -> Bucket { (name, Box::new(entries(name))) }).into());
     let mut bytes = Vec::new();
-    while let Some(Piece::Bytes(piece)) = image.next_piece() {
-        bytes.extend(piece);
+    while let Some(Piece::Bytes(chunk)) = image.next_piece() {
+        bytes.extend(chunk);
     }
     vec![("small".to_owned(), bytes)]
 }

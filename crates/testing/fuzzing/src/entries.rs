@@ -1,21 +1,21 @@
-//! Entries of the log: the envelope, and the command in it.
+//! The fuzz target for log entries: the envelope and the command inside it.
 
 use bytes::Bytes;
 use quorate_ids::{ClusterTime, LogIndex, MemberId, RequestOrigin, Revision, Term, TreeIndex, WallTime};
 use quorate_models::{Command, ModelId, jobs, keys, staged, streams, tree};
 use quorate_replica::envelope::Envelope;
 
-use crate::Outcome;
+use crate::FuzzOutcome;
 
-/// Decodes an entry, and its command.
-pub fn log_entry(input: &[u8]) -> Outcome {
+/// Decodes an entry and its command.
+pub fn log_entry(input: &[u8]) -> FuzzOutcome {
     let bytes = Bytes::copy_from_slice(input);
-    let Ok(envelope) = Envelope::decode(&bytes) else { return Outcome::Refused };
-    assert_eq!(envelope.encode(), bytes, "an envelope has one encoding");
-    Outcome::taken_if(command(envelope.model, &envelope.command))
+    let Ok(envelope) = Envelope::decode(&bytes) else { return FuzzOutcome::Rejected };
+    assert_eq!(envelope.encode(), bytes, "the envelope encoding must be canonical");
+    FuzzOutcome::accepted_if(command(envelope.model, &envelope.command))
 }
 
-/// Decodes a command; true where it is one.
+/// Decodes a command and checks its round trip. Returns whether it is valid.
 pub fn command(model: ModelId, bytes: &Bytes) -> bool {
     let Ok(command) = Command::decode(model, bytes) else { return false };
     let encode = |command: &Command| match command {
@@ -26,9 +26,9 @@ pub fn command(model: ModelId, bytes: &Bytes) -> bool {
         Command::Staged(command) => staged::encode(command),
     };
     let encoded = encode(&command);
-    let again = Command::decode(model, &encoded).expect("an encoded command");
-    // Commands have no equality across models; their encodings have.
-    assert_eq!(encoded, encode(&again), "a command decodes to another one than was encoded");
+    let round_tripped = Command::decode(model, &encoded).expect("an encoded command decodes");
+    // `Command` does not implement equality across models, so the encodings are compared.
+    assert_eq!(encoded, encode(&round_tripped), "the command changed in an encode/decode round trip");
     true
 }
 
@@ -38,7 +38,7 @@ fn envelope(model: ModelId, command: Bytes) -> Vec<u8> {
     Envelope { model, origin, cluster_time, wall_time, command }.encode().to_vec()
 }
 
-/// A transaction with everything that one can have.
+/// Returns a transaction that uses every feature.
 pub fn sample_txn() -> keys::Txn {
     let key = || Bytes::from_static(b"key");
     let put = keys::Put {
@@ -82,9 +82,9 @@ pub fn sample_txn() -> keys::Txn {
     }
 }
 
-/// A directory and a file in it.
+/// Returns a directory and a file inside it.
 fn imported_nodes() -> Vec<tree::ImportedNode> {
-    let path = |text: &str| tree::Path::clean(text.as_bytes()).expect("a path");
+    let path = |text: &str| tree::Path::clean(text.as_bytes()).expect("the path is valid");
     let directory = tree::ImportedNode {
         path: path("/a"),
         value: None,
@@ -102,12 +102,12 @@ fn imported_nodes() -> Vec<tree::ImportedNode> {
     vec![directory, file]
 }
 
-/// An entry for each kind of command.
+/// Returns one entry for each command kind.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let txn = sample_txn();
     let keys::Op::Put(put) = txn.success[0].clone() else { unreachable!("the sample starts with a put") };
-    let keys::Op::DeleteRange(delete) = txn.failure[0].clone() else { unreachable!("the sample deletes") };
-    let of_keys = [
+    let keys::Op::DeleteRange(delete) = txn.failure[0].clone() else { unreachable!("the failure branch of the sample starts with a delete") };
+    let keys_commands = [
         ("put", keys::Command::Put(put)),
         ("delete", keys::Command::DeleteRange(delete)),
         ("txn", keys::Command::Txn(txn)),
@@ -147,12 +147,12 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         ),
         ("end-import", keys::Command::EndImport { revision: Revision(9), compacted: Revision(4) }),
     ];
-    let path = || tree::Path::clean(b"/a/b").expect("a path");
+    let path = || tree::Path::clean(b"/a/b").expect("the path is valid");
     let write =
         || tree::NodeWrite { ttl_seconds: Some(5), ..tree::NodeWrite::file(path(), Bytes::from_static(b"v")) };
     let conditions =
         || tree::Conditions { value: Some(Bytes::from_static(b"old")), index: Some(TreeIndex(4)) };
-    let of_tree = [
+    let tree_commands = [
         ("set", tree::Command::Set(write())),
         ("create", tree::Command::Create(write())),
         ("in-order", tree::Command::CreateInOrder { write: write(), style: tree::NameStyle::Padded }),
@@ -167,17 +167,17 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         ("end-import", tree::Command::EndImport { index: TreeIndex(300) }),
     ];
     let keys =
-        of_keys.iter().map(|(name, c)| (format!("keys-{name}"), envelope(ModelId::KEYS, keys::encode(c))));
+        keys_commands.iter().map(|(name, c)| (format!("keys-{name}"), envelope(ModelId::KEYS, keys::encode(c))));
     let tree =
-        of_tree.iter().map(|(name, c)| (format!("tree-{name}"), envelope(ModelId::TREE, tree::encode(c))));
+        tree_commands.iter().map(|(name, c)| (format!("tree-{name}"), envelope(ModelId::TREE, tree::encode(c))));
     let job = || jobs::JobSpec { spec: "{}".to_owned(), parents: vec![0], ..jobs::JobSpec::default() };
-    let of_jobs = [
+    let jobs_commands = [
         ("found", jobs::JobsAction::Bootstrap { salt: jobs::Salt([1; 16]) }),
         ("submit", jobs::JobsAction::Submit { colony: jobs::Name::default(), job: job() }),
         ("workflow", jobs::JobsAction::SubmitGraph { colony: jobs::Name::default(), jobs: vec![job(), job()] }),
         ("remove", jobs::JobsAction::RemoveProcesses(jobs::Selection::One(jobs::ObjectNumber(7)))),
     ];
-    let of_jobs = of_jobs.into_iter().map(|(name, action)| {
+    let jobs_commands = jobs_commands.into_iter().map(|(name, action)| {
         let command = jobs::Command { sender: jobs::Identity([2; 32]), action };
         (format!("jobs-{name}"), envelope(ModelId::JOBS, jobs::encode(&command)))
     });
@@ -195,7 +195,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         }],
         checks: vec![streams::StreamCheck { stream: "b".into(), expected: streams::ExpectedState::NoStream }],
     };
-    let end = streams::Command::Tombstone {
+    let tombstone = streams::Command::Tombstone {
         stream: "a-1".into(),
         expected: streams::ExpectedState::Any,
         event: event(),
@@ -206,27 +206,27 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
     };
     let settle = streams::subscriptions::SubscriptionCommand::Settle { subscription: 1, consumer: 2, settled: vec![settled] };
     let (upload, mut uploaded) = (LogIndex(300), append.clone());
-    let pieces = uploaded.take_chunks(4).remove(0);
-    let of_streams = [
+    let chunks = uploaded.take_chunks(4).remove(0);
+    let streams_commands = [
         ("pieces", streams::Command::Upload(streams::UploadCommand::Chunks { upload, chunks })),
         ("uploaded", streams::Command::Upload(streams::UploadCommand::Append { upload, append: uploaded })),
         ("append", streams::Command::Append(append)),
-        ("tombstone", end),
+        ("tombstone", tombstone),
         ("settle", streams::Command::Subscription(settle)),
     ];
-    let of_streams = of_streams.into_iter().map(|(name, command)| {
+    let streams_commands = streams_commands.into_iter().map(|(name, command)| {
         (format!("streams-{name}"), envelope(ModelId::STREAMS, streams::encode(&command)))
     });
-    let cut = staged::ChunkedCommand::new(ModelId::KEYS, Bytes::from_static(b"command"));
+    let chunked = staged::ChunkedCommand::new(ModelId::KEYS, Bytes::from_static(b"command"));
     let blob = LogIndex(300);
-    let of_staged = [
-        ("begin", cut.begin()),
-        ("piece", cut.chunk(blob, 0)),
-        ("commit", cut.commit(blob)),
+    let staged_commands = [
+        ("begin", chunked.begin()),
+        ("piece", chunked.chunk(blob, 0)),
+        ("commit", chunked.commit(blob)),
         ("expire", staged::encode(&staged::Command::Expire)),
     ];
-    let staged = of_staged
+    let staged = staged_commands
         .into_iter()
         .map(|(name, command)| (format!("staged-{name}"), envelope(ModelId::STAGED, command)));
-    keys.chain(tree).chain(of_jobs).chain(of_streams).chain(staged).collect()
+    keys.chain(tree).chain(jobs_commands).chain(streams_commands).chain(staged).collect()
 }

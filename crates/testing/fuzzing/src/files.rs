@@ -1,7 +1,7 @@
-//! What lies on a disk: the log's segments, and the store's manifest, runs and segments.
+//! Fuzz targets for on-disk files: WAL segments and the store's manifest, runs and segments.
 //!
-//! An input is a byte of flags and a folder. Where the first flag is set, checksums are made right before the files
-//! are opened: else no mutation would get beyond them.
+//! An input is one byte of flags followed by an encoded directory. If the first flag is set, the checksums
+//! are recomputed before the files are opened. Otherwise no mutation would get past the checksum checks.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -12,21 +12,21 @@ use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 use quorate_store::{RecordOwners, Store, StoreConfig, TableId, Unpaced};
 use quorate_wal::{Config, HardState, MemberIdentity, WalRecord, RecoveredWal, Wal};
 
-use crate::{Outcome, folder};
+use crate::{FuzzOutcome, dir_image};
 
-/// Checksums are made right.
-pub const SEAL: u8 = 1;
-/// Each record of the log is made to follow the one before.
-const CHAIN: u8 = 2;
+/// The flag that recomputes the checksums.
+pub const FIX_CHECKSUMS: u8 = 1;
+/// The flag that links each WAL record to the checksum of the previous record.
+const FIX_CHAIN: u8 = 2;
 
-const WAL_FOLDER: &str = "wal";
+const WAL_DIR: &str = "wal";
 const BLOCK_BYTES: usize = 4096;
-/// Bodies that are read of each table.
+/// The maximum number of bodies read from each table.
 const BODIES_MAX: usize = 64;
 
 fn wal_config() -> Config {
     Config {
-        dir: WAL_FOLDER.to_owned(),
+        dir: WAL_DIR.to_owned(),
         segment_size_bytes: 2 * BLOCK_BYTES as u64,
         payload_bytes_max: 1024,
         spare_segments_max: 1,
@@ -43,19 +43,19 @@ fn recover(disk: &MemoryDisk) -> Option<(Wal, RecoveredWal)> {
     Wal::open(Arc::new(disk.clone()), wal_config(), Some(wal_identity())).ok()
 }
 
-/// Recovers the log of the folder `wal`. What it gives back has no gap, a second recovery gives back the same, and
-/// what is appended then is there after a third.
-pub fn wal_recovery(input: &[u8]) -> Outcome {
-    let Some((flags, files)) = input.split_first().and_then(|(f, rest)| Some((*f, folder::read(rest)?)))
+/// Recovers the WAL in the directory `wal`. Checks that the entries have no gap, that a second recovery
+/// returns the same result, and that an entry appended afterwards is present after a third recovery.
+pub fn wal_recovery(input: &[u8]) -> FuzzOutcome {
+    let Some((flags, files)) = input.split_first().and_then(|(f, rest)| Some((*f, dir_image::read(rest)?)))
     else {
-        return Outcome::Refused;
+        return FuzzOutcome::Rejected;
     };
     let mut files = files;
-    if flags & SEAL != 0 {
-        files.iter_mut().for_each(|(_, bytes)| seal_log_segment(bytes, flags & CHAIN != 0));
+    if flags & FIX_CHECKSUMS != 0 {
+        files.iter_mut().for_each(|(_, bytes)| fix_wal_checksums(bytes, flags & FIX_CHAIN != 0));
     }
-    let disk = folder::on_disk(&files);
-    let Some((wal, first)) = recover(&disk) else { return Outcome::Refused };
+    let disk = dir_image::to_disk(&files);
+    let Some((wal, first)) = recover(&disk) else { return FuzzOutcome::Rejected };
     drop(wal);
     for pair in first.entries.windows(2) {
         assert_eq!(pair[1].0, pair[0].0.next(), "recovered entries have a gap");
@@ -63,26 +63,26 @@ pub fn wal_recovery(input: &[u8]) -> Outcome {
     if let Some((index, term, _)) = first.entries.last() {
         assert_eq!((*index, *term), (first.last_index, first.last_term));
     }
-    let (mut wal, again) = recover(&disk).expect("a log that was recovered is recovered again");
-    assert_eq!(first, again, "a second recovery gives back something else");
-    // The last index that there can be has none after it, and no log gets there.
+    let (mut wal, second) = recover(&disk).expect("a recovered WAL can be recovered again");
+    assert_eq!(first, second, "the second recovery returned a different result");
+    // The highest possible index has no successor, and no real log reaches it.
     if first.last_index.0 == u64::MAX {
-        return Outcome::Taken;
+        return FuzzOutcome::Accepted;
     }
     let (index, term) = (first.last_index.next(), first.last_term);
     let added = WalRecord::Entry { index, term, tag: None, payload: Bytes::from_static(b"added") };
     if wal.append(&[added]).is_err() {
-        return Outcome::Taken;
+        return FuzzOutcome::Accepted;
     }
     drop(wal);
-    let (_, third) = recover(&disk).expect("a log that was written to is recovered");
+    let (_, third) = recover(&disk).expect("the WAL can be recovered after an append");
     assert_eq!(third.entries.last(), Some(&(index, term, Bytes::from_static(b"added"))));
-    assert_eq!(third.truncated_tail, None, "the append took the torn tail's place");
-    Outcome::Taken
+    assert_eq!(third.truncated_tail, None, "the append must overwrite the torn tail");
+    FuzzOutcome::Accepted
 }
 
-/// Makes the checksums of a log's segment right; `docs/formats/wal.md` has the places.
-fn seal_log_segment(bytes: &mut [u8], chain: bool) {
+/// Recomputes the checksums of a WAL segment. The offsets are documented in `docs/formats/wal.md`.
+fn fix_wal_checksums(bytes: &mut [u8], chain: bool) {
     const HEADER_CRC: usize = 508;
     const KIND_SEAL: u8 = 8;
     if bytes.len() < BLOCK_BYTES || bytes[..BLOCK_BYTES].iter().all(|byte| *byte == 0) {
@@ -99,7 +99,7 @@ fn seal_log_segment(bytes: &mut [u8], chain: bool) {
         if framed > rest.len() {
             return;
         }
-        let (record, behind) = rest.split_at_mut(framed);
+        let (record, remainder) = rest.split_at_mut(framed);
         let chained = chain && record[8] != KIND_SEAL;
         if chained {
             record[12..16].copy_from_slice(&previous.to_le_bytes());
@@ -109,15 +109,15 @@ fn seal_log_segment(bytes: &mut [u8], chain: bool) {
         if chained {
             previous = crc;
         }
-        rest = behind;
+        rest = remainder;
     }
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
+fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes([bytes[offset], bytes[offset + 1], bytes[offset + 2], bytes[offset + 3]])
 }
 
-/// Logs of one segment and of three, with what may stand in them.
+/// Returns WALs of one and of three segments that cover the record kinds.
 pub fn wal_seeds() -> Vec<(String, Vec<u8>)> {
     let entry = |index: u64, term: u64, bytes: usize| WalRecord::Entry {
         index: LogIndex(index),
@@ -128,76 +128,78 @@ pub fn wal_seeds() -> Vec<(String, Vec<u8>)> {
     let vote = |term: u64, commit: u64| {
         WalRecord::HardState(HardState { term: Term(term), vote: MemberId(2), commit: LogIndex(commit) })
     };
-    let made = |write: &dyn Fn(&mut Wal)| {
+    let build_wal = |write: &dyn Fn(&mut Wal)| {
         let disk = MemoryDisk::new();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let mut wal = Wal::create(shared, wal_config(), wal_identity(), 1).expect("a new log");
+        let mut wal = Wal::create(shared, wal_config(), wal_identity(), 1).expect("a WAL can be created");
         write(&mut wal);
         drop(wal);
-        folder::write(&folder::of_disk(&disk, WAL_FOLDER))
+        dir_image::write(&dir_image::from_disk(&disk, WAL_DIR))
     };
-    let short = made(&|wal| {
-        wal.append(&[entry(1, 1, 8), entry(2, 1, 0), vote(1, 1)]).expect("written");
-        wal.append(&[entry(2, 2, 30), vote(2, 2)]).expect("written");
-        wal.mark().expect("marked");
+    let short = build_wal(&|wal| {
+        wal.append(&[entry(1, 1, 8), entry(2, 1, 0), vote(1, 1)]).expect("the write succeeds");
+        wal.append(&[entry(2, 2, 30), vote(2, 2)]).expect("the write succeeds");
+        wal.mark().expect("the mark is written");
     });
-    let long = made(&|wal| {
+    let long = build_wal(&|wal| {
         for index in 1..=9 {
-            wal.append(&[entry(index, 1, 700), vote(1, index - 1)]).expect("written");
+            wal.append(&[entry(index, 1, 700), vote(1, index - 1)]).expect("the write succeeds");
         }
-        wal.release(LogIndex(4)).expect("released");
-        wal.mark().expect("marked");
+        wal.release(LogIndex(4)).expect("the entries are released");
+        wal.mark().expect("the mark is written");
     });
-    let restarted = made(&|wal| {
-        wal.append(&[entry(1, 1, 8), vote(1, 1)]).expect("written");
+    let restarted = build_wal(&|wal| {
+        wal.append(&[entry(1, 1, 8), vote(1, 1)]).expect("the write succeeds");
         let restart = WalRecord::Restart { index: LogIndex(9), term: Term(3), store_generation: 2 };
-        wal.append(&[restart, vote(3, 9)]).expect("written");
-        wal.append(&[entry(10, 3, 16), vote(3, 10)]).expect("written");
+        wal.append(&[restart, vote(3, 9)]).expect("the write succeeds");
+        wal.append(&[entry(10, 3, 16), vote(3, 10)]).expect("the write succeeds");
     });
-    let flags = [("as-it-is", 0), ("sealed", SEAL), ("chained", SEAL | CHAIN)];
+    let flags = [("as-it-is", 0), ("sealed", FIX_CHECKSUMS), ("chained", FIX_CHECKSUMS | FIX_CHAIN)];
     let logs = [("short", short), ("long", long), ("restarted", restarted)];
-    flagged(&flags, &logs)
+    with_each_flag(&flags, &logs)
 }
 
-/// Each folder with each flag before it.
-pub fn flagged(flags: &[(&str, u8)], folders: &[(&str, Vec<u8>)]) -> Vec<(String, Vec<u8>)> {
-    let with = |flag: u8, folder: &[u8]| [&[flag], folder].concat();
-    let each = |(name, folder): &(&str, Vec<u8>)| {
-        flags.iter().map(|(how, flag)| (format!("{name}-{how}"), with(*flag, folder))).collect::<Vec<_>>()
+/// Returns every combination of a flag byte followed by an encoded directory.
+pub fn with_each_flag(flags: &[(&str, u8)], dirs: &[(&str, Vec<u8>)]) -> Vec<(String, Vec<u8>)> {
+    let prefixed = |flag: u8, dir: &[u8]| [&[flag], dir].concat();
+    let variants = |(name, dir): &(&str, Vec<u8>)| {
+        flags.iter().map(|(flag_name, flag)| (format!("{name}-{flag_name}"), prefixed(*flag, dir))).collect::<Vec<_>>()
     };
-    folders.iter().flat_map(each).collect()
+    dirs.iter().flat_map(variants).collect()
 }
 
 pub fn store_identity() -> quorate_store::MemberIdentity {
     quorate_store::MemberIdentity { cluster: ClusterId(1), member: MemberId(2), incarnation: Incarnation(3) }
 }
 
-/// Opens the store of generation 0. What opens has the hashes that it says, and can be read from end to end.
-pub fn store_open(input: &[u8]) -> Outcome {
-    let Some((flags, files)) = input.split_first().and_then(|(f, rest)| Some((*f, folder::read(rest)?)))
+/// Opens the store of generation 0. If it opens, checks that the tables match their recorded hashes and can
+/// be scanned completely.
+pub fn store_open(input: &[u8]) -> FuzzOutcome {
+    let Some((flags, files)) = input.split_first().and_then(|(f, rest)| Some((*f, dir_image::read(rest)?)))
     else {
-        return Outcome::Refused;
+        return FuzzOutcome::Rejected;
     };
     let mut files = files;
-    if flags & SEAL != 0 {
+    if flags & FIX_CHECKSUMS != 0 {
         for (name, bytes) in &mut files {
             match name.rsplit('/').next() {
-                Some("manifest") => seal_manifest(bytes),
-                Some(name) if name.starts_with("run-") => seal_run(bytes),
+                Some("manifest") => fix_manifest_checksum(bytes),
+                Some(name) if name.starts_with("run-") => fix_run_checksums(bytes),
                 _ => {}
             }
         }
     }
-    let disk = folder::on_disk(&files);
+    let disk = dir_image::to_disk(&files);
     let opened = Store::open(Arc::new(disk), StoreConfig::default(), store_identity(), 0);
-    let Ok((store, _)) = opened else { return Outcome::Refused };
+    let Ok((store, _)) = opened else { return FuzzOutcome::Rejected };
     let tables: Vec<TableId> = store.read().table_ids().collect();
     for table in tables {
         let read = store.read();
         assert_eq!(read.rehash(table), read.hash(table));
         if read.is_paged(table) {
             drop(read);
-            // Leaves are checked when they are read: what is wrong with them is an error and no more.
+            // Leaves are verified when they are read, so a corrupt leaf may return an error but must not
+            // panic.
             let _ = store.rows(table, (b"", None), true, BODIES_MAX);
             let _ = store.nth(table, 1).and_then(|_| store.count_rows(table, b"k", Some(b"l")));
             let _ = store.verify(table, b"", BODIES_MAX);
@@ -210,22 +212,22 @@ pub fn store_open(input: &[u8]) -> Outcome {
         });
         assert_eq!((rows, rows), (read.len(table), read.count(table, b"", None)));
         drop(read);
-        // A body that is damaged, or not where its row says, is an error and no more.
+        // A body that is corrupt, or not at the location in its row, may return an error but must not panic.
         let _ = store.verify(table, b"", BODIES_MAX);
     }
-    Outcome::Taken
+    FuzzOutcome::Accepted
 }
 
-/// Makes a manifest's length and checksum right.
-pub fn seal_manifest(bytes: &mut [u8]) {
+/// Recomputes the length and checksum of a manifest.
+pub fn fix_manifest_checksum(bytes: &mut [u8]) {
     let Some((prefix, rest)) = bytes.split_at_mut_checked(20) else { return };
     prefix[12..16].copy_from_slice(&(rest.len() as u32).to_le_bytes());
     let crc = crc32c::crc32c_append(crc32c::crc32c(&prefix[..16]), rest);
     prefix[16..].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Makes the checksum of each block of a run right.
-pub fn seal_run(bytes: &mut [u8]) {
+/// Recomputes the checksum of each block of a run.
+pub fn fix_run_checksums(bytes: &mut [u8]) {
     const HEADER_BYTES: usize = 24;
     let mut rest = bytes;
     while rest.len() >= HEADER_BYTES {
@@ -233,24 +235,25 @@ pub fn seal_run(bytes: &mut [u8]) {
         if block_bytes > rest.len() {
             return;
         }
-        let (block, behind) = rest.split_at_mut(block_bytes);
+        let (block, remainder) = rest.split_at_mut(block_bytes);
         let crc = crc32c::crc32c(&block[4..]);
         block[..4].copy_from_slice(&crc.to_le_bytes());
-        rest = behind;
+        rest = remainder;
     }
 }
 
-/// An empty store, one after a checkpoint, and one after two with deletes between them.
+/// Returns an empty store, a store with one checkpoint, and a store with two checkpoints and deletes between
+/// them.
 pub fn store_seeds() -> Vec<(String, Vec<u8>)> {
-    let flags = [("as-it-is", 0), ("sealed", SEAL)];
-    let stores = [("empty", store_of(0)), ("one", store_of(1)), ("two", store_of(2))];
-    flagged(&flags, &stores)
+    let flags = [("as-it-is", 0), ("sealed", FIX_CHECKSUMS)];
+    let stores = [("empty", encoded_store(0)), ("one", encoded_store(1)), ("two", encoded_store(2))];
+    with_each_flag(&flags, &stores)
 }
 
-pub fn store_of(checkpoints: u64) -> Vec<u8> {
+pub fn encoded_store(checkpoints: u64) -> Vec<u8> {
     let disk = MemoryDisk::new();
     let config = StoreConfig::default();
-    let store = Store::create(Arc::new(disk.clone()), config, store_identity(), 0).expect("a new store");
+    let store = Store::create(Arc::new(disk.clone()), config, store_identity(), 0).expect("a store can be created");
     for round in 1..=checkpoints {
         let mut tables = store.write();
         tables.begin(LogIndex(round));
@@ -268,18 +271,18 @@ pub fn store_of(checkpoints: u64) -> Vec<u8> {
         let metadata = Bytes::from_static(b"extra");
         let meta =
             quorate_store::CheckpointMeta { applied_index: LogIndex(round), applied_term: Term(1), metadata };
-        let frozen = tables.freeze(meta).expect("nothing else is frozen");
+        let frozen = tables.freeze(meta).expect("no other checkpoint is in progress");
         drop(tables);
-        store.checkpoint(&frozen, &mut Unpaced).expect("written");
+        store.checkpoint(&frozen, &mut Unpaced).expect("the write succeeds");
     }
     drop(store);
-    let mut files = folder::of_disk(&disk, &quorate_store::generation_dir(0));
+    let mut files = dir_image::from_disk(&disk, &quorate_store::generation_dir(0));
     for (name, bytes) in &mut files {
-        // What is reserved behind a segment's end need not be there.
+        // The preallocated space after the end of a segment may be missing.
         if name.contains("/segment-") {
             let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
             bytes.truncate(used.next_multiple_of(BLOCK_BYTES));
         }
     }
-    folder::write(&files)
+    dir_image::write(&files)
 }

@@ -1,59 +1,60 @@
-//! What another etcd left in its data folder, and `quorate migrate` reads.
+//! The fuzz target for etcd data directories, which `quorate migrate` reads.
 //!
-//! An input is a byte of flags and a folder. Where the flag is set, the checksums of its snapshots and of its log are
-//! made right first.
+//! An input is one byte of flags followed by an encoded directory. If the flag is set, the checksums of the
+//! snapshots and the log are recomputed first.
 
 use prost::Message;
 use quorate_migrate::Source;
 
-use crate::folder::{self, File};
-use crate::{Outcome, files::SEAL, files::flagged};
+use crate::dir_image::{self, NamedFile};
+use crate::{FuzzOutcome, files::FIX_CHECKSUMS, files::with_each_flag};
 
-/// Reads the folder, as that of 0.4 or of 2 and later. What is read is a tree, in order.
-pub fn etcd_folder(input: &[u8]) -> Outcome {
-    let Some((flags, files)) = input.split_first().and_then(|(f, rest)| Some((*f, folder::read(rest)?)))
+/// Reads the data directory of etcd 0.4, or of etcd 2 and later, and checks that the result is a tree with
+/// parents before children.
+pub fn etcd_data_dir(input: &[u8]) -> FuzzOutcome {
+    let Some((flags, files)) = input.split_first().and_then(|(f, rest)| Some((*f, dir_image::read(rest)?)))
     else {
-        return Outcome::Refused;
+        return FuzzOutcome::Rejected;
     };
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let mut crc = 0;
     for (name, mut bytes) in files {
-        if flags & SEAL != 0 {
-            seal(&name, &mut bytes, &mut crc);
+        if flags & FIX_CHECKSUMS != 0 {
+            fix_checksums(&name, &mut bytes, &mut crc);
         }
-        // Names are not what is tried here; one that leads elsewhere is refused.
+        // File names are not under test. Reject any name that could escape the temporary directory.
         let is_plain = |part: &str| {
             !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
         };
         if !name.split('/').all(|part| is_plain(part) && part != "." && part != "..") {
-            return Outcome::Refused;
+            return FuzzOutcome::Rejected;
         }
-        let path = folder.path().join(name);
-        let Some(parent) = path.parent() else { return Outcome::Refused };
+        let path = dir.path().join(name);
+        let Some(parent) = path.parent() else { return FuzzOutcome::Rejected };
         if std::fs::create_dir_all(parent).and_then(|()| std::fs::write(&path, &bytes)).is_err() {
-            return Outcome::Refused;
+            return FuzzOutcome::Rejected;
         }
     }
-    match quorate_migrate::read(folder.path(), None) {
+    match quorate_migrate::read(dir.path(), None) {
         Ok(source) => {
             check(&source);
-            Outcome::Taken
+            FuzzOutcome::Accepted
         }
         Err(error) => {
             assert!(!error.to_string().is_empty());
-            Outcome::Refused
+            FuzzOutcome::Rejected
         }
     }
 }
 
-/// Each node is in a directory that stands before it.
+/// Checks that each node's parent directory precedes it.
 fn check(source: &Source) {
     let mut directories = std::collections::BTreeSet::from([b"".as_slice()]);
     for node in &source.nodes {
         let end = node.path.iter().rposition(|byte| *byte == b'/').expect("a path begins with a slash");
-        assert!(directories.contains(&node.path[..end]), "{node:?} is in no directory");
+        assert!(directories.contains(&node.path[..end]), "{node:?} has no parent directory");
         if node.value.is_none() {
-            assert!(directories.insert(&node.path), "{node:?} is there twice");
+            assert!(directories.insert(&node.path), "{node:?} appears twice");
         }
     }
 }
@@ -76,38 +77,38 @@ struct Snapshot {
     data: Option<Vec<u8>>,
 }
 
-/// `crc` goes on from one file of the log to the next.
-fn seal(name: &str, bytes: &mut Vec<u8>, crc: &mut u32) {
+/// Recomputes the checksums of one file. `crc` carries the running checksum from one log file to the next.
+fn fix_checksums(name: &str, bytes: &mut Vec<u8>, crc: &mut u32) {
     if name.ends_with(".ss") && bytes.len() >= 9 {
-        let right = format!("{:08x}\n", crc32fast::hash(&bytes[9..]));
-        bytes[..9].copy_from_slice(right.as_bytes());
+        let checksum_line = format!("{:08x}\n", crc32fast::hash(&bytes[9..]));
+        bytes[..9].copy_from_slice(checksum_line.as_bytes());
     } else if name.ends_with(".snap")
         && let Ok(Snapshot { data: Some(data), .. }) = Snapshot::decode(&bytes[..])
     {
         *bytes = Snapshot { crc: crc32c::crc32c(&data), data: Some(data) }.encode_to_vec();
     } else if name.ends_with(".wal") {
-        *bytes = sealed_log(bytes, crc);
+        *bytes = fix_log_checksums(bytes, crc);
     }
 }
 
-/// The records with their checksums made right, up to the first that is none; what follows stays as it is.
-fn sealed_log(bytes: &[u8], crc: &mut u32) -> Vec<u8> {
+/// Recomputes the record checksums up to the first invalid record, and copies the remaining bytes unchanged.
+fn fix_log_checksums(bytes: &[u8], crc: &mut u32) -> Vec<u8> {
     const KIND_CRC: i64 = 4;
     let (mut out, mut rest) = (Vec::new(), bytes);
-    while let Some((length, behind)) = rest.split_first_chunk::<8>() {
+    while let Some((length, remainder)) = rest.split_first_chunk::<8>() {
         let length = u64::from_le_bytes(*length);
         let padding = if length >> 63 == 1 { (length >> 56 & 7) as usize } else { 0 };
         let len = usize::try_from(length & ((1 << 56) - 1)).unwrap_or(usize::MAX);
-        let whole =
-            len.checked_add(padding).filter(|_| length != 0).and_then(|all| behind.split_at_checked(all));
-        let Some((framed, behind)) = whole else { break };
+        let split =
+            len.checked_add(padding).filter(|_| length != 0).and_then(|framed_len| remainder.split_at_checked(framed_len));
+        let Some((framed, remainder)) = split else { break };
         let Ok(mut record) = Record::decode(&framed[..len]) else { break };
         if record.kind != KIND_CRC {
             *crc = crc32c::crc32c_append(*crc, record.data.as_deref().unwrap_or_default());
         }
         record.crc = *crc;
         push(&mut out, &record.encode_to_vec());
-        rest = behind;
+        rest = remainder;
     }
     out.extend_from_slice(rest);
     out
@@ -121,16 +122,17 @@ fn push(out: &mut Vec<u8>, record: &[u8]) {
     out.resize(out.len() + padding, 0);
 }
 
-/// A folder of 0.4 and one of 2, each with a snapshot and a log.
+/// Returns one data directory of etcd 0.4 and one of etcd 2, each with a snapshot and a log.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
-    let folders = [("v04", v04()), ("v2", v2())];
-    flagged(&[("as-it-is", 0), ("sealed", SEAL)], &folders.map(|(name, files)| (name, folder::write(&files))))
+    let dirs = [("v04", v04()), ("v2", v2())];
+    with_each_flag(&[("as-it-is", 0), ("sealed", FIX_CHECKSUMS)], &dirs.map(|(name, files)| (name, dir_image::write(&files))))
 }
 
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
-/// A store with a file `f` and a directory `d` with a file in it, below the folders given.
-fn store_json(below: Option<&str>, index: u64) -> String {
+/// Returns the JSON of a store with a file `f` and a directory `d` that contains a file, nested under the
+/// directory `parent` if one is given.
+fn store_json(parent: Option<&str>, index: u64) -> String {
     let node = |value: &str, children: &str| {
         format!(
             "{{\"Path\":\"-\",\"CreatedIndex\":2,\"ModifiedIndex\":3,\"ExpireTime\":\"{NEVER}\",\"ACL\":\"\",\
@@ -139,14 +141,14 @@ fn store_json(below: Option<&str>, index: u64) -> String {
     };
     let inner = format!("{{\"f\":{}}}", node("a value", "null"));
     let tree = format!("{{\"f\":{},\"d\":{}}}", node("", "null"), node("", &inner));
-    let tree = below.map_or(tree.clone(), |folder| format!("{{{folder:?}:{}}}", node("", &tree)));
+    let tree = parent.map_or(tree.clone(), |dir| format!("{{{dir:?}:{}}}", node("", &tree)));
     format!(
         "{{\"Root\":{},\"WatcherHub\":{{}},\"CurrentIndex\":{index},\"CurrentVersion\":2}}",
         node("", &tree)
     )
 }
 
-fn v04() -> Vec<File> {
+fn v04() -> Vec<NamedFile> {
     use base64::Engine as _;
     #[derive(Clone, PartialEq, Message)]
     struct Entry {
@@ -190,7 +192,7 @@ fn v04() -> Vec<File> {
     ]
 }
 
-fn v2() -> Vec<File> {
+fn v2() -> Vec<NamedFile> {
     #[derive(Clone, PartialEq, Message)]
     struct Body {
         #[prost(bytes = "vec", tag = "1")]
@@ -254,12 +256,12 @@ fn v2() -> Vec<File> {
         |kind: i64, data: Option<Vec<u8>>| push(&mut log, &Record { kind, crc: 0, data }.encode_to_vec());
     record(4, None);
     record(1, Some(vec![8, 7, 16, 8]));
-    for (asked, index) in requests.into_iter().zip(8..) {
-        let entry = Entry { kind: 0, term: 2, index, data: Some(asked.encode_to_vec()) };
+    for (logged_request, index) in requests.into_iter().zip(8..) {
+        let entry = Entry { kind: 0, term: 2, index, data: Some(logged_request.encode_to_vec()) };
         record(2, Some(entry.encode_to_vec()));
     }
     record(3, Some(vec![8, 2, 24, 12]));
-    let log = sealed_log(&log, &mut 0);
+    let log = fix_log_checksums(&log, &mut 0);
     vec![
         ("member/wal/0000000000000000-0000000000000000.wal".to_owned(), log),
         ("member/snap/0000000000000002-0000000000000007.snap".to_owned(), snapshot),

@@ -1,4 +1,4 @@
-//! What other members send: frames, and the messages, lists and requests within them.
+//! Fuzz targets for peer traffic: frames, and the consensus messages, member lists and requests inside them.
 
 use bytes::Bytes;
 use quorate_consensus::{
@@ -14,35 +14,35 @@ use quorate_replica::frame::{
 use quorate_replica::joining::{JoinRejection, JoiningMember, MembershipOffer, JoinRequest, JoinResponse};
 use quorate_replica::{Member, MemberList, MembershipRejection, MembershipRequest};
 
-use crate::{Outcome, entries};
+use crate::{FuzzOutcome, entries};
 
-/// Decodes a frame and what is in it. The first byte says how: 0, the rest is a frame; else it is a frame's kind, group
-/// and body, before which length and checksum are put.
-pub fn peer_frame(input: &[u8]) -> Outcome {
-    let Some((how, rest)) = input.split_first() else { return Outcome::Refused };
-    let bytes = if *how == 0 { Bytes::copy_from_slice(rest) } else { framed(rest) };
+/// Decodes a frame and its payload. If the first byte is 0, the rest is a complete frame. Otherwise the rest
+/// is a frame's kind, group and body, and a valid length and checksum are prepended.
+pub fn peer_frame(input: &[u8]) -> FuzzOutcome {
+    let Some((selector, rest)) = input.split_first() else { return FuzzOutcome::Rejected };
+    let bytes = if *selector == 0 { Bytes::copy_from_slice(rest) } else { framed(rest) };
     let _ = Frame::len_of(&bytes);
-    let Ok(frame) = Frame::decode(bytes) else { return Outcome::Refused };
-    assert_eq!(Frame::decode(frame.encode()).as_ref(), Ok(&frame), "a frame decodes to another one");
-    look_into(&frame);
-    Outcome::Taken
+    let Ok(frame) = Frame::decode(bytes) else { return FuzzOutcome::Rejected };
+    assert_eq!(Frame::decode(frame.encode()).as_ref(), Ok(&frame), "the frame changed in an encode/decode round trip");
+    check_payload(&frame);
+    FuzzOutcome::Accepted
 }
 
 fn framed(kind_and_body: &[u8]) -> Bytes {
-    let len = u32::try_from(kind_and_body.len() + 4).expect("a short input");
+    let len = u32::try_from(kind_and_body.len() + 4).expect("the input length fits in a u32");
     let crc = crc32c::crc32c(kind_and_body);
     [&len.to_le_bytes(), &crc.to_le_bytes(), kind_and_body].concat().into()
 }
 
-/// What is within a frame has encodings of its own.
-fn look_into(frame: &Frame) {
+/// Exercises the decoders of the payloads that have their own encoding.
+fn check_payload(frame: &Frame) {
     match frame {
         Frame::Raft(message) => {
             raft_message(message);
         }
         Frame::JoinRequest(bytes) => {
-            if let Ok(question) = JoinRequest::decode(bytes) {
-                assert_eq!(JoinRequest::decode(&question.encode()), Ok(question));
+            if let Ok(join_request) = JoinRequest::decode(bytes) {
+                assert_eq!(JoinRequest::decode(&join_request.encode()), Ok(join_request));
             }
         }
         Frame::JoinResponse(bytes) => {
@@ -68,50 +68,50 @@ fn look_into(frame: &Frame) {
     }
 }
 
-/// A request that decodes is judged by a list.
+/// Decodes a membership request and validates it against a sample member list.
 fn membership_request(bytes: &[u8]) {
     let Ok(request) = MembershipRequest::decode(bytes) else { return };
     assert_eq!(MembershipRequest::decode(&request.encode()).as_ref(), Ok(&request));
     let _ = sample_list().validate(&request);
 }
 
-/// Decodes a message of consensus and steps it into a voter, a sole voter and a joiner: none of them may do worse than
-/// refuse it.
-pub fn raft_message(input: &[u8]) -> Outcome {
+/// Decodes a consensus message and delivers it to one of three voters, a sole voter and a joining member.
+/// Each may reject the message but must not fail.
+pub fn raft_message(input: &[u8]) -> FuzzOutcome {
     let bytes = Bytes::copy_from_slice(input);
     if let Ok(entry) = MembershipEntry::decode(&bytes) {
         assert_eq!(entry.encode(), bytes);
     }
-    let Ok(message) = Message::decode(input) else { return Outcome::Refused };
+    let Ok(message) = Message::decode(input) else { return FuzzOutcome::Rejected };
     let encoded = |message: &Message| {
         let mut out = Vec::new();
         message.encode(&mut out);
         out
     };
-    let again = Message::decode_shared(&encoded(&message).into()).expect("an encoded message");
-    assert_eq!(encoded(&again), encoded(&message), "a message decodes to another one");
+    let round_tripped = Message::decode_shared(&encoded(&message).into()).expect("an encoded message decodes");
+    assert_eq!(encoded(&round_tripped), encoded(&message), "the message changed in an encode/decode round trip");
     for voters in [&[1, 2, 3][..], &[1], &[]] {
-        let mut member = started(1, voters);
+        let mut member = start_member(1, voters);
         let stepped = member.step(message.clone());
-        assert!(!matches!(stepped, Err(StepError::Rejected(_))), "an unforeseen refusal: {stepped:?}");
-        turn(&mut member);
+        assert!(!matches!(stepped, Err(StepError::Rejected(_))), "unexpected rejection: {stepped:?}");
+        process_ready(&mut member);
         member.tick();
-        turn(&mut member);
+        process_ready(&mut member);
     }
-    Outcome::Taken
+    FuzzOutcome::Accepted
 }
 
-fn started(id: u64, voters: &[u64]) -> Consensus {
+fn start_member(id: u64, voters: &[u64]) -> Consensus {
     let restored = if voters.is_empty() {
         RestoredState::joining()
     } else {
-        RestoredState::bootstrap(Membership::new(voters.iter().map(|id| MemberId(*id)), []).expect("different ids"))
+        RestoredState::bootstrap(Membership::new(voters.iter().map(|id| MemberId(*id)), []).expect("the ids are distinct"))
     };
-    Consensus::new(Config::new(MemberId(id), 9), restored).expect("settings and state are in order")
+    Consensus::new(Config::new(MemberId(id), 9), restored).expect("the configuration and restored state are valid")
 }
 
-/// Everything that a member does with its outputs, at once; gives back the messages.
-fn turn(member: &mut Consensus) -> Vec<Message> {
+/// Processes all of a member's pending outputs immediately, and returns the messages that it sends.
+fn process_ready(member: &mut Consensus) -> Vec<Message> {
     let mut sent = Vec::new();
     while let Some(ready) = member.ready() {
         let Ready { number, messages, persisted_messages, committed, .. } = ready;
@@ -121,7 +121,7 @@ fn turn(member: &mut Consensus) -> Vec<Message> {
         for entry in committed {
             if entry.kind == EntryKind::Membership {
                 let change = MembershipEntry::decode(&entry.data).ok();
-                // Refused by all members alike.
+                // An invalid change is rejected by all members in the same way.
                 let _ = member.apply_membership(entry.index, change.as_ref().map(|entry| &entry.change));
             }
             member.applied(entry.index);
@@ -130,19 +130,20 @@ fn turn(member: &mut Consensus) -> Vec<Message> {
     sent
 }
 
-/// A message of each kind, as three members send them while they elect, replicate, read and hand over leadership.
+/// Returns one message of each kind, recorded from three members during an election, replication, a read and
+/// a leadership transfer.
 pub fn raft_seeds() -> Vec<(String, Vec<u8>)> {
-    let mut members: Vec<Consensus> = (1..=3).map(|id| started(id, &[1, 2, 3])).collect();
+    let mut members: Vec<Consensus> = (1..=3).map(|id| start_member(id, &[1, 2, 3])).collect();
     let mut seen: Vec<(MessageKind, String, Vec<u8>)> = Vec::new();
     let mut settle = |members: &mut Vec<Consensus>| {
         for _ in 0..20 {
-            let sent: Vec<Message> = members.iter_mut().flat_map(turn).collect();
+            let sent: Vec<Message> = members.iter_mut().flat_map(process_ready).collect();
             for message in sent {
                 let mut bytes = Vec::new();
                 message.encode(&mut bytes);
-                let carries = message.entries_bytes() > 0;
-                let name = format!("{:?}{}", message.kind(), if carries { "-with-data" } else { "" });
-                if !seen.iter().any(|(_, known, _)| *known == name) {
+                let has_entries = message.entries_bytes() > 0;
+                let name = format!("{:?}{}", message.kind(), if has_entries { "-with-data" } else { "" });
+                if !seen.iter().any(|(_, seen_name, _)| *seen_name == name) {
                     seen.push((message.kind(), name, bytes));
                 }
                 let to = &mut members[message.to().0 as usize - 1];
@@ -150,16 +151,16 @@ pub fn raft_seeds() -> Vec<(String, Vec<u8>)> {
             }
         }
     };
-    assert!(members[0].campaign(), "a voter may stand");
+    assert!(members[0].campaign(), "a voter can campaign");
     settle(&mut members);
-    members[0].propose(Bytes::from_static(b"a command")).expect("it leads");
+    members[0].propose(Bytes::from_static(b"a command")).expect("the member is the leader");
     settle(&mut members);
     let _ = members[1].read_index(7);
     settle(&mut members);
-    members[0].transfer_leadership(MemberId(2)).expect("a voter that is up to date");
+    members[0].transfer_leadership(MemberId(2)).expect("the target is an up-to-date voter");
     settle(&mut members);
-    let ends_with = seen.iter().any(|(kind, ..)| *kind == MessageKind::TimeoutNow);
-    assert!(ends_with, "leadership was handed over");
+    let saw_timeout_now = seen.iter().any(|(kind, ..)| *kind == MessageKind::TimeoutNow);
+    assert!(saw_timeout_now, "leadership was transferred");
     seen.into_iter().map(|(_, name, bytes)| (name.to_lowercase(), bytes)).collect()
 }
 
@@ -206,7 +207,7 @@ fn sample_requests() -> Vec<MembershipRequest> {
 }
 
 fn sample_joining() -> Vec<Frame> {
-    let newcomer = JoiningMember {
+    let joining_member = JoiningMember {
         name: "m9".to_owned(),
         incarnation: Incarnation(5),
         peer_urls: vec!["http://127.0.0.1:9".to_owned()],
@@ -220,18 +221,18 @@ fn sample_joining() -> Vec<Frame> {
         members: sample_list(),
     };
     let admitted = JoinResponse::Admitted { cluster: ClusterId(1), member: MemberId(9), members: sample_list() };
-    let refused = JoinResponse::Rejected(JoinRejection::Cluster(MembershipRejection::NameExists));
-    let questions = [JoinRequest::Identify, JoinRequest::Admit(newcomer), JoinRequest::Merge(offer.clone())];
-    let answers = [admitted.encode(), refused.encode(), offer.encode()];
-    let questions = questions.iter().map(|question| Frame::JoinRequest(question.encode()));
-    questions.chain(answers.into_iter().map(Frame::JoinResponse)).collect()
+    let rejected = JoinResponse::Rejected(JoinRejection::Cluster(MembershipRejection::NameExists));
+    let requests = [JoinRequest::Identify, JoinRequest::Admit(joining_member), JoinRequest::Merge(offer.clone())];
+    let responses = [admitted.encode(), rejected.encode(), offer.encode()];
+    let requests = requests.iter().map(|request| Frame::JoinRequest(request.encode()));
+    requests.chain(responses.into_iter().map(Frame::JoinResponse)).collect()
 }
 
 fn sample_frames() -> Vec<Frame> {
-    let about = |lease, renew| quorate_models::Query::Keys(LeaseQuery { lease, renew });
+    let lease_query = |lease, renew| quorate_models::Query::Keys(LeaseQuery { lease, renew });
     let missing = QueryResult::Keys(LeaseStatus::NotFound);
     let alive = QueryResult::Keys(LeaseStatus::Alive { ttl_seconds: 60, remaining_nanos: 1_000 });
-    let point = SnapshotId { index: LogIndex(9), term: Term(2) };
+    let snapshot_id = SnapshotId { index: LogIndex(9), term: Term(2) };
     let bytes = || Bytes::from_static(b"some bytes");
     let forwarded = |seq, body| ForwardedRequest { start: 3, seq, body };
     let put = entries::sample_txn();
@@ -252,24 +253,24 @@ fn sample_frames() -> Vec<Frame> {
     };
     let reason = ForwardRejection::Membership(MembershipRejection::NotFound);
     let (file, key) = ("run-0000000000000001".to_owned(), bytes());
-    let (_, append) = raft_seeds().into_iter().find(|(name, _)| name == "append-with-data").expect("one");
+    let (_, append) = raft_seeds().into_iter().find(|(name, _)| name == "append-with-data").expect("the seeds include an append");
     let mut frames = vec![
         Frame::Hello(hello),
         Frame::Rejected { reason: "another cluster".to_owned() },
         Frame::Raft(append.into()),
         Frame::Forward { term: Term(4), requests },
         Frame::ForwardRejected { start: 1, term: Term(2), seqs: vec![3, 4], reason },
-        Frame::SnapshotOpen { point },
-        Frame::SnapshotManifest { point, manifest: bytes() },
-        Frame::SnapshotGone { point },
-        Frame::ChunkRequest { point, file: file.clone(), offset: 4096, len: 100 },
-        Frame::Chunk { point, file, offset: 4096, bytes: bytes() },
-        Frame::SnapshotStatus { point, installed: true },
+        Frame::SnapshotOpen { point: snapshot_id },
+        Frame::SnapshotManifest { point: snapshot_id, manifest: bytes() },
+        Frame::SnapshotGone { point: snapshot_id },
+        Frame::ChunkRequest { point: snapshot_id, file: file.clone(), offset: 4096, len: 100 },
+        Frame::Chunk { point: snapshot_id, file, offset: 4096, bytes: bytes() },
+        Frame::SnapshotStatus { point: snapshot_id, installed: true },
         Frame::RecordRequest { request: 1, table: 0x10, key, index: LogIndex(3), ordinal: 1 },
         Frame::Record { request: 1, record: Some(bytes()) },
         Frame::Record { request: 2, record: None },
         Frame::Hashes { index: LogIndex(7), hash: 8 },
-        Frame::Queries { queries: vec![(1, 2, about(-3, true)), (1, 3, about(4, false))] },
+        Frame::Queries { queries: vec![(1, 2, lease_query(-3, true)), (1, 3, lease_query(4, false))] },
         Frame::QueryResults { start: 1, results: vec![(2, alive), (3, missing)] },
         Frame::Members { cluster: ClusterId(1), list: sample_list().encode() },
         Frame::Transfer { term: Term(4), to: MemberId(2) },
@@ -278,17 +279,17 @@ fn sample_frames() -> Vec<Frame> {
     frames
 }
 
-/// A frame of each kind; a few of them also with length and checksum as they were sent.
+/// Returns one frame of each kind. Some are also included with their original length and checksum.
 pub fn frame_seeds() -> Vec<(String, Vec<u8>)> {
     let mut seeds = Vec::new();
     for (number, frame) in sample_frames().into_iter().enumerate() {
-        let whole = frame.encode();
-        // The kind stands behind length and checksum.
-        let kind = whole[FRAME_HEADER_BYTES - 2];
+        let encoded = frame.encode();
+        // The kind follows the length and the checksum.
+        let kind = encoded[FRAME_HEADER_BYTES - 2];
         seeds
-            .push((format!("kind-{kind:02}-{number:02}"), [&[1], &whole[FRAME_HEADER_BYTES - 2..]].concat()));
+            .push((format!("kind-{kind:02}-{number:02}"), [&[1], &encoded[FRAME_HEADER_BYTES - 2..]].concat()));
         if number % 6 == 0 {
-            seeds.push((format!("whole-{kind:02}-{number:02}"), [&[0], &whole[..]].concat()));
+            seeds.push((format!("whole-{kind:02}-{number:02}"), [&[0], &encoded[..]].concat()));
         }
     }
     seeds

@@ -1,4 +1,5 @@
-//! Settings as people write them: command lines, variables, files, URLs.
+//! The fuzz target for user-written settings: command lines, environment variables, configuration files and
+//! URLs.
 
 use std::path::Path;
 
@@ -8,12 +9,12 @@ use quorate_api_balsa::settings as balsa;
 use quorate_api_etcd2::settings as etcd2;
 use quorate_api_etcd3::settings as server;
 
-use crate::Outcome;
+use crate::FuzzOutcome;
 
-/// What the first byte of an input says that the rest is.
-const KINDS: [fn(&str) -> bool; 10] = [
+/// The parsers. The first byte of an input selects one.
+const PARSERS: [fn(&str) -> bool; 10] = [
     url,
-    founders,
+    initial_cluster,
     daemon,
     server_arguments,
     server_variables,
@@ -24,19 +25,26 @@ const KINDS: [fn(&str) -> bool; 10] = [
     balsa_variables,
 ];
 
-/// Reads settings, chosen by the first byte: 0, a URL; 1, the list of founding members; 2, a daemon's configuration
-/// with, behind a line feed, an organization's metadata; 3 to 5, arguments, variables and a YAML file of
-/// `quorate server`; 6 to 8, arguments, variables and a TOML file of `quorate etcd2`; 9, variables of `quorate balsa`.
-/// Arguments and variables stand one on a line.
-pub fn settings(input: &[u8]) -> Outcome {
-    let Some((how, rest)) = input.split_first() else { return Outcome::Refused };
-    let Ok(text) = std::str::from_utf8(rest) else { return Outcome::Refused };
-    let taken = KINDS.get(usize::from(*how)).is_some_and(|read| read(text));
-    Outcome::taken_if(taken)
+/// Parses settings in the format selected by the first byte:
+///
+/// - 0: a URL.
+/// - 1: the list of initial members.
+/// - 2: an snet-daemon configuration, optionally followed by a line feed and an organization's metadata.
+/// - 3 to 5: the arguments, environment variables and YAML file of `quorate server`.
+/// - 6 to 8: the arguments, environment variables and TOML file of `quorate etcd2`.
+/// - 9: the environment variables of `quorate balsa`.
+///
+/// Arguments and variables are given one per line.
+pub fn settings(input: &[u8]) -> FuzzOutcome {
+    let Some((selector, rest)) = input.split_first() else { return FuzzOutcome::Rejected };
+    let Ok(text) = std::str::from_utf8(rest) else { return FuzzOutcome::Rejected };
+    let accepted = PARSERS.get(usize::from(*selector)).is_some_and(|read| read(text));
+    FuzzOutcome::accepted_if(accepted)
 }
 
-/// Whether a text may name a file that would be read: a fuzzer must not choose files of this machine.
-fn names_files(text: &str) -> bool {
+/// Returns whether the text might name a file that the parser would read. The fuzzer must not be able to
+/// choose files on the host.
+fn may_name_files(text: &str) -> bool {
     let text = text.to_lowercase();
     ["file", "config", "_path"].iter().any(|word| text.contains(word))
 }
@@ -50,43 +58,43 @@ fn variables(text: &str) -> Vec<(String, String)> {
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-fn gathered(arguments: &[String], variables: Vec<(String, String)>) -> bool {
+fn parse_server_settings(arguments: &[String], variables: Vec<(String, String)>) -> bool {
     let Ok(server::ParsedCommandLine::Values(values)) = server::read(arguments) else { return false };
     let Ok(settings) = server::Settings::gather(values, variables) else { return false };
-    settings.config.check().expect("what was checked is fine");
+    settings.config.check().expect("settings that were accepted are valid");
     true
 }
 
 fn server_arguments(text: &str) -> bool {
-    !names_files(text) && gathered(&lines(text), Vec::new())
+    !may_name_files(text) && parse_server_settings(&lines(text), Vec::new())
 }
 
 fn server_variables(text: &str) -> bool {
-    !names_files(text) && gathered(&[], variables(text))
+    !may_name_files(text) && parse_server_settings(&[], variables(text))
 }
 
 fn server_yaml(text: &str) -> bool {
-    !names_files(text) && server::Settings::from_file_text(text, Path::new("q.yaml")).is_ok()
+    !may_name_files(text) && server::Settings::from_file_text(text, Path::new("q.yaml")).is_ok()
 }
 
-/// Where no file is.
+/// A path that cannot exist.
 const NO_FILE: &str = "/dev/null/none";
 
-fn machine(arguments: &[String], variables: Vec<(String, String)>) -> bool {
-    let gathered = etcd2::FlagValues::gather(arguments, variables, Path::new(NO_FILE));
-    gathered.is_ok_and(|values| etcd2::machine_config(&values).is_ok())
+fn parse_etcd2_settings(arguments: &[String], variables: Vec<(String, String)>) -> bool {
+    let parsed = etcd2::FlagValues::gather(arguments, variables, Path::new(NO_FILE));
+    parsed.is_ok_and(|values| etcd2::machine_config(&values).is_ok())
 }
 
 fn etcd2_arguments(text: &str) -> bool {
-    !names_files(text) && machine(&lines(text), Vec::new())
+    !may_name_files(text) && parse_etcd2_settings(&lines(text), Vec::new())
 }
 
 fn etcd2_variables(text: &str) -> bool {
-    !names_files(text) && machine(&["-name=m".to_owned()], variables(text))
+    !may_name_files(text) && parse_etcd2_settings(&["-name=m".to_owned()], variables(text))
 }
 
 fn etcd2_toml(text: &str) -> bool {
-    if names_files(text) {
+    if may_name_files(text) {
         return false;
     }
     let read = etcd2::FlagValues::from_file_text(text, Path::new("etcd.conf"));
@@ -94,11 +102,11 @@ fn etcd2_toml(text: &str) -> bool {
 }
 
 fn balsa_variables(text: &str) -> bool {
-    if names_files(text) {
+    if may_name_files(text) {
         return false;
     }
     let variables = variables(text);
-    let find = |name: &str| variables.iter().find(|(known, _)| known == name).map(|(_, text)| text.into());
+    let find = |name: &str| variables.iter().find(|(variable, _)| variable == name).map(|(_, text)| text.into());
     balsa::BalsaEnvironment::read(find).is_ok()
 }
 
@@ -106,18 +114,18 @@ fn url(text: &str) -> bool {
     let config = Config::new("m1").memory_only().listen_client_urls([text]).advertise_client_urls([text]);
     let _ = config.check();
     let Ok(url) = Url::parse(text) else { return false };
-    assert_eq!(Url::parse(&url.to_string()), Ok(url), "a URL is written as another one");
+    assert_eq!(Url::parse(&url.to_string()), Ok(url), "the URL changed in a format/parse round trip");
     true
 }
 
-fn founders(text: &str) -> bool {
+fn initial_cluster(text: &str) -> bool {
     let config =
         Config::new("m1").memory_only().listen_peer_urls(["http://127.0.0.1:2380"]).initial_cluster(text);
     config.check().is_ok()
 }
 
 fn daemon(text: &str) -> bool {
-    if names_files(text) {
+    if may_name_files(text) {
         return false;
     }
     let sources = match text.split_once('\n') {
@@ -127,7 +135,7 @@ fn daemon(text: &str) -> bool {
     Settings::read(&sources).is_ok()
 }
 
-/// Texts of each kind.
+/// Returns sample inputs for each format.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let config = "{\"payment_channel_storage_server\": {\"client_port\": 2379, \"peer_port\": 2380, \"cluster\": \
                   \"storage-1=http://127.0.0.1:2380\", \"startup_timeout\": \"15s\", \"enabled\": true}, \
@@ -137,7 +145,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
                     \"group_id\": \"g\", \"payment\": {\"payment_channel_storage_type\": \"etcd\", \
                     \"payment_channel_storage_client\": {\"connection_timeout\": \"7s\", \"request_timeout\": \"5s\", \
                     \"endpoints\": [\"http://127.0.0.1:2379\"]}}}]}";
-    let seed = |name: &str, how: u8, text: &str| (name.to_owned(), [&[how], text.as_bytes()].concat());
+    let seed = |name: &str, selector: u8, text: &str| (name.to_owned(), [&[selector], text.as_bytes()].concat());
     vec![
         seed("url", 0, "http://127.0.0.1:2379"),
         seed("url-ipv6", 0, "https://[::1]:2379/"),

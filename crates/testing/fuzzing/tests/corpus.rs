@@ -1,92 +1,94 @@
-//! Runs each file of `fuzz/corpus`, and mutations of it that are the same at every run.
+//! Runs every file in `fuzz/corpus`, and deterministic mutations of it.
 //!
-//! `QUORATE_FUZZ_TIMES=50` runs so many times as many mutations, for a hunt without a fuzzer.
+//! Set `QUORATE_FUZZ_TIMES=50` to run 50 times as many mutations, which allows searching for bugs without a
+//! fuzzer.
 //!
-//! Memory is measured, not time: what takes long without taking memory shows as a test that does not end.
+//! The tests measure memory but not time. An input that is slow without allocating shows up as a test that
+//! hangs.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
-use quorate_fuzzing::mutate::{Draws, mutated};
-use quorate_fuzzing::{Outcome, TARGETS, Target};
+use quorate_fuzzing::mutate::{SplitMix64, mutated};
+use quorate_fuzzing::{FuzzOutcome, TARGETS, FuzzTarget};
 
-/// Notes the largest piece of memory that a thread asked for.
-struct Noting;
+/// An allocator that records the largest single allocation of each thread.
+struct PeakAllocator;
 
 thread_local! {
-    static LARGEST: Cell<usize> = const { Cell::new(0) };
+    static LARGEST_ALLOCATION: Cell<usize> = const { Cell::new(0) };
 }
 
-fn note(bytes: usize) {
-    // Threads that end allocate, too, when this is gone already.
-    let _ = LARGEST.try_with(|largest| largest.set(largest.get().max(bytes)));
+fn record_allocation(bytes: usize) {
+    // An exiting thread may still allocate after this thread-local has been destroyed.
+    let _ = LARGEST_ALLOCATION.try_with(|largest| largest.set(largest.get().max(bytes)));
 }
 
-// SAFETY: every call goes to the system's allocator as it came.
-unsafe impl GlobalAlloc for Noting {
+// SAFETY: every call is forwarded unchanged to the system allocator.
+unsafe impl GlobalAlloc for PeakAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        note(layout.size());
-        // SAFETY: the caller keeps the same promises to us.
+        record_allocation(layout.size());
+        // SAFETY: the caller upholds the same contract that `System` requires.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        note(layout.size());
-        // SAFETY: the caller keeps the same promises to us.
+        record_allocation(layout.size());
+        // SAFETY: the caller upholds the same contract that `System` requires.
         unsafe { System.alloc_zeroed(layout) }
     }
 
-    unsafe fn realloc(&self, at: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        note(bytes);
-        // SAFETY: the caller keeps the same promises to us.
-        unsafe { System.realloc(at, layout, bytes) }
+    unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        record_allocation(bytes);
+        // SAFETY: the caller upholds the same contract that `System` requires.
+        unsafe { System.realloc(ptr, layout, bytes) }
     }
 
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: the caller keeps the same promises to us.
-        unsafe { System.dealloc(at, layout) }
+    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
+        // SAFETY: the caller upholds the same contract that `System` requires.
+        unsafe { System.dealloc(ptr, layout) }
     }
 }
 
 #[global_allocator]
-static ALLOCATOR: Noting = Noting;
+static ALLOCATOR: PeakAllocator = PeakAllocator;
 
-/// No input here is longer than this many bytes, and none may make a single piece of memory of more than the second:
-/// the store's fixed buffers are well below it, a length from the input taken at its word is far above it.
+/// The limits on the input size and on any single allocation. The store's fixed buffers are well below the
+/// allocation limit, while an allocation based on an unchecked length from the input is far above it.
 const INPUT_BYTES_MAX: usize = 64 * 1024;
-const PIECE_BYTES_MAX: usize = 8 << 20;
+const ALLOCATION_BYTES_MAX: usize = 8 << 20;
 const CORPUS_BYTES_MAX: usize = 200_000;
 
-fn folder(target: &Target) -> PathBuf {
+fn corpus_dir(target: &FuzzTarget) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../fuzz/corpus").join(target.name)
 }
 
-/// The corpus of a target, in the order of the names.
-fn corpus(target: &Target) -> Vec<(String, Vec<u8>)> {
-    let folder = folder(target);
-    let listed = std::fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
-    let mut files: Vec<(String, Vec<u8>)> = listed
+/// Returns the corpus of a target, sorted by file name.
+fn corpus(target: &FuzzTarget) -> Vec<(String, Vec<u8>)> {
+    let dir = corpus_dir(target);
+    let entries = std::fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
+    let mut files: Vec<(String, Vec<u8>)> = entries
         .map(|entry| {
-            let path = entry.expect("a listing").path();
-            let name = path.file_name().expect("a name").to_string_lossy().into_owned();
-            (name, std::fs::read(&path).expect("a corpus file"))
+            let path = entry.expect("the corpus directory can be listed").path();
+            let name = path.file_name().expect("the entry has a file name").to_string_lossy().into_owned();
+            (name, std::fs::read(&path).expect("the corpus file can be read"))
         })
         .collect();
     files.sort();
-    assert!(!files.is_empty(), "{}: there is no corpus", folder.display());
+    assert!(!files.is_empty(), "{}: the corpus is empty", dir.display());
     files
 }
 
-/// Runs one input; what is wrong is told with `which`, and the input itself.
-fn run(target: &Target, input: &[u8], which: &dyn Fn() -> String) -> Outcome {
-    assert!(input.len() <= INPUT_BYTES_MAX, "{}", which());
-    LARGEST.set(0);
-    let ended = std::panic::catch_unwind(|| (target.run)(input));
-    let largest = LARGEST.get();
-    let told = || format!("{} with {}: {}", target.name, which(), hex(input));
-    let outcome = ended.unwrap_or_else(|_| panic!("{} panics", told()));
-    assert!(largest <= PIECE_BYTES_MAX, "{} takes {largest} bytes at once", told());
+/// Runs one input. A failure message includes the description from `describe` and the input itself.
+fn run(target: &FuzzTarget, input: &[u8], describe: &dyn Fn() -> String) -> FuzzOutcome {
+    assert!(input.len() <= INPUT_BYTES_MAX, "{}", describe());
+    LARGEST_ALLOCATION.set(0);
+    let result = std::panic::catch_unwind(|| (target.run)(input));
+    let largest = LARGEST_ALLOCATION.get();
+    let context = || format!("{} with {}: {}", target.name, describe(), hex(input));
+    let outcome = result.unwrap_or_else(|_| panic!("{} panicked", context()));
+    assert!(largest <= ALLOCATION_BYTES_MAX, "{} allocated {largest} bytes in a single allocation", context());
     outcome
 }
 
@@ -94,28 +96,28 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn walk(name: &str) {
-    let target = TARGETS.iter().find(|target| target.name == name).expect("a target");
+fn run_corpus(name: &str) {
+    let target = TARGETS.iter().find(|target| target.name == name).expect("the target exists");
     let files = corpus(target);
     let times =
-        std::env::var("QUORATE_FUZZ_TIMES").map_or(1, |times| times.parse::<u32>().expect("a number"));
+        std::env::var("QUORATE_FUZZ_TIMES").map_or(1, |times| times.parse::<u32>().expect("QUORATE_FUZZ_TIMES is a number"));
     for (number, (file, input)) in files.iter().enumerate() {
         run(target, input, &|| format!("the file {file}"));
-        let mut draws = Draws::new(number as u64);
+        let mut rng = SplitMix64::new(number as u64);
         for mutation in 0..target.mutations * times {
-            let other = &files[draws.below(files.len())].1;
-            let input = mutated(input, other, &mut draws);
+            let other = &files[rng.below(files.len())].1;
+            let input = mutated(input, other, &mut rng);
             run(target, &input, &|| format!("mutation {mutation} of {file}"));
         }
     }
 }
 
-macro_rules! walks {
+macro_rules! corpus_tests {
     ($($name:ident)*) => {
         $(
             #[test]
             fn $name() {
-                walk(stringify!($name));
+                run_corpus(stringify!($name));
             }
         )*
 
@@ -124,7 +126,7 @@ macro_rules! walks {
             let known: Vec<&str> = TARGETS.iter().map(|target| target.name).collect();
             assert_eq!(known, [$(stringify!($name)),*]);
             let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../fuzz");
-            let manifest = std::fs::read_to_string(root.join("Cargo.toml")).expect("the fuzzers' manifest");
+            let manifest = std::fs::read_to_string(root.join("Cargo.toml")).expect("fuzz/Cargo.toml can be read");
             for name in known {
                 let source = std::fs::read_to_string(root.join(format!("fuzz_targets/{name}.rs"))).expect(name);
                 assert!(source.contains(&format!("quorate_fuzzing::{name}(")), "{name}: {source}");
@@ -134,17 +136,17 @@ macro_rules! walks {
     };
 }
 
-walks! {
-    wal_recovery store_open snapshot_restore etcd_folder etcd3_database peer_frame raft_message log_entry
+corpus_tests! {
+    wal_recovery store_open snapshot_restore etcd_data_dir etcd3_database peer_frame raft_message log_entry
     http2_connection etcd3_request etcd3_json etcd2_request balsa_request settings
 }
 
 #[test]
-fn what_the_encoders_write_today_is_taken() {
+fn current_encoder_output_is_accepted() {
     for target in TARGETS {
         for (name, input) in (target.seeds)() {
             let outcome = run(&target, &input, &|| format!("the seed {name}"));
-            assert_eq!(outcome, Outcome::Taken, "{}: the seed {name}", target.name);
+            assert_eq!(outcome, FuzzOutcome::Accepted, "{}: the seed {name}", target.name);
         }
     }
 }
@@ -155,20 +157,20 @@ fn the_corpus_is_small_and_most_of_it_is_accepted() {
     for target in TARGETS {
         let files = corpus(&target);
         bytes += files.iter().map(|(_, input)| input.len()).sum::<usize>();
-        let taken =
-            files.iter().filter(|(file, input)| run(&target, input, &|| file.clone()) == Outcome::Taken);
-        assert!(2 * taken.count() > files.len(), "{}: most of the corpus is refused", target.name);
+        let accepted =
+            files.iter().filter(|(file, input)| run(&target, input, &|| file.clone()) == FuzzOutcome::Accepted);
+        assert!(2 * accepted.count() > files.len(), "{}: most of the corpus is rejected", target.name);
     }
     assert!(bytes <= CORPUS_BYTES_MAX, "the corpus has {bytes} bytes: minimize it");
 }
 
 #[test]
-fn mutations_are_the_same_at_every_run_and_change_what_they_are_given() {
-    let of = |seed| {
-        let mut draws = Draws::new(seed);
-        (0..100).map(|_| mutated(b"an input of some bytes", b"another", &mut draws)).collect::<Vec<_>>()
+fn mutations_are_deterministic_and_change_the_input() {
+    let mutations_for = |seed| {
+        let mut rng = SplitMix64::new(seed);
+        (0..100).map(|_| mutated(b"an input of some bytes", b"another", &mut rng)).collect::<Vec<_>>()
     };
-    assert_eq!(of(1), of(1));
-    assert_ne!(of(1), of(2));
-    assert!(of(1).iter().filter(|bytes| bytes[..] != b"an input of some bytes"[..]).count() > 90);
+    assert_eq!(mutations_for(1), mutations_for(1));
+    assert_ne!(mutations_for(1), mutations_for(2));
+    assert!(mutations_for(1).iter().filter(|bytes| bytes[..] != b"an input of some bytes"[..]).count() > 90);
 }
