@@ -1,4 +1,5 @@
-//! Generates the Rust code of the wire crates from their `.proto` files, and checks that the committed code is up to date.
+//! Generates the Rust code of the wire crates from their `.proto` files, and checks that the committed code
+//! is up to date.
 //!
 //! The generated code is committed, so building Quorate needs no protobuf compiler.
 
@@ -22,7 +23,8 @@ pub struct ProtoCrate<'a> {
 }
 
 impl ProtoCrate<'_> {
-    /// Compares the committed code with the definitions. If the environment variable `GENERATE` is set, updates the code first.
+    /// Compares the committed code with the definitions. If the environment variable `GENERATE` is set,
+    /// updates the code first.
     ///
     /// # Panics
     /// Panics if the committed code is out of date or a definition is invalid.
@@ -34,11 +36,11 @@ impl ProtoCrate<'_> {
                 std::fs::write(committed.join(name), content).expect("the directory is writable");
             }
         }
-        let found = files(&committed);
-        assert_eq!(found.keys().collect::<Vec<_>>(), fresh.keys().collect::<Vec<_>>(), "the generated files");
+        let range_outcome = files(&committed);
+        assert_eq!(range_outcome.keys().collect::<Vec<_>>(), fresh.keys().collect::<Vec<_>>(), "the generated files");
         for (name, content) in &fresh {
             assert!(
-                found[name] == *content,
+                range_outcome[name] == *content,
                 "{name} is out of date: run GENERATE=1 cargo test -p {}",
                 self.name
             );
@@ -61,16 +63,16 @@ impl ProtoCrate<'_> {
             .build_transport(false)
             .client_mod_attribute(".", "#[cfg(feature = \"client\")]")
             .compile_fds(descriptors)
-            .expect("code for all definitions");
+            .expect("code generation succeeds");
         files(out.path())
     }
 }
 
-fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
+fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let entries =
-        std::fs::read_dir(folder).expect("the folder is there").map(|entry| entry.expect("an entry"));
+        std::fs::read_dir(dir).expect("the directory exists").map(|entry| entry.expect("read the directory entry"));
     let read = |entry: std::fs::DirEntry| {
-        (entry.file_name().to_string_lossy().into_owned(), std::fs::read(entry.path()).expect("a file"))
+        (entry.file_name().to_string_lossy().into_owned(), std::fs::read(entry.path()).expect("read the plot"))
     };
     entries.map(read).collect()
 }
