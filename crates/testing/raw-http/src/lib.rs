@@ -1,4 +1,5 @@
-//! Sends HTTP/1 requests byte for byte, so that tests of the APIs can send malformed requests and inspect the raw responses.
+//! Sends HTTP/1 requests byte for byte, so that tests of the APIs can send malformed requests and inspect the
+//! raw responses.
 
 #![forbid(unsafe_code)]
 
@@ -9,25 +10,25 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// How long a test waits for a response or for a condition.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub async fn until(what: &str, is_so: impl AsyncFn() -> bool) {
-    let looking = async {
-        while !is_so().await {
+pub async fn until(description: &str, condition: impl AsyncFn() -> bool) {
+    let polling = async {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, looking).await.unwrap_or_else(|_| panic!("{what}: not in time"));
+    tokio::time::timeout(TIMEOUT, polling).await.unwrap_or_else(|_| panic!("timed out waiting for: {description}"));
 }
 
 #[derive(Debug)]
-pub struct Answered {
+pub struct HttpResponse {
     pub status: u16,
     pub head: String,
     pub body: String,
 }
 
-impl Answered {
+impl HttpResponse {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
@@ -42,36 +43,36 @@ pub fn request(method: &str, path: &str, form: &str) -> String {
     text + "\r\n" + form
 }
 
-pub async fn ask(addr: SocketAddr, method: &str, path: &str, form: &str) -> Answered {
+pub async fn ask(addr: SocketAddr, method: &str, path: &str, form: &str) -> HttpResponse {
     send(addr, &request(method, path, form)).await
 }
 
-/// Sends a request as it is, which closes its connection.
-pub async fn send(addr: SocketAddr, request: &str) -> Answered {
-    let asking = async {
+/// Sends a raw request and reads the response. The request must ask the server to close the connection.
+pub async fn send(addr: SocketAddr, request: &str) -> HttpResponse {
+    let exchange = async {
         let mut stream = TcpStream::connect(addr).await.expect("the port is open");
         stream.write_all(request.as_bytes()).await.expect("sent");
         let mut bytes = Vec::new();
-        stream.read_to_end(&mut bytes).await.expect("an answer");
+        stream.read_to_end(&mut bytes).await.expect("OPTIONS gets a response");
         read(&String::from_utf8(bytes).expect("text"))
     };
-    tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(|_| panic!("no answer to {request}"))
+    tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| panic!("no response to {request}"))
 }
 
-/// Reads an answer; one in chunks is put together.
-pub fn read(text: &str) -> Answered {
-    let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no head: {text:?}"));
-    let status = head.split(' ').nth(1).expect("a status").parse().expect("a number");
-    let mut whole = String::new();
+/// Parses an HTTP response and reassembles a chunked body.
+pub fn read(text: &str) -> HttpResponse {
+    let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("the response has no header section: {text:?}"));
+    let status = head.split(' ').nth(1).expect("the response has a status code").parse().expect("QUORATE_FUZZ_TIMES is a number");
+    let mut decoded_body = String::new();
     if head.to_ascii_lowercase().contains("transfer-encoding: chunked") {
         let mut rest = body;
         while let Some((length, after)) = rest.split_once("\r\n") {
-            let length = usize::from_str_radix(length, 16).expect("a chunk's length");
-            whole.push_str(&after[..length]);
+            let length = usize::from_str_radix(length, 16).expect("invalid chunk length");
+            decoded_body.push_str(&after[..length]);
             rest = after[length..].trim_start_matches("\r\n");
         }
     } else {
-        whole.push_str(body);
+        decoded_body.push_str(body);
     }
-    Answered { status, head: head.to_owned(), body: whole }
+    HttpResponse { status, head: head.to_owned(), body: decoded_body }
 }

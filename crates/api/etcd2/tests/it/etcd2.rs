@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_api_etcd2::{Config, Dialect, Etcd2Api};
 use quorate_member::{RunningMember, start};
 use quorate_net::listener::{BodyBudget, ApiSet, ListenConfig, RunningListener, serve};
-use quorate_raw_http::{Answered, PATIENCE, ask, read, request, until};
+use quorate_raw_http::{HttpResponse, TIMEOUT, ask, read, request, until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -52,7 +52,7 @@ impl TestMember {
         self.running.as_ref().expect("the member is running")
     }
 
-    async fn request(&self, method: &str, path: &str, form: &str) -> Answered {
+    async fn request(&self, method: &str, path: &str, form: &str) -> HttpResponse {
         ask(self.addr, method, path, form).await
     }
 
@@ -390,7 +390,7 @@ async fn events(stream: &mut TcpStream, count: usize) -> Vec<u64> {
             text.push_str(std::str::from_utf8(&buffer[..read]).expect("text"));
         }
     };
-    tokio::time::timeout(PATIENCE, reading).await.expect("the events arrive in time")
+    tokio::time::timeout(TIMEOUT, reading).await.expect("the events arrive in time")
 }
 
 #[tokio::test]

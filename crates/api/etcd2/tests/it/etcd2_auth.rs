@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_api_etcd2::{Config, Dialect};
-use quorate_raw_http::{Answered, send, until};
+use quorate_raw_http::{HttpResponse, send, until};
 
 use super::etcd2::{TestMember, find_leader_and_follower, start_three_with};
 
@@ -14,7 +14,7 @@ const ROOT: &str = "Basic cm9vdDpyb290";
 const ALICE: &str = "Basic YWxpY2U6YWxpY2U=";
 const ROOT_WRONG_PASSWORD: &str = "Basic cm9vdDp3cm9uZw==";
 
-async fn send_as(addr: SocketAddr, credentials: &str, method: &str, path: &str, body: &str) -> Answered {
+async fn send_as(addr: SocketAddr, credentials: &str, method: &str, path: &str, body: &str) -> HttpResponse {
     let content_type = if body.starts_with('{') { "application/json" } else { "application/x-www-form-urlencoded" };
     let authorization = if credentials.is_empty() { String::new() } else { format!("Authorization: {credentials}\r\n") };
     let request = format!(

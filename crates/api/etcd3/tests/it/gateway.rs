@@ -6,7 +6,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use fastwebsockets::{FragmentCollector, Frame, OpCode, Payload, Role, WebSocket};
-use quorate_raw_http::{Answered, send};
+use quorate_raw_http::{HttpResponse, send};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
@@ -19,7 +19,7 @@ fn base64(text: &str) -> String {
     STANDARD.encode(text)
 }
 
-async fn post_text(addr: SocketAddr, path: &str, body: &str) -> Answered {
+async fn post_text(addr: SocketAddr, path: &str, body: &str) -> HttpResponse {
     let request = format!(
         "POST {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\nContent-Type: application/x-www-form-urlencoded\r\n\
          Content-Length: {}\r\n\r\n{body}",
