@@ -1,61 +1,64 @@
-//! What happens next, and proof of what happened.
+//! The simulator's event queue, and a hash of the events for checking determinism.
 //!
-//! Invariants: time never goes back; of two events at one time, the one that the seed drew first comes first; the hash
-//! covers every event that was taken, in order.
+//! Invariants:
+//!
+//! - Time never goes backwards.
+//! - The seed determines the order of events that are scheduled for the same time.
+//! - The hash covers every processed event, in order.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use crate::rng::Rng;
 
-struct Queued<E> {
+struct ScheduledEvent<E> {
     at: u64,
-    tie: u64,
+    tie_breaker: u64,
     seq: u64,
     event: E,
 }
 
-impl<E> Queued<E> {
+impl<E> ScheduledEvent<E> {
     fn key(&self) -> (u64, u64, u64) {
-        (self.at, self.tie, self.seq)
+        (self.at, self.tie_breaker, self.seq)
     }
 }
 
-impl<E> PartialEq for Queued<E> {
+impl<E> PartialEq for ScheduledEvent<E> {
     fn eq(&self, other: &Self) -> bool {
         self.key() == other.key()
     }
 }
 
-impl<E> Eq for Queued<E> {}
+impl<E> Eq for ScheduledEvent<E> {}
 
-impl<E> PartialOrd for Queued<E> {
+impl<E> PartialOrd for ScheduledEvent<E> {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl<E> Ord for Queued<E> {
+impl<E> Ord for ScheduledEvent<E> {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         self.key().cmp(&other.key())
     }
 }
 
-/// Events by virtual time in nanoseconds.
-pub struct Events<E> {
-    queue: BinaryHeap<Reverse<Queued<E>>>,
+/// A queue of events, ordered by virtual time in nanoseconds.
+pub struct EventQueue<E> {
+    queue: BinaryHeap<Reverse<ScheduledEvent<E>>>,
     rng: Rng,
     now: u64,
     seq: u64,
 }
 
-impl<E> Events<E> {
+impl<E> EventQueue<E> {
     #[must_use]
     pub fn new(rng: Rng) -> Self {
         Self { queue: BinaryHeap::new(), rng, now: 0, seq: 0 }
     }
 
-    /// The time of the event taken last.
+    /// Returns the time of the most recently dequeued event.
     #[must_use]
     pub fn now(&self) -> u64 {
         self.now
@@ -71,32 +74,32 @@ impl<E> Events<E> {
         self.queue.is_empty()
     }
 
-    /// `event` happens at `at`, or now where that has passed.
+    /// Schedules `event` at time `at`, or now if that time has passed.
     pub fn at(&mut self, at: u64, event: E) {
-        let tie = self.rng.draw();
+        let tie_breaker = self.rng.draw();
         self.seq += 1;
-        self.queue.push(Reverse(Queued { at: at.max(self.now), tie, seq: self.seq, event }));
+        self.queue.push(Reverse(ScheduledEvent { at: at.max(self.now), tie_breaker, seq: self.seq, event }));
     }
 
     pub fn after(&mut self, nanos: u64, event: E) {
         self.at(self.now.saturating_add(nanos), event);
     }
 
-    /// Nothing of what was to come happens.
+    /// Discards all scheduled events.
     pub fn clear(&mut self) {
         self.queue.clear();
     }
 
-    /// Takes the next event and moves time to it.
+    /// Dequeues the next event and advances the time to it.
     pub fn take(&mut self) -> Option<E> {
         let Reverse(next) = self.queue.pop()?;
-        assert!(next.at >= self.now, "time went back");
+        assert!(next.at >= self.now, "time went backwards");
         self.now = next.at;
         Some(next.event)
     }
 }
 
-/// A hash over what happened.
+/// A running hash of the events of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EventHash(u64);
 
@@ -116,7 +119,7 @@ impl EventHash {
     pub fn bytes(&mut self, bytes: &[u8]) {
         let mut chunks = bytes.chunks_exact(8);
         for chunk in &mut chunks {
-            self.number(u64::from_le_bytes(chunk.try_into().expect("eight bytes")));
+            self.number(u64::from_le_bytes(chunk.try_into().expect("the chunk has eight bytes")));
         }
         let mut last = [0; 8];
         last[..chunks.remainder().len()].copy_from_slice(chunks.remainder());
@@ -135,9 +138,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_by_time_and_ties_by_the_seed() {
+    fn events_are_ordered_by_time_and_ties_by_seed() {
         let order = |seed| {
-            let mut events = Events::new(Rng::new(seed));
+            let mut events = EventQueue::new(Rng::new(seed));
             for i in 0..20u64 {
                 events.at(i / 10, i);
             }

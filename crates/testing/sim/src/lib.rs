@@ -1,12 +1,16 @@
-//! The simulator: whole clusters on one thread, from one seed, with a hostile disk, network and clock.
+//! The deterministic simulator. It runs entire clusters on one thread from one seed, and injects disk,
+//! network and clock faults.
 //!
-//! Invariants: a run depends on its seed and options alone (no wall clock, no thread, no address, no hash-map order);
-//! two runs of one seed have the same event hash. A violation names what broke, at which virtual time, and the seed.
+//! Invariants:
+//!
+//! - A run depends only on its seed and options, never on the wall clock, threads, memory addresses or hash
+//!   map order. Two runs of the same seed have the same event hash.
+//! - A violation reports the broken property, the virtual time and the seed.
 
 #![forbid(unsafe_code)]
 
 pub mod clock;
-pub mod cores;
+pub mod parallel;
 pub mod disk;
 pub mod events;
 pub mod log_world;
@@ -20,30 +24,30 @@ pub mod store_world;
 pub mod workload;
 pub mod world;
 
-/// Runs a seed in the world in which members come and go.
+/// Runs a seed in the world with membership changes.
 #[must_use]
-pub fn run_members(options: report::Options) -> report::Outcome {
-    world::run_with(options, world::Kind::Members)
+pub fn run_members(options: report::RunOptions) -> report::RunOutcome {
+    world::run_with(options, world::WorldKind::Members)
 }
 
-/// Runs a seed in the world in which members join by request.
+/// Runs a seed in the world in which members join through join requests.
 #[must_use]
-pub fn run_joins(options: report::Options) -> report::Outcome {
-    world::run_with(options, world::Kind::Joins)
+pub fn run_joins(options: report::RunOptions) -> report::RunOutcome {
+    world::run_with(options, world::WorldKind::Joins)
 }
 
-/// Runs a seed in the world in which disks get full.
+/// Runs a seed in the world in which disks fill up.
 #[must_use]
-pub fn run_full(options: report::Options) -> report::Outcome {
-    world::run_with(options, world::Kind::Full)
+pub fn run_full(options: report::RunOptions) -> report::RunOutcome {
+    world::run_with(options, world::WorldKind::Full)
 }
 
-/// Runs a seed in the small world and, where nothing broke there, in the whole one.
+/// Runs a seed in the log world and, if that finds no violation, in the full cluster world.
 #[must_use]
-pub fn run_both(options: report::Options) -> report::Outcome {
-    if !options.mutant.shows_in_log_world() {
+pub fn run_both(options: report::RunOptions) -> report::RunOutcome {
+    if !options.mutant.is_detectable_in_log_world() {
         return world::run(options);
     }
-    let small = log_world::run(options);
-    if small.violation.is_some() { small } else { small.and(world::run(options)) }
+    let log_outcome = log_world::run(options);
+    if log_outcome.violation.is_some() { log_outcome } else { log_outcome.merge(world::run(options)) }
 }

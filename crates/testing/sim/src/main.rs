@@ -1,46 +1,44 @@
-//! `quorate-sim`: runs seeds of the simulator and says what broke.
+//! `quorate-sim`: runs simulator seeds and reports violations.
 
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorate_sim::cores;
-use quorate_sim::report::{Mutant, Options, Outcome, Totals, guarded};
+use quorate_sim::parallel;
+use quorate_sim::report::{Mutant, RunOptions, RunOutcome, RunTotals, run_catching_panics};
 use quorate_sim::scenarios::{self, Scenario};
 
-/// So that it is known what each member holds.
+/// Tracks how much memory each simulated member has allocated.
 #[global_allocator]
-static BOOKS: quorate_sim_allocator::Books = quorate_sim_allocator::Books;
+static ALLOCATOR: quorate_sim_allocator::Books = quorate_sim_allocator::Books;
 
-const USAGE: &str = "\
-quorate-sim: whole clusters on one thread, from one seed, with a hostile disk, network and clock
+const USAGE: &str = "quorate-sim: deterministic simulation of complete clusters on one thread, with disk, network and \
+     clock faults\n\n  --seeds N       number of seeds to run (default 200)\n  --from S        first seed \
+     (default 1)\n  --world NAME    log: only consensus and the write-ahead log\n                  store: \
+     only the in-memory and paged tables\n                  whole: complete members with all their \
+     stages\n                  both: the worlds above in turn for each seed (default)\n                  \
+     members: complete members that are added, promoted, removed, replaced and wiped\n                  \
+     joins: complete members that join by request or merge from their own cluster\n                  \
+     full: complete members on small disks that fill up and must be emptied\n  --scenario NAME run a \
+     scripted reproduction of a known bug instead of a world, with a few seeds starting at \
+     --from\n                  all: run every scenario; list: print their names\n                  with \
+     '--mutant all', each scenario must detect its mutants\n  --mutant NAME   plant a known bug; the run \
+     succeeds once a seed detects it (requires the `mutants` feature)\n                  all: search for \
+     each mutant in turn and print a table\n  --keep-going    continue after a seed fails\n  \
+     --trace         print the events of each seed";
 
-  --seeds N       how many seeds to run (200)
-  --from S        the first seed (1)
-  --world NAME    log: consensus and the write-ahead log alone; store: tables in memory and larger ones alone; whole: members with all their stages;
-                  both: one after the other for each seed (the default);
-                  members: the whole world, in which members are added, promoted, removed, replaced and wiped;
-                  joins: the whole world, in which machines join by request, or give up a cluster of their own;
-                  full: the whole world, on small disks that get full and have to be emptied
-  --scenario NAME a script of what went wrong elsewhere instead of a world, in a few seeds from --from on; all: each of them;
-                  list: their names. With '--mutant all': each has to find the planted bugs that belong to it
-  --mutant NAME   plant a known bug; the run succeeds once a seed finds it (builds with the feature `mutants` only);
-                  all: hunt for each of them in turn, and print a table
-  --keep-going    run on after a seed that failed
-  --trace         print what happens in each seed";
-
-/// Seeds that once found a bug, always run.
+/// Seeds that have found a bug before. They are always run.
 const REGRESSIONS: &str = include_str!("../regressions.txt");
 const PLANTED: &str = include_str!("../planted.txt");
 
 struct Arguments {
     seeds: u64,
     scenario: Option<String>,
-    /// How many seeds of each scenario, where that was said.
+    /// The number of seeds per scenario, if `--seeds` was given.
     scenario_seeds: Option<u64>,
     from: u64,
     world: String,
-    run: fn(Options) -> Outcome,
+    run: fn(RunOptions) -> RunOutcome,
     mutant: Mutant,
     all_mutants: bool,
     keep_going: bool,
@@ -60,10 +58,10 @@ fn parse() -> Result<Arguments, String> {
         keep_going: false,
         trace: false,
     };
-    let mut given = std::env::args().skip(1);
-    while let Some(flag) = given.next() {
-        let mut value = || given.next().ok_or_else(|| format!("{flag} needs a value"));
-        let number = |text: String| text.parse::<u64>().map_err(|_| format!("{text} is no number"));
+    let mut args = std::env::args().skip(1);
+    while let Some(flag) = args.next() {
+        let mut value = || args.next().ok_or_else(|| format!("{flag} requires a value"));
+        let number = |text: String| text.parse::<u64>().map_err(|_| format!("{text} is not a number"));
         match flag.as_str() {
             "--seeds" => {
                 arguments.seeds = number(value()?)?;
@@ -81,7 +79,7 @@ fn parse() -> Result<Arguments, String> {
                     "members" => quorate_sim::run_members,
                     "joins" => quorate_sim::run_joins,
                     "full" => quorate_sim::run_full,
-                    other => return Err(format!("there is no world {other}")),
+                    other => return Err(format!("unknown world {other}")),
                 };
             }
             "--mutant" => {
@@ -93,12 +91,12 @@ fn parse() -> Result<Arguments, String> {
                 let known = Mutant::all().iter().find(|(known, _)| *known == name);
                 let names: Vec<_> = Mutant::all().iter().map(|(name, _)| *name).collect();
                 arguments.mutant =
-                    known.ok_or_else(|| format!("this build has no mutant {name}; it has {names:?}"))?.1;
+                    known.ok_or_else(|| format!("this build has no mutant {name}; the available mutants are {names:?}"))?.1;
             }
             "--keep-going" => arguments.keep_going = true,
             "--trace" => arguments.trace = true,
             "--help" | "-h" => return Err(USAGE.to_owned()),
-            other => return Err(format!("{other} is not known\n\n{USAGE}")),
+            other => return Err(format!("unknown argument {other}\n\n{USAGE}")),
         }
     }
     if arguments.mutant.needs_paged_tables() {
@@ -110,41 +108,43 @@ fn parse() -> Result<Arguments, String> {
     Ok(arguments)
 }
 
-/// Hunts for each planted bug; prints a table, and what `planted.txt` should say where it is out of date.
-fn hunt_all(arguments: &Arguments) -> ExitCode {
-    println!("| planted bug | seed | what says so |\n|---|---|---|");
+/// Searches for a seed that detects each mutant. Prints a table, and the corrected lines for `planted.txt` if
+/// that file is out of date.
+fn search_all_mutants(arguments: &Arguments) -> ExitCode {
+    println!("| planted bug | seed | detected by |\n|---|---|---|");
     let (mut missed, mut outdated) = (0u32, String::new());
-    let hunted = |(name, mutant): &(&str, Mutant)| hunt(arguments, name, *mutant);
-    cores::in_order(cores::all(), Mutant::all().iter(), hunted, |hunt| {
-        println!("{}", hunt.row);
-        missed += u32::from(!hunt.is_found);
-        outdated += &hunt.note;
+    let search_one = |(name, mutant): &(&str, Mutant)| search_mutant(arguments, name, *mutant);
+    parallel::map_in_order(parallel::core_count(), Mutant::all().iter(), search_one, |result| {
+        println!("{}", result.row);
+        missed += u32::from(!result.is_found);
+        outdated += &result.correction;
         ControlFlow::Continue(())
     });
     if !outdated.is_empty() {
-        println!("planted.txt is out of date, which makes this slow; it should say\n{outdated}");
+        println!("planted.txt is out of date, which makes this search slow; update it with these \
+             lines:\n{outdated}");
     }
     println!("{} planted bugs, {missed} missed", Mutant::all().len());
     if missed == 0 && !Mutant::all().is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// What came of the hunt for one planted bug.
-struct Hunt {
-    /// Its row of the table.
+/// The result of the search for one mutant.
+struct MutantSearch {
+    /// The mutant's row in the table.
     row: String,
     is_found: bool,
-    /// Its line for `planted.txt`, where that has another or none.
-    note: String,
+    /// The corrected line for `planted.txt`, or an empty string if the file is up to date.
+    correction: String,
 }
 
-fn hunt(arguments: &Arguments, name: &str, mutant: Mutant) -> Hunt {
-    if mutant.needs_a_script() {
-        let finds = scenarios::all().find(|scenario| scenario.finds.contains(&name));
-        let by = finds.map_or("left to a scenario, and in none", |scenario| scenario.name);
-        return Hunt {
-            row: format!("| `{name}` | | {by} |"),
-            is_found: finds.is_some(),
-            note: String::new(),
+fn search_mutant(arguments: &Arguments, name: &str, mutant: Mutant) -> MutantSearch {
+    if mutant.needs_scenario() {
+        let detecting_scenario = scenarios::all().find(|scenario| scenario.detects.contains(&name));
+        let detected_by = detecting_scenario.map_or("requires a scenario, but none detects it", |scenario| scenario.name);
+        return MutantSearch {
+            row: format!("| `{name}` | | {detected_by} |"),
+            is_found: detecting_scenario.is_some(),
+            correction: String::new(),
         };
     }
     let run = match mutant {
@@ -152,23 +152,24 @@ fn hunt(arguments: &Arguments, name: &str, mutant: Mutant) -> Hunt {
         _ if mutant.needs_paged_tables() => quorate_sim::store_world::run,
         _ => arguments.run,
     };
-    let noted = quorate_sim::report::noted_seed(PLANTED, name);
-    let mut seeds = noted.into_iter().chain(arguments.from..arguments.from.saturating_add(arguments.seeds));
-    let found = seeds.find_map(|seed| {
-        let outcome = guarded(Options { seed, mutant, trace: false }, run);
-        outcome.violation.map(|what| (seed, what))
+    let recorded_seed = quorate_sim::report::recorded_seed(PLANTED, name);
+    let mut seeds = recorded_seed.into_iter().chain(arguments.from..arguments.from.saturating_add(arguments.seeds));
+    let failure = seeds.find_map(|seed| {
+        let outcome = run_catching_panics(RunOptions { seed, mutant, trace: false }, run);
+        outcome.violation.map(|message| (seed, message))
     });
-    let Some((seed, what)) = found else {
-        let row = format!("| `{name}` | not within {} | |", arguments.seeds);
-        return Hunt { row, is_found: false, note: String::new() };
+    let Some((seed, message)) = failure else {
+        let row = format!("| `{name}` | not detected within {} seeds | |", arguments.seeds);
+        return MutantSearch { row, is_found: false, correction: String::new() };
     };
-    let what = what.split_once(" ms: ").map_or(&*what, |(_, what)| what);
-    let line: String = what.lines().next().unwrap_or_default().chars().take(110).collect();
-    let note = if noted == Some(seed) { String::new() } else { format!("{name} {seed}\n") };
-    Hunt { row: format!("| `{name}` | {seed} | {line} |"), is_found: true, note }
+    let message = message.split_once(" ms: ").map_or(&*message, |(_, message)| message);
+    let line: String = message.lines().next().unwrap_or_default().chars().take(110).collect();
+    let correction = if recorded_seed == Some(seed) { String::new() } else { format!("{name} {seed}\n") };
+    MutantSearch { row: format!("| `{name}` | {seed} | {line} |"), is_found: true, correction }
 }
 
-/// Runs scenarios in their seeds, each with the planted bugs that it has to find where all are asked for.
+/// Runs the selected scenarios. With `--mutant all`, runs each scenario once for every mutant that it must
+/// detect.
 fn run_scenarios(arguments: &Arguments, name: &str) -> ExitCode {
     if name == "list" {
         scenarios::all().for_each(|scenario| println!("{}", scenario.name));
@@ -176,7 +177,7 @@ fn run_scenarios(arguments: &Arguments, name: &str) -> ExitCode {
     }
     let chosen = scenarios::named(name);
     if chosen.is_empty() {
-        eprintln!("there is no scenario {name}; --scenario list names them");
+        eprintln!("unknown scenario {name}; use --scenario list to see the names");
         return ExitCode::from(2);
     }
     let mutants = |scenario: &Scenario| match arguments.all_mutants {
@@ -186,50 +187,50 @@ fn run_scenarios(arguments: &Arguments, name: &str) -> ExitCode {
     let runs = chosen
         .iter()
         .flat_map(|scenario| mutants(scenario).into_iter().map(move |mutant| (scenario, mutant)));
-    let threads = if arguments.trace { 1 } else { cores::all() };
-    let mut wrong = 0;
-    cores::in_order(
+    let threads = if arguments.trace { 1 } else { parallel::core_count() };
+    let mut failures = 0;
+    parallel::map_in_order(
         threads,
         runs,
         |(scenario, mutant)| run_scenario(arguments, scenario, mutant),
-        |(told, is_right)| {
-            println!("{told}");
-            wrong += u32::from(!is_right);
+        |(summary, is_expected)| {
+            println!("{summary}");
+            failures += u32::from(!is_expected);
             ControlFlow::Continue(())
         },
     );
-    println!("{} scenarios, {wrong} wrong", chosen.len());
-    if wrong == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    println!("{} scenarios, {failures} failed", chosen.len());
+    if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// What there is to say of a scenario's seeds, and whether they went as they must.
+/// Runs all seeds of a scenario. Returns a summary and whether the result was the expected one.
 fn run_scenario(arguments: &Arguments, scenario: &Scenario, mutant: Mutant) -> (String, bool) {
-    let (begun, mut totals, mut found) = (Instant::now(), Totals::default(), None);
+    let (started, mut totals, mut failure) = (Instant::now(), RunTotals::default(), None);
     let seeds = arguments.scenario_seeds.unwrap_or(scenario.seeds);
     for seed in arguments.from..arguments.from.saturating_add(seeds) {
-        let options = Options { seed, mutant, trace: arguments.trace };
-        let run = || guarded(options, |options| scenario.run(options));
+        let options = RunOptions { seed, mutant, trace: arguments.trace };
+        let run = || run_catching_panics(options, |options| scenario.run(options));
         let outcome = run();
         totals.add(&outcome);
-        let repeats = arguments.trace || mutant != Mutant::None || seed != arguments.from || outcome == run();
-        let differs = || "a second run of this seed went another way".to_owned();
-        if let Some(violation) = outcome.violation.or_else(|| (!repeats).then(differs)) {
-            found = Some((seed, violation));
+        let is_deterministic = arguments.trace || mutant != Mutant::None || seed != arguments.from || outcome == run();
+        let differs = || "a second run of this seed had a different outcome".to_owned();
+        if let Some(violation) = outcome.violation.or_else(|| (!is_deterministic).then(differs)) {
+            failure = Some((seed, violation));
             break;
         }
     }
     let planted = mutant.name().map(|name| format!(" --mutant {name}")).unwrap_or_default();
-    let is_right = found.is_some() == (mutant != Mutant::None);
-    let verdict = if is_right { "ok" } else { "WRONG" };
-    let (name, events, took) = (scenario.name, totals.events, begun.elapsed().as_secs_f64());
-    let mut told =
-        format!("{verdict:<6}{name}{planted}: {} seeds, {events} events, {took:.1} s", totals.seeds);
-    if let Some((seed, violation)) = found {
-        told += &format!(
+    let is_expected = failure.is_some() == (mutant != Mutant::None);
+    let verdict = if is_expected { "ok" } else { "WRONG" };
+    let (name, events, elapsed_secs) = (scenario.name, totals.events, started.elapsed().as_secs_f64());
+    let mut summary =
+        format!("{verdict:<6}{name}{planted}: {} seeds, {events} events, {elapsed_secs:.1} s", totals.seeds);
+    if let Some((seed, violation)) = failure {
+        summary += &format!(
             "\n      seed {seed}: {violation}\n      replay: cargo xtask sim --scenario {name} --seeds 1 --from {seed}{planted} --trace"
         );
     }
-    (told, is_right)
+    (summary, is_expected)
 }
 
 fn main() -> ExitCode {
@@ -244,18 +245,18 @@ fn main() -> ExitCode {
         return run_scenarios(&arguments, name);
     }
     if arguments.all_mutants {
-        return hunt_all(&arguments);
+        return search_all_mutants(&arguments);
     }
-    let (begun, mut said, mut totals) = (Instant::now(), Instant::now(), Totals::default());
+    let (started, mut last_progress, mut totals) = (Instant::now(), Instant::now(), RunTotals::default());
     let seeds = arguments.from..arguments.from.saturating_add(arguments.seeds);
-    // Seeds that once found a bug come first, but for the replay of a single seed or the hunt for a planted bug.
-    let known = if arguments.seeds > 1 && arguments.mutant == Mutant::None { REGRESSIONS } else { "" };
-    let seeds = quorate_sim::report::regressions(known).into_iter().chain(seeds);
+    // Run the regression seeds first, except when replaying a single seed or searching for a mutant.
+    let regression_list = if arguments.seeds > 1 && arguments.mutant == Mutant::None { REGRESSIONS } else { "" };
+    let seeds = quorate_sim::report::regressions(regression_list).into_iter().chain(seeds);
     let run =
-        |seed| guarded(Options { seed, mutant: arguments.mutant, trace: arguments.trace }, arguments.run);
-    // A trace is read from top to bottom.
-    let threads = if arguments.trace { 1 } else { cores::all() };
-    cores::in_order(threads, seeds, run, |outcome| {
+        |seed| run_catching_panics(RunOptions { seed, mutant: arguments.mutant, trace: arguments.trace }, arguments.run);
+    // Use one thread when tracing, so that the output is in order.
+    let threads = if arguments.trace { 1 } else { parallel::core_count() };
+    parallel::map_in_order(threads, seeds, run, |outcome| {
         let seed = outcome.seed;
         totals.add(&outcome);
         if let Some(violation) = &outcome.violation {
@@ -269,8 +270,8 @@ fn main() -> ExitCode {
                 return ControlFlow::Break(());
             }
         }
-        if said.elapsed() > Duration::from_secs(5) {
-            said = Instant::now();
+        if last_progress.elapsed() > Duration::from_secs(5) {
+            last_progress = Instant::now();
             eprintln!(
                 "seed {seed}: {} seeds, {} failed, {} events",
                 totals.seeds, totals.failed, totals.events
@@ -278,8 +279,8 @@ fn main() -> ExitCode {
         }
         ControlFlow::Continue(())
     });
-    println!("{}", totals.table(begun.elapsed()));
-    let found = totals.failed > 0;
+    println!("{}", totals.table(started.elapsed()));
+    let has_failures = totals.failed > 0;
     let planted = arguments.mutant != Mutant::None;
-    if found == planted { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if has_failures == planted { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

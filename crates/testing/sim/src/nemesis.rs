@@ -1,7 +1,10 @@
-//! What goes wrong next: faults drawn from a seed's plan.
+//! The nemesis, which draws random faults according to a seed's fault plan.
 //!
-//! Invariants: only faults that the plan allows are drawn; every fault that lasts has an end; damage to bytes at rest
-//! hits fewer disks than a majority, so that the cluster can always be expected to survive it.
+//! Invariants:
+//!
+//! - Only faults that the plan enables are drawn.
+//! - Every lasting fault ends.
+//! - Corruption at rest affects fewer than a majority of disks, so the cluster must always survive it.
 
 use crate::disk::{CrashKind, DiskFaults};
 use crate::network::{NetworkFaults, SimNetwork};
@@ -10,21 +13,21 @@ use crate::rng::{Ppm, Rng};
 const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MILLI;
 
-/// The faults of one seed: each kind may be off, so that others show without it.
+/// The fault plan of one seed. Each kind of fault can be disabled, so that it does not mask the others.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
-    /// Machines. All of them are members from the start, unless members come and go.
+pub struct FaultPlan {
+    /// The number of nodes. All are members from the start, unless the membership changes during the run.
     pub members: usize,
-    /// Machines whose members found the cluster.
-    pub founders: usize,
+    /// The number of initial members.
+    pub initial_members: usize,
     pub clients: usize,
-    /// How long faults go on.
-    pub storm_nanos: u64,
-    /// Mean time between two faults.
-    pub fault_every_nanos: u64,
+    /// The duration of the fault injection phase.
+    pub fault_phase_nanos: u64,
+    /// The mean time between two faults.
+    pub fault_interval_nanos: u64,
     pub crashes: bool,
     pub power_loss: bool,
-    /// All members lose power at once.
+    /// All members lose power at the same time.
     pub blackouts: bool,
     pub partitions: bool,
     pub lossy: bool,
@@ -33,32 +36,32 @@ pub struct Plan {
     pub slow_disks: bool,
     pub disk_errors: bool,
     pub full_disks: bool,
-    pub damage: bool,
+    pub corruption: bool,
     pub clock_jumps: bool,
     pub transfers: bool,
-    /// Two members race for the vote of a third that reaches both, and dies right after each vote.
+    /// Two members compete for the vote of a third, which can reach both and crashes right after each vote.
     pub vote_races: bool,
-    /// The leader is cut off from all others, and from nobody else: its clients go on asking it.
-    pub lonely_leaders: bool,
-    /// Snapshots are cut off half way, and their bytes go bad.
-    pub cut_snapshots: bool,
-    /// Candidates ask before they disturb.
+    /// The leader is partitioned from the other members, but its clients can still reach it.
+    pub isolated_leaders: bool,
+    /// Snapshot transfers are interrupted and their data is corrupted.
+    pub snapshot_faults: bool,
+    /// Raft's pre-vote phase is enabled.
     pub pre_vote: bool,
-    /// The file system takes O_DIRECT.
+    /// The file system supports O_DIRECT.
     pub direct: bool,
-    /// Members lose their whole disk, where members come and go.
+    /// Members lose their entire disk. Used only in worlds with changing membership.
     pub wipes: bool,
 }
 
-impl Plan {
-    pub fn draw(rng: &mut Rng) -> Self {
+impl FaultPlan {
+    pub fn generate(rng: &mut Rng) -> Self {
         let members = *rng.pick(&[1, 3, 3, 3, 3, 3, 5]);
         Self {
             members,
-            founders: members,
+            initial_members: members,
             clients: rng.between(2, 7) as usize,
-            storm_nanos: rng.between(4, 20) * SECOND,
-            fault_every_nanos: *rng.pick(&[150 * MILLI, 500 * MILLI, 2 * SECOND]),
+            fault_phase_nanos: rng.between(4, 20) * SECOND,
+            fault_interval_nanos: *rng.pick(&[150 * MILLI, 500 * MILLI, 2 * SECOND]),
             crashes: !rng.one_in(5),
             power_loss: !rng.one_in(3),
             blackouts: rng.one_in(3),
@@ -69,26 +72,26 @@ impl Plan {
             slow_disks: rng.one_in(3),
             disk_errors: rng.one_in(6),
             full_disks: rng.one_in(8),
-            damage: rng.one_in(6),
+            corruption: rng.one_in(6),
             clock_jumps: rng.one_in(3),
             transfers: rng.one_in(3),
             vote_races: rng.one_in(6),
-            lonely_leaders: rng.one_in(5),
-            cut_snapshots: rng.one_in(3),
+            isolated_leaders: rng.one_in(5),
+            snapshot_faults: rng.one_in(3),
             pre_vote: !rng.one_in(4),
             direct: rng.one_in(2),
             wipes: false,
         }
     }
 
-    /// A plan for a script: nothing goes wrong unless it says so.
-    pub fn quiet(rng: &mut Rng, founders: usize, members: usize, clients: usize) -> Self {
+    /// Returns a plan without random faults, for a scripted scenario.
+    pub fn quiet(rng: &mut Rng, initial_members: usize, members: usize, clients: usize) -> Self {
         Self {
             members,
-            founders,
+            initial_members,
             clients,
-            storm_nanos: 0,
-            fault_every_nanos: 0,
+            fault_phase_nanos: 0,
+            fault_interval_nanos: 0,
             crashes: false,
             power_loss: false,
             blackouts: false,
@@ -99,65 +102,66 @@ impl Plan {
             slow_disks: false,
             disk_errors: false,
             full_disks: false,
-            damage: false,
+            corruption: false,
             clock_jumps: false,
             transfers: false,
             vote_races: false,
-            lonely_leaders: false,
-            cut_snapshots: false,
+            isolated_leaders: false,
+            snapshot_faults: false,
             pre_vote: true,
             direct: rng.one_in(2),
             wipes: false,
         }
     }
 
-    /// Whether a part of the founders runs an older program at first. Not drawn, so that the seeds stay what they are.
+    /// Returns whether some initial members start on an older version. This is derived from other fields, so
+    /// that it consumes no random numbers and existing seeds are unaffected.
     #[must_use]
-    pub fn rolls(&self) -> bool {
-        self.founders > 1 && self.clients % 4 == 3
+    pub fn is_rolling_upgrade(&self) -> bool {
+        self.initial_members > 1 && self.clients % 4 == 3
     }
 
-    /// A plan for a world in which members come and go: fewer founders than machines, and time for changes. Disks are
-    /// lost as a whole there, too ([`Self::wipes`]).
-    pub fn draw_for_members(rng: &mut Rng) -> Self {
-        let plan = Self::draw(rng);
-        let founders = *rng.pick(&[1, 2, 3, 3, 3, 4, 5]);
+    /// Generates a plan for a world with changing membership. It has more nodes than initial members, and a
+    /// longer fault phase to leave time for changes. Disks may also be wiped ([`Self::wipes`]).
+    pub fn generate_for_members(rng: &mut Rng) -> Self {
+        let plan = Self::generate(rng);
+        let initial_members = *rng.pick(&[1, 2, 3, 3, 3, 4, 5]);
         Self {
-            founders,
-            members: founders + rng.between(2, 3) as usize,
+            initial_members,
+            members: initial_members + rng.between(2, 3) as usize,
             clients: plan.clients.min(4),
-            storm_nanos: rng.between(8, 25) * SECOND,
-            fault_every_nanos: *rng.pick(&[500 * MILLI, 1_500 * MILLI, 4 * SECOND]),
+            fault_phase_nanos: rng.between(8, 25) * SECOND,
+            fault_interval_nanos: *rng.pick(&[500 * MILLI, 1_500 * MILLI, 4 * SECOND]),
             blackouts: rng.one_in(2),
             vote_races: false,
             wipes: rng.one_in(2),
-            damage: plan.damage || rng.one_in(4),
+            corruption: plan.corruption || rng.one_in(4),
             ..plan
         }
     }
 
-    /// A plan for a world in which members join by request.
-    pub fn draw_for_joins(rng: &mut Rng) -> Self {
-        let plan = Self::draw_for_members(rng);
-        let founders = *rng.pick(&[1, 1, 2, 3, 3]);
-        Self { founders, members: founders + rng.between(2, 4) as usize, ..plan }
+    /// Generates a plan for a world in which members join by request.
+    pub fn generate_for_joins(rng: &mut Rng) -> Self {
+        let plan = Self::generate_for_members(rng);
+        let initial_members = *rng.pick(&[1, 1, 2, 3, 3]);
+        Self { initial_members, members: initial_members + rng.between(2, 4) as usize, ..plan }
     }
 
-    /// A plan for a world in which disks get full: no disk fails in another way.
-    pub fn draw_for_full_disks(rng: &mut Rng) -> Self {
-        let plan = Self::draw(rng);
+    /// Generates a plan for the full-disk world, in which disks have no other faults.
+    pub fn generate_for_full_disks(rng: &mut Rng) -> Self {
+        let plan = Self::generate(rng);
         Self {
-            storm_nanos: rng.between(8, 20) * SECOND,
-            fault_every_nanos: *rng.pick(&[500 * MILLI, 1_500 * MILLI, 4 * SECOND]),
+            fault_phase_nanos: rng.between(8, 20) * SECOND,
+            fault_interval_nanos: *rng.pick(&[500 * MILLI, 1_500 * MILLI, 4 * SECOND]),
             disk_errors: false,
             full_disks: false,
-            damage: false,
+            corruption: false,
             vote_races: false,
             ..plan
         }
     }
 
-    /// How the network behaves during the storm.
+    /// Generates the network fault rates for the fault phase.
     pub fn network_faults(&self, rng: &mut Rng) -> NetworkFaults {
         if !self.lossy {
             return NetworkFaults::default();
@@ -175,31 +179,31 @@ impl Plan {
         if self.power_loss && !rng.one_in(3) { CrashKind::Power } else { CrashKind::Process }
     }
 
-    /// The next fault; `None` where the plan allows none.
-    pub fn next(&self, rng: &mut Rng) -> Option<Fault> {
+    /// Draws the next fault, or returns `None` if the plan enables none.
+    pub fn next_fault(&self, rng: &mut Rng) -> Option<Fault> {
         let mut kinds = Vec::new();
-        let mut allow = |allowed: bool, times: usize, kind: Kind| {
+        let mut allow = |allowed: bool, weight: usize, kind: FaultKind| {
             if allowed {
-                kinds.extend(std::iter::repeat_n(kind, times));
+                kinds.extend(std::iter::repeat_n(kind, weight));
             }
         };
-        allow(self.crashes, 4, Kind::Crash);
-        allow(self.crashes, 2, Kind::CrashWhileWriting);
-        allow(self.crashes, 2, Kind::CrashAfterVote);
-        allow(self.blackouts, 1, Kind::Blackout);
-        allow(self.partitions, 3, Kind::Partition);
-        allow(self.pauses, 2, Kind::Pause);
-        allow(self.slow_disks, 2, Kind::SlowDisk);
-        allow(self.disk_errors, 1, Kind::DiskErrors);
-        allow(self.full_disks, 1, Kind::FullDisk);
-        // Where members come and go, there is not always a disk that may be damaged.
-        allow(self.damage, if self.founders < self.members { 3 } else { 1 }, Kind::Damage);
-        allow(self.clock_jumps, 2, Kind::Clock);
-        allow(self.transfers, 2, Kind::Transfer);
-        allow(self.vote_races && self.members > 2, 4, Kind::VoteRace);
-        allow(self.lonely_leaders && self.members > 2, 4, Kind::LonelyLeader);
-        allow(self.cut_snapshots && self.members > 1, 2, Kind::CutSnapshot);
-        allow(self.cut_snapshots && self.members > 1, 2, Kind::RotInSnapshot);
+        allow(self.crashes, 4, FaultKind::Crash);
+        allow(self.crashes, 2, FaultKind::CrashWhileWriting);
+        allow(self.crashes, 2, FaultKind::CrashAfterVote);
+        allow(self.blackouts, 1, FaultKind::Blackout);
+        allow(self.partitions, 3, FaultKind::Partition);
+        allow(self.pauses, 2, FaultKind::Pause);
+        allow(self.slow_disks, 2, FaultKind::SlowDisk);
+        allow(self.disk_errors, 1, FaultKind::DiskErrors);
+        allow(self.full_disks, 1, FaultKind::FullDisk);
+        // With changing membership there is not always a disk that may be corrupted, so try more often.
+        allow(self.corruption, if self.initial_members < self.members { 3 } else { 1 }, FaultKind::Corruption);
+        allow(self.clock_jumps, 2, FaultKind::Clock);
+        allow(self.transfers, 2, FaultKind::Transfer);
+        allow(self.vote_races && self.members > 2, 4, FaultKind::VoteRace);
+        allow(self.isolated_leaders && self.members > 2, 4, FaultKind::IsolatedLeader);
+        allow(self.snapshot_faults && self.members > 1, 2, FaultKind::InterruptSnapshot);
+        allow(self.snapshot_faults && self.members > 1, 2, FaultKind::CorruptSnapshot);
         if kinds.is_empty() {
             return None;
         }
@@ -207,70 +211,70 @@ impl Plan {
         let down_nanos =
             if rng.one_in(4) { rng.between(3, 8) * SECOND } else { rng.between(1, 1500) * MILLI };
         Some(match *rng.pick(&kinds) {
-            Kind::Crash => Fault::Crash { member, kind: self.crash_kind(rng), down_nanos },
-            Kind::CrashWhileWriting => {
+            FaultKind::Crash => Fault::Crash { member, kind: self.crash_kind(rng), down_nanos },
+            FaultKind::CrashWhileWriting => {
                 Fault::CrashWhileWriting { member, kind: self.crash_kind(rng), down_nanos }
             }
-            Kind::CrashAfterVote => Fault::CrashAfterVote {
+            FaultKind::CrashAfterVote => Fault::CrashAfterVote {
                 member,
                 kind: self.crash_kind(rng),
                 down_nanos: rng.between(1, 100) * MILLI,
             },
-            Kind::Blackout => Fault::Blackout { down_nanos },
-            Kind::Partition => Fault::Partition {
-                shape: Shape::draw(rng, self.members),
+            FaultKind::Blackout => Fault::Blackout { down_nanos },
+            FaultKind::Partition => Fault::Partition {
+                shape: PartitionShape::generate(rng, self.members),
                 nanos: rng.between(50, 6_000) * MILLI,
             },
-            Kind::Pause => {
+            FaultKind::Pause => {
                 let nanos = rng.between(10, 4_000) * MILLI;
-                Fault::Pause { member, nanos, asleep: rng.one_in(3) }
+                Fault::Pause { member, nanos, is_suspended: rng.one_in(3) }
             }
-            Kind::SlowDisk => Fault::SlowDisk {
+            FaultKind::SlowDisk => Fault::SlowDisk {
                 member,
                 factor: *rng.pick(&[10, 100, 1_000]),
                 stuck: rng.one_in(3),
                 nanos: rng.between(50, 5_000) * MILLI,
             },
-            Kind::DiskErrors => {
-                let some = |rng: &mut Rng| Ppm(rng.below(3_000) as u32);
+            FaultKind::DiskErrors => {
+                let random_rate = |rng: &mut Rng| Ppm(rng.below(3_000) as u32);
                 let faults = DiskFaults {
-                    read_error: some(rng),
-                    write_error: some(rng),
-                    sync_error: some(rng),
+                    read_error: random_rate(rng),
+                    write_error: random_rate(rng),
+                    sync_error: random_rate(rng),
                     error_budget: 1,
                     ..DiskFaults::default()
                 };
                 Fault::Disk { member, faults, nanos: rng.between(100, 3_000) * MILLI }
             }
-            Kind::FullDisk => Fault::FullDisk { member, nanos: rng.between(100, 5_000) * MILLI },
-            Kind::Damage => Fault::Damage {
-                how: *rng.pick(&[
-                    Damage::Rot,
-                    Damage::RotInRecords,
-                    Damage::RotInRecords,
-                    Damage::RotInIndex,
-                    Damage::RotInLog,
-                    Damage::Misdirect,
-                    Damage::StaleRead,
+            FaultKind::FullDisk => Fault::FullDisk { member, nanos: rng.between(100, 5_000) * MILLI },
+            FaultKind::Corruption => Fault::Corruption {
+                kind: *rng.pick(&[
+                    CorruptionKind::AnyBit,
+                    CorruptionKind::BitsInRecords,
+                    CorruptionKind::BitsInRecords,
+                    CorruptionKind::BitInIndex,
+                    CorruptionKind::BitInLog,
+                    CorruptionKind::Misdirect,
+                    CorruptionKind::StaleRead,
                 ]),
             },
-            Kind::LonelyLeader => {
-                Fault::LonelyLeader { nanos: rng.between(500, 4_000) * MILLI, kept: rng.one_in(2) }
+            FaultKind::IsolatedLeader => {
+                Fault::IsolatedLeader { nanos: rng.between(500, 4_000) * MILLI, with_lease_renewals: rng.one_in(2) }
             }
-            Kind::Clock => Fault::Clock {
+            FaultKind::Clock => Fault::Clock {
                 member,
                 drift_ppm: rng.below(2_000) as i64 - 1_000,
                 wall_nanos: (rng.below(7_200) as i64 - 3_600) * SECOND as i64,
-                still_nanos: if rng.one_in(3) { rng.between(100, 5_000) * MILLI } else { 0 },
+                frozen_nanos: if rng.one_in(3) { rng.between(100, 5_000) * MILLI } else { 0 },
             },
-            Kind::CutSnapshot => Fault::CutSnapshot {
-                who: *rng.pick(&[Cut::Sender, Cut::Receiver, Cut::Link]),
+            FaultKind::InterruptSnapshot => Fault::InterruptSnapshot {
+                target: *rng.pick(&[SnapshotInterruption::Sender, SnapshotInterruption::Receiver, SnapshotInterruption::Link]),
                 kind: self.crash_kind(rng),
                 down_nanos,
             },
-            Kind::RotInSnapshot => Fault::RotInSnapshot { at: *rng.pick(&[End::Sender, End::Receiver]) },
-            Kind::Transfer => Fault::Transfer { to: member },
-            Kind::VoteRace => Fault::VoteRace {
+            FaultKind::CorruptSnapshot => Fault::CorruptSnapshot { at: *rng.pick(&[TransferEnd::Sender, TransferEnd::Receiver]) },
+            FaultKind::Transfer => Fault::Transfer { to: member },
+            FaultKind::VoteRace => Fault::VoteRace {
                 hub: member,
                 kind: self.crash_kind(rng),
                 delay_nanos: rng.between(1, 150) * MILLI,
@@ -281,7 +285,7 @@ impl Plan {
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum FaultKind {
     Crash,
     CrashWhileWriting,
     CrashAfterVote,
@@ -291,45 +295,46 @@ enum Kind {
     SlowDisk,
     DiskErrors,
     FullDisk,
-    Damage,
+    Corruption,
     Clock,
     Transfer,
     VoteRace,
-    LonelyLeader,
-    CutSnapshot,
-    RotInSnapshot,
+    IsolatedLeader,
+    InterruptSnapshot,
+    CorruptSnapshot,
 }
 
-/// Who ends in the middle of a snapshot.
+/// The party that fails in the middle of a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cut {
+pub enum SnapshotInterruption {
     Sender,
     Receiver,
     Link,
 }
 
-/// An end of a snapshot's way.
+/// One end of a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum TransferEnd {
     Sender,
     Receiver,
 }
 
+/// A kind of silent disk corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Damage {
-    /// A bit of any file.
-    Rot,
-    /// Bits of what segments hold.
-    RotInRecords,
-    /// A bit of a footer or a manifest.
-    RotInIndex,
-    /// A bit of the log, not of what was written last.
-    RotInLog,
+pub enum CorruptionKind {
+    /// Flips a bit in any file.
+    AnyBit,
+    /// Flips bits in segment records.
+    BitsInRecords,
+    /// Flips a bit in a footer or manifest.
+    BitInIndex,
+    /// Flips a bit in the log, but not in its last write.
+    BitInLog,
     Misdirect,
     StaleRead,
 }
 
-/// Something goes wrong.
+/// A fault to inject.
 #[derive(Clone, Debug)]
 pub enum Fault {
     Crash {
@@ -337,13 +342,13 @@ pub enum Fault {
         kind: CrashKind,
         down_nanos: u64,
     },
-    /// The member dies in the middle of its next disk call.
+    /// The member crashes in the middle of its next disk call.
     CrashWhileWriting {
         member: usize,
         kind: CrashKind,
         down_nanos: u64,
     },
-    /// The member dies soon after it made its next vote durable, and is back before the election is over.
+    /// The member crashes soon after its next vote is durable, and restarts before the election ends.
     CrashAfterVote {
         member: usize,
         kind: CrashKind,
@@ -353,14 +358,15 @@ pub enum Fault {
         down_nanos: u64,
     },
     Partition {
-        shape: Shape,
+        shape: PartitionShape,
         nanos: u64,
     },
-    /// Nothing of the member runs; asleep with its machine, its monotonic clock stands still, too.
+    /// The member stops running for a while. If `is_suspended` is set, its host is suspended and its
+    /// monotonic clock is frozen too.
     Pause {
         member: usize,
         nanos: u64,
-        asleep: bool,
+        is_suspended: bool,
     },
     SlowDisk {
         member: usize,
@@ -377,37 +383,38 @@ pub enum Fault {
         member: usize,
         nanos: u64,
     },
-    Damage {
-        how: Damage,
+    Corruption {
+        kind: CorruptionKind,
     },
     Clock {
         member: usize,
         drift_ppm: i64,
         wall_nanos: i64,
-        /// The monotonic clock stands still while the member runs.
-        still_nanos: u64,
+        /// The time for which the monotonic clock is frozen while the member keeps running.
+        frozen_nanos: u64,
     },
     Transfer {
         to: usize,
     },
-    /// The next snapshot, or one that is under way, ends in its middle.
-    CutSnapshot {
-        who: Cut,
+    /// The current or next snapshot transfer is interrupted.
+    InterruptSnapshot {
+        target: SnapshotInterruption,
         kind: CrashKind,
         down_nanos: u64,
     },
-    /// Bits of the next snapshot flip before they are sent, or before they are looked at.
-    RotInSnapshot {
-        at: End,
+    /// Bits of the next snapshot are flipped before they are sent, or before they are verified.
+    CorruptSnapshot {
+        at: TransferEnd,
     },
-    /// Whoever leads then is cut off from the other members.
-    LonelyLeader {
+    /// The current leader is partitioned from the other members.
+    IsolatedLeader {
         nanos: u64,
-        /// For as long as leases last instead, and nothing else goes wrong meanwhile.
-        kept: bool,
+        /// If true, the partition lasts as long as leases do instead of `nanos`, and no other fault is
+        /// injected meanwhile.
+        with_lease_renewals: bool,
     },
-    /// The others reach only this member, over slow links; it dies whenever a vote of its is durable, and is back in
-    /// milliseconds.
+    /// The other members can reach only `hub`, over slow links. It crashes whenever one of its votes becomes
+    /// durable, and restarts within milliseconds.
     VoteRace {
         hub: usize,
         kind: CrashKind,
@@ -416,20 +423,20 @@ pub enum Fault {
     },
 }
 
-/// Which links a partition cuts.
+/// The links that a partition affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Shape {
-    /// One side hears nothing of the other, and the other way round.
+pub enum PartitionShape {
+    /// Two groups that cannot reach each other in either direction.
     Split(Vec<bool>),
-    /// One direction of one link.
+    /// One direction of one link is cut.
     OneWay {
         from: usize,
         to: usize,
     },
-    /// A member is heard by nobody, but hears all (or the other way round).
-    Deaf {
+    /// A member can receive but not send (if `can_receive` is true), or send but not receive.
+    OneWayIsolated {
         member: usize,
-        hears: bool,
+        can_receive: bool,
     },
     Flapping {
         from: usize,
@@ -441,32 +448,32 @@ pub enum Shape {
         to: usize,
         delay_nanos: u64,
     },
-    /// One member hears nobody, and is heard by none.
-    Alone {
+    /// One member can neither send nor receive.
+    Isolated {
         member: usize,
     },
-    /// All reach one member alone, over slow links.
+    /// All members can reach only `hub`, over slow links.
     Star {
         hub: usize,
         delay_nanos: u64,
     },
 }
 
-impl Shape {
-    fn draw(rng: &mut Rng, members: usize) -> Self {
+impl PartitionShape {
+    fn generate(rng: &mut Rng, members: usize) -> Self {
         let from = rng.below(members as u64) as usize;
         let to =
             if members > 1 { (from + 1 + rng.below(members as u64 - 1) as usize) % members } else { from };
         match rng.below(6) {
             0 => Self::OneWay { from, to },
-            1 => Self::Deaf { member: from, hears: rng.one_in(2) },
+            1 => Self::OneWayIsolated { member: from, can_receive: rng.one_in(2) },
             2 => Self::Flapping { from, to, period_nanos: rng.between(5, 400) * MILLI },
             3 => Self::Slow { from, to, delay_nanos: rng.between(5, 1_500) * MILLI },
             _ => Self::Split((0..members).map(|_| rng.one_in(2)).collect()),
         }
     }
 
-    /// Puts the partition in place of whatever was there.
+    /// Replaces the network's current partition with this one.
     pub fn apply(&self, network: &mut SimNetwork, members: usize) {
         network.heal();
         network.counts.partitions += 1;
@@ -475,9 +482,9 @@ impl Shape {
                 let cut = match self {
                     Self::Split(side) => side[from] != side[to],
                     Self::OneWay { from: a, to: b } => (from, to) == (*a, *b),
-                    Self::Alone { member } => from == *member || to == *member,
-                    Self::Deaf { member, hears: true } => from == *member,
-                    Self::Deaf { member, hears: false } => to == *member,
+                    Self::Isolated { member } => from == *member || to == *member,
+                    Self::OneWayIsolated { member, can_receive: true } => from == *member,
+                    Self::OneWayIsolated { member, can_receive: false } => to == *member,
                     Self::Flapping { from: a, to: b, period_nanos } => {
                         if (from, to) == (*a, *b) {
                             network.flap(from, to, *period_nanos);

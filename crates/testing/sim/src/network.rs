@@ -1,27 +1,32 @@
-//! A hostile network: each frame between two members gets a fate.
+//! The simulated network, which decides the outcome of each frame between two members.
 //!
-//! What crosses a *loose* lane (Raft messages, which must survive anything) may be lost, delayed, doubled, reordered or
-//! corrupted. What crosses a *strict* lane (forwarded requests, snapshot transfers: one TCP connection each) keeps its
-//! order; where it would be lost or corrupted the connection breaks, and everything under way on it is gone.
+//! Frames on a *loose* connection may be lost, delayed, duplicated, reordered or corrupted. Raft messages use
+//! these, because they must tolerate any fault. A *strict* connection models one TCP connection, as used for
+//! forwarded requests and snapshot transfers. It preserves order. Instead of losing or corrupting a frame it
+//! breaks, and all frames in flight on it are dropped.
 //!
-//! Invariants: a frame that was sent while its link was cut is never delivered; fates depend on the seed alone.
+//! Invariants:
+//!
+//! - A frame that is sent while its link is cut is never delivered.
+//! - The outcomes depend only on the seed.
 
 use std::collections::BTreeMap;
 
 use crate::rng::{Ppm, Rng};
 
-/// Chances per frame.
+/// Fault probabilities per frame.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NetworkFaults {
     pub loss: Ppm,
     pub duplicate: Ppm,
     pub corrupt: Ppm,
-    /// A frame that takes up to `late_nanos_max` longer: what overtakes it is reordered.
+    /// The probability that a frame is delayed by up to `late_nanos_max`, which lets later frames overtake
+    /// it.
     pub late: Ppm,
     pub late_nanos_max: u64,
 }
 
-/// What happened on the network so far.
+/// Counts of the network events so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NetworkCounts {
     pub sent: u64,
@@ -35,36 +40,36 @@ pub struct NetworkCounts {
 }
 
 impl NetworkCounts {
-    /// Faults by kind, for tables.
+    /// Returns the fault counts by kind, for the summary table.
     #[must_use]
     pub fn faults(&self) -> [(&'static str, u64); 7] {
         [
             ("network: frame lost", self.lost),
-            ("network: frame into a cut link", self.cut),
-            ("network: frame doubled", self.duplicated),
+            ("network: frame sent on a cut link", self.cut),
+            ("network: frame duplicated", self.duplicated),
             ("network: frame corrupted", self.corrupted),
-            ("network: frame late", self.late),
+            ("network: frame delayed", self.late),
             ("network: connection broken", self.broken),
             ("network: partition", self.partitions),
         ]
     }
 }
 
-/// What becomes of a frame.
+/// The outcome of sending a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// It arrives at these times (one or two).
+pub enum FrameOutcome {
+    /// The frame arrives at `at`, and a duplicate may arrive at `duplicate_at`.
     Arrives {
         at: u64,
-        again_at: Option<u64>,
+        duplicate_at: Option<u64>,
     },
-    /// It arrives with this bit flipped.
+    /// The frame arrives with this bit flipped.
     Corrupt {
         at: u64,
         bit: u64,
     },
     Lost,
-    /// The strict connection breaks: the sender learns of it at this time.
+    /// The strict connection breaks, and the sender notices at `known_at`.
     Broken {
         known_at: u64,
     },
@@ -73,22 +78,23 @@ pub enum Fate {
 #[derive(Clone, Copy, Default)]
 struct Link {
     cut: bool,
-    /// Period of a flapping link, 0 for none: open and cut by turns.
+    /// The interval at which a flapping link alternates between open and cut, or 0 if it does not flap.
     flap_nanos: u64,
     extra_delay_nanos: u64,
 }
 
-/// The links between all members, by number.
+/// The links between all nodes, which are identified by index.
 pub struct SimNetwork {
     rng: Rng,
     links: BTreeMap<(usize, usize), Link>,
-    /// Of each strict connection: when its last frame arrives, and how often it broke.
+    /// For each strict connection, the arrival time of its last frame and the number of times it has broken.
     strict: BTreeMap<(usize, usize, u8), (u64, u64)>,
     pub faults: NetworkFaults,
     pub counts: NetworkCounts,
     base_delay_nanos: u64,
-    /// The strict connections of this lane are narrow: a KiB on them takes so long, one frame after the other.
-    pub narrow: Option<(u8, u64)>,
+    /// A bandwidth limit on the strict connections of one priority: the priority, and the nanoseconds per
+    /// KiB. Frames are sent one after another.
+    pub bandwidth_limit: Option<(u8, u64)>,
 }
 
 impl SimNetwork {
@@ -101,7 +107,7 @@ impl SimNetwork {
             faults: NetworkFaults::default(),
             counts: NetworkCounts::default(),
             base_delay_nanos,
-            narrow: None,
+            bandwidth_limit: None,
         }
     }
 
@@ -112,12 +118,12 @@ impl SimNetwork {
             .is_some_and(|link| link.cut || link.flap_nanos > 0 && (now / link.flap_nanos) % 2 == 1)
     }
 
-    /// Cuts one direction.
+    /// Cuts one direction of a link.
     pub fn cut(&mut self, from: usize, to: usize) {
         self.links.entry((from, to)).or_default().cut = true;
     }
 
-    /// Opens and cuts one direction by turns.
+    /// Makes one direction of a link alternate between open and cut.
     pub fn flap(&mut self, from: usize, to: usize, period_nanos: u64) {
         self.links.entry((from, to)).or_default().flap_nanos = period_nanos;
     }
@@ -126,18 +132,19 @@ impl SimNetwork {
         self.links.entry((from, to)).or_default().extra_delay_nanos = extra_delay_nanos;
     }
 
-    /// Every link is open and fast again.
+    /// Restores all links and removes extra delays.
     pub fn heal(&mut self) {
         self.links.clear();
     }
 
-    /// How often the strict connection broke: what was sent before the last break must not be delivered.
+    /// Returns how often the strict connection has broken. Frames sent before the last break must not be
+    /// delivered.
     #[must_use]
-    pub fn breaks(&self, from: usize, to: usize, lane: u8) -> u64 {
-        self.strict.get(&(from, to, lane)).map_or(0, |(_, breaks)| *breaks)
+    pub fn breaks(&self, from: usize, to: usize, priority: u8) -> u64 {
+        self.strict.get(&(from, to, priority)).map_or(0, |(_, breaks)| *breaks)
     }
 
-    /// Breaks all strict connections of a member (it crashed or was paused for long).
+    /// Breaks all strict connections of a member, after a crash or a long pause.
     pub fn break_all(&mut self, member: usize) {
         for ((from, to, _), (_, breaks)) in &mut self.strict {
             if *from == member || *to == member {
@@ -147,16 +154,16 @@ impl SimNetwork {
     }
 
     /// Breaks one strict connection.
-    pub fn break_one(&mut self, from: usize, to: usize, lane: u8) {
-        self.strict.entry((from, to, lane)).or_default().1 += 1;
+    pub fn break_one(&mut self, from: usize, to: usize, priority: u8) {
+        self.strict.entry((from, to, priority)).or_default().1 += 1;
         self.counts.broken += 1;
     }
 
-    /// Decides over a frame of `len` bytes.
-    pub fn send(&mut self, now: u64, from: usize, to: usize, lane: u8, strict: bool, len: usize) -> Fate {
+    /// Decides the outcome of sending a frame of `len` bytes.
+    pub fn send(&mut self, now: u64, from: usize, to: usize, priority: u8, strict: bool, len: usize) -> FrameOutcome {
         self.counts.sent += 1;
         let link = self.links.get(&(from, to)).copied().unwrap_or_default();
-        // 10 Gbit/s and a queue's worth of jitter.
+        // Model about 10 Gbit/s, plus queueing jitter.
         let mut delay = self.base_delay_nanos + self.rng.exponential(self.base_delay_nanos / 2 + 1);
         delay += link.extra_delay_nanos + len as u64;
         if self.rng.chance(self.faults.late) {
@@ -170,31 +177,31 @@ impl SimNetwork {
         self.counts.lost += u64::from(lost && !cut);
         self.counts.corrupted += u64::from(corrupt);
         if strict {
-            let narrow = self.narrow.filter(|(narrow, _)| *narrow == lane);
-            let passing_nanos = narrow.map_or(0, |(_, kib_nanos)| kib_nanos * len as u64 / 1024);
-            let (last, _) = self.strict.entry((from, to, lane)).or_default();
-            *last = (now + delay).max(*last + 1) + passing_nanos;
+            let bandwidth_limit = self.bandwidth_limit.filter(|(bandwidth_limit, _)| *bandwidth_limit == priority);
+            let transmission_nanos = bandwidth_limit.map_or(0, |(_, kib_nanos)| kib_nanos * len as u64 / 1024);
+            let (last, _) = self.strict.entry((from, to, priority)).or_default();
+            *last = (now + delay).max(*last + 1) + transmission_nanos;
             let at = *last;
             if lost {
-                self.break_one(from, to, lane);
-                return Fate::Broken { known_at: now + delay };
+                self.break_one(from, to, priority);
+                return FrameOutcome::Broken { known_at: now + delay };
             }
-            return if corrupt { self.corrupt(at, len) } else { Fate::Arrives { at, again_at: None } };
+            return if corrupt { self.corrupt(at, len) } else { FrameOutcome::Arrives { at, duplicate_at: None } };
         }
         if lost {
-            return Fate::Lost;
+            return FrameOutcome::Lost;
         }
         if corrupt {
             return self.corrupt(now + delay, len);
         }
-        let again = self.rng.chance(self.faults.duplicate);
-        self.counts.duplicated += u64::from(again);
-        let again_at = again.then(|| now + delay + self.rng.below(self.faults.late_nanos_max.max(1_000_000)));
-        Fate::Arrives { at: now + delay, again_at }
+        let is_duplicated = self.rng.chance(self.faults.duplicate);
+        self.counts.duplicated += u64::from(is_duplicated);
+        let duplicate_at = is_duplicated.then(|| now + delay + self.rng.below(self.faults.late_nanos_max.max(1_000_000)));
+        FrameOutcome::Arrives { at: now + delay, duplicate_at }
     }
 
-    fn corrupt(&mut self, at: u64, len: usize) -> Fate {
-        Fate::Corrupt { at, bit: self.rng.below(len.max(1) as u64 * 8) }
+    fn corrupt(&mut self, at: u64, len: usize) -> FrameOutcome {
+        FrameOutcome::Corrupt { at, bit: self.rng.below(len.max(1) as u64 * 8) }
     }
 }
 
@@ -203,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_strict_connection_keeps_order_and_breaks_instead_of_losing() {
+    fn strict_connection_preserves_order_and_breaks_instead_of_dropping() {
         let mut network = SimNetwork::new(Rng::new(1), 100_000);
         network.faults = NetworkFaults {
             loss: Ppm(100_000),
@@ -215,12 +222,12 @@ mod tests {
         let (mut last, mut broken) = (0, 0);
         for now in (0..1_000_000).step_by(1_000) {
             match network.send(now, 0, 1, 2, true, 100) {
-                Fate::Arrives { at, again_at } => {
-                    assert!(at > last && again_at.is_none());
+                FrameOutcome::Arrives { at, duplicate_at } => {
+                    assert!(at > last && duplicate_at.is_none());
                     last = at;
                 }
-                Fate::Broken { .. } => broken += 1,
-                fate => panic!("{fate:?}"),
+                FrameOutcome::Broken { .. } => broken += 1,
+                outcome => panic!("{outcome:?}"),
             }
         }
         assert!(broken > 50 && network.breaks(0, 1, 2) == broken, "{broken}");
@@ -230,8 +237,8 @@ mod tests {
     fn a_cut_has_a_direction_and_a_flapping_link_opens_again() {
         let mut network = SimNetwork::new(Rng::new(1), 100_000);
         network.cut(0, 1);
-        assert_eq!(network.send(0, 0, 1, 0, false, 10), Fate::Lost);
-        assert!(matches!(network.send(0, 1, 0, 0, false, 10), Fate::Arrives { .. }));
+        assert_eq!(network.send(0, 0, 1, 0, false, 10), FrameOutcome::Lost);
+        assert!(matches!(network.send(0, 1, 0, 0, false, 10), FrameOutcome::Arrives { .. }));
         network.heal();
         network.flap(0, 1, 1_000);
         assert!(!network.is_cut(500, 0, 1) && network.is_cut(1_500, 0, 1) && !network.is_cut(2_500, 0, 1));

@@ -1,8 +1,8 @@
-//! How a seed is run, what came of it, and the sums over many.
+//! The options and outcome of a single seed, and totals over many seeds.
 
 use std::collections::BTreeMap;
 
-/// A planted bug. Normal builds have none.
+/// A planted bug. Builds without the `mutants` feature have none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mutant {
     #[default]
@@ -75,14 +75,14 @@ mod planted {
         ("assign-twice", Mutant::Models(Models::AssignTwice)),
         ("run-before-parents", Mutant::Models(Models::RunBeforeParents)),
         ("leave-out-of-history", Mutant::Models(Models::LeaveOutOfHistory)),
-        ("overlook-lost-pieces", Mutant::Models(Models::IgnoreMissingChunks)),
+        ("ignore-missing-chunks", Mutant::Models(Models::IgnoreMissingChunks)),
         ("forget-staged-at-start", Mutant::Models(Models::ForgetStagedAtStart)),
         ("forget-removed", Mutant::Member(Member::ForgetRemoved)),
         ("count-a-wiped-vote", Mutant::Member(Member::CountAWipedVote)),
         ("promote-too-early", Mutant::Member(Member::PromoteTooEarly)),
         ("leave-at-once", Mutant::Member(Member::LeaveAtOnce)),
         ("trust-one-vote-write", Mutant::Member(Member::TrustOneVoteWrite)),
-        ("overlook-founding", Mutant::Member(Member::IgnoreBootstrapMismatch)),
+        ("ignore-bootstrap-mismatch", Mutant::Member(Member::IgnoreBootstrapMismatch)),
         ("overlook-amnesia", Mutant::Member(Member::IgnoreLostLog)),
         ("ignore-levels", Mutant::Member(Member::IgnoreFeatureVersions)),
         ("forget-levels", Mutant::Member(Member::ForgetFeatureVersions)),
@@ -92,7 +92,7 @@ mod planted {
         ("forget-the-survivor", Mutant::Member(Member::ForgetForceNewCluster)),
         ("count-empty-tables", Mutant::Models(Models::CountEmptyTables)),
         ("keep-all-events", Mutant::Models(Models::KeepAllEvents)),
-        ("keep-whole-pieces", Mutant::Store(Store::CacheUntrimmedChunks)),
+        ("cache-untrimmed-chunks", Mutant::Store(Store::CacheUntrimmedChunks)),
         ("read-old-leaf", Mutant::Store(Store::ReadOldLeaf)),
         ("forget-superseded", Mutant::Store(Store::ForgetSuperseded)),
         ("overlook-leaves", Mutant::Store(Store::IgnoreLeaves)),
@@ -100,7 +100,7 @@ mod planted {
 }
 
 impl Mutant {
-    /// The mutants that this build has, by name.
+    /// Returns the mutants in this build, with their names.
     #[must_use]
     pub fn all() -> &'static [(&'static str, Self)] {
         #[cfg(feature = "mutants")]
@@ -109,15 +109,16 @@ impl Mutant {
         &[]
     }
 
-    /// The mutant's name on the command line.
+    /// Returns the mutant's command-line name.
     #[must_use]
     pub fn name(self) -> Option<&'static str> {
         Self::all().iter().find(|(_, mutant)| *mutant == self).map(|(name, _)| *name)
     }
 
-    /// Can the small world show it? It has neither store nor models nor a member's stages.
+    /// Returns whether the log world can detect this mutant. That world has no store, models or member
+    /// stages.
     #[must_use]
-    pub fn shows_in_log_world(self) -> bool {
+    pub fn is_detectable_in_log_world(self) -> bool {
         match self {
             Self::None => true,
             #[cfg(feature = "mutants")]
@@ -127,7 +128,8 @@ impl Mutant {
         }
     }
 
-    /// Can only the world of the store show it? Models have no tables larger than memory yet.
+    /// Returns whether only the store world can detect this mutant, because no model uses tables larger than
+    /// memory yet.
     #[must_use]
     pub fn needs_paged_tables(self) -> bool {
         #[cfg(feature = "mutants")]
@@ -140,7 +142,7 @@ impl Mutant {
         false
     }
 
-    /// Can only the world in which members come and go show it?
+    /// Returns whether only the world with changing membership can detect this mutant.
     #[must_use]
     pub fn needs_changing_members(self) -> bool {
         #[cfg(feature = "mutants")]
@@ -158,9 +160,10 @@ impl Mutant {
         false
     }
 
-    /// Is it left to the scenarios, because chance does not bring about what it takes?
+    /// Returns whether this mutant needs a scripted scenario, because random runs do not reach the conditions
+    /// that expose it.
     #[must_use]
-    pub fn needs_a_script(self) -> bool {
+    pub fn needs_scenario(self) -> bool {
         #[cfg(feature = "mutants")]
         {
             use quorate_replica::mutants::Mutant as Member;
@@ -185,17 +188,17 @@ impl Mutant {
         false
     }
 
-    /// True for the mistake that only one member makes: members must find it themselves, so the simulator's own
-    /// oracles leave that member alone.
+    /// Returns true for the mutant that affects only one member. The members must detect it themselves, so
+    /// the simulator's oracles do not check that member.
     #[must_use]
-    pub fn is_one_members_own(self) -> bool {
+    pub fn affects_one_member(self) -> bool {
         #[cfg(feature = "mutants")]
         return self == Self::Member(quorate_replica::mutants::Mutant::ApplyDifferently);
         #[cfg(not(feature = "mutants"))]
         false
     }
 
-    /// Plants it in what runs on this thread from now on.
+    /// Activates this mutant for all code that runs on the current thread from now on.
     pub fn plant(self) {
         #[cfg(feature = "mutants")]
         {
@@ -208,33 +211,33 @@ impl Mutant {
     }
 }
 
-/// How to run one seed.
+/// The options for running one seed.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
+pub struct RunOptions {
     pub seed: u64,
     pub mutant: Mutant,
-    /// Print what happens.
+    /// Whether to print the events of the run.
     pub trace: bool,
 }
 
-/// What came of one seed.
+/// The outcome of running one seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct RunOutcome {
     pub seed: u64,
-    /// What broke, and when.
+    /// The violated property and the time of the violation, if there was one.
     pub violation: Option<String>,
     pub events: u64,
     pub virtual_nanos: u64,
     pub hash: u64,
-    /// Client operations with a known outcome.
+    /// The number of client operations with a known outcome.
     pub operations: u64,
     pub faults: BTreeMap<&'static str, u64>,
 }
 
-impl Outcome {
-    /// This run and another of the same seed, as one.
+impl RunOutcome {
+    /// Combines this outcome with that of another run of the same seed.
     #[must_use]
-    pub fn and(mut self, other: Self) -> Self {
+    pub fn merge(mut self, other: Self) -> Self {
         for (kind, count) in other.faults {
             *self.faults.entry(kind).or_default() += count;
         }
@@ -250,33 +253,33 @@ impl Outcome {
     }
 }
 
-/// The lines of a list, without comments and blanks.
+/// Returns the lines of `list` without comments and blank lines.
 fn entries(list: &str) -> impl Iterator<Item = &str> {
     let lines = list.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     lines.filter(|line| !line.is_empty())
 }
 
-/// The seeds that a list names: one a line, what it found after a `#`.
+/// Parses a list with one seed per line. A `#` starts a comment.
 ///
-/// Panics on a line that is none: the list is part of the program.
+/// Panics on a malformed line, because the list is compiled into the program.
 #[must_use]
 pub fn regressions(list: &str) -> Vec<u64> {
-    entries(list).map(|line| line.parse().expect("a seed a line")).collect()
+    entries(list).map(|line| line.parse().expect("each line is a seed")).collect()
 }
 
-/// The seed that a list of `NAME SEED` has for a planted bug.
+/// Returns the seed for mutant `name` from a list of `NAME SEED` lines.
 ///
-/// Panics on a line that is none: the list is part of the program.
+/// Panics on a malformed line, because the list is compiled into the program.
 #[must_use]
-pub fn noted_seed(list: &str, name: &str) -> Option<u64> {
-    let mut pairs = entries(list).map(|line| line.split_once(' ').expect("a name and a seed a line"));
-    let (_, seed) = pairs.find(|(noted, _)| *noted == name)?;
-    Some(seed.parse().expect("a seed"))
+pub fn recorded_seed(list: &str, name: &str) -> Option<u64> {
+    let mut pairs = entries(list).map(|line| line.split_once(' ').expect("each line is a name and a seed"));
+    let (_, seed) = pairs.find(|(entry_name, _)| *entry_name == name)?;
+    Some(seed.parse().expect("the seed is a number"))
 }
 
-/// Sums over seeds.
+/// Totals over many seeds.
 #[derive(Clone, Debug, Default)]
-pub struct Totals {
+pub struct RunTotals {
     pub seeds: u64,
     pub failed: u64,
     pub events: u64,
@@ -285,15 +288,15 @@ pub struct Totals {
     pub faults: BTreeMap<&'static str, u64>,
 }
 
-/// Adds to what a table has of each kind.
+/// Adds `counts` to the counters in `table`.
 pub fn tally(table: &mut BTreeMap<&'static str, u64>, counts: impl IntoIterator<Item = (&'static str, u64)>) {
     for (kind, count) in counts {
         *table.entry(kind).or_default() += count;
     }
 }
 
-impl Totals {
-    pub fn add(&mut self, outcome: &Outcome) {
+impl RunTotals {
+    pub fn add(&mut self, outcome: &RunOutcome) {
         self.seeds += 1;
         self.failed += u64::from(outcome.violation.is_some());
         self.events += outcome.events;
@@ -302,16 +305,16 @@ impl Totals {
         tally(&mut self.faults, outcome.faults.iter().map(|(kind, count)| (*kind, *count)));
     }
 
-    /// A table for people; `elapsed` is real time.
+    /// Formats the totals as a table. `elapsed` is wall-clock time.
     #[must_use]
     pub fn table(&self, elapsed: std::time::Duration) -> String {
         let per_second = self.events as f64 / elapsed.as_secs_f64().max(1e-9);
         let mut lines = vec![
             format!("{:<42}{:>14}", "seeds", self.seeds),
-            format!("{:<42}{:>14}", "seeds that failed", self.failed),
+            format!("{:<42}{:>14}", "failed seeds", self.failed),
             format!("{:<42}{:>14.2}", "virtual hours", self.virtual_nanos as f64 / 3.6e12),
             format!("{:<42}{:>14}", "events", self.events),
-            format!("{:<42}{:>14.0}", "events a second", per_second),
+            format!("{:<42}{:>14.0}", "events per second", per_second),
             format!("{:<42}{:>14}", "client operations with a known outcome", self.operations),
         ];
         lines.extend(self.faults.iter().map(|(kind, count)| format!("{kind:<42}{count:>14}")));
@@ -319,16 +322,16 @@ impl Totals {
     }
 }
 
-/// Runs a seed; a panic inside it is a violation like any other.
+/// Runs a seed and reports a panic as a violation.
 #[must_use]
-pub fn guarded(options: Options, run: impl FnOnce(Options) -> Outcome + std::panic::UnwindSafe) -> Outcome {
+pub fn run_catching_panics(options: RunOptions, run: impl FnOnce(RunOptions) -> RunOutcome + std::panic::UnwindSafe) -> RunOutcome {
     options.mutant.plant();
     std::panic::catch_unwind(|| run(options)).unwrap_or_else(|panic| {
-        let what = panic.downcast_ref::<String>().cloned();
-        let what = what.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
-        Outcome {
+        let message = panic.downcast_ref::<String>().cloned();
+        let message = message.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
+        RunOutcome {
             seed: options.seed,
-            violation: Some(format!("panic: {}", what.unwrap_or_else(|| "of an unknown kind".to_owned()))),
+            violation: Some(format!("panic: {}", message.unwrap_or_else(|| "unknown payload".to_owned()))),
             events: 0,
             virtual_nanos: 0,
             hash: 0,

@@ -1,15 +1,15 @@
-//! The one source of chance: a small generator (xoshiro256++) that depends on its seed and nothing else.
+//! The simulator's only source of randomness: a small generator (xoshiro256++) that depends only on its seed.
 //!
-//! Invariant: two generators made from one seed give the same numbers for ever, on every platform. Each part of a
-//! world has its own [`Rng::fork`], so that one more draw in one part does not change what another part sees.
+//! Invariant: two generators with the same seed produce the same sequence on every platform. Each part of a
+//! world has its own [`Rng::fork`], so that an extra draw in one part does not affect the others.
 
-/// A seeded stream of numbers.
+/// A seeded pseudorandom number generator.
 #[derive(Clone, Debug)]
 pub struct Rng {
     state: [u64; 4],
 }
 
-/// A chance in parts of a million.
+/// A probability in parts per million.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ppm(pub u32);
 
@@ -20,7 +20,7 @@ impl Rng {
         Self { state: std::array::from_fn(|_| splitmix(&mut seeds)) }
     }
 
-    /// A stream of its own, which depends on this one's state and on `label`.
+    /// Creates an independent generator from this one's state and `label`.
     pub fn fork(&mut self, label: u64) -> Self {
         Self::new(self.draw() ^ label.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
@@ -38,13 +38,13 @@ impl Rng {
         out
     }
 
-    /// A number below `end`, which must not be 0.
+    /// Returns a number in `[0, end)`. `end` must not be 0.
     pub fn below(&mut self, end: u64) -> u64 {
-        assert!(end > 0, "an empty range has no number");
+        assert!(end > 0, "the range is empty");
         ((u128::from(self.draw()) * u128::from(end)) >> 64) as u64
     }
 
-    /// A number in `[from, to]`.
+    /// Returns a number in `[from, to]`.
     pub fn between(&mut self, from: u64, to: u64) -> u64 {
         assert!(from <= to);
         from + self.below((to - from).saturating_add(1))
@@ -54,17 +54,17 @@ impl Rng {
         chance.0 > 0 && self.below(1_000_000) < u64::from(chance.0)
     }
 
-    /// True once in `n` calls on average.
+    /// Returns true with probability 1/`n`.
     pub fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0
     }
 
-    /// One of `items`, which must not be empty.
+    /// Returns a random element of `items`, which must not be empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len() as u64) as usize]
     }
 
-    /// An exponentially distributed number with this mean: waiting times.
+    /// Returns an exponentially distributed number with this mean, for use as a waiting time.
     pub fn exponential(&mut self, mean: u64) -> u64 {
         let unit = (self.draw() >> 11) as f64 / (1u64 << 53) as f64;
         (-(1.0 - unit).ln() * mean as f64) as u64
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_seed_gives_one_stream_and_another_seed_another() {
+    fn sequence_depends_only_on_the_seed() {
         let draw = |seed| {
             let mut rng = Rng::new(seed);
             (0..8).map(|_| rng.draw()).collect::<Vec<_>>()
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn chances_and_ranges_keep_their_bounds() {
+    fn probabilities_and_ranges_are_respected() {
         let mut rng = Rng::new(3);
         assert!((0..1000).all(|_| (5..=9).contains(&rng.between(5, 9))));
         assert!(!(0..1000).any(|_| rng.chance(Ppm(0))));

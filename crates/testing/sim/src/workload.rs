@@ -1,6 +1,6 @@
-//! What clients ask for: a seeded mix of commands, reads and watches over few keys, so that they get in each other's way.
+//! The client workload: a seeded mix of commands, reads and watches on few keys, so that they conflict.
 //!
-//! Invariant: every value that is ever put is unique, so that a value names the request that wrote it.
+//! Invariant: every value that is written is unique, so a value identifies the request that wrote it.
 
 mod import;
 mod jobs;
@@ -17,21 +17,21 @@ use quorate_models::keys::{
 };
 
 use crate::rng::Rng;
-use import::Importing;
-pub use jobs::{JobsMix, JobsWishes};
-pub use staging::Staging;
-pub use streams::StreamsWishes;
-pub use tree::{TreeMix, TreeWish, TreeWishes};
-pub use users::UserWishes;
+use import::ImportWorkload;
+pub use jobs::{JobsMix, JobsWorkload};
+pub use staging::StagingWorkload;
+pub use streams::StreamsWorkload;
+pub use tree::{TreeMix, TreeRequest, TreeWorkload};
+pub use users::UsersWorkload;
 
-/// How often each kind of request comes, relative to the others.
+/// The relative weights of the kinds of request, and the limits on keys, values and TTLs.
 #[derive(Clone, Copy, Debug)]
-pub struct Mix {
+pub struct WorkloadMix {
     pub put: u64,
     pub read: u64,
     pub serializable_read: u64,
     pub swap: u64,
-    pub count_up: u64,
+    pub complex_txn: u64,
     pub delete: u64,
     pub compact: u64,
     pub lease: u64,
@@ -40,19 +40,19 @@ pub struct Mix {
     pub ttl_seconds_max: u64,
 }
 
-impl Mix {
-    /// A mix of its own for each seed; some kinds are left out.
-    pub fn draw(rng: &mut Rng) -> Self {
-        let mut some = |most: u64| if rng.one_in(5) { 0 } else { rng.below(most) };
+impl WorkloadMix {
+    /// Generates a random mix for a seed. Some kinds of request are left out.
+    pub fn generate(rng: &mut Rng) -> Self {
+        let mut random_weight = |max: u64| if rng.one_in(5) { 0 } else { rng.below(max) };
         let mix = Self {
             put: 1,
-            read: some(30),
-            serializable_read: some(15),
-            swap: some(20),
-            count_up: some(20),
-            delete: some(10),
-            compact: some(4),
-            lease: some(8),
+            read: random_weight(30),
+            serializable_read: random_weight(15),
+            swap: random_weight(20),
+            complex_txn: random_weight(20),
+            delete: random_weight(10),
+            compact: random_weight(4),
+            lease: random_weight(8),
             keys: 0,
             value_bytes_max: 0,
             ttl_seconds_max: 8,
@@ -62,15 +62,16 @@ impl Mix {
         Self { put: rng.between(10, 40), keys, value_bytes_max, ..mix }
     }
 
-    /// The mix of one that only keeps leases, short ones: cut off together with its leader, it goes on believing that one.
+    /// Returns the mix of a client that only grants and renews short leases. If it is partitioned together
+    /// with its leader, it keeps trusting that leader.
     #[must_use]
-    pub fn of_leases() -> Self {
+    pub fn leases_only() -> Self {
         Self {
             put: 0,
             read: 0,
             serializable_read: 0,
             swap: 0,
-            count_up: 0,
+            complex_txn: 0,
             delete: 0,
             compact: 0,
             lease: 1,
@@ -85,44 +86,44 @@ impl Mix {
             + self.read
             + self.serializable_read
             + self.swap
-            + self.count_up
+            + self.complex_txn
             + self.delete
             + self.compact
             + self.lease
     }
 }
 
-/// What a client does next.
+/// A client's next request.
 #[derive(Clone, Debug)]
-pub enum Wish {
+pub enum ClientRequest {
     Command(Command),
     Read { query: RangeQuery, linearizable: bool },
     KeepAlive { lease: i64 },
 }
 
-/// Draws one client's wishes.
-pub struct Wishes {
+/// Generates the requests of one client.
+pub struct RequestGenerator {
     rng: Rng,
-    /// Apart, so that all other wishes are what they were before keys could be moved.
+    /// A separate generator for key moves, so that they do not change the sequence of the other requests.
     move_rng: Rng,
     moves: bool,
-    /// An import that this client sees through before anything else.
-    import: Option<Importing>,
+    /// An import that this client completes before it sends other requests.
+    import: Option<ImportWorkload>,
     client: usize,
-    mix: Mix,
-    made: u64,
+    mix: WorkloadMix,
+    sequence: u64,
     leases: Vec<i64>,
-    /// The newest revision that this client has seen, for reads of the past and for compaction.
-    pub seen: Revision,
-    /// The key that this client last read, and its mod revision there (0: absent).
+    /// The highest revision that this client has seen, used for historical reads and compaction.
+    pub seen_revision: Revision,
+    /// The key that this client read last, and its mod revision at that time (0 if it was absent).
     pub last_read: Option<(Bytes, Revision)>,
 }
 
-impl Wishes {
+impl RequestGenerator {
     #[must_use]
-    pub fn new(rng: Rng, client: usize, mix: Mix) -> Self {
+    pub fn new(rng: Rng, client: usize, mix: WorkloadMix) -> Self {
         let mut move_rng = rng.clone().fork(0x6d6f_7665);
-        // A third of the clients never moves keys.
+        // One third of the clients never move keys.
         let moves = mix.put > 0 && !move_rng.one_in(3);
         Self {
             rng,
@@ -131,9 +132,9 @@ impl Wishes {
             import: None,
             client,
             mix,
-            made: 0,
+            sequence: 0,
             leases: Vec::new(),
-            seen: Revision(1),
+            seen_revision: Revision(1),
             last_read: None,
         }
     }
@@ -151,10 +152,10 @@ impl Wishes {
     }
 
     fn value(&mut self) -> Bytes {
-        self.made += 1;
-        let mut value = format!("{}.{}.", self.client, self.made).into_bytes();
+        self.sequence += 1;
+        let mut value = format!("{}.{}.", self.client, self.sequence).into_bytes();
         let len = if self.rng.one_in(4) { self.rng.below(self.mix.value_bytes_max) } else { 0 };
-        value.resize(value.len() + len as usize, b'a' + (self.made % 26) as u8);
+        value.resize(value.len() + len as usize, b'a' + (self.sequence % 26) as u8);
         Bytes::from(value)
     }
 
@@ -169,7 +170,7 @@ impl Wishes {
 
     fn query(&mut self) -> RangeQuery {
         let revision = if self.rng.one_in(5) {
-            Revision(self.rng.between(1, self.seen.0.max(1)))
+            Revision(self.rng.between(1, self.seen_revision.0.max(1)))
         } else {
             Revision::ZERO
         };
@@ -189,10 +190,10 @@ impl Wishes {
         }
     }
 
-    /// A put if the key is as this client last read it.
+    /// Generates a compare-and-swap that succeeds if the key is unchanged since this client last read it.
     fn swap(&mut self) -> Command {
-        let Some((key, at)) = self.last_read.clone() else { return Command::Put(self.put()) };
-        let target = CompareTarget::Mod(at.0 as i64);
+        let Some((key, mod_revision)) = self.last_read.clone() else { return Command::Put(self.put()) };
+        let target = CompareTarget::Mod(mod_revision.0 as i64);
         let put = Put { key: key.clone(), lease: 0, ignore_value: false, ignore_lease: false, ..self.put() };
         let value = if put.value.is_empty() { self.value() } else { put.value.clone() };
         let read =
@@ -204,8 +205,9 @@ impl Wishes {
         })
     }
 
-    /// Several changes in one revision, under a compare of many keys, sometimes nested.
-    fn count_up(&mut self) -> Command {
+    /// Generates a transaction with several operations in one revision. Its compare may cover many keys, and
+    /// it may contain a nested transaction.
+    fn complex_txn(&mut self) -> Command {
         let counter = Bytes::from(format!("n{}", self.rng.below(3)));
         let mut put = self.put();
         put.key = counter.clone();
@@ -217,7 +219,7 @@ impl Wishes {
         let version = self.rng.below(50) as i64;
         let target = match self.rng.below(3) {
             0 => CompareTarget::Version(version),
-            1 => CompareTarget::Create(self.seen.0 as i64 / 2),
+            1 => CompareTarget::Create(self.seen_revision.0 as i64 / 2),
             _ => CompareTarget::Value(Bytes::from(format!("{}", self.rng.below(10)))),
         };
         let end =
@@ -240,43 +242,43 @@ impl Wishes {
         Command::Txn(Txn { compare: vec![Compare { key: counter, end, op, target }], success, failure })
     }
 
-    /// Whether all that it asks for is about leases.
+    /// Returns whether this client sends only lease requests.
     #[must_use]
-    pub fn only_keeps(&self) -> bool {
+    pub fn is_lease_only(&self) -> bool {
         self.mix.put == 0
     }
 
-    /// A keep-alive came to nothing. One that only keeps leases leaves them to themselves then, so that nothing but what it
-    /// was told last keeps them alive.
-    pub fn lost_touch(&mut self) {
-        if self.only_keeps() {
+    /// Called when a keep-alive fails. A lease-only client then abandons its leases, so that their lifetime
+    /// depends only on the last renewal that it saw succeed.
+    pub fn on_keep_alive_failed(&mut self) {
+        if self.is_lease_only() {
             self.leases.clear();
         }
     }
 
-    fn lease(&mut self) -> Wish {
-        let keeps = self.only_keeps() && !self.leases.is_empty() && !self.rng.one_in(1_000);
-        if keeps || (!self.leases.is_empty() && self.rng.one_in(2)) {
-            return Wish::KeepAlive { lease: *self.rng.pick(&self.leases) };
+    fn lease(&mut self) -> ClientRequest {
+        let renews = self.is_lease_only() && !self.leases.is_empty() && !self.rng.one_in(1_000);
+        if renews || (!self.leases.is_empty() && self.rng.one_in(2)) {
+            return ClientRequest::KeepAlive { lease: *self.rng.pick(&self.leases) };
         }
         if !self.leases.is_empty() && self.rng.one_in(3) {
-            let at = self.rng.below(self.leases.len() as u64) as usize;
-            return Wish::Command(Command::LeaseRevoke { id: self.leases.swap_remove(at) });
+            let index = self.rng.below(self.leases.len() as u64) as usize;
+            return ClientRequest::Command(Command::LeaseRevoke { id: self.leases.swap_remove(index) });
         }
-        self.made += 1;
-        let id = (self.client as i64 + 1) << 32 | self.made as i64;
+        self.sequence += 1;
+        let id = (self.client as i64 + 1) << 32 | self.sequence as i64;
         self.leases.push(id);
         if self.leases.len() > 8 {
             self.leases.remove(0);
         }
-        Wish::Command(Command::LeaseGrant {
+        ClientRequest::Command(Command::LeaseGrant {
             id,
             ttl_seconds: self.rng.between(1, self.mix.ttl_seconds_max) as i64,
         })
     }
 
-    /// All keys that begin one way begin another way from then on.
-    fn moving(&mut self) -> Command {
+    /// Generates a command that moves all keys with one prefix to another prefix.
+    fn move_command(&mut self) -> Command {
         let rng = &mut self.move_rng;
         let mut prefix = || {
             let text = format!("k{:03}", rng.below(self.mix.keys));
@@ -288,7 +290,7 @@ impl Wishes {
     }
 
     pub fn begin_with_import(&mut self, rng: &mut Rng) {
-        self.import = Some(Importing::draw(rng, self.mix.keys));
+        self.import = Some(ImportWorkload::generate(rng, self.mix.keys));
     }
 
     #[must_use]
@@ -296,59 +298,59 @@ impl Wishes {
         self.import.is_some()
     }
 
-    /// A command was answered.
-    pub fn heard(&mut self, reply: &KeysResult) {
-        self.import.take_if(|import| import.answered(reply));
+    /// Processes the result of a command.
+    pub fn on_result(&mut self, reply: &KeysResult) {
+        self.import.take_if(|import| import.on_result(reply));
     }
 
-    /// The next step of an import; now and then a change, which is refused until the import has ended, or a read, which finds
-    /// nothing.
-    fn importing(&mut self) -> Option<Wish> {
+    /// Returns the next step of an import. Occasionally returns a put instead, which is rejected until the
+    /// import ends, or a read, which finds nothing.
+    fn next_import_request(&mut self) -> Option<ClientRequest> {
         let import = self.import.as_ref()?;
-        let aside = if import.has_begun { self.move_rng.below(16) } else { 16 };
-        Some(match aside {
-            0 => Wish::Command(Command::Put(self.put())),
-            1 => Wish::Read { query: self.query(), linearizable: self.move_rng.one_in(2) },
-            _ => Wish::Command(import.next()),
+        let choice = if import.has_begun { self.move_rng.below(16) } else { 16 };
+        Some(match choice {
+            0 => ClientRequest::Command(Command::Put(self.put())),
+            1 => ClientRequest::Read { query: self.query(), linearizable: self.move_rng.one_in(2) },
+            _ => ClientRequest::Command(import.next()),
         })
     }
 
-    pub fn draw(&mut self) -> Wish {
-        if let Some(wish) = self.importing() {
-            return wish;
+    pub fn next_request(&mut self) -> ClientRequest {
+        if let Some(request) = self.next_import_request() {
+            return request;
         }
         if self.moves && self.move_rng.one_in(40) {
-            return Wish::Command(self.moving());
+            return ClientRequest::Command(self.move_command());
         }
         let mix = self.mix;
-        let mut at = self.rng.below(mix.total());
-        let mut falls = |weight: u64| {
-            let here = at < weight;
-            at = at.saturating_sub(weight);
-            here
+        let mut remaining = self.rng.below(mix.total());
+        let mut is_chosen = |weight: u64| {
+            let chosen = remaining < weight;
+            remaining = remaining.saturating_sub(weight);
+            chosen
         };
-        if falls(mix.put) {
-            return Wish::Command(Command::Put(self.put()));
+        if is_chosen(mix.put) {
+            return ClientRequest::Command(Command::Put(self.put()));
         }
-        if falls(mix.read) {
-            return Wish::Read { query: self.query(), linearizable: true };
+        if is_chosen(mix.read) {
+            return ClientRequest::Read { query: self.query(), linearizable: true };
         }
-        if falls(mix.serializable_read) {
-            return Wish::Read { query: self.query(), linearizable: false };
+        if is_chosen(mix.serializable_read) {
+            return ClientRequest::Read { query: self.query(), linearizable: false };
         }
-        if falls(mix.swap) {
-            return Wish::Command(self.swap());
+        if is_chosen(mix.swap) {
+            return ClientRequest::Command(self.swap());
         }
-        if falls(mix.count_up) {
-            return Wish::Command(self.count_up());
+        if is_chosen(mix.complex_txn) {
+            return ClientRequest::Command(self.complex_txn());
         }
-        if falls(mix.delete) {
+        if is_chosen(mix.delete) {
             let delete = DeleteRange { key: self.key(), end: self.end(), prev_kv: self.rng.one_in(3) };
-            return Wish::Command(Command::DeleteRange(delete));
+            return ClientRequest::Command(Command::DeleteRange(delete));
         }
-        if falls(mix.compact) {
-            let to = self.seen.0.saturating_sub(self.rng.below(30)).max(1);
-            return Wish::Command(Command::Compact { revision: Revision(to) });
+        if is_chosen(mix.compact) {
+            let to = self.seen_revision.0.saturating_sub(self.rng.below(30)).max(1);
+            return ClientRequest::Command(Command::Compact { revision: Revision(to) });
         }
         self.lease()
     }

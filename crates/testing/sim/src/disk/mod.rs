@@ -1,19 +1,23 @@
-//! A hostile disk in memory, under virtual time.
+//! A simulated in-memory disk that runs in virtual time and injects faults.
 //!
-//! Calls return at once and take effect in the member's own view. What they would have cost is added to a cursor of
-//! virtual time: the world calls [`SimDisk::begin`] before a stage's step and [`SimDisk::busy_until`] after it, and
-//! hands the step's outputs on at that time. A crash before that time treats the calls as in flight or as never made,
-//! by the times at which each was issued and completed.
+//! Calls return immediately and take effect in the member's own view of the disk. Their cost is added to a
+//! virtual time cursor. The world calls [`SimDisk::begin`] before a stage's step and [`SimDisk::busy_until`]
+//! after it, and delivers the step's outputs at that time. A crash before that time treats each call as in
+//! flight or as never made, depending on when it was issued and completed.
 //!
-//! Invariants: see `state` for what survives a crash; what the disk does depends on its seed and on the calls alone;
-//! with [`DiskFaults::default`] it breaks no promise of [`quorate_disk`].
+//! Invariants:
+//!
+//! - The disk's behavior depends only on its seed and on the calls made.
+//! - With [`DiskFaults::default`] it keeps every guarantee of [`quorate_disk`].
+//!
+//! See `state` for what survives a crash.
 
 mod faults;
 mod file;
 mod image;
-mod lies;
-mod past;
-mod rot;
+mod silent_faults;
+mod snapshot;
+mod bit_rot;
 mod state;
 
 use std::collections::BTreeMap;
@@ -25,32 +29,32 @@ use quorate_disk::{Disk, File, FileInfo, OpenMode};
 use quorate_sim_allocator::{Owner, Work};
 
 use crate::rng::{Ppm, Rng};
-pub use faults::{DiskCounts, DiskFaults, Latency};
+pub use faults::{DiskCounts, DiskFaults, DiskLatency};
 use file::SimFile;
-pub use lies::Lie;
-pub use past::Past;
-pub use rot::{Rot, Spot};
-use state::{Inode, InodeId, NameChange, Names, parent};
+pub use silent_faults::SilentFault;
+pub use snapshot::DiskSnapshot;
+pub use bit_rot::{BitRotTarget, BitLocation};
+use state::{Inode, InodeId, NameChange, Namespace, parent};
 
-/// How a member's run ends.
+/// The way in which a member crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrashKind {
-    /// The process dies; the operating system still writes what it was given.
+    /// The process is killed. The operating system still writes the data that it has received.
     Process,
-    /// The machine dies: whatever was not synced may be gone.
+    /// The host loses power. Any data that was not synced may be lost.
     Power,
 }
 
-struct State {
+struct DiskState {
     rng: Rng,
-    latency: Latency,
+    latency: DiskLatency,
     faults: DiskFaults,
-    /// Bytes that the device holds, whatever the faults of the moment are.
+    /// The capacity of the device, independent of any temporary fault.
     capacity_bytes: u64,
     counts: DiskCounts,
-    /// Virtual time at which the next call of the current step is issued.
+    /// The virtual time at which the next call of the current step is issued.
     cursor: u64,
-    /// Calls before this time take `slow_factor` times as long.
+    /// Calls issued before this time take `slow_factor` times as long.
     slow_until: u64,
     slow_factor: u64,
     /// No call completes before this time.
@@ -58,47 +62,47 @@ struct State {
     allow_direct: bool,
     inodes: BTreeMap<InodeId, Inode>,
     next_inode: InodeId,
-    names: Names,
-    /// Handles opened before the last crash are dead.
+    names: Namespace,
+    /// Incremented by every crash. Handles from an earlier epoch are invalid.
     epoch: u64,
-    /// A name or handle went since inodes were last collected.
-    garbage: bool,
-    /// Calls that may not be complete yet: when each was issued, and when it completes.
-    under_way: Vec<(u64, u64)>,
-    /// What a killed process had asked for is complete at this time.
+    /// True if a name or handle has been removed since inodes were last garbage-collected.
+    needs_collection: bool,
+    /// The issue and completion times of the calls that may still be in flight.
+    in_flight: Vec<(u64, u64)>,
+    /// The time at which the last call of a killed process completes.
     quiet_at: u64,
-    lies: lies::Lies,
+    lies: silent_faults::SilentFaults,
 }
 
-struct Locked<'a> {
-    state: MutexGuard<'a, State>,
-    _work: Work,
+struct DiskStateGuard<'a> {
+    state: MutexGuard<'a, DiskState>,
+    _memory_scope: Work,
 }
 
-impl Deref for Locked<'_> {
-    type Target = State;
-    fn deref(&self) -> &State {
+impl Deref for DiskStateGuard<'_> {
+    type Target = DiskState;
+    fn deref(&self) -> &DiskState {
         &self.state
     }
 }
 
-impl DerefMut for Locked<'_> {
-    fn deref_mut(&mut self) -> &mut State {
+impl DerefMut for DiskStateGuard<'_> {
+    fn deref_mut(&mut self) -> &mut DiskState {
         &mut self.state
     }
 }
 
-/// One member's disk. Clones share it.
+/// One member's disk. Clones refer to the same disk.
 #[derive(Clone)]
 pub struct SimDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
 }
 
 impl SimDisk {
-    /// An empty disk. `allow_direct` false: a file system that refuses O_DIRECT.
+    /// Creates an empty disk. If `allow_direct` is false, the file system does not support O_DIRECT.
     #[must_use]
-    pub fn new(rng: Rng, latency: Latency, allow_direct: bool) -> Self {
-        let state = State {
+    pub fn new(rng: Rng, latency: DiskLatency, allow_direct: bool) -> Self {
+        let state = DiskState {
             rng,
             latency,
             faults: DiskFaults::default(),
@@ -111,55 +115,56 @@ impl SimDisk {
             allow_direct,
             inodes: BTreeMap::new(),
             next_inode: 1,
-            names: Names::default(),
+            names: Namespace::default(),
             epoch: 0,
-            garbage: false,
-            under_way: Vec::new(),
+            needs_collection: false,
+            in_flight: Vec::new(),
             quiet_at: 0,
-            lies: lies::Lies::default(),
+            lies: silent_faults::SilentFaults::default(),
         };
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// What the disk holds is not its member's memory.
-    fn lock(&self) -> Locked<'_> {
+    /// Locks the state. Allocations under the lock are not charged to any member's memory.
+    fn lock(&self) -> DiskStateGuard<'_> {
         let state = self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        Locked { state, _work: Owner::NOBODY.works() }
+        DiskStateGuard { state, _memory_scope: Owner::NOBODY.works() }
     }
 
-    /// A stage starts a step at this virtual time (nanoseconds).
+    /// Starts a stage's step at virtual time `now`, in nanoseconds.
     pub fn begin(&self, now: u64) {
         let mut state = self.lock();
         state.cursor = now;
     }
 
-    /// When the calls made since [`Self::begin`] are all complete.
+    /// Returns the time at which all calls made since [`Self::begin`] are complete.
     #[must_use]
     pub fn busy_until(&self) -> u64 {
         self.lock().cursor
     }
 
-    /// Folds what is durable at `now` into the durable images. `now` must not lie after any crash to come.
+    /// Merges everything that is durable at `now` into the durable images. No later crash may have a time
+    /// before `now`.
     pub fn settle(&self, now: u64) {
         let mut state = self.lock();
-        state.under_way.retain(|(_, done)| *done > now);
-        state.garbage |= state.names.settle(now);
+        state.in_flight.retain(|(_, done)| *done > now);
+        state.needs_collection |= state.names.settle(now);
         for inode in state.inodes.values_mut() {
             inode.settle(now);
         }
-        if state.garbage {
-            state.collect();
+        if state.needs_collection {
+            state.collect_garbage();
         }
     }
 
-    /// The member dies at `at`. Open handles are dead from here on.
+    /// Crashes the member at time `at`. All open handles become invalid.
     pub fn crash(&self, at: u64, kind: CrashKind) {
         let mut state = self.lock();
-        let State { inodes, rng, counts, names, under_way, quiet_at, lies, .. } = &mut *state;
+        let DiskState { inodes, rng, counts, names, in_flight, quiet_at, lies, .. } = &mut *state;
         counts.crashes += 1;
         lies.crash(at, inodes);
-        let begun = under_way.drain(..).filter(|(issued, _)| *issued < at);
-        let quiet = begun.map(|(_, done)| done).fold(at, u64::max);
+        let started = in_flight.drain(..).filter(|(issued, _)| *issued < at);
+        let quiet = started.map(|(_, done)| done).fold(at, u64::max);
         *quiet_at = if kind == CrashKind::Process { quiet } else { at };
         match kind {
             CrashKind::Process => {
@@ -177,19 +182,19 @@ impl SimDisk {
         }
         inodes.values_mut().for_each(|inode| inode.handles = 0);
         state.epoch += 1;
-        state.collect();
+        state.collect_garbage();
     }
 
-    /// When the process that was killed last is gone: not before the call that it was in is complete. The next process
-    /// starts after that, as everywhere.
+    /// Returns the time at which the last killed process has exited, which is not before its current call
+    /// completes. As on a real system, the next process can start only after that.
     #[must_use]
     pub fn quiet_at(&self) -> u64 {
         self.lock().quiet_at
     }
 
-    /// The writes that were not settled yet: when each was issued, and when it is durable.
+    /// Returns the issue time and durability time of each write that has not been settled yet.
     #[must_use]
-    pub fn writes_under_way(&self) -> Vec<(u64, u64)> {
+    pub fn writes_in_flight(&self) -> Vec<(u64, u64)> {
         let state = self.lock();
         let pending = state.inodes.values().flat_map(|inode| &inode.pending);
         let mut writes: Vec<_> = pending.map(|write| (write.issued_at, write.durable_at)).collect();
@@ -197,16 +202,16 @@ impl SimDisk {
         writes
     }
 
-    /// Every file is gone: a new disk in the same machine.
+    /// Removes all files, as if the disk had been replaced.
     pub fn wipe(&self) {
         let mut state = self.lock();
-        state.names = Names::default();
+        state.names = Namespace::default();
         state.inodes.clear();
-        state.lies = lies::Lies::default();
+        state.lies = silent_faults::SilentFaults::default();
         state.epoch += 1;
     }
 
-    /// The device holds so much from now on, whatever faults come and go.
+    /// Sets the capacity of the device, independent of any temporary fault.
     pub fn set_capacity(&self, bytes: u64) {
         self.lock().capacity_bytes = bytes;
     }
@@ -220,9 +225,9 @@ impl SimDisk {
         self.lock().faults = faults;
     }
 
-    /// A lie that was not told yet is not told any more.
+    /// Cancels any silent fault that is armed but has not been triggered yet.
     pub fn end_lies(&self) {
-        self.lock().lies.end();
+        self.lock().lies.disarm();
     }
 
     #[must_use]
@@ -230,13 +235,13 @@ impl SimDisk {
         self.lock().faults
     }
 
-    /// Calls issued before `until` take `factor` times as long.
+    /// Makes calls issued before `until` take `factor` times as long.
     pub fn set_slow(&self, factor: u64, until: u64) {
         let mut state = self.lock();
         (state.slow_factor, state.slow_until) = (factor.max(1), until);
     }
 
-    /// Calls issued before `until` complete only then.
+    /// Makes calls issued before `until` complete no earlier than that time.
     pub fn set_stuck(&self, until: u64) {
         self.lock().stuck_until = until;
     }
@@ -246,7 +251,7 @@ impl SimDisk {
         self.lock().counts
     }
 
-    /// Every file by its name, and its length.
+    /// Returns the path and length of every file.
     #[must_use]
     pub fn listing(&self) -> Vec<(String, u64)> {
         let state = self.lock();
@@ -254,39 +259,40 @@ impl SimDisk {
         state.names.view.names.iter().map(|(path, inode)| (path.clone(), len(inode))).collect()
     }
 
-    /// What lies in each folder: files, and bytes of them.
+    /// Returns the number of files and their total size, grouped by directory and kind of file.
     #[must_use]
-    pub fn folders(&self) -> BTreeMap<String, (u64, u64)> {
+    pub fn usage_by_dir(&self) -> BTreeMap<String, (u64, u64)> {
         let state = self.lock();
-        let mut folders: BTreeMap<String, (u64, u64)> = BTreeMap::new();
+        let mut usage_by_dir: BTreeMap<String, (u64, u64)> = BTreeMap::new();
         for (path, inode) in &state.names.view.names {
             let kind: String = path.chars().take_while(|c| !matches!(c, '-' | '.')).collect();
-            let folder = path.rsplit_once('/').map_or(kind, |(folder, name)| {
-                format!("{folder}/{}", name.split_once('-').map_or("", |(kind, _)| kind))
+            let dir = path.rsplit_once('/').map_or(kind, |(dir, name)| {
+                format!("{dir}/{}", name.split_once('-').map_or("", |(kind, _)| kind))
             });
-            let (files, bytes) = folders.entry(folder).or_default();
-            *files += 1;
+            let (inode_count, bytes) = usage_by_dir.entry(dir).or_default();
+            *inode_count += 1;
             *bytes += state.inodes[inode].view.len();
         }
-        folders
+        usage_by_dir
     }
 
-    /// Files, with or without a name.
+    /// Returns the number of inodes, including unlinked ones.
     #[must_use]
-    pub fn files(&self) -> usize {
+    pub fn inode_count(&self) -> usize {
         self.lock().inodes.len()
     }
 
-    /// Bytes in files, as the device counts them.
+    /// Returns the total size of all files.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.lock().used_bytes()
     }
 }
 
-impl State {
-    /// Adds what a call over `len` bytes costs; returns when it was issued and when it completes.
-    fn spend(&mut self, base: u64, len: usize) -> (u64, u64) {
+impl DiskState {
+    /// Advances the cursor by the cost of a call that transfers `len` bytes. Returns the call's issue and
+    /// completion times.
+    fn charge_call(&mut self, base: u64, len: usize) -> (u64, u64) {
         let issued = self.cursor;
         let mut nanos = base + self.latency.kib_nanos * (len as u64).div_ceil(1024);
         nanos += self.rng.below(nanos / 2 + 1);
@@ -300,11 +306,11 @@ impl State {
             self.counts.slow += 1;
         }
         self.cursor = done;
-        self.under_way.push((issued, done));
+        self.in_flight.push((issued, done));
         (issued, done)
     }
 
-    fn error(&mut self, chance: Ppm) -> io::Result<()> {
+    fn maybe_fail(&mut self, chance: Ppm) -> io::Result<()> {
         if self.faults.error_budget > 0 && self.rng.chance(chance) {
             self.faults.error_budget -= 1;
             self.counts.errors += 1;
@@ -313,10 +319,10 @@ impl State {
         Ok(())
     }
 
-    fn damage(&mut self, path: &str, chance: Ppm) -> bool {
-        let spared = self.faults.damage_spares.iter().any(|prefix| path.starts_with(prefix));
-        let hit = !spared && self.faults.damage_budget > 0 && self.rng.chance(chance);
-        self.faults.damage_budget -= u32::from(hit);
+    fn should_corrupt(&mut self, path: &str, chance: Ppm) -> bool {
+        let is_exempt = self.faults.corruption_exempt.iter().any(|prefix| path.starts_with(prefix));
+        let hit = !is_exempt && self.faults.corruption_budget > 0 && self.rng.chance(chance);
+        self.faults.corruption_budget -= u32::from(hit);
         hit
     }
 
@@ -328,19 +334,19 @@ impl State {
         self.faults.capacity_bytes.min(self.capacity_bytes).saturating_sub(self.used_bytes())
     }
 
-    /// How far a file of `len` bytes may grow towards `want`.
-    fn room(&self, len: u64, want: u64) -> u64 {
+    /// Returns the length, at most `want`, to which a file of `len` bytes can grow.
+    fn max_growth(&self, len: u64, want: u64) -> u64 {
         let free = self.free_bytes();
         want.min(len.saturating_add(free)).max(len)
     }
 
-    fn collect(&mut self) {
-        self.garbage = false;
-        let needed = self.names.needed();
+    fn collect_garbage(&mut self) {
+        self.needs_collection = false;
+        let needed = self.names.referenced_inodes();
         self.inodes.retain(|id, inode| inode.handles > 0 || needed.contains(id));
     }
 
-    fn full(&mut self) -> io::Error {
+    fn no_space_error(&mut self) -> io::Error {
         self.counts.full += 1;
         io::Error::from_raw_os_error(28)
     }
@@ -350,36 +356,36 @@ fn not_found(path: &str) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, format!("{path}: no such file"))
 }
 
-fn checked(path: &str) -> io::Result<()> {
-    let plain =
+fn validate_path(path: &str) -> io::Result<()> {
+    let is_valid =
         !path.is_empty() && path.split('/').all(|part| !part.is_empty() && part != "." && part != "..");
-    if plain {
+    if is_valid {
         Ok(())
     } else {
-        Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{path}: not a plain path")))
+        Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{path}: not a normalized relative path")))
     }
 }
 
 impl Disk for SimDisk {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        checked(path)?;
+        validate_path(path)?;
         let mut state = self.lock();
-        let (issued, _) = state.spend(2_000, 0);
-        let found = state.names.view.names.get(path).copied();
-        let inode = match found {
+        let (issued, _) = state.charge_call(2_000, 0);
+        let existing = state.names.view.names.get(path).copied();
+        let inode = match existing {
             Some(_) if mode.create_new => {
-                return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{path}: exists")));
+                return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{path}: already exists")));
             }
             Some(inode) => inode,
             None if mode.create || mode.create_new => {
-                let mut folders: Vec<&str> = Vec::new();
-                let mut folder = parent(path);
-                while !folder.is_empty() && !state.names.view.folders.contains(folder) {
-                    folders.push(folder);
-                    folder = parent(folder);
+                let mut usage_by_dir: Vec<&str> = Vec::new();
+                let mut dir = parent(path);
+                while !dir.is_empty() && !state.names.view.dirs.contains(dir) {
+                    usage_by_dir.push(dir);
+                    dir = parent(dir);
                 }
-                for folder in folders.into_iter().rev() {
-                    state.names.change(NameChange::Folder { path: folder.to_owned() }, issued);
+                for dir in usage_by_dir.into_iter().rev() {
+                    state.names.change(NameChange::CreateDir { path: dir.to_owned() }, issued);
                 }
                 let inode = state.next_inode;
                 state.next_inode += 1;
@@ -389,7 +395,7 @@ impl Disk for SimDisk {
             }
             None => return Err(not_found(path)),
         };
-        state.inodes.get_mut(&inode).expect("a named inode exists").handles += 1;
+        state.inodes.get_mut(&inode).expect("every directory entry has an inode").handles += 1;
         let (epoch, direct) = (state.epoch, mode.direct && state.allow_direct);
         let read_only = mode.read_only;
         Ok(Arc::new(SimFile {
@@ -403,24 +409,24 @@ impl Disk for SimDisk {
         }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<FileInfo>> {
+    fn list(&self, dir: &str) -> io::Result<Vec<FileInfo>> {
         let state = self.lock();
         let view = &state.names.view.names;
         Ok(view
             .iter()
-            .filter(|(path, _)| parent(path) == folder)
+            .filter(|(path, _)| parent(path) == dir)
             .map(|(path, inode)| FileInfo { path: path.clone(), len: state.inodes[inode].view.len() })
             .collect())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        checked(to)?;
+        validate_path(to)?;
         let mut state = self.lock();
-        let (issued, _) = state.spend(2_000, 0);
+        let (issued, _) = state.charge_call(2_000, 0);
         if !state.names.view.names.contains_key(from) {
             return Err(not_found(from));
         }
-        if !parent(to).is_empty() && !state.names.view.folders.contains(parent(to)) {
+        if !parent(to).is_empty() && !state.names.view.dirs.contains(parent(to)) {
             return Err(not_found(parent(to)));
         }
         state.names.change(NameChange::Rename { from: from.to_owned(), to: to.to_owned() }, issued);
@@ -429,7 +435,7 @@ impl Disk for SimDisk {
 
     fn remove(&self, path: &str) -> io::Result<()> {
         let mut state = self.lock();
-        let (issued, _) = state.spend(2_000, 0);
+        let (issued, _) = state.charge_call(2_000, 0);
         if !state.names.view.names.contains_key(path) {
             return Err(not_found(path));
         }
@@ -437,17 +443,17 @@ impl Disk for SimDisk {
         Ok(())
     }
 
-    fn sync_dir(&self, folder: &str) -> io::Result<()> {
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
         let mut state = self.lock();
-        if !folder.is_empty() && !state.names.view.folders.contains(folder) {
-            return Err(not_found(folder));
+        if !dir.is_empty() && !state.names.view.dirs.contains(dir) {
+            return Err(not_found(dir));
         }
         let sync_nanos = state.latency.sync_nanos;
-        let (_, done) = state.spend(sync_nanos, 0);
+        let (_, done) = state.charge_call(sync_nanos, 0);
         let chance = state.faults.sync_error;
-        state.error(chance)?;
+        state.maybe_fail(chance)?;
         state.counts.syncs += 1;
-        state.names.synced(folder, done);
+        state.names.synced(dir, done);
         Ok(())
     }
 

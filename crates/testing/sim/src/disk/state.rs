@@ -1,55 +1,56 @@
-//! What a simulated device holds: the view of the running member, the image that survives a crash, and between them
-//! the calls that are not durable yet, each with the virtual times at which it was issued and completed.
+//! The state of a simulated disk: the view of the running member, the image that survives a crash, and the
+//! calls in between that are not yet durable, each with the virtual times of its issue and completion.
 //!
 //! Invariants:
 //!
-//! - `view` of a file = `durable` + every call of `pending`, in order.
-//! - A write leaves `pending` into `durable` once a sync that was issued after it completed (or, for a file opened with
-//!   `Mode::sync`, once the write itself completed), and every call before it left too.
-//! - After a crash at time `c`, a call issued at or after `c` never happened; a call that was not durable at `c` was
-//!   kept, lost or torn at sectors, whatever became of others.
+//! - A file's `view` equals `durable` with all calls in `pending` applied in order.
+//! - A write moves from `pending` to `durable` once a sync issued after it has completed (or, for a file
+//!   opened with `Mode::sync`, once the write itself has completed) and all earlier calls have moved.
+//! - After a crash at time `c`, calls issued at or after `c` never happened. Each call that was not durable
+//!   at `c` is independently kept, lost or torn at sector boundaries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::image::Image;
+use super::image::FileImage;
 use crate::rng::Rng;
 
-/// What a device writes atomically.
+/// The unit that a device writes atomically.
 pub(super) const SECTOR_BYTES: u64 = 512;
 
-/// A file system commits its journal about this often.
+/// The approximate interval at which a file system commits its journal.
 const WRITE_BACK_NANOS: u64 = 5_000_000_000;
 
 pub(super) type InodeId = u64;
 
-/// One call that changes a file.
+/// A call that modifies a file.
 #[derive(Clone)]
-pub(super) enum Change {
+pub(super) enum FileChange {
     Write { data: Vec<u8>, offset: u64 },
     SetLen(u64),
 }
 
 #[derive(Clone)]
-pub(super) struct Pending {
-    pub change: Change,
+pub(super) struct PendingChange {
+    pub change: FileChange,
     pub issued_at: u64,
-    /// When this change became durable by a sync (of its own or a later one); `u64::MAX`: not synced yet.
+    /// The time at which its own or a later sync makes this change durable, or `u64::MAX` if it has not been
+    /// synced.
     pub durable_at: u64,
-    /// A sync failed after this write: the device dropped it, and no later sync brings it back. It stays in the page
-    /// cache until the machine restarts.
-    pub doomed: bool,
+    /// True if the device dropped this write in a failed sync. No later sync makes it durable, but it stays
+    /// in the page cache until the machine restarts.
+    pub is_dropped: bool,
 }
 
 #[derive(Clone, Default)]
 pub(super) struct Inode {
-    pub view: Image,
-    pub durable: Image,
-    pub pending: Vec<Pending>,
+    pub view: FileImage,
+    pub durable: FileImage,
+    pub pending: Vec<PendingChange>,
     pub handles: u64,
 }
 
 impl Inode {
-    /// Moves what is durable at `now` from the front of `pending` into the durable image.
+    /// Moves the changes that are durable at `now` from the front of `pending` into the durable image.
     pub(super) fn settle(&mut self, now: u64) {
         let settled = self.pending.iter().take_while(|p| p.durable_at <= now).count();
         for done in self.pending.drain(..settled) {
@@ -57,34 +58,34 @@ impl Inode {
         }
     }
 
-    pub(super) fn change(&mut self, change: Change, issued_at: u64, durable_at: u64) {
+    pub(super) fn change(&mut self, change: FileChange, issued_at: u64, durable_at: u64) {
         apply(&mut self.view, &change);
-        self.pending.push(Pending { change, issued_at, durable_at, doomed: false });
+        self.pending.push(PendingChange { change, issued_at, durable_at, is_dropped: false });
     }
 
-    /// A sync that completes at `completes_at` makes everything before it durable.
+    /// Records a sync that makes all earlier changes durable at `completes_at`.
     pub(super) fn synced(&mut self, completes_at: u64) {
         for p in &mut self.pending {
-            if !p.doomed {
+            if !p.is_dropped {
                 p.durable_at = p.durable_at.min(completes_at);
             }
         }
     }
 
-    /// What a failed sync leaves: the device may have dropped any write that was not durable.
+    /// Records a failed sync, in which the device may drop any write that was not durable.
     pub(super) fn sync_failed(&mut self, rng: &mut Rng) {
         for p in &mut self.pending {
             if p.durable_at == u64::MAX && rng.one_in(2) {
-                p.doomed = true;
+                p.is_dropped = true;
             }
         }
     }
 
-    /// A power loss at `at`; returns how many writes were lost and torn.
+    /// Simulates a power loss at `at`. Returns the numbers of lost and torn writes.
     pub(super) fn power_loss(&mut self, at: u64, rng: &mut Rng) -> (u64, u64) {
         let (mut lost, mut torn) = (0, 0);
         for p in std::mem::take(&mut self.pending) {
-            if p.issued_at >= at || p.doomed {
+            if p.issued_at >= at || p.is_dropped {
                 continue;
             }
             if p.durable_at <= at {
@@ -93,7 +94,7 @@ impl Inode {
             }
             match (rng.below(3), p.change) {
                 (0, change) => apply(&mut self.durable, &change),
-                (1, Change::Write { data, offset }) if sectors(offset, data.len()).count() > 1 => {
+                (1, FileChange::Write { data, offset }) if sectors(offset, data.len()).count() > 1 => {
                     torn += 1;
                     tear(&mut self.durable, &data, offset, rng);
                 }
@@ -104,7 +105,8 @@ impl Inode {
         (lost, torn)
     }
 
-    /// The process died at `at`, the machine did not: what it had written is in the page cache, still unsynced.
+    /// Simulates a process crash at `at`. The machine keeps running, so unsynced writes remain in the page
+    /// cache.
     pub(super) fn process_killed(&mut self, at: u64) {
         self.pending.retain(|p| p.issued_at < at);
         self.view = self.durable.clone();
@@ -114,14 +116,14 @@ impl Inode {
     }
 }
 
-fn apply(image: &mut Image, change: &Change) {
+fn apply(image: &mut FileImage, change: &FileChange) {
     match change {
-        Change::Write { data, offset } => image.write(data, *offset),
-        Change::SetLen(len) => image.set_len(*len),
+        FileChange::Write { data, offset } => image.write(data, *offset),
+        FileChange::SetLen(len) => image.set_len(*len),
     }
 }
 
-/// The sectors of a write: range in the data, place in the file.
+/// Splits a write into sectors. Yields the range within the data and the offset in the file.
 fn sectors(offset: u64, len: usize) -> impl Iterator<Item = (std::ops::Range<usize>, u64)> {
     let mut done = 0;
     std::iter::from_fn(move || {
@@ -135,13 +137,13 @@ fn sectors(offset: u64, len: usize) -> impl Iterator<Item = (std::ops::Range<usi
     })
 }
 
-/// Writes some sectors of `data`: a part from the start, a part from the end, or a random choice.
-fn tear(image: &mut Image, data: &[u8], offset: u64, rng: &mut Rng) {
+/// Writes only some sectors of `data`: a prefix, a suffix or a random subset.
+fn tear(image: &mut FileImage, data: &[u8], offset: u64, rng: &mut Rng) {
     let count = sectors(offset, data.len()).count() as u64;
     let cut = rng.between(1, count - 1);
-    let how = rng.below(3);
+    let pattern = rng.below(3);
     for (i, (range, at)) in sectors(offset, data.len()).enumerate() {
-        let keep = match how {
+        let keep = match pattern {
             0 => (i as u64) < cut,
             1 => (i as u64) >= cut,
             _ => rng.one_in(2),
@@ -152,27 +154,27 @@ fn tear(image: &mut Image, data: &[u8], offset: u64, rng: &mut Rng) {
     }
 }
 
-/// One change of a folder.
+/// A change to a directory.
 #[derive(Clone, Debug)]
 pub(super) enum NameChange {
     Link { path: String, inode: InodeId },
     Rename { from: String, to: String },
     Unlink { path: String },
-    Folder { path: String },
+    CreateDir { path: String },
 }
 
 #[derive(Clone)]
-pub(super) struct PendingName {
+pub(super) struct PendingNameChange {
     pub change: NameChange,
     pub issued_at: u64,
     pub durable_at: u64,
 }
 
-impl PendingName {
-    /// The folder whose sync makes the change durable.
-    fn folder(&self) -> &str {
+impl PendingNameChange {
+    /// Returns the directory whose sync makes the change durable.
+    fn dir(&self) -> &str {
         match &self.change {
-            NameChange::Link { path, .. } | NameChange::Unlink { path } | NameChange::Folder { path } => {
+            NameChange::Link { path, .. } | NameChange::Unlink { path } | NameChange::CreateDir { path } => {
                 parent(path)
             }
             NameChange::Rename { to, .. } => parent(to),
@@ -180,19 +182,19 @@ impl PendingName {
     }
 }
 
-/// The folder that `path` lies in; "" is the root.
+/// Returns the parent directory of `path`. The root is the empty string.
 pub(super) fn parent(path: &str) -> &str {
-    path.rsplit_once('/').map_or("", |(folder, _)| folder)
+    path.rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 
-/// A folder tree at one moment.
+/// A directory tree at one point in time.
 #[derive(Clone, Default, PartialEq)]
-pub(super) struct Tree {
+pub(super) struct DirTree {
     pub names: BTreeMap<String, InodeId>,
-    pub folders: BTreeSet<String>,
+    pub dirs: BTreeSet<String>,
 }
 
-impl Tree {
+impl DirTree {
     fn apply(&mut self, change: &NameChange) {
         match change {
             NameChange::Link { path, inode } => {
@@ -206,59 +208,60 @@ impl Tree {
             NameChange::Unlink { path } => {
                 self.names.remove(path);
             }
-            NameChange::Folder { path } => {
-                self.folders.insert(path.clone());
+            NameChange::CreateDir { path } => {
+                self.dirs.insert(path.clone());
             }
         }
     }
 
-    /// Drops what lies in folders that do not exist.
+    /// Removes entries whose parent directory does not exist, and returns their number.
     fn prune(&mut self) -> u64 {
-        let before = self.names.len() + self.folders.len();
+        let before = self.names.len() + self.dirs.len();
         loop {
-            let orphan = |path: &String, folders: &BTreeSet<String>| {
-                let folder = parent(path);
-                !folder.is_empty() && !folders.contains(folder)
+            let orphan = |path: &String, dirs: &BTreeSet<String>| {
+                let dir = parent(path);
+                !dir.is_empty() && !dirs.contains(dir)
             };
-            let folders: BTreeSet<String> =
-                self.folders.iter().filter(|f| !orphan(f, &self.folders)).cloned().collect();
-            let done = folders.len() == self.folders.len();
-            self.folders = folders;
+            let dirs: BTreeSet<String> =
+                self.dirs.iter().filter(|f| !orphan(f, &self.dirs)).cloned().collect();
+            let done = dirs.len() == self.dirs.len();
+            self.dirs = dirs;
             if done {
-                self.names.retain(|path, _| !orphan(path, &self.folders));
-                return (before - self.names.len() - self.folders.len()) as u64;
+                self.names.retain(|path, _| !orphan(path, &self.dirs));
+                return (before - self.names.len() - self.dirs.len()) as u64;
             }
         }
     }
 }
 
-/// Names in view, durable names, and the changes between.
+/// The namespace: the visible tree, the durable tree, and the pending changes between them.
 #[derive(Clone, Default)]
-pub(super) struct Names {
-    pub view: Tree,
-    durable: Tree,
-    pending: Vec<PendingName>,
+pub(super) struct Namespace {
+    pub view: DirTree,
+    durable: DirTree,
+    pending: Vec<PendingNameChange>,
 }
 
-impl Names {
+impl Namespace {
     pub(super) fn change(&mut self, change: NameChange, issued_at: u64) {
         self.view.apply(&change);
-        self.pending.push(PendingName { change, issued_at, durable_at: u64::MAX });
+        self.pending.push(PendingNameChange { change, issued_at, durable_at: u64::MAX });
     }
 
-    /// A sync of `folder` that completes at `completes_at`.
-    pub(super) fn synced(&mut self, folder: &str, completes_at: u64) {
+    /// Records a sync of `dir` that completes at `completes_at`.
+    pub(super) fn synced(&mut self, dir: &str, completes_at: u64) {
         for p in &mut self.pending {
-            if p.folder() == folder {
+            if p.dir() == dir {
                 p.durable_at = p.durable_at.min(completes_at);
             }
         }
     }
 
-    /// Folds what is durable at `now` into the durable tree, as far as no earlier change is still open. True where
-    /// anything was. What nobody synced is written back by the file system after [`WRITE_BACK_NANOS`].
+    /// Applies the changes that are durable at `now` to the durable tree, up to the first one that is not.
+    /// Returns true if any were applied. The file system writes back unsynced changes after
+    /// [`WRITE_BACK_NANOS`].
     pub(super) fn settle(&mut self, now: u64) -> bool {
-        let durable = |p: &PendingName| p.durable_at.min(p.issued_at + WRITE_BACK_NANOS) <= now;
+        let durable = |p: &PendingNameChange| p.durable_at.min(p.issued_at + WRITE_BACK_NANOS) <= now;
         let settled = self.pending.iter().take_while(|p| durable(p)).count();
         for p in self.pending.drain(..settled) {
             self.durable.apply(&p.change);
@@ -266,15 +269,15 @@ impl Names {
         settled > 0
     }
 
-    /// A power loss at `at`: in each folder the changes up to some point survive, at least those that were synced.
-    /// Returns how many names were lost or came back.
+    /// Simulates a power loss at `at`. In each directory a prefix of the changes survives, including at least
+    /// the synced ones. Returns the number of entries that were lost or reappeared.
     pub(super) fn power_loss(&mut self, at: u64, rng: &mut Rng) -> u64 {
-        let pending: Vec<PendingName> = std::mem::take(&mut self.pending);
+        let pending: Vec<PendingNameChange> = std::mem::take(&mut self.pending);
         let mut cut: BTreeMap<String, bool> = BTreeMap::new();
         let mut lost = 0;
         for p in pending.into_iter().filter(|p| p.issued_at < at) {
             let durable = p.durable_at <= at;
-            let cut = cut.entry(p.folder().to_owned()).or_insert(false);
+            let cut = cut.entry(p.dir().to_owned()).or_insert(false);
             if !durable && !*cut {
                 *cut = rng.one_in(2);
             }
@@ -297,13 +300,13 @@ impl Names {
         }
     }
 
-    /// These names, all of them durable.
-    pub(super) fn of(tree: Tree) -> Self {
+    /// Creates a namespace in which all of `tree` is durable.
+    pub(super) fn from_tree(tree: DirTree) -> Self {
         Self { view: tree.clone(), durable: tree, pending: Vec::new() }
     }
 
-    /// The inodes that some name, durable or not, still leads to.
-    pub(super) fn needed(&self) -> BTreeSet<InodeId> {
+    /// Returns the inodes that are still referenced by a durable or non-durable name.
+    pub(super) fn referenced_inodes(&self) -> BTreeSet<InodeId> {
         let linked = self.pending.iter().filter_map(|p| match p.change {
             NameChange::Link { inode, .. } => Some(inode),
             _ => None,

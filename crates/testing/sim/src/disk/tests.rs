@@ -1,7 +1,7 @@
 use super::*;
 
 fn disk(seed: u64) -> SimDisk {
-    SimDisk::new(Rng::new(seed), Latency::default(), true)
+    SimDisk::new(Rng::new(seed), DiskLatency::default(), true)
 }
 
 const CREATE: OpenMode = OpenMode { create: true, create_new: false, read_only: false, direct: false, sync: false };
@@ -30,7 +30,7 @@ fn synced_bytes_and_names_survive_any_power_loss() {
 }
 
 #[test]
-fn an_unsynced_write_is_kept_lost_or_torn_at_sectors() {
+fn unsynced_write_is_kept_lost_or_torn_at_sector_boundaries() {
     let (mut kept, mut lost, mut torn) = (0, 0, 0);
     for seed in 0..300 {
         let disk = disk(seed);
@@ -40,9 +40,9 @@ fn an_unsynced_write_is_kept_lost_or_torn_at_sectors() {
         disk.sync_dir("").unwrap();
         file.write_at(&[9; 4096], 0).unwrap();
         disk.crash(disk.busy_until(), CrashKind::Power);
-        let found = contents(&disk, "a").unwrap();
-        assert!(found.chunks(512).all(|sector| sector.iter().all(|b| *b == sector[0])), "seed {seed}");
-        match found.iter().filter(|b| **b == 9).count() {
+        let bytes = contents(&disk, "a").unwrap();
+        assert!(bytes.chunks(512).all(|sector| sector.iter().all(|b| *b == sector[0])), "seed {seed}");
+        match bytes.iter().filter(|b| **b == 9).count() {
             0 => lost += 1,
             4096 => kept += 1,
             _ => torn += 1,
@@ -52,7 +52,7 @@ fn an_unsynced_write_is_kept_lost_or_torn_at_sectors() {
 }
 
 #[test]
-fn a_call_issued_after_the_crash_never_happened_and_a_sync_in_flight_proves_nothing() {
+fn calls_after_crash_are_discarded_and_in_flight_sync_is_not_durable() {
     for seed in 0..100 {
         let disk = disk(seed);
         let file = disk.open("a", CREATE).unwrap();
@@ -62,13 +62,13 @@ fn a_call_issued_after_the_crash_never_happened_and_a_sync_in_flight_proves_noth
         file.sync_data().unwrap();
         file.write_at(&[2; 512], 512).unwrap();
         disk.crash(written + 1, CrashKind::Power);
-        let found = contents(&disk, "a").unwrap();
-        assert!(found.is_empty() || found == vec![1; 512], "seed {seed}: {} bytes", found.len());
+        let bytes = contents(&disk, "a").unwrap();
+        assert!(bytes.is_empty() || bytes == vec![1; 512], "seed {seed}: {} bytes", bytes.len());
     }
 }
 
 #[test]
-fn a_killed_process_leaves_its_writes_unsynced_and_a_power_loss_may_take_them_later() {
+fn writes_of_killed_process_stay_unsynced_and_can_be_lost_later() {
     let mut lost = 0;
     for seed in 0..100 {
         let disk = disk(seed);
@@ -76,7 +76,7 @@ fn a_killed_process_leaves_its_writes_unsynced_and_a_power_loss_may_take_them_la
         disk.sync_dir("").unwrap();
         file.write_at(&[1; 512], 0).unwrap();
         disk.crash(disk.busy_until(), CrashKind::Process);
-        assert!(file.sync_data().is_err(), "a handle of the dead process must not work");
+        assert!(file.sync_data().is_err(), "a file handle of the killed process must fail");
         assert_eq!(contents(&disk, "a").unwrap(), vec![1; 512]);
         disk.crash(disk.busy_until() + 1_000_000_000, CrashKind::Power);
         lost += u32::from(contents(&disk, "a").unwrap().is_empty());
@@ -85,8 +85,8 @@ fn a_killed_process_leaves_its_writes_unsynced_and_a_power_loss_may_take_them_la
 }
 
 #[test]
-fn names_that_were_not_synced_come_and_go_in_order_within_their_folder() {
-    let mut seen = std::collections::BTreeSet::new();
+fn unsynced_name_changes_survive_in_order_within_a_directory() {
+    let mut listings = std::collections::BTreeSet::new();
     for seed in 0..200 {
         let disk = disk(seed);
         let file = disk.open("tmp", CREATE).unwrap();
@@ -94,13 +94,13 @@ fn names_that_were_not_synced_come_and_go_in_order_within_their_folder() {
         file.sync_data().unwrap();
         disk.rename("tmp", "final").unwrap();
         disk.crash(disk.busy_until(), CrashKind::Power);
-        seen.insert(disk.list("").unwrap().into_iter().map(|l| l.path).collect::<Vec<_>>().join(","));
+        listings.insert(disk.list("").unwrap().into_iter().map(|l| l.path).collect::<Vec<_>>().join(","));
     }
-    assert_eq!(seen.into_iter().collect::<Vec<_>>(), ["", "final", "tmp"]);
+    assert_eq!(listings.into_iter().collect::<Vec<_>>(), ["", "final", "tmp"]);
 }
 
 #[test]
-fn a_folder_whose_own_name_was_not_synced_takes_its_files_along() {
+fn losing_an_unsynced_directory_loses_its_files() {
     let gone = (0..100).filter(|seed| {
         let disk = disk(*seed);
         let file = disk.open("deep/er/a", CREATE).unwrap();
@@ -113,7 +113,7 @@ fn a_folder_whose_own_name_was_not_synced_takes_its_files_along() {
 }
 
 #[test]
-fn a_failed_sync_may_have_dropped_the_writes_for_good() {
+fn failed_sync_can_drop_writes_permanently() {
     let dropped = (0..200).filter(|seed| {
         let disk = disk(*seed);
         let file = disk.open("a", CREATE).unwrap();
@@ -129,7 +129,7 @@ fn a_failed_sync_may_have_dropped_the_writes_for_good() {
 }
 
 #[test]
-fn a_full_disk_refuses_growth_and_takes_writes_within_what_is_there() {
+fn full_disk_rejects_growth_but_accepts_overwrites() {
     let disk = disk(1);
     disk.set_faults(DiskFaults { capacity_bytes: 8192, ..DiskFaults::default() });
     let file = disk.open("a", CREATE).unwrap();
@@ -145,7 +145,7 @@ fn a_full_disk_refuses_growth_and_takes_writes_within_what_is_there() {
 }
 
 #[test]
-fn a_stuck_disk_completes_nothing_before_it_is_free_again() {
+fn stuck_disk_completes_no_calls_until_it_recovers() {
     let disk = disk(1);
     disk.begin(1_000);
     disk.set_stuck(5_000_000);
@@ -155,7 +155,7 @@ fn a_stuck_disk_completes_nothing_before_it_is_free_again() {
 }
 
 #[test]
-fn direct_files_refuse_what_is_not_aligned() {
+fn direct_io_rejects_unaligned_writes() {
     let disk = disk(1);
     let file = disk.open("a", OpenMode { direct: true, ..CREATE }).unwrap();
     assert!(file.is_direct());
@@ -164,7 +164,7 @@ fn direct_files_refuse_what_is_not_aligned() {
 }
 
 #[test]
-fn a_killed_process_is_gone_only_when_the_call_that_it_was_in_is_complete() {
+fn killed_process_exits_only_after_its_current_call_completes() {
     let disk = disk(3);
     disk.set_stuck(5_000_000);
     disk.begin(1_000);
@@ -173,5 +173,5 @@ fn a_killed_process_is_gone_only_when_the_call_that_it_was_in_is_complete() {
     disk.crash(1_500, CrashKind::Process);
     assert_eq!(disk.quiet_at(), 5_000_000);
     disk.crash(6_000_000, CrashKind::Power);
-    assert_eq!(disk.quiet_at(), 6_000_000, "nothing outlives its machine");
+    assert_eq!(disk.quiet_at(), 6_000_000, "no call outlives a power loss");
 }

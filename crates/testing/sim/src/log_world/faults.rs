@@ -1,153 +1,154 @@
-//! Faults put into effect, and the end of the storm.
+//! Injects faults and ends the fault phase.
 
 use super::*;
-use crate::disk::Rot;
-use crate::nemesis::Shape;
+use crate::disk::BitRotTarget;
+use crate::nemesis::PartitionShape;
 
 impl LogWorld {
-    pub(super) fn fault(&mut self, fault: Fault) {
+    pub(super) fn inject_fault(&mut self, fault: Fault) {
         let now = self.events.now();
         self.trace(|| format!("fault: {fault:?}"));
         match fault {
             Fault::Crash { member, kind, down_nanos } => {
-                if self.machines[member].up {
+                if self.nodes[member].up {
                     self.crash(member, kind, down_nanos);
                 }
             }
             Fault::CrashWhileWriting { member, kind, down_nanos } => {
-                self.machines[member].crash_on_write = Some((kind, down_nanos));
+                self.nodes[member].crash_on_write = Some((kind, down_nanos));
             }
             Fault::CrashAfterVote { member, kind, down_nanos } => {
-                self.machines[member].crash_on_vote = Some((kind, down_nanos));
+                self.nodes[member].crash_on_vote = Some((kind, down_nanos));
             }
             Fault::Blackout { down_nanos } => {
                 for member in 0..self.plan.members {
-                    if self.machines[member].up {
+                    if self.nodes[member].up {
                         self.crash(member, CrashKind::Power, down_nanos);
                     }
                 }
             }
             Fault::Partition { shape, nanos } => {
                 shape.apply(&mut self.network, self.plan.members);
-                self.events.after(nanos, Event::HealNetwork);
+                self.events.after(nanos, LogWorldEvent::HealNetwork);
             }
             Fault::Pause { member, nanos, .. } => {
-                self.machines[member].paused_until = now + nanos;
+                self.nodes[member].paused_until = now + nanos;
                 *self.counts.entry("member: paused").or_default() += 1;
             }
             Fault::SlowDisk { member, factor, stuck, nanos } => {
-                let disk = &self.machines[member].disk;
+                let disk = &self.nodes[member].disk;
                 disk.set_slow(factor, now + nanos);
                 if stuck {
                     disk.set_stuck(now + nanos);
                 }
             }
             Fault::Disk { member, faults, nanos } => {
-                self.machines[member].disk.set_faults(faults);
-                self.machines[member].errors = true;
-                self.events.after(nanos, Event::HealDisk { member });
+                self.nodes[member].disk.set_faults(faults);
+                self.nodes[member].has_io_errors = true;
+                self.events.after(nanos, LogWorldEvent::HealDisk { member });
             }
             Fault::FullDisk { member, nanos } => {
-                let disk = &self.machines[member].disk;
+                let disk = &self.nodes[member].disk;
                 disk.set_faults(DiskFaults { capacity_bytes: disk.used_bytes(), ..DiskFaults::default() });
-                self.events.after(nanos, Event::HealDisk { member });
+                self.events.after(nanos, LogWorldEvent::HealDisk { member });
             }
-            Fault::Damage { .. } => self.damage(),
+            Fault::Corruption { .. } => self.inject_corruption(),
             Fault::Transfer { to } => {
-                for machine in &mut self.machines {
-                    if let Some(replica) = &mut machine.replica {
+                for node in &mut self.nodes {
+                    if let Some(replica) = &mut node.replica {
                         let _ = replica.consensus.transfer_leadership(member_id(to));
                     }
                 }
             }
             Fault::VoteRace { hub, kind, delay_nanos, nanos } => {
-                Shape::Star { hub, delay_nanos }.apply(&mut self.network, self.plan.members);
-                self.machines[hub].vote_race = Some((kind, now + nanos));
-                self.events.after(nanos, Event::HealNetwork);
+                PartitionShape::Star { hub, delay_nanos }.apply(&mut self.network, self.plan.members);
+                self.nodes[hub].vote_race = Some((kind, now + nanos));
+                self.events.after(nanos, LogWorldEvent::HealNetwork);
                 *self.counts.entry("network: race for a vote").or_default() += 1;
             }
-            Fault::LonelyLeader { nanos, .. } => {
-                let leads = |machine: &Machine| {
-                    let status = machine.replica.as_ref()?.consensus.status();
+            Fault::IsolatedLeader { nanos, .. } => {
+                let leader_term = |node: &SimNode| {
+                    let status = node.replica.as_ref()?.consensus.status();
                     (status.role == Role::Leader).then_some(status.term)
                 };
-                let terms = self.machines.iter().enumerate().filter_map(|(at, m)| Some((leads(m)?, at)));
+                let terms = self.nodes.iter().enumerate().filter_map(|(index, m)| Some((leader_term(m)?, index)));
                 let Some((_, member)) = terms.max() else { return };
-                Shape::Alone { member }.apply(&mut self.network, self.plan.members);
-                self.events.after(nanos, Event::HealNetwork);
-                *self.counts.entry("network: leader cut off").or_default() += 1;
+                PartitionShape::Isolated { member }.apply(&mut self.network, self.plan.members);
+                self.events.after(nanos, LogWorldEvent::HealNetwork);
+                *self.counts.entry("network: leader isolated").or_default() += 1;
             }
-            Fault::Clock { .. } | Fault::CutSnapshot { .. } | Fault::RotInSnapshot { .. } => {}
+            Fault::Clock { .. } | Fault::InterruptSnapshot { .. } | Fault::CorruptSnapshot { .. } => {}
         }
     }
 
-    /// The one member of this run whose disk may be damaged.
-    fn damageable(&mut self) -> Option<usize> {
+    /// Returns the single member of this run whose disk may be corrupted.
+    fn choose_corruptible_member(&mut self) -> Option<usize> {
         let members = self.plan.members;
-        (members >= 3).then(|| *self.damaged.get_or_insert_with(|| self.rng.below(members as u64) as usize))
+        (members >= 3).then(|| *self.corruptible_member.get_or_insert_with(|| self.rng.below(members as u64) as usize))
     }
 
-    /// Flips a bit at rest.
-    fn damage(&mut self) {
-        let Some(member) = self.damageable() else { return };
-        let machine = &mut self.machines[member];
-        if !machine.lies {
-            machine.damaged = true;
-            machine.disk.rot(Rot::AnyByte, &|_| true);
+    /// Flips a stored bit.
+    fn inject_corruption(&mut self) {
+        let Some(member) = self.choose_corruptible_member() else { return };
+        let node = &mut self.nodes[member];
+        if !node.has_silent_fault {
+            node.is_corrupted = true;
+            node.disk.flip_random_bit(BitRotTarget::AnyByte, &|_| true);
         }
     }
 
-    /// Has the disk that may be damaged lie about the log, where nothing else is wrong with it.
-    pub(super) fn lie(&mut self, lie: Lie) {
-        let Some(member) = self.damageable() else { return };
+    /// Arms a silent log fault on the corruptible member's disk, if that disk is otherwise healthy.
+    pub(super) fn inject_silent_fault(&mut self, fault: SilentFault) {
+        let Some(member) = self.choose_corruptible_member() else { return };
         let rng = self.rng.fork(4);
-        let machine = &mut self.machines[member];
-        if !self.storm || machine.damaged || !machine.disk.lie(lie, rng) {
+        let node = &mut self.nodes[member];
+        if !self.in_fault_phase || node.is_corrupted || !node.disk.arm_silent_fault(fault, rng) {
             return;
         }
-        (machine.damaged, machine.lies) = (true, true);
-        self.trace(|| format!("m{member}: its disk lies about the log: {lie:?}"));
-        if lie.is_of_reads() {
-            self.lie_shows(member, self.events.now(), lie);
+        (node.is_corrupted, node.has_silent_fault) = (true, true);
+        self.trace(|| format!("m{member}: silent disk fault in the log: {fault:?}"));
+        if fault.affects_reads() {
+            self.schedule_crash_after_silent_fault(member, self.events.now(), fault);
         }
     }
 
-    /// The member dies after a lie that was told at `told_at`, and has to notice it when it starts.
-    pub(super) fn lie_shows(&mut self, member: usize, told_at: u64, lie: Lie) {
-        let at = told_at + 1 + lie.shows_after_nanos(&mut self.rng);
+    /// Schedules a crash of the member after a silent fault at `injected_at`. The member must detect the
+    /// fault when it restarts.
+    pub(super) fn schedule_crash_after_silent_fault(&mut self, member: usize, injected_at: u64, fault: SilentFault) {
+        let at = injected_at + 1 + fault.crash_delay_nanos(&mut self.rng);
         let kind = if self.rng.one_in(2) { CrashKind::Power } else { CrashKind::Process };
-        let epoch = self.machines[member].epoch;
-        self.events.at(at, Event::Crash { member, epoch, kind, down_nanos: 50_000_000 });
+        let epoch = self.nodes[member].epoch;
+        self.events.at(at, LogWorldEvent::Crash { member, epoch, kind, down_nanos: 50_000_000 });
     }
 
-    pub(super) fn end_storm(&mut self) {
-        self.trace(|| "the faults end".to_owned());
-        self.storm = false;
+    pub(super) fn end_fault_phase(&mut self) {
+        self.trace(|| "the fault phase ends".to_owned());
+        self.in_fault_phase = false;
         self.network.heal();
         self.network.faults = NetworkFaults::default();
         self.healed_from = self.committed.keys().next_back().copied().unwrap_or_default();
         let now = self.events.now();
-        for machine in &mut self.machines {
-            machine.disk.set_faults(DiskFaults::default());
-            machine.disk.end_lies();
-            machine.disk.set_slow(1, now);
-            machine.disk.set_stuck(now);
-            machine.paused_until = machine.paused_until.min(now);
-            machine.crash_on_write = None;
-            machine.crash_on_vote = None;
-            machine.vote_race = None;
+        for node in &mut self.nodes {
+            node.disk.set_faults(DiskFaults::default());
+            node.disk.end_lies();
+            node.disk.set_slow(1, now);
+            node.disk.set_stuck(now);
+            node.paused_until = node.paused_until.min(now);
+            node.crash_on_write = None;
+            node.crash_on_vote = None;
+            node.vote_race = None;
         }
-        self.events.after(HEAL_NANOS_MAX, Event::Deadline);
+        self.events.after(HEAL_NANOS_MAX, LogWorldEvent::Deadline);
     }
 
-    /// Every replica that can run committed something new, and all have the same.
+    /// Returns true if every replica that can run has committed new entries, and all agree.
     pub(super) fn is_healed(&self) -> bool {
         let last = self.committed.keys().next_back().copied().unwrap_or_default();
-        let enough = self.healed_from.0 + 20;
-        last.0 > enough
-            && self.machines.iter().all(|machine| match &machine.replica {
-                Some(replica) => replica.applied.0 > enough,
-                None => machine.damaged && !machine.up,
+        let threshold = self.healed_from.0 + 20;
+        last.0 > threshold
+            && self.nodes.iter().all(|node| match &node.replica {
+                Some(replica) => replica.applied.0 > threshold,
+                None => node.is_corrupted && !node.up,
             })
     }
 }

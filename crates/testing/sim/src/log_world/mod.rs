@@ -1,11 +1,18 @@
-//! The small world: consensus and the write-ahead log alone, with a chain of hashes for a state machine.
+//! The log world: a simulation of only consensus and the write-ahead log, with a hash chain as the state
+//! machine.
 //!
-//! It runs many times as many elections, crashes and recoveries a second as whole members do, so what breaks below the
-//! member shows here first. Oracles: one leader a term, committed prefixes agree, nothing that a client was told is committed is lost,
-//! terms and commit indexes of one member never go back over a restart, a log comes back from every crash, and after
-//! the faults end all replicas commit again and agree.
+//! It runs many times more elections, crashes and recoveries per second than the simulation of complete
+//! members, so bugs in these layers show up here first. The oracles check that:
 //!
-//! A process makes its disk calls one after the other, and is up only once those of its opening are complete.
+//! - there is at most one leader per term;
+//! - committed prefixes agree;
+//! - nothing that was acknowledged to a client as committed is lost;
+//! - a member's term and commit index never regress across a restart;
+//! - a log recovers from every crash;
+//! - after the faults end, all replicas commit again and agree.
+//!
+//! A process makes its disk calls sequentially, and is up only once the calls that open its log have
+//! completed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -18,26 +25,26 @@ use quorate_consensus::{
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 use quorate_wal::{MemberIdentity, WalRecord, Wal, WalError};
 
-use crate::disk::{CrashKind, DiskFaults, Latency, Lie, SimDisk};
-use crate::events::{EventHash, Events};
-use crate::nemesis::{Fault, Plan};
-use crate::network::{Fate, NetworkFaults, SimNetwork};
-use crate::oracle::{Checked, Violation, ensure};
-use crate::report::{Options, Outcome, tally};
+use crate::disk::{CrashKind, DiskFaults, DiskLatency, SilentFault, SimDisk};
+use crate::events::{EventHash, EventQueue};
+use crate::nemesis::{Fault, FaultPlan};
+use crate::network::{FrameOutcome, NetworkFaults, SimNetwork};
+use crate::oracle::{CheckResult, Violation, ensure};
+use crate::report::{RunOptions, RunOutcome, tally};
 use crate::rng::Rng;
 
 mod faults;
-mod life;
-mod running;
+mod lifecycle;
+mod replica;
 
 const TICK_NANOS: u64 = 20_000_000;
 const ELECTION_TICKS: usize = 10;
-/// In which part of the seeds a disk lies about the log.
-const LIES_ONE_IN: u64 = 3;
-/// After the faults end, everything works again within this time.
+/// A disk injects a silent fault into the log in one of this many seeds.
+const SILENT_FAULT_ONE_IN: u64 = 3;
+/// The time within which the cluster must recover after the faults end.
 const HEAL_NANOS_MAX: u64 = 30_000_000_000;
 
-enum Event {
+enum LogWorldEvent {
     Tick {
         member: usize,
         epoch: u64,
@@ -66,27 +73,28 @@ enum Event {
     Restart {
         member: usize,
     },
-    /// The disk calls of an opening are complete.
+    /// The disk calls that open the log have completed.
     Opened {
         member: usize,
         epoch: u64,
     },
-    /// The next fault of the storm.
+    /// The next fault of the fault phase is due.
     Fault,
-    /// A disk begins to lie.
-    Lie(Lie),
+    /// A disk arms a silent fault.
+    SilentFault(SilentFault),
     HealNetwork,
     HealDisk {
         member: usize,
     },
-    StormEnds,
+    FaultPhaseEnds,
     Deadline,
 }
 
-/// Term and index of a log's last entry. It never goes back: a later leader's entries have a later term.
+/// The term and index of a log's last entry. The pair never decreases, because a later leader's entries have
+/// a higher term.
 type LogEnd = (Term, LogIndex);
 
-struct Batch {
+struct PendingBatch {
     records: Vec<WalRecord>,
     hard_state: Option<HardState>,
     ready: Option<u64>,
@@ -94,7 +102,7 @@ struct Batch {
     must_sync: bool,
 }
 
-impl Batch {
+impl PendingBatch {
     fn new() -> Self {
         Self { records: Vec::new(), hard_state: None, ready: None, messages: Vec::new(), must_sync: false }
     }
@@ -103,55 +111,56 @@ impl Batch {
 struct Replica {
     consensus: Consensus,
     wal: Wal,
-    next: Batch,
+    next: PendingBatch,
     writing: bool,
     applied: LogIndex,
     retry: bool,
 }
 
-struct Machine {
+struct SimNode {
     disk: SimDisk,
     epoch: u64,
-    /// What opening the log came to; it takes part once the disk calls of the opening are complete.
+    /// The result of opening the log. It takes effect once the disk calls for it have completed.
     opening: Option<Result<(Consensus, Wal), WalError>>,
     replica: Option<Replica>,
     up: bool,
     paused_until: u64,
     crash_on_write: Option<(CrashKind, u64)>,
     crash_on_vote: Option<(CrashKind, u64)>,
-    /// Until then it dies after each vote, and is back in milliseconds.
+    /// Until this time, the member crashes after each vote and restarts within milliseconds.
     vote_race: Option<(CrashKind, u64)>,
-    /// Bytes at rest were damaged: the log may refuse to open, saying so.
-    damaged: bool,
-    /// Calls were made to fail: the log may stop.
-    errors: bool,
-    /// Its disk lies once, in a way that recovery has to notice: nothing else is wrong with it.
-    lies: bool,
-    /// What its hard state said when it was last durable for sure.
+    /// True if stored data was corrupted. The log may then fail to open with a corruption error.
+    is_corrupted: bool,
+    /// True if I/O errors were injected. The log may then stop.
+    has_io_errors: bool,
+    /// True if the disk's only fault is one silent fault, which recovery must detect.
+    has_silent_fault: bool,
+    /// The term of the last hard state that is known to be durable.
     durable_term: Term,
-    /// The end of its log when it was last durable for sure, and as it was found at the last start.
+    /// The last log end that is known to be durable. `recovered_end` is the log end recovered at the last
+    /// start.
     durable_end: LogEnd,
-    found_end: LogEnd,
+    recovered_end: LogEnd,
 }
 
-/// One simulated run of consensus and the log.
+/// One simulation run of consensus and the log.
 pub struct LogWorld {
-    options: Options,
-    plan: Plan,
+    options: RunOptions,
+    plan: FaultPlan,
     rng: Rng,
-    events: Events<Event>,
+    events: EventQueue<LogWorldEvent>,
     hash: EventHash,
-    taken: u64,
+    event_count: u64,
     network: SimNetwork,
-    machines: Vec<Machine>,
-    /// Committed entries by index: term and data.
+    nodes: Vec<SimNode>,
+    /// The term and data of committed entries, by index.
     committed: BTreeMap<LogIndex, (Term, Bytes)>,
     leaders: BTreeMap<Term, usize>,
     acknowledged: BTreeSet<u64>,
     proposed: BTreeMap<u64, (LogIndex, Term)>,
     next_value: u64,
-    storm: bool,
-    damaged: Option<usize>,
+    in_fault_phase: bool,
+    corruptible_member: Option<usize>,
     healed_from: LogIndex,
     counts: BTreeMap<&'static str, u64>,
     segment_size_bytes: u64,
@@ -161,23 +170,23 @@ fn member_id(member: usize) -> MemberId {
     MemberId(member as u64 + 1)
 }
 
-/// Runs one seed to its end.
+/// Runs the simulation for one seed.
 #[must_use]
-pub fn run(options: Options) -> Outcome {
+pub fn run(options: RunOptions) -> RunOutcome {
     let mut world = LogWorld::new(options);
     let violation = world.run().err();
     world.outcome(violation)
 }
 
 impl LogWorld {
-    fn new(options: Options) -> Self {
+    fn new(options: RunOptions) -> Self {
         let mut rng = Rng::new(options.seed ^ 0x10_6000);
-        let plan = Plan { clients: 0, ..Plan::draw(&mut rng) };
+        let plan = FaultPlan { clients: 0, ..FaultPlan::generate(&mut rng) };
         let mut network = SimNetwork::new(rng.fork(1), 200_000);
         network.faults = plan.network_faults(&mut rng);
-        let machines = (0..plan.members)
-            .map(|member| Machine {
-                disk: SimDisk::new(rng.fork(10 + member as u64), Latency::default(), plan.direct),
+        let nodes = (0..plan.members)
+            .map(|member| SimNode {
+                disk: SimDisk::new(rng.fork(10 + member as u64), DiskLatency::default(), plan.direct),
                 epoch: 0,
                 opening: None,
                 replica: None,
@@ -186,27 +195,27 @@ impl LogWorld {
                 crash_on_write: None,
                 crash_on_vote: None,
                 vote_race: None,
-                damaged: false,
-                lies: false,
+                is_corrupted: false,
+                has_silent_fault: false,
                 durable_end: LogEnd::default(),
-                found_end: LogEnd::default(),
-                errors: false,
+                recovered_end: LogEnd::default(),
+                has_io_errors: false,
                 durable_term: Term::ZERO,
             })
             .collect();
         Self {
-            events: Events::new(rng.fork(2)),
+            events: EventQueue::new(rng.fork(2)),
             hash: EventHash::default(),
-            taken: 0,
+            event_count: 0,
             network,
-            machines,
+            nodes,
             committed: BTreeMap::new(),
             leaders: BTreeMap::new(),
             acknowledged: BTreeSet::new(),
             proposed: BTreeMap::new(),
             next_value: 0,
-            storm: true,
-            damaged: None,
+            in_fault_phase: true,
+            corruptible_member: None,
             healed_from: LogIndex::ZERO,
             counts: BTreeMap::new(),
             segment_size_bytes: *rng.pick(&[64 << 10, 256 << 10, 1 << 20]),
@@ -216,77 +225,77 @@ impl LogWorld {
         }
     }
 
-    fn trace(&self, what: impl FnOnce() -> String) {
+    fn trace(&self, message: impl FnOnce() -> String) {
         if self.options.trace {
-            println!("{:>14.6} ms  {}", self.events.now() as f64 / 1e6, what());
+            println!("{:>14.6} ms  {}", self.events.now() as f64 / 1e6, message());
         }
     }
 
-    fn run(&mut self) -> Checked {
+    fn run(&mut self) -> CheckResult {
         self.trace(|| format!("{:?}", self.plan));
         for member in 0..self.plan.members {
             self.start(member);
         }
-        self.events.at(0, Event::Propose);
-        self.events.at(0, Event::Fault);
-        // Its own chance: a seed in which no disk lies is what it would be without.
+        self.events.at(0, LogWorldEvent::Propose);
+        self.events.at(0, LogWorldEvent::Fault);
+        // Use a separate generator, so that seeds without a silent fault are unaffected.
         let mut rng = Rng::new(self.options.seed ^ 0x6c69_6573);
-        if rng.one_in(LIES_ONE_IN) {
-            let (at, lie) = (rng.below(self.plan.storm_nanos), *rng.pick(&Lie::ALL));
-            self.events.at(at, Event::Lie(lie));
+        if rng.one_in(SILENT_FAULT_ONE_IN) {
+            let (at, fault) = (rng.below(self.plan.fault_phase_nanos), *rng.pick(&SilentFault::ALL));
+            self.events.at(at, LogWorldEvent::SilentFault(fault));
         }
-        self.events.at(self.plan.storm_nanos, Event::StormEnds);
+        self.events.at(self.plan.fault_phase_nanos, LogWorldEvent::FaultPhaseEnds);
         while let Some(event) = self.events.take() {
-            self.taken += 1;
+            self.event_count += 1;
             self.hash.number(self.events.now());
-            if self.take(event)? {
+            if self.handle_event(event)? {
                 return Ok(());
             }
         }
         Ok(())
     }
 
-    /// Takes one event; true once the run is over.
-    fn take(&mut self, event: Event) -> Checked<bool> {
+    /// Handles one event. Returns true when the run is over.
+    fn handle_event(&mut self, event: LogWorldEvent) -> CheckResult<bool> {
         match event {
-            Event::Tick { member, epoch } => self.tick(member, epoch)?,
-            Event::Frame { from, to, to_epoch, bytes } => self.frame(from, to, to_epoch, bytes)?,
-            Event::Written { member, epoch, ready, term, end, messages } => {
-                self.written(member, epoch, ready, (term, end), messages)?;
+            LogWorldEvent::Tick { member, epoch } => self.tick(member, epoch)?,
+            LogWorldEvent::Frame { from, to, to_epoch, bytes } => self.on_frame(from, to, to_epoch, bytes)?,
+            LogWorldEvent::Written { member, epoch, ready, term, end, messages } => {
+                self.on_written(member, epoch, ready, (term, end), messages)?;
             }
-            Event::Propose => self.propose()?,
-            Event::Crash { member, epoch, kind, down_nanos } => {
-                if self.machines[member].epoch == epoch && self.machines[member].up {
+            LogWorldEvent::Propose => self.propose()?,
+            LogWorldEvent::Crash { member, epoch, kind, down_nanos } => {
+                if self.nodes[member].epoch == epoch && self.nodes[member].up {
                     self.crash(member, kind, down_nanos);
                 }
             }
-            Event::Restart { member } => self.start(member),
-            Event::Opened { member, epoch } => self.opened(member, epoch)?,
-            Event::Fault if self.storm => {
-                let wait = self.rng.exponential(self.plan.fault_every_nanos);
-                if let Some(fault) = self.plan.next(&mut self.rng) {
-                    self.fault(fault);
+            LogWorldEvent::Restart { member } => self.start(member),
+            LogWorldEvent::Opened { member, epoch } => self.on_opened(member, epoch)?,
+            LogWorldEvent::Fault if self.in_fault_phase => {
+                let wait = self.rng.exponential(self.plan.fault_interval_nanos);
+                if let Some(fault) = self.plan.next_fault(&mut self.rng) {
+                    self.inject_fault(fault);
                 }
-                self.events.after(wait, Event::Fault);
+                self.events.after(wait, LogWorldEvent::Fault);
             }
-            Event::Fault => {}
-            Event::Lie(lie) => self.lie(lie),
-            Event::HealNetwork => self.network.heal(),
-            Event::HealDisk { member } => self.machines[member].disk.set_faults(DiskFaults::default()),
-            Event::StormEnds => self.end_storm(),
-            Event::Deadline => {
+            LogWorldEvent::Fault => {}
+            LogWorldEvent::SilentFault(silent_fault) => self.inject_silent_fault(silent_fault),
+            LogWorldEvent::HealNetwork => self.network.heal(),
+            LogWorldEvent::HealDisk { member } => self.nodes[member].disk.set_faults(DiskFaults::default()),
+            LogWorldEvent::FaultPhaseEnds => self.end_fault_phase(),
+            LogWorldEvent::Deadline => {
                 return Err(Violation(format!(
-                    "not all replicas serve again {} s after the faults ended: {}",
+                    "not all replicas recovered within {} s after the faults ended: {}",
                     HEAL_NANOS_MAX / 1_000_000_000,
                     self.describe()
                 )));
             }
         }
-        Ok(!self.storm && self.is_healed())
+        Ok(!self.in_fault_phase && self.is_healed())
     }
 
     fn describe(&self) -> String {
-        let one = |m: &Machine| match &m.replica {
+        let describe_node = |m: &SimNode| match &m.replica {
             Some(r) => {
                 let s = r.consensus.status();
                 format!(
@@ -294,24 +303,24 @@ impl LogWorld {
                     s.role, s.term, s.commit, r.applied, s.last_index, r.writing
                 )
             }
-            None => format!("[down, damaged {}]", m.damaged),
+            None => format!("[down, corrupted {}]", m.is_corrupted),
         };
-        self.machines.iter().map(one).collect::<Vec<_>>().join(" ")
+        self.nodes.iter().map(describe_node).collect::<Vec<_>>().join(" ")
     }
 
-    fn propose(&mut self) -> Checked {
+    fn propose(&mut self) -> CheckResult {
         let wait = self.rng.exponential(8_000_000);
-        self.events.after(wait, Event::Propose);
+        self.events.after(wait, LogWorldEvent::Propose);
         let leaders: Vec<usize> = (0..self.plan.members)
             .filter(|m| {
-                self.machines[*m].replica.as_ref().is_some_and(|r| r.consensus.status().role == Role::Leader)
+                self.nodes[*m].replica.as_ref().is_some_and(|r| r.consensus.status().role == Role::Leader)
             })
-            .filter(|m| self.machines[*m].paused_until <= self.events.now())
+            .filter(|m| self.nodes[*m].paused_until <= self.events.now())
             .collect();
         for member in leaders {
-            let many = if self.rng.one_in(10) { 20 } else { 1 };
-            for _ in 0..many {
-                let Some(replica) = &mut self.machines[member].replica else { break };
+            let count = if self.rng.one_in(10) { 20 } else { 1 };
+            for _ in 0..count {
+                let Some(replica) = &mut self.nodes[member].replica else { break };
                 self.next_value += 1;
                 let mut data = self.next_value.to_le_bytes().to_vec();
                 let len = if self.rng.one_in(10) { self.rng.below(8_000) } else { self.rng.below(100) };
@@ -320,20 +329,20 @@ impl LogWorld {
                     self.proposed.insert(self.next_value, (index, term));
                 }
             }
-            self.turn(member)?;
+            self.process_ready(member)?;
         }
         Ok(())
     }
 
-    fn outcome(&self, violation: Option<Violation>) -> Outcome {
+    fn outcome(&self, violation: Option<Violation>) -> RunOutcome {
         let mut faults = self.counts.clone();
         tally(&mut faults, self.network.counts.faults());
-        self.machines.iter().for_each(|machine| tally(&mut faults, machine.disk.counts().faults()));
-        Outcome {
+        self.nodes.iter().for_each(|node| tally(&mut faults, node.disk.counts().faults()));
+        RunOutcome {
             seed: self.options.seed,
             violation: violation
-                .map(|Violation(what)| format!("at {:.6} ms: {what}", self.events.now() as f64 / 1e6)),
-            events: self.taken,
+                .map(|Violation(message)| format!("at {:.6} ms: {message}", self.events.now() as f64 / 1e6)),
+            events: self.event_count,
             virtual_nanos: self.events.now(),
             hash: self.hash.value(),
             operations: self.acknowledged.len() as u64,
@@ -349,6 +358,6 @@ fn pack(entry: &Entry) -> Bytes {
 }
 
 fn unpack(index: LogIndex, term: Term, payload: &Bytes) -> Entry {
-    let kind = EntryKind::from_code(payload[0]).expect("a kind that was packed");
+    let kind = EntryKind::from_code(payload[0]).expect("the entry kind was written by pack");
     Entry { index, term, kind, data: payload.slice(1..) }
 }

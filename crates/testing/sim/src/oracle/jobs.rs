@@ -1,8 +1,9 @@
-//! What must hold of the jobs.
+//! The oracle for the jobs model.
 //!
-//! The log's commands, applied to a plain reference that looks at everything each time, say what every answer must be: which
-//! process an executor gets, who may close it, when its time is over, when a workflow goes on and when a cron starts one. So no
-//! process is ever with two executors, and no cron runs twice for one time.
+//! It applies the committed commands to a simple reference implementation that scans all state for every
+//! command. The reference determines every result: which process an executor is assigned, who may close it,
+//! when it times out, when a workflow continues and when a cron starts one. Agreement with it shows that no
+//! process is assigned to two executors, and that no cron fires twice for the same time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,25 +15,25 @@ use quorate_models::jobs::{
 };
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
-/// What one command of the leader ends.
+/// The maximum number of items that one expiry command handles.
 const EXPIRED_MAX: usize = 256;
 const FIRST_SWEEP_NANOS: u64 = NANOS_PER_SECOND / 50;
 const SWEEP_SECS: i32 = 60;
 
 #[derive(Clone, Debug)]
-struct Executor {
+struct ReferenceExecutor {
     number: ObjectNumber,
     id: Identity,
     kind: Name,
     approved: bool,
-    /// Cluster time at which its lease ends.
-    lease: Option<u64>,
+    /// The cluster time at which the executor's lease expires.
+    lease_expiry: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Process {
+pub struct ReferenceProcess {
     pub state: ProcessState,
-    /// Who runs it, or did.
+    /// The executor that runs or last ran the process.
     pub executor: Option<ObjectNumber>,
     pub retries: u32,
     /// The attempt by which it was last assigned.
@@ -41,90 +42,93 @@ pub struct Process {
     parents: Vec<ObjectNumber>,
     priority_time: i64,
     kind: Name,
-    only_for: Vec<Name>,
-    /// Wall time.
+    allowed_executors: Vec<Name>,
+    /// The wall time at which the process was last assigned.
     started: u64,
     limits: ProcessLimits,
-    /// Cluster time; 0: none.
+    /// The cluster time at which the process times out, or 0 for no deadline.
     deadline: u64,
 }
 
 #[derive(Clone, Debug)]
-struct Cron {
-    new: NewCron,
+struct ReferenceCron {
+    spec: NewCron,
     next: u64,
     previous: Option<ObjectNumber>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Due {
-    Process,
+enum DeadlineKind {
+    ReferenceProcess,
     Sweep,
     Lease,
 }
 
-/// What was looked at.
+/// Counts of the job events that the oracle has checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JobsCounts {
     pub assigned: u64,
     pub closed: u64,
-    pub ran_out: u64,
-    pub made_room: u64,
+    pub timed_out: u64,
+    pub swept: u64,
     pub started_by_crons: u64,
 }
 
 /// The reference implementation of the jobs model.
 #[derive(Clone, Debug, Default)]
 pub struct JobsOracle {
-    last: u64,
+    last_number: u64,
     has_owner: bool,
     colony: Option<Identity>,
-    executors: BTreeMap<Name, Executor>,
-    processes: BTreeMap<ObjectNumber, Process>,
-    crons: BTreeMap<ObjectNumber, Cron>,
+    executors: BTreeMap<Name, ReferenceExecutor>,
+    processes: BTreeMap<ObjectNumber, ReferenceProcess>,
+    crons: BTreeMap<ObjectNumber, ReferenceCron>,
     policy: JobsPolicy,
-    /// All that ever was for the history, and how much of it waits no more.
+    /// Every record that was ever queued for the history database. The first `written` records have left the
+    /// backlog.
     history: Vec<HistoryItem>,
     written: usize,
-    /// Records of the import that are done with.
+    /// The number of import records that have been processed.
     imported: u64,
-    /// Clients leave room for all of the history (0), or for none (1).
+    /// The space limit. Simulated clients set it either to 0, which keeps all ended processes, or to 1, which
+    /// keeps none.
     space_max: u64,
-    /// Cluster times.
+    /// The cluster times of the scheduled sweeps.
     sweeps: BTreeSet<u64>,
-    /// By their times.
+    /// The used nonces, by issue time.
     nonces: BTreeMap<u64, AssignAttempt>,
-    /// Wall time of the command at hand; and when each process and workflow ended.
+    /// The wall time of the current command. `ended` holds the wall time at which each process and workflow
+    /// ended.
     now: u64,
     ended: BTreeMap<ObjectNumber, u64>,
     pub counts: JobsCounts,
 }
 
 impl JobsOracle {
-    /// The processes that there are.
+    /// Returns all existing processes.
     #[must_use]
-    pub fn processes(&self) -> &BTreeMap<ObjectNumber, Process> {
+    pub fn processes(&self) -> &BTreeMap<ObjectNumber, ReferenceProcess> {
         &self.processes
     }
 
-    /// What waits to be written to the history, and the position before it.
+    /// Returns the position up to which the history has been written, and the records that are still waiting.
     #[must_use]
     pub fn backlog(&self) -> (u64, &[HistoryItem]) {
         (self.written as u64, &self.history[self.written..])
     }
 
-    fn next(&mut self) -> ObjectNumber {
-        self.last = self.last.max(quorate_models::jobs::number_at(quorate_ids::WallTime(self.now)).0);
-        self.last += 1;
-        ObjectNumber(self.last)
+    fn next_number(&mut self) -> ObjectNumber {
+        self.last_number = self.last_number.max(quorate_models::jobs::number_at(quorate_ids::WallTime(self.now)).0);
+        self.last_number += 1;
+        ObjectNumber(self.last_number)
     }
 
     pub fn apply(&mut self, command: &Command, stamps: &EntryTimestamps) -> JobsResult {
         self.now = stamps.wall_time.0;
-        self.carry_out(command, stamps).unwrap_or_else(JobsResult::Rejected)
+        self.execute(command, stamps).unwrap_or_else(JobsResult::Rejected)
     }
 
-    fn carry_out(&mut self, Command { sender: caller, action }: &Command, stamps: &EntryTimestamps) -> Result<JobsResult, JobsRejection> {
+    fn execute(&mut self, Command { sender: caller, action }: &Command, stamps: &EntryTimestamps) -> Result<JobsResult, JobsRejection> {
         if let JobsAction::Bootstrap { .. } = action {
             self.has_owner = true;
             return Ok(JobsResult::Done);
@@ -138,41 +142,41 @@ impl JobsOracle {
                     return Err(JobsRejection::Exists(ObjectKind::Colony));
                 }
                 self.colony = Some(*id);
-                Ok(JobsResult::Stored(self.next()))
+                Ok(JobsResult::Stored(self.next_number()))
             }
             JobsAction::AddExecutor { executor, .. } => {
-                self.owned(*by)?;
+                self.require_owner(*caller)?;
                 if self.executors.contains_key(&executor.name) {
                     return Err(JobsRejection::Exists(ObjectKind::Executor));
                 }
-                let number = self.next();
+                let number = self.next_number();
                 let (id, kind) = (executor.id, executor.kind.clone());
                 let executor =
-                    (executor.name.clone(), Executor { number, id, kind, approved: false, lease: None });
+                    (executor.name.clone(), ReferenceExecutor { number, id, kind, approved: false, lease_expiry: None });
                 self.executors.extend([executor]);
                 Ok(JobsResult::Stored(number))
             }
             JobsAction::SetExecutorApproval { name, approved, .. } => {
-                self.owned(*by)?;
+                self.require_owner(*caller)?;
                 let executor = self.executors.get_mut(name).ok_or(JobsRejection::NotFound(ObjectKind::Executor))?;
                 executor.approved = *approved;
                 Ok(JobsResult::Done)
             }
             JobsAction::Submit { job, .. } => {
-                self.member(*by)?;
-                Ok(JobsResult::Stored(self.add(job, None, Vec::new(), stamps)))
+                self.require_member(*caller)?;
+                Ok(JobsResult::Stored(self.add_process(job, None, Vec::new(), stamps)))
             }
             JobsAction::SubmitGraph { jobs, .. } => {
-                self.member(*by)?;
-                Ok(JobsResult::Stored(self.start(jobs, stamps)))
+                self.require_member(*caller)?;
+                Ok(JobsResult::Stored(self.start_graph(jobs, stamps)))
             }
             JobsAction::Assign { attempt, .. } => {
-                let executor = self.member(*by)?;
+                let executor = self.require_member(*caller)?;
                 Ok(self.assign(&executor, *attempt, stamps))
             }
-            JobsAction::Close { process, outcome } => self.close(*by, *process, outcome, stamps),
+            JobsAction::Close { process, outcome } => self.close(*caller, *process, outcome, stamps),
             JobsAction::Cancel { process: number } => {
-                self.member_if_there(*number, *by)?;
+                self.require_process_and_member(*number, *caller)?;
                 let process = &self.processes[number];
                 if process.graph.is_some() {
                     return Err(JobsRejection::InGraph);
@@ -184,7 +188,7 @@ impl JobsOracle {
                 Ok(JobsResult::Done)
             }
             JobsAction::RemoveProcesses(Selection::One(number)) => {
-                self.member_if_there(*number, *by)?;
+                self.require_process_and_member(*number, *caller)?;
                 let process = &self.processes[number];
                 if process.graph.is_some() {
                     return Err(JobsRejection::InGraph);
@@ -196,24 +200,24 @@ impl JobsOracle {
                 Ok(JobsResult::Done)
             }
             JobsAction::AddCron(new) => {
-                self.member(*by)?;
-                let number = self.next();
-                self.crons.insert(number, Cron { new: new.clone(), next: new.next_run_ns, previous: None });
+                self.require_member(*caller)?;
+                let number = self.next_number();
+                self.crons.insert(number, ReferenceCron { spec: new.clone(), next: new.next_run_ns, previous: None });
                 Ok(JobsResult::Stored(number))
             }
-            JobsAction::FireCron { cron, planned, next } => {
-                self.fire(*cron, *planned, *next, stamps);
+            JobsAction::FireCron { cron, planned, next: next_number } => {
+                self.fire(*cron, *planned, *next_number, stamps);
                 Ok(JobsResult::Done)
             }
             JobsAction::Expire { .. } => {
                 self.expire(stamps);
                 Ok(JobsResult::Done)
             }
-            other => self.keep_up(*by, other, stamps),
+            other => self.execute_maintenance(*caller, other, stamps),
         }
     }
 
-    fn keep_up(&mut self, by: Identity, action: &JobsAction, stamps: &EntryTimestamps) -> Result<JobsResult, JobsRejection> {
+    fn execute_maintenance(&mut self, caller: Identity, action: &JobsAction, stamps: &EntryTimestamps) -> Result<JobsResult, JobsRejection> {
         match action {
             JobsAction::SetPolicy(policy) => {
                 self.policy = *policy;
@@ -226,7 +230,7 @@ impl JobsOracle {
             }
             JobsAction::RenewLease => {
                 let is_busy =
-                    |executor: &Executor| executor.id == by && !self.run_by(executor.number).is_empty();
+                    |executor: &ReferenceExecutor| executor.id == caller && !self.processes_running_on(executor.number).is_empty();
                 if let Some((name, _)) = self.executors.iter().find(|(_, executor)| is_busy(executor)) {
                     self.renew(&name.clone(), stamps);
                 }
@@ -245,14 +249,14 @@ impl JobsOracle {
                 self.nonces.insert(nonce.issued, nonce.attempt);
             }
             JobsAction::Unassign { process, attempt } => {
-                let name = self.member_if_there(*process, by)?;
+                let name = self.require_process_and_member(*process, caller)?;
                 if self.assigned_by(&self.executors[&name], *attempt) == Some(*process) {
-                    let process = self.processes.get_mut(process).expect("it runs");
+                    let process = self.processes.get_mut(process).expect("the process is running");
                     (process.state, process.executor) = (ProcessState::Waiting, None);
-                    process.deadline = after(stamps, process.limits.wait_secs);
+                    process.deadline = deadline_after(stamps, process.limits.wait_secs);
                 }
             }
-            other => unreachable!("no client of the simulator asks for {other:?}"),
+            other => unreachable!("no simulated client sends {other:?}"),
         }
         Ok(JobsResult::Done)
     }
@@ -264,14 +268,14 @@ impl JobsOracle {
         self.imported = batch.after + batch.items.len() as u64;
         let has_colony = self.colony.is_some();
         for item in batch.items.iter().flatten().filter(|_| has_colony) {
-            let ImportedObject::Process(run) = &item.object else { unreachable!("clients bring processes alone") };
-            let number = self.add(&run.job, None, Vec::new(), stamps);
+            let ImportedObject::Process(run) = &item.object else { unreachable!("simulated clients import only processes") };
+            let number = self.add_process(&run.job, None, Vec::new(), stamps);
             let executor = self.executors.get(&run.executor).map(|executor| executor.number);
-            let process = self.processes.get_mut(&number).expect("it was added");
+            let process = self.processes.get_mut(&number).expect("the process was just added");
             process.priority_time += run.times.submitted as i64 - stamps.wall_time.0 as i64;
             process.deadline = match (run.state, executor) {
                 (ProcessState::Waiting, _) | (ProcessState::Running, None) => continue,
-                (ProcessState::Running, _) => after(stamps, process.limits.run_secs),
+                (ProcessState::Running, _) => deadline_after(stamps, process.limits.run_secs),
                 _ => 0,
             };
             (process.state, process.executor, process.started) = (run.state, executor, run.times.started);
@@ -281,67 +285,67 @@ impl JobsOracle {
 
     fn renew(&mut self, name: &Name, stamps: &EntryTimestamps) {
         let nanos = u64::from(self.policy.lease_secs) * NANOS_PER_SECOND * 5 / 4;
-        self.executors.get_mut(name).expect("it is there").lease =
+        self.executors.get_mut(name).expect("the executor exists").lease_expiry =
             (nanos > 0).then_some(stamps.cluster_time.0 + nanos);
     }
 
-    /// In the order in which they were started.
-    fn run_by(&self, executor: ObjectNumber) -> Vec<ObjectNumber> {
+    /// Returns the processes that `executor` is running, in the order in which they started.
+    fn processes_running_on(&self, executor: ObjectNumber) -> Vec<ObjectNumber> {
         let mut numbers =
-            self.such(|process| process.state == ProcessState::Running && process.executor == Some(executor));
+            self.find_processes(|process| process.state == ProcessState::Running && process.executor == Some(executor));
         numbers.sort_by_key(|number| self.processes[number].started);
         numbers
     }
 
-    fn such(&self, is: impl Fn(&Process) -> bool) -> Vec<ObjectNumber> {
-        self.processes.iter().filter(|(_, process)| is(process)).map(|(number, _)| *number).collect()
+    fn find_processes(&self, predicate: impl Fn(&ReferenceProcess) -> bool) -> Vec<ObjectNumber> {
+        self.processes.iter().filter(|(_, process)| predicate(process)).map(|(number, _)| *number).collect()
     }
 
-    fn note(&mut self, what: HistoryItem) {
-        if let HistoryItem::Process(number) | HistoryItem::Graph(number) = what {
+    fn record_ended(&mut self, record: HistoryItem) {
+        if let HistoryItem::Process(number) | HistoryItem::Graph(number) = record {
             self.ended.insert(number, self.now);
         }
         if self.policy.backlog_max > 0 {
             self.written +=
                 usize::from(self.history.len() - self.written >= self.policy.backlog_max as usize);
-            self.history.push(what);
+            self.history.push(record);
         }
     }
 
     fn end(&mut self, number: ObjectNumber, state: ProcessState) {
-        let process = self.processes.get_mut(&number).expect("it is there");
+        let process = self.processes.get_mut(&number).expect("the process exists");
         (process.state, process.deadline) = (state, 0);
-        self.note(HistoryItem::Process(number));
+        self.record_ended(HistoryItem::Process(number));
     }
 
-    fn owned(&self, by: Identity) -> Result<(), JobsRejection> {
+    fn require_owner(&self, caller: Identity) -> Result<(), JobsRejection> {
         match self.colony {
-            None => Err(AccessDenied::NoColony(Name::try_from("colony").expect("short")).into()),
-            Some(owner) if owner == by => Ok(()),
+            None => Err(AccessDenied::NoColony(Name::try_from("colony").expect("the name is short enough")).into()),
+            Some(owner) if owner == caller => Ok(()),
             Some(_) => Err(AccessDenied::NotColonyOwner.into()),
         }
     }
 
-    fn member(&self, by: Identity) -> Result<Name, JobsRejection> {
-        let colony = Name::try_from("colony").expect("short");
+    fn require_member(&self, caller: Identity) -> Result<Name, JobsRejection> {
+        let colony = Name::try_from("colony").expect("the name is short enough");
         if self.colony.is_none() {
             return Err(AccessDenied::NoColony(colony).into());
         }
-        match self.executors.iter().find(|(_, executor)| executor.id == by) {
+        match self.executors.iter().find(|(_, executor)| executor.id == caller) {
             None => Err(AccessDenied::NotMember(colony).into()),
-            Some((_, executor)) if !executor.approved => Err(AccessDenied::NotApproved(by).into()),
+            Some((_, executor)) if !executor.approved => Err(AccessDenied::NotApproved(caller).into()),
             Some((name, _)) => Ok(name.clone()),
         }
     }
 
-    fn member_if_there(&self, process: ObjectNumber, by: Identity) -> Result<Name, JobsRejection> {
-        if self.processes.contains_key(&process) { self.member(by) } else { Err(JobsRejection::NoProcess) }
+    fn require_process_and_member(&self, process: ObjectNumber, caller: Identity) -> Result<Name, JobsRejection> {
+        if self.processes.contains_key(&process) { self.require_member(caller) } else { Err(JobsRejection::NoProcess) }
     }
 
-    fn add(&mut self, job: &JobSpec, graph: Option<ObjectNumber>, parents: Vec<ObjectNumber>, stamps: &EntryTimestamps) -> ObjectNumber {
-        let number = self.next();
+    fn add_process(&mut self, job: &JobSpec, graph: Option<ObjectNumber>, parents: Vec<ObjectNumber>, stamps: &EntryTimestamps) -> ObjectNumber {
+        let number = self.next_number();
         let day = 86_400 * NANOS_PER_SECOND as i64;
-        let process = Process {
+        let process = ReferenceProcess {
             state: ProcessState::Waiting,
             executor: None,
             retries: 0,
@@ -350,35 +354,35 @@ impl JobsOracle {
             parents,
             priority_time: stamps.wall_time.0 as i64 - i64::from(job.priority) * day,
             kind: job.placement.executor_type.clone(),
-            only_for: job.executors.clone(),
+            allowed_executors: job.executors.clone(),
             started: 0,
             limits: job.limits,
-            deadline: after(stamps, job.limits.wait_secs),
+            deadline: deadline_after(stamps, job.limits.wait_secs),
         };
         self.processes.insert(number, process);
         number
     }
 
-    fn start(&mut self, jobs: &[JobSpec], stamps: &EntryTimestamps) -> ObjectNumber {
-        let graph = self.next();
-        let first = self.last + 1;
+    fn start_graph(&mut self, jobs: &[JobSpec], stamps: &EntryTimestamps) -> ObjectNumber {
+        let graph = self.next_number();
+        let first = self.last_number + 1;
         for job in jobs {
             let parents = job.parents.iter().map(|parent| ObjectNumber(first + u64::from(*parent))).collect();
-            self.add(job, Some(graph), parents, stamps);
+            self.add_process(job, Some(graph), parents, stamps);
         }
         graph
     }
 
-    fn is_ready(&self, process: &Process) -> bool {
+    fn is_ready(&self, process: &ReferenceProcess) -> bool {
         let succeeded = |parent: &ObjectNumber| {
             self.processes.get(parent).is_some_and(|parent| parent.state == ProcessState::Successful)
         };
         process.state == ProcessState::Waiting && process.parents.iter().all(succeeded)
     }
 
-    fn assigned_by(&self, executor: &Executor, attempt: AssignAttempt) -> Option<ObjectNumber> {
-        let is_it = |number: &ObjectNumber| self.processes[number].attempt == Some(attempt);
-        self.run_by(executor.number).into_iter().find(is_it)
+    fn assigned_by(&self, executor: &ReferenceExecutor, attempt: AssignAttempt) -> Option<ObjectNumber> {
+        let matches_attempt = |number: &ObjectNumber| self.processes[number].attempt == Some(attempt);
+        self.processes_running_on(executor.number).into_iter().find(matches_attempt)
     }
 
     fn assign(&mut self, name: &Name, attempt: AssignAttempt, stamps: &EntryTimestamps) -> JobsResult {
@@ -387,32 +391,32 @@ impl JobsOracle {
             return JobsResult::Assigned(process);
         }
         self.renew(name, stamps);
-        let fits = |process: &Process| {
+        let is_eligible = |process: &ReferenceProcess| {
             self.is_ready(process)
                 && process.kind == executor.kind
-                && (process.only_for.is_empty() || process.only_for.contains(name))
+                && (process.allowed_executors.is_empty() || process.allowed_executors.contains(name))
         };
-        let waiting = self.processes.iter().filter(|(_, process)| fits(process));
+        let waiting = self.processes.iter().filter(|(_, process)| is_eligible(process));
         let first = waiting.min_by_key(|(number, process)| (process.priority_time, **number));
         let Some(number) = first.map(|(number, _)| *number) else { return JobsResult::NoWork };
-        let process = self.processes.get_mut(&number).expect("it was found");
+        let process = self.processes.get_mut(&number).expect("the process exists");
         process.state = ProcessState::Running;
         process.attempt = Some(attempt);
         process.started = stamps.wall_time.0;
         process.executor = Some(executor.number);
-        process.deadline = after(stamps, process.limits.run_secs);
+        process.deadline = deadline_after(stamps, process.limits.run_secs);
         self.counts.assigned += 1;
         JobsResult::Assigned(number)
     }
 
     fn close(
         &mut self,
-        by: Identity,
+        caller: Identity,
         number: ObjectNumber,
         outcome: &ProcessOutcome,
         stamps: &EntryTimestamps,
     ) -> Result<JobsResult, JobsRejection> {
-        let name = self.member_if_there(number, by)?;
+        let name = self.require_process_and_member(number, caller)?;
         let process = &self.processes[&number];
         let executor = process.executor.ok_or(JobsRejection::NotAssigned)?;
         if executor != self.executors[&name].number {
@@ -434,44 +438,44 @@ impl JobsOracle {
         let graph = self.processes[&number].graph;
         let has_children = self.processes.values().any(|process| process.parents.contains(&number));
         if state == ProcessState::Failed && has_children {
-            for member in self.such(|process| process.graph == graph && process.state == ProcessState::Waiting) {
-                self.end(member, ProcessState::Failed);
+            for require_member in self.find_processes(|process| process.graph == graph && process.state == ProcessState::Waiting) {
+                self.end(require_member, ProcessState::Failed);
             }
         }
-        if let Some(graph) = graph.filter(|graph| self.is_over(*graph)) {
-            self.note(HistoryItem::Graph(graph));
-            // A cron that waited for it is due at once.
-            let waiting = |cron: &&mut Cron| cron.previous == Some(graph) && cron.next == 0;
+        if let Some(graph) = graph.filter(|graph| self.is_graph_finished(*graph)) {
+            self.record_ended(HistoryItem::Graph(graph));
+            // A cron that was waiting for this workflow becomes due immediately.
+            let waiting = |cron: &&mut ReferenceCron| cron.previous == Some(graph) && cron.next == 0;
             self.crons.values_mut().filter(waiting).for_each(|cron| cron.next = stamps.wall_time.0);
         }
     }
 
-    fn is_over(&self, graph: ObjectNumber) -> bool {
+    fn is_graph_finished(&self, graph: ObjectNumber) -> bool {
         let mut members = self.processes.values().filter(|process| process.graph == Some(graph));
         members.all(|process| process.state.is_closed())
     }
 
-    fn fire(&mut self, number: ObjectNumber, planned: u64, next: u64, stamps: &EntryTimestamps) {
+    fn fire(&mut self, number: ObjectNumber, planned: u64, next_number: u64, stamps: &EntryTimestamps) {
         let Some(cron) = self.crons.get(&number).filter(|cron| cron.next == planned).cloned() else { return };
-        let waits = cron.new.waits_for_previous && cron.previous.is_some_and(|graph| !self.is_over(graph));
-        let (next, previous) = if waits {
+        let waits = cron.spec.waits_for_previous && cron.previous.is_some_and(|graph| !self.is_graph_finished(graph));
+        let (next_number, previous) = if waits {
             (0, cron.previous)
         } else {
             self.counts.started_by_crons += 1;
-            (next, Some(self.start(&cron.new.workflow.jobs, stamps)))
+            (next_number, Some(self.start_graph(&cron.spec.workflow.jobs, stamps)))
         };
-        self.crons.insert(number, Cron { next, previous, ..cron });
+        self.crons.insert(number, ReferenceCron { next: next_number, previous, ..cron });
     }
 
     fn expire(&mut self, stamps: &EntryTimestamps) {
         for _ in 0..EXPIRED_MAX {
             let timed = self.processes.iter().filter(|(_, process)| process.deadline != 0);
-            let processes = timed.map(|(number, process)| (process.deadline, Due::Process, *number));
+            let processes = timed.map(|(number, process)| (process.deadline, DeadlineKind::ReferenceProcess, *number));
             let leases = self
                 .executors
                 .values()
-                .filter_map(|executor| Some((executor.lease?, Due::Lease, executor.number)));
-            let sweeps = self.sweeps.iter().map(|time| (*time, Due::Sweep, ObjectNumber(0)));
+                .filter_map(|executor| Some((executor.lease_expiry?, DeadlineKind::Lease, executor.number)));
+            let sweeps = self.sweeps.iter().map(|time| (*time, DeadlineKind::Sweep, ObjectNumber(0)));
             match processes
                 .chain(leases)
                 .chain(sweeps)
@@ -479,57 +483,58 @@ impl JobsOracle {
                 .filter(|(time, ..)| *time <= stamps.cluster_time.0)
             {
                 None => return,
-                Some((_, Due::Process, process)) => self.run_out(process, stamps),
-                Some((time, Due::Sweep, _)) => self.sweep(time, stamps),
-                Some((_, Due::Lease, number)) => {
+                Some((_, DeadlineKind::ReferenceProcess, process)) => self.time_out(process, stamps),
+                Some((time, DeadlineKind::Sweep, _)) => self.sweep(time, stamps),
+                Some((_, DeadlineKind::Lease, number)) => {
                     self.executors
                         .values_mut()
                         .filter(|executor| executor.number == number)
-                        .for_each(|executor| executor.lease = None);
+                        .for_each(|executor| executor.lease_expiry = None);
                     if self.policy.lease_secs > 0 {
-                        self.run_by(number).into_iter().for_each(|process| self.run_out(process, stamps));
+                        self.processes_running_on(number).into_iter().for_each(|process| self.time_out(process, stamps));
                     }
                 }
             }
         }
     }
 
-    /// Without room for a history all goes that has ended, with its whole workflow, and waits for no database.
+    /// With no space for ended processes, removes each one whose entire workflow has ended and that is not
+    /// waiting to be written to the history database.
     fn sweep(&mut self, planned: u64, stamps: &EntryTimestamps) {
         self.sweeps.remove(&planned);
         if self.space_max == 0 {
             return;
         }
-        self.sweeps.insert(after(stamps, SWEEP_SECS));
+        self.sweeps.insert(deadline_after(stamps, SWEEP_SECS));
         let unwritten = match self.history.get(self.written) {
             Some(HistoryItem::Process(number) | HistoryItem::Graph(number)) => self.ended[number],
             _ => u64::MAX,
         };
-        for number in self.such(|process| process.state.is_closed()) {
+        for number in self.find_processes(|process| process.state.is_closed()) {
             let graph = self.processes[&number].graph;
             let ended = self.ended.get(&graph.unwrap_or(number)).copied().unwrap_or(0);
-            if ended < unwritten && graph.is_none_or(|graph| self.is_over(graph)) {
+            if ended < unwritten && graph.is_none_or(|graph| self.is_graph_finished(graph)) {
                 self.processes.remove(&number);
-                self.counts.made_room += 1;
+                self.counts.swept += 1;
             }
         }
     }
 
-    fn run_out(&mut self, number: ObjectNumber, stamps: &EntryTimestamps) {
-        self.counts.ran_out += 1;
-        let process = self.processes.get_mut(&number).expect("it was found");
+    fn time_out(&mut self, number: ObjectNumber, stamps: &EntryTimestamps) {
+        self.counts.timed_out += 1;
+        let process = self.processes.get_mut(&number).expect("the process exists");
         let may_retry = process.limits.retries < 0 || process.retries < process.limits.retries as u32;
         if process.state == ProcessState::Running && may_retry {
             process.state = ProcessState::Waiting;
             process.executor = None;
             process.retries += 1;
-            process.deadline = after(stamps, process.limits.wait_secs);
+            process.deadline = deadline_after(stamps, process.limits.wait_secs);
         } else {
             self.finish(number, ProcessState::Failed, stamps);
         }
     }
 }
 
-fn after(stamps: &EntryTimestamps, secs: i32) -> u64 {
+fn deadline_after(stamps: &EntryTimestamps, secs: i32) -> u64 {
     if secs > 0 { stamps.cluster_time.0 + secs as u64 * NANOS_PER_SECOND } else { 0 }
 }

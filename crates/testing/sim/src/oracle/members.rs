@@ -1,7 +1,10 @@
-//! A second, plain implementation of the member list: who is a member after each index of the log.
+//! A simple reference implementation of the member list. It tracks the members after each log index.
 //!
-//! Invariants that it checks: every member has, at equal applied index, the same members, voters and learners; an id that
-//! was removed never comes back; a member's incarnation, once known, stays.
+//! It checks these invariants:
+//!
+//! - At the same applied index, every member has the same members, voters and learners.
+//! - A removed ID is never reused.
+//! - A member's incarnation never changes once it is known.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,116 +12,117 @@ use quorate_consensus::Membership;
 use quorate_ids::{Incarnation, LogIndex, MemberId};
 use quorate_replica::{MemberList, MembershipRequest};
 
-use super::{Checked, ensure};
+use super::{CheckResult, ensure};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Known {
-    learner: bool,
+struct ReferenceMember {
+    is_learner: bool,
     incarnation: Incarnation,
     urls: Vec<String>,
     name: String,
-    /// A learner that is to vote, and one that has not said that it started.
+    /// Whether the member is a learner that is to be promoted, and (`is_joining`) whether it has yet to
+    /// report that it started.
     wants_vote: bool,
     is_joining: bool,
 }
 
-/// Counts of what the log did to the list.
+/// Counts of the membership changes in the log, and of the comparisons made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberCounts {
     pub joined: u64,
     pub promoted: u64,
     pub demoted: u64,
     pub removed: u64,
-    pub refused: u64,
+    pub rejected: u64,
     pub compared: u64,
 }
 
 /// The reference implementation of the member list.
 #[derive(Default)]
 pub struct MembersOracle {
-    members: BTreeMap<MemberId, Known>,
+    members: BTreeMap<MemberId, ReferenceMember>,
     removed: BTreeSet<MemberId>,
-    /// The list after each index that changed it.
-    history: Vec<(LogIndex, BTreeMap<MemberId, Known>)>,
-    /// When each id was removed.
-    gone: BTreeMap<MemberId, LogIndex>,
-    /// Promotions that nobody looked at yet.
+    /// The member list after each index that changed it.
+    history: Vec<(LogIndex, BTreeMap<MemberId, ReferenceMember>)>,
+    /// The log index at which each ID was removed.
+    removed_at: BTreeMap<MemberId, LogIndex>,
+    /// Promotions that have not been checked yet.
     promoted: Vec<(MemberId, LogIndex)>,
     pub counts: MemberCounts,
 }
 
 impl MembersOracle {
-    pub fn founded(list: &MemberList) -> Self {
+    pub fn bootstrapped(list: &MemberList) -> Self {
         let members: BTreeMap<_, _> = list
             .iter()
             .map(|member| {
-                let known = Known {
-                    learner: member.is_learner,
+                let entry = ReferenceMember {
+                    is_learner: member.is_learner,
                     incarnation: member.incarnation,
                     urls: member.peer_urls.clone(),
                     name: member.name.clone(),
                     wants_vote: member.auto_promote,
                     is_joining: member.is_joining,
                 };
-                (member.id, known)
+                (member.id, entry)
             })
             .collect();
         Self { history: vec![(LogIndex(1), members.clone())], members, ..Self::default() }
     }
 
-    /// A request that was committed at `index`.
+    /// Applies a membership request that was committed at `index`.
     pub fn apply(&mut self, index: LogIndex, request: &MembershipRequest) {
-        if !self.carry_out(index, request) {
-            self.counts.refused += 1;
+        if !self.execute(index, request) {
+            self.counts.rejected += 1;
             return;
         }
         self.history.push((index, self.members.clone()));
     }
 
-    fn carry_out(&mut self, index: LogIndex, request: &MembershipRequest) -> bool {
+    fn execute(&mut self, index: LogIndex, request: &MembershipRequest) -> bool {
         match request {
             MembershipRequest::Add { id, name, peer_urls, is_learner } => {
-                let taken = self.members.values().any(|m| m.urls.iter().any(|url| peer_urls.contains(url)));
-                if self.members.contains_key(id) || self.removed.contains(id) || taken {
+                let is_duplicate = self.members.values().any(|m| m.urls.iter().any(|url| peer_urls.contains(url)));
+                if self.members.contains_key(id) || self.removed.contains(id) || is_duplicate {
                     return false;
                 }
                 self.counts.joined += 1;
-                let known = Known {
-                    learner: *is_learner,
+                let entry = ReferenceMember {
+                    is_learner: *is_learner,
                     incarnation: Incarnation::ZERO,
                     urls: peer_urls.clone(),
                     name: name.clone(),
                     wants_vote: false,
                     is_joining: false,
                 };
-                self.members.insert(*id, known);
+                self.members.insert(*id, entry);
                 true
             }
             MembershipRequest::Join { id, name, incarnation, peer_urls, auto_promote: wants_vote, .. } => {
-                let taken = self
+                let is_duplicate = self
                     .members
                     .values()
                     .any(|m| m.name == *name || m.urls.iter().any(|url| peer_urls.contains(url)));
-                if self.members.contains_key(id) || self.removed.contains(id) || taken {
+                if self.members.contains_key(id) || self.removed.contains(id) || is_duplicate {
                     return false;
                 }
                 self.counts.joined += 1;
-                let known = Known {
-                    learner: true,
+                let entry = ReferenceMember {
+                    is_learner: true,
                     incarnation: *incarnation,
                     urls: peer_urls.clone(),
                     name: name.clone(),
                     wants_vote: *wants_vote,
                     is_joining: true,
                 };
-                self.members.insert(*id, known);
+                self.members.insert(*id, entry);
                 true
             }
             MembershipRequest::Demote { id, .. } => {
-                let voters = self.members.values().filter(|known| !known.learner).count();
+                let voters = self.members.values().filter(|entry| !entry.is_learner).count();
                 match self.members.get_mut(id) {
-                    Some(known) if !known.learner && voters > 1 => {
-                        known.learner = true;
+                    Some(entry) if !entry.is_learner && voters > 1 => {
+                        entry.is_learner = true;
                         self.counts.demoted += 1;
                         true
                     }
@@ -126,19 +130,19 @@ impl MembersOracle {
                 }
             }
             MembershipRequest::Remove { id } => {
-                let there = self.members.remove(id).is_some();
-                if there {
+                let existed = self.members.remove(id).is_some();
+                if existed {
                     self.counts.removed += 1;
                     self.removed.insert(*id);
-                    self.gone.insert(*id, index);
+                    self.removed_at.insert(*id, index);
                 }
-                there
+                existed
             }
             MembershipRequest::Promote { id } => match self.members.get_mut(id) {
-                Some(known) if known.learner => {
-                    known.learner = false;
-                    known.wants_vote = false;
-                    known.is_joining = false;
+                Some(entry) if entry.is_learner => {
+                    entry.is_learner = false;
+                    entry.wants_vote = false;
+                    entry.is_joining = false;
                     self.counts.promoted += 1;
                     self.promoted.push((*id, index));
                     true
@@ -146,47 +150,49 @@ impl MembersOracle {
                 _ => false,
             },
             MembershipRequest::RecordIncarnation { id, incarnation } => match self.members.get_mut(id) {
-                Some(known)
-                    if known.incarnation == Incarnation::ZERO || known.incarnation == *incarnation =>
+                Some(entry)
+                    if entry.incarnation == Incarnation::ZERO || entry.incarnation == *incarnation =>
                 {
-                    known.incarnation = *incarnation;
+                    entry.incarnation = *incarnation;
                     true
                 }
                 _ => false,
             },
             MembershipRequest::Publish { id, name, .. } => match self.members.get_mut(id) {
-                Some(known) => {
-                    known.name.clone_from(name);
-                    known.is_joining = false;
+                Some(entry) => {
+                    entry.name.clone_from(name);
+                    entry.is_joining = false;
                     true
                 }
                 None => false,
             },
-            MembershipRequest::Update { .. } => unreachable!("nobody asks for that in the simulator"),
+            MembershipRequest::Update { .. } => unreachable!("the simulator never updates peer URLs"),
         }
     }
 
-    /// What a member says of the others when it has applied everything up to `index`.
-    pub fn compare(&mut self, at: usize, index: LogIndex, list: &MemberList, who: &Membership) -> Checked {
+    /// Checks the member list and Raft membership that node `node` reports after applying the log up to
+    /// `index`.
+    pub fn compare(&mut self, node: usize, index: LogIndex, list: &MemberList, membership: &Membership) -> CheckResult {
         let after = self.history.partition_point(|(changed, _)| *changed <= index);
         let Some((_, expected)) = after.checked_sub(1).and_then(|last| self.history.get(last)) else {
             return Ok(());
         };
         self.counts.compared += 1;
-        let got: BTreeMap<MemberId, (bool, Incarnation)> =
+        let actual: BTreeMap<MemberId, (bool, Incarnation)> =
             list.iter().map(|member| (member.id, (member.is_learner, member.incarnation))).collect();
-        let wanted: BTreeMap<MemberId, (bool, Incarnation)> =
-            expected.iter().map(|(id, known)| (*id, (known.learner, known.incarnation))).collect();
-        ensure!(got == wanted, "m{at} has the members {got:?} at index {index}; the log says {wanted:?}");
+        let expected_members: BTreeMap<MemberId, (bool, Incarnation)> =
+            expected.iter().map(|(id, entry)| (*id, (entry.is_learner, entry.incarnation))).collect();
+        ensure!(actual == expected_members, "m{node} has the members {actual:?} at index {index}, but the log implies {expected_members:?}");
         let ids = |learners: bool| {
-            expected.iter().filter(move |(_, known)| known.learner == learners).map(|(id, _)| *id)
+            expected.iter().filter(move |(_, entry)| entry.is_learner == learners).map(|(id, _)| *id)
         };
         ensure!(
-            who.voters.iter().copied().eq(ids(false)) && who.learners.iter().copied().eq(ids(true)),
-            "m{at} counts {who:?} at index {index}; the log says {wanted:?}"
+            membership.voters.iter().copied().eq(ids(false)) && membership.learners.iter().copied().eq(ids(true)),
+            "m{node} has the Raft membership {membership:?} at index {index}, but the log implies \
+             {expected_members:?}"
         );
-        for (id, gone) in self.gone.iter().filter(|(_, gone)| **gone <= index) {
-            ensure!(list.was_removed(*id), "m{at} forgot at index {index} that {id} was removed at {gone}");
+        for (id, removed_at) in self.removed_at.iter().filter(|(_, removed_at)| **removed_at <= index) {
+            ensure!(list.was_removed(*id), "at index {index}, m{node} does not know that {id} was removed at {removed_at}");
         }
         Ok(())
     }
@@ -198,7 +204,7 @@ impl MembersOracle {
 
     #[must_use]
     pub fn is_voter(&self, id: MemberId) -> bool {
-        self.members.get(&id).is_some_and(|known| !known.learner)
+        self.members.get(&id).is_some_and(|entry| !entry.is_learner)
     }
 
     #[must_use]
@@ -208,41 +214,41 @@ impl MembersOracle {
 
     #[must_use]
     pub fn incarnation(&self, id: MemberId) -> Incarnation {
-        self.members.get(&id).map_or(Incarnation::ZERO, |known| known.incarnation)
+        self.members.get(&id).map_or(Incarnation::ZERO, |entry| entry.incarnation)
     }
 
     #[must_use]
     pub fn with_url(&self, url: &str) -> Option<MemberId> {
-        let found = self.members.iter().find(|(_, known)| known.urls.iter().any(|u| u == url));
-        found.map(|(id, _)| *id)
+        let matching = self.members.iter().find(|(_, entry)| entry.urls.iter().any(|u| u == url));
+        matching.map(|(id, _)| *id)
     }
 
-    /// The member that has this name.
+    /// Returns the member with this name.
     #[must_use]
     pub fn named(&self, name: &str) -> Option<MemberId> {
-        self.members.iter().find(|(_, known)| known.name == name).map(|(id, _)| *id)
+        self.members.iter().find(|(_, entry)| entry.name == name).map(|(id, _)| *id)
     }
 
-    /// How many there ever were.
+    /// Returns the number of members that the cluster has ever had.
     #[must_use]
-    pub fn ever(&self) -> usize {
+    pub fn total_ever(&self) -> usize {
         self.members.len() + self.removed.len()
     }
 
-    /// How many have not started yet, or wait for their vote.
+    /// Returns the number of members that have not started yet or are waiting to be promoted.
     #[must_use]
-    pub fn on_their_way(&self) -> usize {
-        self.members.values().filter(|known| known.is_joining || known.learner && known.wants_vote).count()
+    pub fn pending_count(&self) -> usize {
+        self.members.values().filter(|entry| entry.is_joining || entry.is_learner && entry.wants_vote).count()
     }
 
     #[must_use]
     pub fn voters(&self) -> Vec<MemberId> {
-        self.members.iter().filter(|(_, known)| !known.learner).map(|(id, _)| *id).collect()
+        self.members.iter().filter(|(_, entry)| !entry.is_learner).map(|(id, _)| *id).collect()
     }
 
     #[must_use]
     pub fn learners(&self) -> Vec<MemberId> {
-        self.members.iter().filter(|(_, known)| known.learner).map(|(id, _)| *id).collect()
+        self.members.iter().filter(|(_, entry)| entry.is_learner).map(|(id, _)| *id).collect()
     }
 
     #[must_use]

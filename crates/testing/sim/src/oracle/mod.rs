@@ -1,20 +1,21 @@
-//! What must hold, whatever happens: the oracles.
+//! The oracles, which check the properties that must hold under any faults.
 //!
-//! The committed log is the one order that explains every history. The first member that commits an entry shows it to
-//! the oracle, which applies it to a [`Reference`]; from then on:
+//! The committed log is the single order that must explain every history. The first member to commit an entry
+//! reports it to the oracle, which applies it to a [`KeysReference`] model. The oracle then checks that:
 //!
-//! - every member that commits that index must commit the same bytes;
-//! - an answer must be the reference's answer at the entry that carries the request, and a request enters the log once
-//!   at most, never after its client was told that nothing happened;
-//! - time is respected: a request that began after another one ended lies after it in the log, and a linearizable read
-//!   sees at least what any client had seen or been told when the read began. Together with the order of the log that
-//!   is linearizability, unknown outcomes included: they may enter the log at any later time, or never;
-//! - what a read shows at a revision is what the reference holds at that revision;
-//! - tables have equal hashes at equal applied index;
-//! - no lease expires before a client that was told of its life may expect it.
+//! - every member that commits that index commits the same bytes;
+//! - a response equals the reference model's result for the entry that carries the request, and a request
+//!   enters the log at most once, and never after its client was told that it had no effect;
+//! - real-time order is respected: a request that began after another ended comes after it in the log, and a
+//!   linearizable read sees at least everything that any client had observed when the read began. Together
+//!   with the log order this is linearizability. It covers unknown outcomes too, which may enter the log at
+//!   any later time or never;
+//! - a read at a revision returns what the reference model holds at that revision;
+//! - the tables have equal hashes at equal applied indexes;
+//! - no lease expires earlier than a client may expect after it was granted or renewed.
 
-// What the models' own tests compare with serves the simulator, too.
-#[path = "../../../../core/models/tests/it/streams/group_reference.rs"]
+// The simulator reuses the reference models from the tests of the models.
+#[path = "../../../../core/models/tests/it/streams/subscription_reference.rs"]
 mod group_reference;
 mod jobs;
 mod members;
@@ -40,17 +41,17 @@ use quorate_replica::{MemberList, MembershipRequest};
 use crate::events::EventHash;
 pub use jobs::JobsOracle;
 pub use members::MembersOracle;
-pub use reference::Reference;
-use staged::{StagedReference, Staging};
-pub use tree::{TreeOracle, TreeWatched};
+pub use reference::KeysReference;
+use staged::{StagedReference, StagingOutcome};
+pub use tree::{TreeOracle, TreeWatchCursor};
 pub use tree_reference::Auth;
-pub use watch::Watched;
+pub use watch::KeyWatchCursor;
 
-/// A promise was broken: what, in words.
+/// A description of a violated property.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation(pub String);
 
-pub type Checked<T = ()> = Result<T, Violation>;
+pub type CheckResult<T = ()> = Result<T, Violation>;
 
 macro_rules! ensure {
     ($cond:expr, $($arg:tt)*) => {
@@ -61,46 +62,47 @@ macro_rules! ensure {
 }
 pub(crate) use ensure;
 
-/// What any client had been told at some moment: a lower bound for what begins later.
+/// The highest index and revision that any client had observed at some time. It is a lower bound for
+/// operations that begin later.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Floor {
+pub struct ObservedFloor {
     pub index: LogIndex,
     pub revision: Revision,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
-    Open,
-    /// The client was told that nothing happened.
-    Refused,
+enum RequestStatus {
+    Pending,
+    /// The client was told that the request had no effect.
+    Rejected,
     Unknown,
 }
 
-struct Asked {
-    floor: Floor,
-    fate: Fate,
-    entered: bool,
+struct TrackedRequest {
+    floor: ObservedFloor,
+    status: RequestStatus,
+    is_in_log: bool,
     expected: Option<(LogIndex, quorate_models::CommandResult)>,
 }
 
 #[derive(Clone, Copy)]
-struct Logged {
+struct CommittedEntry {
     term: u64,
     hash: u64,
 }
 
-/// All oracles of one run.
+/// All oracles of one simulation run.
 #[derive(Default)]
 pub struct Oracle {
-    reference: Reference,
-    log: Vec<Logged>,
-    /// Revision of the store after each index.
+    reference: KeysReference,
+    log: Vec<CommittedEntry>,
+    /// The store revision after each index.
     revisions: Vec<u64>,
-    asked: BTreeMap<RequestOrigin, Asked>,
+    started: BTreeMap<RequestOrigin, TrackedRequest>,
     hashes: BTreeMap<LogIndex, (u128, usize)>,
-    floor: Floor,
-    stamps: (u64, u64),
-    /// Until when clients know that a lease lives.
+    floor: ObservedFloor,
+    timestamps: (u64, u64),
+    /// For each lease, the time until which clients know that it is alive.
     leases: BTreeMap<i64, u64>,
     pub tree: TreeOracle,
     pub jobs: JobsOracle,
@@ -108,17 +110,17 @@ pub struct Oracle {
     pub groups: group_reference::ReferenceSubscriptions,
     pub staged: StagedReference,
     pub members: MembersOracle,
-    pub counts: Counts,
-    /// Commands of users, members' own requests aside.
+    pub counts: OracleCounts,
+    /// The number of user commands, not counting the members' own requests.
     commands: u64,
 }
 
-/// What the oracles looked at.
+/// Counts of what the oracles checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct OracleCounts {
     pub committed: u64,
-    pub answers: u64,
-    pub refused: u64,
+    pub responses: u64,
+    pub rejected: u64,
     pub unknown: u64,
     pub reads: u64,
     pub serializable_reads: u64,
@@ -130,72 +132,73 @@ pub struct Counts {
 }
 
 impl Oracle {
-    /// An oracle of a cluster that these members found.
+    /// Creates an oracle for a cluster with these initial members.
     #[must_use]
-    pub fn founded(list: &MemberList) -> Self {
-        Self { members: MembersOracle::founded(list), ..Self::default() }
+    pub fn bootstrapped(list: &MemberList) -> Self {
+        Self { members: MembersOracle::bootstrapped(list), ..Self::default() }
     }
 
     #[must_use]
-    pub fn reference(&self) -> &Reference {
+    pub fn reference(&self) -> &KeysReference {
         &self.reference
     }
 
-    /// What any client knows by now.
+    /// Returns the highest index and revision that any client has observed so far.
     #[must_use]
-    pub fn floor(&self) -> Floor {
+    pub fn floor(&self) -> ObservedFloor {
         self.floor
     }
 
-    /// The highest index that any member committed.
+    /// Returns the highest index that any member has committed.
     #[must_use]
     pub fn committed_index(&self) -> LogIndex {
         LogIndex(self.log.len() as u64)
     }
 
-    /// A member hands this entry to its apply stage.
-    pub fn committed(&mut self, member: usize, entry: &Entry, now: u64) -> Checked {
+    /// Checks an entry that a member passes to its apply stage.
+    pub fn committed(&mut self, member: usize, entry: &Entry, now: u64) -> CheckResult {
         self.counts.committed += 1;
         let mut hash = EventHash::default();
         hash.number(u64::from(entry.kind.code()));
         hash.bytes(&entry.data);
-        let logged = Logged { term: entry.term.0, hash: hash.value() };
-        let at = entry.index.0 as usize;
-        ensure!(at > 1, "member {member} committed index {at}; a cluster is founded at index 1");
+        let logged = CommittedEntry { term: entry.term.0, hash: hash.value() };
+        let index = entry.index.0 as usize;
+        ensure!(index > 1, "member {member} committed index {index}, but index 1 is the bootstrap entry");
         if self.log.is_empty() {
-            self.log.push(Logged { term: 1, hash: 0 });
+            self.log.push(CommittedEntry { term: 1, hash: 0 });
             self.revisions.push(1);
-            self.tree.committed();
+            self.tree.on_entry_committed();
         }
-        if let Some(known) = self.log.get(at - 1) {
+        if let Some(previous) = self.log.get(index - 1) {
             ensure!(
-                known.term == logged.term && known.hash == logged.hash,
-                "committed prefixes disagree: member {member} has another entry at index {} (term {}) than was committed before (term {})",
+                previous.term == logged.term && previous.hash == logged.hash,
+                "committed prefixes disagree: member {member} has an entry at index {} (term {}) that \
+                 differs from the one committed earlier (term {})",
                 entry.index,
                 logged.term,
-                known.term
+                previous.term
             );
             return Ok(());
         }
         ensure!(
-            at == self.log.len() + 1,
-            "member {member} committed index {at} before anybody committed {}",
+            index == self.log.len() + 1,
+            "member {member} committed index {index} before any member committed index {}",
             self.log.len() + 1
         );
         let last = self.log.last().map_or(0, |last| last.term);
-        ensure!(logged.term >= last, "the term goes back from {last} to {} at index {at}", logged.term);
+        ensure!(logged.term >= last, "the term regressed from {last} to {} at index {index}", logged.term);
         self.log.push(logged);
-        // A copy: what is kept of it is not the member's memory.
-        let own = Entry { data: Bytes::copy_from_slice(&entry.data), ..entry.clone() };
-        self.apply(&own, now)?;
+        // Copy the data, so that what the oracle retains does not count as the member's memory.
+        let copy = Entry { data: Bytes::copy_from_slice(&entry.data), ..entry.clone() };
+        self.apply(&copy, now)?;
         self.revisions.push(self.reference.revision());
-        self.tree.committed();
+        self.tree.on_entry_committed();
         Ok(())
     }
 
-    fn apply(&mut self, entry: &Entry, now: u64) -> Checked {
+    fn apply(&mut self, entry: &Entry, now: u64) -> CheckResult {
         let undecodable = |error: &dyn std::fmt::Display| {
-            Violation(format!("entry {} was committed and can't be read: {error}", entry.index))
+            Violation(format!("committed entry {} cannot be decoded: {error}", entry.index))
         };
         let data = match entry.kind {
             EntryKind::Empty => return Ok(()),
@@ -205,69 +208,69 @@ impl Oracle {
             }
         };
         let envelope = Envelope::decode(&data).map_err(|error| undecodable(&error))?;
-        let stamps = (envelope.cluster_time.0, envelope.wall_time.0);
+        let timestamps = (envelope.cluster_time.0, envelope.wall_time.0);
         ensure!(
-            stamps.0 >= self.stamps.0 && stamps.1 >= self.stamps.1,
-            "stamps go back at entry {}: {stamps:?} after {:?}",
+            timestamps.0 >= self.timestamps.0 && timestamps.1 >= self.timestamps.1,
+            "timestamps regressed at entry {}: {timestamps:?} after {:?}",
             entry.index,
-            self.stamps
+            self.timestamps
         );
-        self.stamps = stamps;
+        self.timestamps = timestamps;
         self.commands += u64::from(envelope.model != ModelId::MEMBER);
-        let stamps = EntryTimestamps {
+        let timestamps = EntryTimestamps {
             index: entry.index,
             term: entry.term,
             cluster_time: envelope.cluster_time,
             wall_time: envelope.wall_time,
         };
-        let expected = self.expected(envelope.model, &envelope.command, &stamps, now)?;
-        let Some(asked) = self.asked.get_mut(&envelope.origin) else { return Ok(()) };
+        let expected = self.expected(envelope.model, &envelope.command, &timestamps, now)?;
+        let Some(request) = self.started.get_mut(&envelope.origin) else { return Ok(()) };
         ensure!(
-            asked.fate != Fate::Refused,
-            "{:?} was told that nothing happened, yet it is committed at {}",
+            request.status != RequestStatus::Rejected,
+            "{:?} was reported as having no effect, but is committed at index {}",
             envelope.origin,
             entry.index
         );
         ensure!(
-            !asked.entered,
-            "{:?} is in the log twice, the second time at {}",
+            !request.is_in_log,
+            "{:?} is in the log twice, the second time at index {}",
             envelope.origin,
             entry.index
         );
         ensure!(
-            entry.index > asked.floor.index,
-            "{:?} began after index {} was known and lies before it, at {}",
+            entry.index > request.floor.index,
+            "{:?} began after index {} was observed, but precedes it in the log at index {}",
             envelope.origin,
-            asked.floor.index,
+            request.floor.index,
             entry.index
         );
-        asked.entered = true;
+        request.is_in_log = true;
         if let Some(expected) = expected {
-            asked.expected = Some((entry.index, expected));
+            request.expected = Some((entry.index, expected));
         }
         Ok(())
     }
 
-    /// Applies a command of any model; what it must be answered with.
+    /// Applies a command of any model to its reference model and returns the expected result.
     fn expected(
         &mut self,
         model: ModelId,
         command: &Bytes,
-        stamps: &EntryTimestamps,
+        timestamps: &EntryTimestamps,
         now: u64,
-    ) -> Checked<Option<quorate_models::CommandResult>> {
+    ) -> CheckResult<Option<quorate_models::CommandResult>> {
         let undecodable = |error: &dyn std::fmt::Display| {
-            Violation(format!("entry {} was committed and can't be read: {error}", stamps.index))
+            Violation(format!("committed entry {} cannot be decoded: {error}", timestamps.index))
         };
         if model == ModelId::MEMBER {
             let request = MembershipRequest::decode(command).map_err(|error| undecodable(&error))?;
-            self.members.apply(stamps.index, &request);
+            self.members.apply(timestamps.index, &request);
             return Ok(None);
         }
         let command = quorate_models::Command::decode(model, command).map_err(|error| undecodable(&error))?;
         Ok(Some(match command {
             quorate_models::Command::Keys(command) => {
-                let reply = self.reference.apply(&command, stamps.term);
+                let reply = self.reference.apply(&command, timestamps.term);
                 if let KeysResult::LeaseExpire { expired, .. } = &reply {
                     self.expired(expired, now)?;
                 }
@@ -277,10 +280,10 @@ impl Oracle {
                 quorate_models::CommandResult::Keys(reply)
             }
             quorate_models::Command::Tree(command) => {
-                quorate_models::CommandResult::Tree(self.tree.apply(&command, stamps, now)?)
+                quorate_models::CommandResult::Tree(self.tree.apply(&command, timestamps, now)?)
             }
             quorate_models::Command::Jobs(command) => {
-                quorate_models::CommandResult::Jobs(self.jobs.apply(&command, stamps))
+                quorate_models::CommandResult::Jobs(self.jobs.apply(&command, timestamps))
             }
             quorate_models::Command::Streams(command) => {
                 use quorate_models::streams::{Command, StreamsResult};
@@ -292,195 +295,201 @@ impl Oracle {
                     command => match command.without_auth() {
                         Command::Subscription(command) => {
                             let end_of = |source: &str| self.streams.end_of(source);
-                            StreamsResult::Subscription(self.groups.apply(command, stamps, end_of))
+                            StreamsResult::Subscription(self.groups.apply(command, timestamps, end_of))
                         }
-                        command => self.streams.apply(command, stamps),
+                        command => self.streams.apply(command, timestamps),
                     },
                 })
             }
-            quorate_models::Command::Staged(command) => match self.staged.apply(command, stamps) {
-                Staging::Told(reply) => quorate_models::CommandResult::Staged(reply),
-                Staging::Whole(model, command) => return self.expected(model, &command, stamps, now),
+            quorate_models::Command::Staged(command) => match self.staged.apply(command, timestamps) {
+                StagingOutcome::Reply(reply) => quorate_models::CommandResult::Staged(reply),
+                StagingOutcome::Complete(model, command) => return self.expected(model, &command, timestamps, now),
             },
         }))
     }
 
-    /// A client's command begins.
-    pub fn asked(&mut self, origin: RequestOrigin) {
-        let asked = Asked { floor: self.floor, fate: Fate::Open, entered: false, expected: None };
-        let old = self.asked.insert(origin, asked);
+    /// Records the start of a client's command.
+    pub fn started(&mut self, origin: RequestOrigin) {
+        let request = TrackedRequest { floor: self.floor, status: RequestStatus::Pending, is_in_log: false, expected: None };
+        let old = self.started.insert(origin, request);
         assert!(old.is_none(), "the simulator used {origin:?} twice");
     }
 
-    /// A client's command got this answer, with every value loaded; `None` where a damaged disk kept one from it.
-    pub fn answered(
+    /// Checks the result of a client's command. `reply` has all values loaded, or is `None` if disk
+    /// corruption prevented loading one.
+    pub fn check_response(
         &mut self,
         origin: RequestOrigin,
         index: LogIndex,
         reply: Option<&quorate_models::CommandResult>,
-    ) -> Checked {
-        self.counts.answers += 1;
-        let Some(asked) = self.asked.get(&origin) else {
-            return Err(Violation(format!("{origin:?} was answered twice")));
+    ) -> CheckResult {
+        self.counts.responses += 1;
+        let Some(request) = self.started.get(&origin) else {
+            return Err(Violation(format!("{origin:?} received two responses")));
         };
-        let Some((at, expected)) = &asked.expected else {
+        let Some((log_index, expected)) = &request.expected else {
             return Err(Violation(format!(
-                "{origin:?} was acknowledged at index {index}, yet nobody committed it"
+                "{origin:?} was acknowledged at index {index}, but no member committed it"
             )));
         };
-        ensure!(*at == index, "{origin:?} was acknowledged at index {index}; it is in the log at {at}");
+        ensure!(*log_index == index, "{origin:?} was acknowledged at index {index}, but is in the log at index {log_index}");
         if let Some(reply) = reply {
-            let (got, wanted) = (plain(reply.clone()), plain(expected.clone()));
+            let (actual, expected_result) = (normalize(reply.clone()), normalize(expected.clone()));
             ensure!(
-                got == wanted,
-                "{origin:?} at index {index} was answered\n  {got:?}\nbut must be answered\n  {wanted:?}"
+                actual == expected_result,
+                "{origin:?} at index {index} returned\n  {actual:?}\nbut the expected result is\n  \
+                 {expected_result:?}"
             );
         }
-        self.asked.remove(&origin);
-        self.saw(index, Revision(self.revisions[index.0 as usize - 1]));
+        self.started.remove(&origin);
+        self.observe(index, Revision(self.revisions[index.0 as usize - 1]));
         Ok(())
     }
 
-    /// The operator was told that its change of the members is committed, or that the log refused it.
-    pub fn changed(&mut self, origin: RequestOrigin) -> Checked {
-        let entered = self.asked.remove(&origin).is_some_and(|asked| asked.entered);
-        ensure!(entered, "the change {origin:?} was acknowledged, yet nobody committed it");
+    /// Checks a membership change that was reported to the operator as committed, or as rejected when it was
+    /// applied.
+    pub fn check_membership_change(&mut self, origin: RequestOrigin) -> CheckResult {
+        let is_in_log = self.started.remove(&origin).is_some_and(|request| request.is_in_log);
+        ensure!(is_in_log, "the membership change {origin:?} was acknowledged, but no member committed it");
         Ok(())
     }
 
-    /// Whether anybody ever had a command committed.
+    /// Returns true if any user command was ever committed.
     #[must_use]
-    pub fn holds_anything(&self) -> bool {
+    pub fn has_user_commands(&self) -> bool {
         self.commands > 0
     }
 
-    /// Whether a request is in the log.
+    /// Returns true if the request is in the log.
     #[must_use]
-    pub fn entered(&self, origin: RequestOrigin) -> bool {
-        self.asked.get(&origin).is_some_and(|asked| asked.entered)
+    pub fn is_in_log(&self, origin: RequestOrigin) -> bool {
+        self.started.get(&origin).is_some_and(|request| request.is_in_log)
     }
 
-    /// A client was told that its command did not happen (`certain`) or may have happened.
-    pub fn failed(&mut self, origin: RequestOrigin, certain: bool) -> Checked {
-        let Some(asked) = self.asked.get_mut(&origin) else {
-            return Err(Violation(format!("{origin:?} was answered twice")));
+    /// Records that a client was told that its command had no effect (`certain`) or has an unknown outcome.
+    pub fn check_failure(&mut self, origin: RequestOrigin, certain: bool) -> CheckResult {
+        let Some(request) = self.started.get_mut(&origin) else {
+            return Err(Violation(format!("{origin:?} received two responses")));
         };
         ensure!(
-            !certain || asked.expected.is_none(),
-            "{origin:?} was told that nothing happened; it was committed at {:?}",
-            asked.expected
+            !certain || request.expected.is_none(),
+            "{origin:?} was reported as having no effect, but was committed at {:?}",
+            request.expected
         );
-        asked.fate = if certain { Fate::Refused } else { Fate::Unknown };
+        request.status = if certain { RequestStatus::Rejected } else { RequestStatus::Unknown };
         if certain {
-            self.counts.refused += 1;
+            self.counts.rejected += 1;
         } else {
             self.counts.unknown += 1;
         }
         Ok(())
     }
 
-    /// A client knows that this lease lives on from `since` (virtual time) for its whole TTL: it asked then, and was
-    /// told so.
+    /// Records that a lease must live for its full TTL from virtual time `since`, when a client sent a
+    /// request that confirmed it.
     pub fn lease_confirmed(&mut self, id: i64, since: u64, ttl_seconds: i64) {
-        // Members' clocks drift by less than half a percent.
+        // The members' clocks drift by less than 0.5%.
         let ttl_nanos = ttl_seconds.unsigned_abs() * 1_000_000_000 / 1_000 * 995;
         let until = self.leases.entry(id).or_default();
         *until = (*until).max(since + ttl_nanos);
     }
 
-    fn expired(&mut self, ids: &[i64], now: u64) -> Checked {
+    fn expired(&mut self, ids: &[i64], now: u64) -> CheckResult {
         for id in ids {
             self.counts.leases_expired += 1;
             let until = self.leases.remove(id).unwrap_or(0);
             ensure!(
                 now >= until,
-                "lease {id:x} expired {:.3} ms before its time",
+                "lease {id:x} expired {:.3} ms early",
                 until.saturating_sub(now) as f64 / 1e6
             );
         }
         Ok(())
     }
 
-    fn saw(&mut self, index: LogIndex, revision: Revision) {
+    fn observe(&mut self, index: LogIndex, revision: Revision) {
         self.floor.index = self.floor.index.max(index);
         self.floor.revision = self.floor.revision.max(revision);
     }
 
-    /// A linearizable read that began at `floor` may read from `index` on.
-    pub fn read_index(&mut self, floor: Floor, index: LogIndex) -> Checked {
+    /// Checks the read index given to a linearizable read that began at `floor`.
+    pub fn read_index(&mut self, floor: ObservedFloor, index: LogIndex) -> CheckResult {
         ensure!(
             index >= floor.index,
-            "a read that began when index {} was known was given index {index}",
+            "a read that began after index {} was observed got read index {index}",
             floor.index
         );
         Ok(())
     }
 
-    /// A read of a member whose store stood at `got.revision` gave this. `floor` is `None` for a serializable read.
+    /// Checks the result of a read from a member whose store was at `actual.revision`. `floor` is `None` for
+    /// a serializable read.
     pub fn read(
         &mut self,
         member: usize,
-        floor: Option<Floor>,
+        floor: Option<ObservedFloor>,
         query: &RangeQuery,
-        got: Result<RangeResult, KeysError>,
-    ) -> Checked {
+        actual: Result<RangeResult, KeysError>,
+    ) -> CheckResult {
         match floor {
             Some(_) => self.counts.reads += 1,
             None => self.counts.serializable_reads += 1,
         }
-        let got = match got {
-            Ok(got) => got,
-            Err(KeysError::Compacted { requested, .. }) if asked.0 < self.reference.compacted() => return Ok(()),
-            Err(KeysError::FutureRevision { requested, current }) if asked > current => {
+        let actual = match actual {
+            Ok(actual) => actual,
+            Err(KeysError::Compacted { requested, .. }) if requested.0 < self.reference.compacted() => return Ok(()),
+            Err(KeysError::FutureRevision { requested, current }) if requested > current => {
                 let stale = floor.filter(|floor| current < floor.revision);
-                ensure!(stale.is_none(), "member {member} says {current} is newest after {stale:?} was seen");
+                ensure!(stale.is_none(), "member {member} reports {current} as the newest revision after {stale:?} was observed");
                 return Ok(());
             }
-            Err(error) => return Err(Violation(format!("member {member} refused {query:?}: {error}"))),
+            Err(error) => return Err(Violation(format!("member {member} rejected {query:?}: {error}"))),
         };
         ensure!(
-            got.revision.0 <= self.reference.revision(),
-            "member {member} shows revision {}; only {} are committed",
-            got.revision,
+            actual.revision.0 <= self.reference.revision(),
+            "member {member} returned revision {}, but only revision {} is committed",
+            actual.revision,
             self.reference.revision()
         );
         if let Some(floor) = floor {
             ensure!(
-                got.revision >= floor.revision,
-                "stale read: member {member} shows revision {} to a read that began when {} had been seen",
-                got.revision,
+                actual.revision >= floor.revision,
+                "stale read: member {member} returned revision {} for a read that began after revision \
+                 {} was observed",
+                actual.revision,
                 floor.revision
             );
-            self.saw(LogIndex::ZERO, got.revision);
+            self.observe(LogIndex::ZERO, actual.revision);
         }
-        // The reference may have compacted further than the member had when it answered.
+        // The reference model may have compacted further than the member had when it responded.
         if query.revision.0 != 0 && query.revision.0 < self.reference.compacted() {
             return Ok(());
         }
-        let expected = self.reference.range(query, got.revision.0);
+        let expected = self.reference.range(query, actual.revision.0);
         ensure!(
-            expected.as_ref() == Ok(&got),
-            "member {member} answered {query:?} with\n  {got:?}\nbut the log says\n  {expected:?}"
+            expected.as_ref() == Ok(&actual),
+            "member {member} answered {query:?} with\n  {actual:?}\nbut according to the log the result \
+             is\n  {expected:?}"
         );
         Ok(())
     }
 
-    /// The tables of `member` have this hash after `index`.
-    pub fn hash(&mut self, member: usize, index: LogIndex, hash: u128) -> Checked {
-        let (first, by) = *self.hashes.entry(index).or_insert((hash, member));
-        self.counts.hashes_compared += u64::from(by != member);
-        ensure!(first == hash, "members {by} and {member} hold different tables at applied index {index}");
+    /// Checks the hash of the tables of `member` after `index`.
+    pub fn hash(&mut self, member: usize, index: LogIndex, hash: u128) -> CheckResult {
+        let (first, first_member) = *self.hashes.entry(index).or_insert((hash, member));
+        self.counts.hashes_compared += u64::from(first_member != member);
+        ensure!(first == hash, "members {first_member} and {member} have different tables at applied index {index}");
         Ok(())
     }
 
-    /// The term of a committed entry.
+    /// Returns the term of a committed entry.
     #[must_use]
     pub fn term_at(&self, index: LogIndex) -> Term {
-        let at = index.0.checked_sub(1).and_then(|at| self.log.get(at as usize));
-        Term(at.map_or(0, |logged| logged.term))
+        let offset = index.0.checked_sub(1).and_then(|offset| self.log.get(offset as usize));
+        Term(offset.map_or(0, |logged| logged.term))
     }
 
-    /// The revision that a store at `index` is at.
+    /// Returns the store revision at `index`.
     #[must_use]
     pub fn revision_at(&self, index: LogIndex) -> Revision {
         match index.0 {
@@ -489,25 +498,25 @@ impl Oracle {
         }
     }
 
-    /// What watchers of all keys see at `revision`.
+    /// Returns the events that a watcher of all keys sees at `revision`.
     #[must_use]
     pub fn events_at(&self, revision: u64) -> &[KeyEvent] {
         self.reference.events_at(revision)
     }
 }
 
-/// Inner answers carry no revision of their own that a client sees.
-fn plain(reply: quorate_models::CommandResult) -> quorate_models::CommandResult {
+/// Clears the revisions of nested results, which clients never see.
+fn normalize(reply: quorate_models::CommandResult) -> quorate_models::CommandResult {
     match reply {
         quorate_models::CommandResult::Keys(KeysResult::Txn(mut txn)) => {
-            plain_ops(&mut txn.responses);
+            normalize_ops(&mut txn.responses);
             quorate_models::CommandResult::Keys(KeysResult::Txn(txn))
         }
         other => other,
     }
 }
 
-fn plain_ops(ops: &mut [OpResult]) {
+fn normalize_ops(ops: &mut [OpResult]) {
     for op in ops {
         match op {
             OpResult::Range(range) => range.revision = Revision::ZERO,
@@ -515,14 +524,14 @@ fn plain_ops(ops: &mut [OpResult]) {
             OpResult::DeleteRange(delete) => delete.revision = Revision::ZERO,
             OpResult::Txn(txn) => {
                 txn.revision = Revision::ZERO;
-                plain_ops(&mut txn.responses);
+                normalize_ops(&mut txn.responses);
             }
         }
     }
 }
 
-/// Encodes a command as a client's face does.
+/// Encodes a command in the same way as a client API does.
 #[must_use]
-pub fn encoded(command: &Command) -> Bytes {
+pub fn encode_command(command: &Command) -> Bytes {
     keys::encode(command)
 }

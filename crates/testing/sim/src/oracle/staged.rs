@@ -1,4 +1,5 @@
-//! What must become of commands that come in pieces, written a second time: the pieces of each in a map.
+//! A reference implementation of staged commands, which arrive in chunks. It keeps the chunks of each command
+//! in a map.
 
 use std::collections::BTreeMap;
 
@@ -9,76 +10,76 @@ use quorate_models::staged::{
 };
 use quorate_models::{ModelId, EntryTimestamps};
 
-/// What an entry of this model comes to.
-pub enum Staging {
-    Told(StagedResult),
-    /// This command takes effect.
-    Whole(ModelId, Bytes),
+/// The outcome of applying a log entry of the staged model.
+pub enum StagingOutcome {
+    Reply(StagedResult),
+    /// The command is complete and takes effect.
+    Complete(ModelId, Bytes),
 }
 
-struct Blob {
+struct PartialCommand {
     bytes: u64,
-    pieces: BTreeMap<u32, Bytes>,
-    touched: u64,
+    chunks: BTreeMap<u32, Bytes>,
+    last_activity: u64,
 }
 
 /// The reference implementation of staged commands.
 #[derive(Default)]
 pub struct StagedReference {
-    blobs: BTreeMap<LogIndex, Blob>,
-    /// Commands that took effect.
-    pub whole: u64,
-    /// Commands that were begun, and ended with time.
+    blobs: BTreeMap<LogIndex, PartialCommand>,
+    /// The number of commands that were completed.
+    pub completed: u64,
+    /// The number of commands that were started but expired.
     pub expired: u64,
 }
 
 impl StagedReference {
-    /// True where no command waits for further pieces.
+    /// Returns true if no command is waiting for more chunks.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.blobs.is_empty()
     }
 
-    pub fn apply(&mut self, command: Command, stamps: &EntryTimestamps) -> Staging {
+    pub fn apply(&mut self, command: Command, stamps: &EntryTimestamps) -> StagingOutcome {
         let now = stamps.cluster_time.0;
-        Staging::Told(match command {
+        StagingOutcome::Reply(match command {
             Command::Begin { bytes } => {
-                let promised: u64 = self.blobs.values().map(|blob| blob.bytes).sum();
-                let is_short = bytes <= COMMAND_BYTES_MAX as u64;
-                if !is_short || self.blobs.len() == BLOBS_MAX || promised + bytes > STAGED_BYTES_MAX {
+                let reserved: u64 = self.blobs.values().map(|blob| blob.bytes).sum();
+                let is_within_limit = bytes <= COMMAND_BYTES_MAX as u64;
+                if !is_within_limit || self.blobs.len() == BLOBS_MAX || reserved + bytes > STAGED_BYTES_MAX {
                     StagedResult::Full
                 } else {
-                    self.blobs.insert(stamps.index, Blob { bytes, pieces: BTreeMap::new(), touched: now });
+                    self.blobs.insert(stamps.index, PartialCommand { bytes, chunks: BTreeMap::new(), last_activity: now });
                     StagedResult::Begun
                 }
             }
             Command::Chunk { blob, number, bytes } => match self.blobs.get_mut(&blob) {
                 None => StagedResult::Lost,
-                Some(blob) if blob.pieces.contains_key(&number) => StagedResult::Stored,
+                Some(blob) if blob.chunks.contains_key(&number) => StagedResult::Stored,
                 Some(blob) => {
-                    let there: usize = blob.pieces.values().map(Bytes::len).sum();
-                    if number >= CHUNKS_MAX || (there + bytes.len()) as u64 > blob.bytes {
+                    let received_bytes: usize = blob.chunks.values().map(Bytes::len).sum();
+                    if number >= CHUNKS_MAX || (received_bytes + bytes.len()) as u64 > blob.bytes {
                         StagedResult::Lost
                     } else {
-                        blob.pieces.insert(number, bytes);
-                        blob.touched = now;
+                        blob.chunks.insert(number, bytes);
+                        blob.last_activity = now;
                         StagedResult::Stored
                     }
                 }
             },
             Command::Commit(commit) => {
-                let pieces = self.blobs.remove(&commit.blob).map(|blob| blob.pieces).unwrap_or_default();
-                let is_gapless = pieces.keys().copied().eq(0..pieces.len() as u32);
-                let whole = pieces.into_values().collect::<Vec<_>>().concat();
-                if is_gapless && whole.len() as u64 == commit.bytes && crc32c::crc32c(&whole) == commit.crc {
-                    self.whole += 1;
-                    return Staging::Whole(commit.model, whole.into());
+                let chunks = self.blobs.remove(&commit.blob).map(|blob| blob.chunks).unwrap_or_default();
+                let is_gapless = chunks.keys().copied().eq(0..chunks.len() as u32);
+                let completed = chunks.into_values().collect::<Vec<_>>().concat();
+                if is_gapless && completed.len() as u64 == commit.bytes && crc32c::crc32c(&completed) == commit.crc {
+                    self.completed += 1;
+                    return StagingOutcome::Complete(commit.model, completed.into());
                 }
                 StagedResult::Lost
             }
             Command::Expire => {
-                let left = self.blobs.iter().find(|(_, blob)| blob.touched + IDLE_TIMEOUT_NANOS <= now);
-                if let Some(name) = left.map(|(name, _)| *name) {
+                let stale = self.blobs.iter().find(|(_, blob)| blob.last_activity + IDLE_TIMEOUT_NANOS <= now);
+                if let Some(name) = stale.map(|(name, _)| *name) {
                     self.blobs.remove(&name);
                     self.expired += 1;
                 }

@@ -1,8 +1,9 @@
-//! What must hold of the tree.
+//! The oracle for the tree model.
 //!
-//! The log's commands, applied to a plain reference, say what every answer, read and watch must show: so a change takes
-//! the next index and no other, a compare is judged by what the log says was there, and no acknowledged write is lost.
-//! Beyond that: a node whose TTL a client was told of does not end before that client may expect it.
+//! It applies the committed commands to a simple reference implementation, which determines every result,
+//! read and watch event. This checks that each change takes exactly the next index, that compares see the
+//! state that the log implies, and that no acknowledged write is lost. It also checks that a node does not
+//! expire earlier than the TTL that its client was promised.
 
 use std::collections::BTreeMap;
 
@@ -11,28 +12,29 @@ use quorate_models::EntryTimestamps;
 use quorate_models::tree::{TreeAction, Command, TreeEvent, GetQuery, Node, TreeResult, TreeError, Watch};
 
 use super::tree_reference::Reference;
-use super::{Checked, Violation, ensure};
+use super::{CheckResult, Violation, ensure};
 
 /// The reference implementation of the tree model, with its history.
 #[derive(Default)]
 pub struct TreeOracle {
     reference: Reference,
-    /// The tree after each change, by its index.
+    /// The tree after each change, by tree index.
     states: BTreeMap<u64, Reference>,
     events: BTreeMap<u64, TreeEvent>,
-    /// The tree's index after each log index.
+    /// The tree index after each log index.
     indexes: Vec<u64>,
-    /// Until when a client knows that what this index wrote is there, unless somebody changes it.
-    alive: BTreeMap<u64, u64>,
+    /// For each tree index, the time until which a client may rely on the written node to exist, unless it is
+    /// changed.
+    guaranteed_until: BTreeMap<u64, u64>,
     pub counts: TreeCounts,
 }
 
-/// What was looked at.
+/// Counts of the tree operations that the oracle has checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TreeCounts {
     pub changes: u64,
-    pub refused: u64,
-    /// Commands that users and roles had moved on from.
+    pub rejected: u64,
+    /// Commands that were rejected because their auth revision was outdated.
     pub outdated: u64,
     pub auth_changes: u64,
     pub reads: u64,
@@ -40,9 +42,10 @@ pub struct TreeCounts {
     pub watch_events: u64,
 }
 
-/// One watch over its whole life, across members: it has seen everything before `next`, once and in order.
+/// The position of one watch over its lifetime, across members. It has received every event before `next`
+/// exactly once and in order.
 #[derive(Clone, Debug)]
-pub struct TreeWatched {
+pub struct TreeWatchCursor {
     pub watch: Watch,
     pub next: TreeIndex,
 }
@@ -53,29 +56,30 @@ impl TreeOracle {
         &self.reference
     }
 
-    /// A command of the tree is committed, at virtual time `now`.
-    pub fn apply(&mut self, command: &Command, stamps: &EntryTimestamps, now: u64) -> Checked<TreeResult> {
+    /// Applies a tree command that was committed at virtual time `now`.
+    pub fn apply(&mut self, command: &Command, stamps: &EntryTimestamps, now: u64) -> CheckResult<TreeResult> {
         if self.states.is_empty() {
             self.states.insert(0, self.reference.clone());
         }
         let reply = self.reference.apply(command, stamps);
         let events = std::mem::take(&mut self.reference.events);
         self.counts.changes += events.len() as u64;
-        self.counts.refused += u64::from(matches!(reply, TreeResult::Rejected { .. }));
+        self.counts.rejected += u64::from(matches!(reply, TreeResult::Rejected { .. }));
         self.counts.outdated += u64::from(matches!(reply, TreeResult::StaleAuth { .. }));
         self.counts.auth_changes += u64::from(matches!(reply, TreeResult::AuthChanged { .. }));
         for event in events.values().filter(|event| event.action == TreeAction::Expire) {
             self.counts.expired += 1;
-            let ended = event.previous.as_ref().expect("a node that ended was there");
-            // A directory that a write made on its way has the same index as the file, and may get a TTL of its own.
-            if ended.dir {
+            let expired_node = event.previous.as_ref().expect("an expiry event has a previous node");
+            // A parent directory that a write created implicitly has the same index as the file, and may get
+            // its own TTL.
+            if expired_node.dir {
                 continue;
             }
-            let until = self.alive.remove(&ended.modified.0).unwrap_or(0);
+            let until = self.guaranteed_until.remove(&expired_node.modified.0).unwrap_or(0);
             ensure!(
                 now >= until,
-                "node {} ended {:.3} ms before its time",
-                ended.path,
+                "node {} expired {:.3} ms early",
+                expired_node.path,
                 until.saturating_sub(now) as f64 / 1e6
             );
         }
@@ -84,18 +88,18 @@ impl TreeOracle {
         Ok(reply)
     }
 
-    /// An entry is committed; whatever it was, this is the tree after it.
-    pub fn committed(&mut self) {
+    /// Records the tree index after a committed log entry of any kind.
+    pub fn on_entry_committed(&mut self) {
         self.indexes.push(self.reference.index().0);
     }
 
     fn index_at(&self, index: LogIndex) -> u64 {
-        let at = usize::try_from(index.0).expect("an index fits").checked_sub(1);
-        at.and_then(|at| self.indexes.get(at)).copied().unwrap_or(0)
+        let position = usize::try_from(index.0).expect("the index fits in a usize").checked_sub(1);
+        position.and_then(|position| self.indexes.get(position)).copied().unwrap_or(0)
     }
 
-    /// A client that asked at `since` was told of this change.
-    pub fn answered(&mut self, command: &Command, reply: &TreeResult, since: u64) {
+    /// Records that a client, which sent its request at time `since`, received this result.
+    pub fn on_response(&mut self, command: &Command, reply: &TreeResult, since: u64) {
         let (Command::Set(write)
         | Command::Create(write)
         | Command::CreateInOrder { write, .. }
@@ -104,89 +108,93 @@ impl TreeOracle {
         else {
             return;
         };
-        // A directory's own index does not move with its TTL: it would not tell two TTLs apart.
+        // A directory's index does not change when its TTL does, so the index cannot identify a TTL.
         if let (TreeResult::Changed(event), Some(seconds)) = (reply, write.ttl_seconds)
             && !event.node.dir
         {
-            // Members' clocks drift by less than half a percent.
-            self.alive.insert(event.index.0, since + seconds * 1_000_000 * 995);
+            // Member clocks drift by less than half a percent.
+            self.guaranteed_until.insert(event.index.0, since + seconds * 1_000_000 * 995);
         }
     }
 
-    /// A read of a member gave this. `floor`: what was known when a linearizable one began.
-    pub fn read(
+    /// Checks the result of a read on a member. For a linearizable read, `floor` is the log index that was
+    /// known to be committed when the read began.
+    pub fn check_read(
         &mut self,
         member: usize,
         floor: Option<LogIndex>,
         get: &GetQuery,
-        got: Result<(TreeIndex, Node, Vec<Node>), TreeError>,
-    ) -> Checked {
+        actual: Result<(TreeIndex, Node, Vec<Node>), TreeError>,
+    ) -> CheckResult {
         self.counts.reads += 1;
         let floor = floor.map_or(0, |floor| self.index_at(floor));
         if self.states.is_empty() {
             self.states.insert(0, self.reference.clone());
         }
-        match got {
-            Ok((index, node, below)) => {
+        match actual {
+            Ok((index, node, children)) => {
                 ensure!(
                     index.0 >= floor,
-                    "stale read: member {member} shows tree index {index} to a read that began when {floor} was known"
+                    "stale read: member {member} returned tree index {index} to a read that began after \
+                     index {floor} was committed"
                 );
                 let Some(state) = self.states.get(&index.0) else {
                     return Err(Violation(format!(
-                        "member {member} shows tree index {index}, which nothing made"
+                        "member {member} returned tree index {index}, which no command created"
                     )));
                 };
                 let expected = state.get(&get.path, get.recursive);
-                let got = Ok((node, below));
+                let actual = Ok((node, children));
                 ensure!(
-                    got == expected,
-                    "member {member} answered {get:?} at tree index {index} with\n  {got:?}\nbut the log says\n  {expected:?}"
+                    actual == expected,
+                    "member {member} responded to {get:?} at tree index {index} with\n  {actual:?}\nbut \
+                     the log implies\n  {expected:?}"
                 );
             }
             Err(error) => {
                 let mut states = self.states.range(floor..);
-                let known = states
+                let is_possible = states
                     .any(|(_, state)| state.get(&get.path, get.recursive).err().as_ref() == Some(&error));
                 ensure!(
-                    known,
-                    "member {member} answered {get:?} with {error:?}, which was so at no index from {floor} on"
+                    is_possible,
+                    "member {member} responded to {get:?} with {error:?}, which is not correct at any \
+                     index from {floor} on"
                 );
             }
         }
         Ok(())
     }
 
-    /// A watcher was given `events`, and has everything through `through` now.
-    pub fn given(&mut self, watched: &mut TreeWatched, events: &[TreeEvent], through: TreeIndex) -> Checked {
+    /// Checks that `events` are exactly the events that the watcher is due up to and including `through`.
+    pub fn check_events(&mut self, cursor: &mut TreeWatchCursor, events: &[TreeEvent], through: TreeIndex) -> CheckResult {
         ensure!(
             through <= self.reference.index(),
-            "a tree watch shows index {through}, which is not committed"
+            "a tree watch reached index {through}, which is not committed"
         );
-        let due = self.events.range(watched.next.0..=through.0.max(watched.next.0));
+        let due = self.events.range(cursor.next.0..=through.0.max(cursor.next.0));
         let due = due.map(|(_, event)| event).filter(|event| event.index <= through);
-        let expected: Vec<&TreeEvent> = due.filter(|event| watched.watch.matches(event)).collect();
-        let got: Vec<&TreeEvent> = events.iter().collect();
+        let expected: Vec<&TreeEvent> = due.filter(|event| cursor.watch.matches(event)).collect();
+        let actual: Vec<&TreeEvent> = events.iter().collect();
         ensure!(
-            got == expected,
-            "a tree watch of {:?} from {} was given\n  {got:?}\nwhere the log has\n  {expected:?}",
-            watched.watch,
-            watched.next
+            actual == expected,
+            "a tree watch of {:?} from {} received\n  {actual:?}\nbut the log implies\n  {expected:?}",
+            cursor.watch,
+            cursor.next
         );
         self.counts.watch_events += events.len() as u64;
-        watched.next = watched.next.max(through.next());
+        cursor.next = cursor.next.max(through.next());
         Ok(())
     }
 
-    /// A member told a watcher that history before `oldest` is gone: it must be.
-    pub fn cleared(&self, watched: &mut TreeWatched, oldest: TreeIndex) -> Checked {
+    /// Checks a member's claim to a watcher that the history before `oldest` has been cleared.
+    pub fn check_cleared(&self, cursor: &mut TreeWatchCursor, oldest: TreeIndex) -> CheckResult {
         ensure!(
-            watched.next < oldest && oldest <= self.reference.history_start(),
-            "a tree watch from {} was told that history starts at {oldest}; it starts at {}",
-            watched.next,
+            cursor.next < oldest && oldest <= self.reference.history_start(),
+            "a tree watch from {} was told that the history starts at {oldest}, but it starts at {}",
+            cursor.next,
             self.reference.history_start()
         );
-        watched.next = oldest;
+        cursor.next = oldest;
         Ok(())
     }
 }

@@ -1,24 +1,25 @@
-//! What a watcher was given, against the history.
+//! Checks the events that a watcher receives against the committed history.
 
 use quorate_ids::Revision;
 use quorate_models::keys::{KeyEvent, RangeEnd};
 
 use bytes::Bytes;
 
-use super::{Checked, Oracle, ensure};
+use super::{CheckResult, Oracle, ensure};
 
-/// One watch over its whole life, across reconnects: it has seen everything before `next`, once and in order.
+/// The position of one watch over its lifetime, across reconnects. It has received every event before `next`
+/// exactly once and in order.
 #[derive(Clone, Debug)]
-pub struct Watched {
+pub struct KeyWatchCursor {
     pub key: Bytes,
     pub end: RangeEnd,
     pub next: Revision,
 }
 
-impl Watched {
-    /// Whether this watch is about the event's key.
+impl KeyWatchCursor {
+    /// Returns whether the event's key is in the watched range.
     #[must_use]
-    pub fn wants(&self, event: &KeyEvent) -> bool {
+    pub fn matches(&self, event: &KeyEvent) -> bool {
         let key = &event.kv.key;
         match &self.end {
             RangeEnd::Single => *key == self.key,
@@ -27,34 +28,34 @@ impl Watched {
         }
     }
 
-    /// The watcher was given `events`, and told that it now has everything through `through`.
-    pub fn given(&mut self, oracle: &mut Oracle, events: &[KeyEvent], through: Revision) -> Checked {
+    /// Checks that `events` are exactly the events that the watcher is due up to and including `through`.
+    pub fn check_events(&mut self, oracle: &mut Oracle, events: &[KeyEvent], through: Revision) -> CheckResult {
         ensure!(
             through.0 <= oracle.reference().revision(),
-            "a watch shows revision {through}, which is not committed"
+            "a watch reached revision {through}, which is not committed"
         );
-        let mut got = events.iter();
+        let mut received = events.iter();
         for revision in self.next.0..=through.0 {
-            for expected in oracle.events_at(revision).iter().filter(|event| self.wants(event)) {
-                let Some(event) = got.next() else {
+            for expected in oracle.events_at(revision).iter().filter(|event| self.matches(event)) {
+                let Some(event) = received.next() else {
                     return Err(super::Violation(format!("a watch from {} missed {expected:?}", self.next)));
                 };
                 let same = event.kind == expected.kind && event.kv == expected.kv;
                 ensure!(
                     same,
-                    "a watch from {} was given\n  {event:?}\nwhere the history has\n  {expected:?}",
+                    "a watch from {} received\n  {event:?}\nbut the history has\n  {expected:?}",
                     self.next
                 );
-                let previous = event.previous.is_none() || event.previous == expected.previous;
+                let is_previous_correct = event.previous.is_none() || event.previous == expected.previous;
                 ensure!(
-                    previous,
-                    "a watch was given {event:?} with a wrong previous version; it was {:?}",
+                    is_previous_correct,
+                    "a watch received {event:?} with the wrong previous version; expected {:?}",
                     expected.previous
                 );
             }
         }
-        if let Some(extra) = got.next() {
-            return Err(super::Violation(format!("a watch from {} was given {extra:?} too much", self.next)));
+        if let Some(extra) = received.next() {
+            return Err(super::Violation(format!("a watch from {} received the unexpected event {extra:?}", self.next)));
         }
         oracle.counts.watch_events += events.len() as u64;
         self.next = self.next.max(through.next());

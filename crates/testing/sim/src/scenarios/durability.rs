@@ -1,231 +1,236 @@
-//! Writes that were acknowledged, and gone after a loss of power.
+//! Scenarios in which acknowledged writes could be lost, for example after a power failure.
 
 use quorate_consensus::MessageKind;
 
-use super::{Scenario, shows};
-use crate::disk::{CrashKind, Past};
-use crate::oracle::{Checked, ensure};
-use crate::world::script::{Script, Told, put};
+use super::{Scenario, has_value};
+use crate::disk::{CrashKind, DiskSnapshot};
+use crate::oracle::{CheckResult, ensure};
+use crate::world::script::{Script, RequestOutcome, put};
 
 pub const ALL: &[Scenario] = &[
-    Scenario::new("a-lone-member-acknowledges-before-its-disk-has-it", lone_member)
+    Scenario::new("a-lone-member-acknowledges-before-its-disk-has-it", single_member)
         .members(1)
-        .finds(&["skip-sync"]),
+        .detects(&["skip-sync"]),
     Scenario::new("a-majority-acknowledges-before-its-disks-have-it", majority)
-        .finds(&["skip-sync", "promise-before-write"]),
-    Scenario::new("a-member-comes-back-with-an-older-disk", older_disk).finds(&["overlook-amnesia"]),
+        .detects(&["skip-sync", "promise-before-write"]),
+    Scenario::new("a-member-comes-back-with-an-older-disk", older_disk).detects(&["overlook-amnesia"]),
     Scenario::new("a-member-that-lags-leads-by-a-vote-that-forgot", lagging_leader)
-        .finds(&["overlook-committed"]),
+        .detects(&["overlook-committed"]),
     Scenario::new("a-member-votes-twice-as-its-disk-lost-the-vote", lost_vote)
         .tune(|plan, _| plan.pre_vote = true)
-        .finds(&["trust-one-vote-write"]),
-    Scenario::new("more-disks-are-damaged-than-a-cluster-tolerates", too_many_disks),
+        .detects(&["trust-one-vote-write"]),
+    Scenario::new("more-disks-are-corrupt-than-a-cluster-tolerates", too_many_corrupt_disks),
 ];
 
-/// Its disk is slow; whenever it acknowledges a put, it loses its power in the same instant.
-fn lone_member(s: &mut Script) -> Checked {
+/// A single member has a slow disk, and loses power the moment it acknowledges a put.
+fn single_member(s: &mut Script) -> CheckResult {
     for round in 0..8 {
         let value = round.to_string();
         s.leader()?;
         s.slow_disk(0, 50);
-        let asked = s.ask(0, &put("k", &value))?;
-        let told = s.hear(asked)?;
-        ensure!(told.is_done(), "a lone member that leads says {told:?} to a put");
+        let request = s.send_command(0, &put("k", &value))?;
+        let outcome = s.wait_for_outcome(request)?;
+        ensure!(outcome.is_success(), "a put to a single-member cluster returned {outcome:?}");
         s.crash(0, CrashKind::Power);
         s.slow_disk(0, 1);
         s.start(0)?;
         let reply = s.read(0, "k")?;
         ensure!(
-            shows(&reply, &value),
-            "put {value} was acknowledged; after the loss of power it is {reply:?}"
+            has_value(&reply, &value),
+            "put {value} was acknowledged, but after the power failure the read returned {reply:?}"
         );
     }
     Ok(())
 }
 
-/// All disks but one are slow, and all lose their power as soon as a put is acknowledged.
-fn majority(s: &mut Script) -> Checked {
+/// The followers have slow disks, and all members lose power as soon as a put is acknowledged.
+fn majority(s: &mut Script) -> CheckResult {
     for round in 0..6 {
         let value = round.to_string();
         let leader = s.leader()?;
         (0..s.members()).filter(|member| *member != leader).for_each(|member| s.slow_disk(member, 30));
-        let asked = s.ask(leader, &put("k", &value))?;
-        if !matches!(s.hear(asked)?, Told::Answer { .. }) {
+        let request = s.send_command(leader, &put("k", &value))?;
+        if !matches!(s.wait_for_outcome(request)?, RequestOutcome::Applied { .. }) {
             continue;
         }
         for member in 0..s.members() {
             s.crash(member, CrashKind::Power);
             s.slow_disk(member, 1);
         }
-        // Whoever acknowledged it first has the least to lose: the others decide without it.
+        // The old leader is the most likely to have the write, so let the others elect a leader without it.
         for member in (0..s.members()).filter(|member| *member != leader) {
             s.start(member)?;
         }
         let new = s.leader()?;
         let reply = s.read(new, "k")?;
         ensure!(
-            shows(&reply, &value),
-            "put {value} was acknowledged; after the loss of power it is {reply:?}"
+            has_value(&reply, &value),
+            "put {value} was acknowledged, but after the power failure the read returned {reply:?}"
         );
         s.start(leader)?;
     }
     Ok(())
 }
 
-/// Three members whose `k` is "old", and a copy of what one of their disks holds then.
-struct Three {
+/// The roles of three members whose key `k` is "old", and a copy of the disk of `older` at that time.
+struct ThreeMemberSetup {
     leader: usize,
     older: usize,
     behind: usize,
-    copy: Past,
+    copy: DiskSnapshot,
 }
 
-fn three(s: &mut Script) -> Checked<Three> {
+fn set_up_three(s: &mut Script) -> CheckResult<ThreeMemberSetup> {
     let leader = s.leader()?;
     let (older, behind) = ((leader + 1) % 3, (leader + 2) % 3);
     s.put(leader, "k", "old")?;
-    s.until("all have applied that", Script::all_applied)?;
-    Ok(Three { leader, older, behind, copy: s.copy_disk(older) })
+    s.wait_until("all members have applied the put", Script::all_applied)?;
+    Ok(ThreeMemberSetup { leader, older, behind, copy: s.copy_disk(older) })
 }
 
-/// What two of three acknowledged is gone with one of their disks, which an older copy takes the place of. As soon as the other
-/// one tells it, it must never vote again: the third, which lacks all that, could lead with its vote.
-fn older_disk(s: &mut Script) -> Checked {
-    let Three { leader, older, behind, copy } = three(s)?;
+/// Two of three members acknowledge writes, and then one of them is restored from an older copy of its disk.
+/// Once the other tells it about the loss, it must never vote again. Otherwise the third member, which lacks
+/// the writes, could be elected with its vote.
+fn older_disk(s: &mut Script) -> CheckResult {
+    let ThreeMemberSetup { leader, older, behind, copy } = set_up_three(s)?;
     s.crash(behind, CrashKind::Process);
     for _ in 0..10 {
         s.put(leader, "k", "kept")?;
     }
-    s.until("both have applied that", Script::all_applied)?;
+    s.wait_until("both members have applied the puts", Script::all_applied)?;
     s.crash(older, CrashKind::Process);
-    s.put_back(older, &copy);
+    s.restore_disk(older, &copy);
     s.start(older)?;
-    s.until("it knows what it has forgotten, and stops", |s| {
-        s.counted("member: had forgotten what it acknowledged") > 0 && !s.runs(older)
+    s.wait_until("the member detects its lost entries and stops", |s| {
+        s.counter("member: lost acknowledged entries") > 0 && !s.is_running(older)
     })?;
     s.crash(leader, CrashKind::Process);
     s.start(behind)?;
-    s.until("it does not start any more", |s| s.is_given_up(older))?;
-    nothing_is_gone_once_back(s, leader, behind)
+    s.wait_until("the member refuses to start", |s| s.has_failed_permanently(older))?;
+    check_writes_survive(s, leader, behind)
 }
 
-/// What two of three acknowledged is gone with one of their disks, and the other one is away. The third lacks it, too, but has
-/// heard that there is more: it neither leads nor lets the one that forgot lead.
-fn lagging_leader(s: &mut Script) -> Checked {
-    let Three { leader, older, behind, copy } = three(s)?;
-    s.catch(move |_, to, message| to == behind && message.entries_count() > 0);
+/// Two of three members acknowledge writes. One then loses them with its disk, and the other is down. The
+/// third also lacks the writes, but knows that the commit index is higher. It must neither become the leader
+/// nor vote for the member that lost them.
+fn lagging_leader(s: &mut Script) -> CheckResult {
+    let ThreeMemberSetup { leader, older, behind, copy } = set_up_three(s)?;
+    s.capture_and_drop(move |_, to, message| to == behind && message.entries_count() > 0);
     for _ in 0..10 {
         s.put(leader, "k", "kept")?;
     }
     s.crash(leader, CrashKind::Process);
     s.crash(older, CrashKind::Process);
-    // One of the messages that came too late says how much is committed.
-    let missed = s.release();
+    // Deliver one of the delayed messages, which carries the commit index.
+    let missed = s.stop_intercepting();
     let newest = missed.iter().max_by_key(|caught| caught.message.append_span().map(|span| span.after));
-    s.deliver(newest.expect("what was put was sent"))?;
-    s.put_back(older, &copy);
+    s.deliver(newest.expect("the puts were sent to the follower"))?;
+    s.restore_disk(older, &copy);
     s.start(older)?;
-    nothing_is_gone_once_back(s, leader, behind)
+    check_writes_survive(s, leader, behind)
 }
 
-/// Without the one that knows what was acknowledged, this member answers nobody; with it all is there.
-fn nothing_is_gone_once_back(s: &mut Script, knows: usize, member: usize) -> Checked {
-    nobody_answers(s, member, 10)?;
-    s.start(knows)?;
+/// Checks that `member` serves no reads while `up_to_date`, which has the acknowledged writes, is down, and
+/// that the writes are intact once `up_to_date` is back.
+fn check_writes_survive(s: &mut Script, up_to_date: usize, member: usize) -> CheckResult {
+    check_no_reads_succeed(s, member, 10)?;
+    s.start(up_to_date)?;
     let leader = s.leader()?;
     let reply = s.read(leader, "k")?;
-    ensure!(shows(&reply, "kept"), "what was acknowledged is gone: {reply:?}");
+    ensure!(has_value(&reply, "kept"), "an acknowledged write was lost: {reply:?}");
     Ok(())
 }
 
-/// For so many election timeouts reads of this member have no answer.
-fn nobody_answers(s: &mut Script, member: usize, timeouts: u64) -> Checked {
-    let alone_until = s.now() + timeouts * s.election_timeout_nanos();
-    while s.now() < alone_until {
-        let asked = s.ask_read(member, "k")?;
-        let told = s.hear(asked)?;
-        ensure!(!told.is_done(), "the one that lacks what was acknowledged answers: {told:?}");
+/// Checks that no read on `member` succeeds for `timeouts` election timeouts.
+fn check_no_reads_succeed(s: &mut Script, member: usize, timeouts: u64) -> CheckResult {
+    let deadline = s.now() + timeouts * s.election_timeout_nanos();
+    while s.now() < deadline {
+        let request = s.send_read(member, "k")?;
+        let outcome = s.wait_for_outcome(request)?;
+        ensure!(!outcome.is_success(), "a member that lacks acknowledged writes served a read: {outcome:?}");
     }
     Ok(())
 }
 
-/// A disk loses one write, the one that holds a vote, and its member dies at once. It must know how it voted, or not start.
-fn lost_vote(s: &mut Script) -> Checked {
+/// A disk loses the one write that holds a vote, and its member crashes immediately. The member must either
+/// remember its vote or refuse to start.
+fn lost_vote(s: &mut Script) -> CheckResult {
     let leader = s.leader()?;
     let (voter, candidate) = ((leader + 1) % 3, (leader + 2) % 3);
     s.put(leader, "k", "1")?;
-    s.until("all have applied that", Script::all_applied)?;
-    // The log is idle, and marked.
-    s.pass(2_000_000_000)?;
+    s.wait_until("all members have applied the put", Script::all_applied)?;
+    // Wait until the log is idle and its idle marker has been written.
+    s.advance(2_000_000_000)?;
     s.lose_next_write(voter)?;
-    s.catch(move |from, to, message| {
-        let stands = matches!(message.kind(), MessageKind::RequestPreVote | MessageKind::RequestVote);
-        from == voter && stands || to == voter && message.entries_count() > 0
+    s.capture_and_drop(move |from, to, message| {
+        let is_campaigning = matches!(message.kind(), MessageKind::RequestPreVote | MessageKind::RequestVote);
+        from == voter && is_campaigning || to == voter && message.entries_count() > 0
     });
     s.crash(leader, CrashKind::Process);
-    s.until("the candidate has the vote", |s| s.leads(candidate))?;
+    s.wait_until("the candidate wins the election", |s| s.is_leader(candidate))?;
     let term = s.term(candidate);
     s.crash(voter, CrashKind::Power);
-    s.cut_off(voter);
+    s.isolate(voter);
     s.start(voter)?;
-    s.pass(20_000_000)?;
+    s.advance(20_000_000)?;
     ensure!(
-        !s.runs(voter) || s.term(voter) >= term,
-        "the member voted in {term}, and is back in {} without a word",
+        !s.is_running(voter) || s.term(voter) >= term,
+        "the member voted in term {term}, but restarted in term {} without an error",
         s.term(voter)
     );
-    s.release();
+    s.stop_intercepting();
     s.heal();
     s.start(leader)?;
     s.leader()?;
     Ok(())
 }
 
-/// Two of three disks are damaged where acknowledged writes lie: no member may serve what is left as if it were everything. Those
-/// two must name the damage, the third can't go on alone; and nothing is lost once the two disks are as they were.
-fn too_many_disks(s: &mut Script) -> Checked {
+/// Two of three disks are corrupted where acknowledged writes are stored. No member may serve the remaining
+/// data as if it were complete. The two members must report the corruption, the third cannot continue alone,
+/// and nothing is lost once the two disks are restored.
+fn too_many_corrupt_disks(s: &mut Script) -> CheckResult {
     let survivor = s.leader()?;
     let others: Vec<usize> = (0..s.members()).filter(|member| *member != survivor).collect();
     for number in 0..20 {
         s.put(survivor, &format!("k{number}"), "kept")?;
     }
-    s.until("all have applied that", Script::all_applied)?;
+    s.wait_until("all members have applied the puts", Script::all_applied)?;
     let mut bits = Vec::new();
     for &member in &others {
-        bits.push(s.bit_of_log(member)?);
+        bits.push(s.pick_log_bit(member)?);
     }
-    // What follows proves what was there, and takes the place of all that stood there twice.
+    // Later writes prove that those records were durable, and overwrite their tail copy.
     for number in 0..30 {
         s.put(survivor, "later", &format!("{number:0400}"))?;
     }
-    s.until("all have applied that, too", Script::all_applied)?;
+    s.wait_until("all members have applied the later puts", Script::all_applied)?;
     (0..s.members()).for_each(|member| s.crash(member, CrashKind::Process));
     for (&member, bit) in others.iter().zip(&bits) {
-        s.damage(bit)?;
+        s.corrupt(bit)?;
         s.start(member)?;
-        ensure!(!s.runs(member), "member {member} starts with a damaged log, as if nothing were missing");
+        ensure!(!s.is_running(member), "member {member} started despite a corrupt log");
     }
     s.start(survivor)?;
-    let alone_until = s.now() + 20 * s.election_timeout_nanos();
-    while s.now() < alone_until {
-        let read = s.ask_read(survivor, "k0")?;
-        let write = s.ask(survivor, &put("k0", "alone"))?;
-        for asked in [read, write] {
-            let told = s.hear(asked)?;
-            ensure!(!told.is_done(), "one member of three went on alone: {told:?}");
+    let deadline = s.now() + 20 * s.election_timeout_nanos();
+    while s.now() < deadline {
+        let read = s.send_read(survivor, "k0")?;
+        let write = s.send_command(survivor, &put("k0", "alone"))?;
+        for request in [read, write] {
+            let outcome = s.wait_for_outcome(request)?;
+            ensure!(!outcome.is_success(), "one member of three served a request alone: {outcome:?}");
         }
     }
-    s.until("both are given up", |s| others.iter().all(|member| s.is_given_up(*member)))?;
+    s.wait_until("both members have failed permanently", |s| others.iter().all(|member| s.has_failed_permanently(*member)))?;
     for (&member, bit) in others.iter().zip(&bits) {
-        s.undo_damage(bit)?;
+        s.undo_corruption(bit)?;
         s.start(member)?;
     }
     let leader = s.leader()?;
     for number in 0..20 {
         let reply = s.read(leader, &format!("k{number}"))?;
-        // The puts of the time alone have no outcome that is known: the first key may have the one or the other value.
-        let kept = shows(&reply, "kept") || number == 0 && shows(&reply, "alone");
-        ensure!(kept, "k{number} was acknowledged; with all disks back it is {reply:?}");
+        // The puts sent without a quorum have an unknown outcome, so the first key may have either value.
+        let is_intact = has_value(&reply, "kept") || number == 0 && has_value(&reply, "alone");
+        ensure!(is_intact, "k{number} was acknowledged, but with all disks restored the read returned {reply:?}");
     }
     Ok(())
 }

@@ -1,8 +1,10 @@
-//! The bugs that others had: a script for each, named after what went wrong.
+//! Scripted scenarios that reproduce bugs known from other systems. Each is named after the failure.
 //!
-//! A scenario runs whole members through what led to the bug, in a few seeds, so that timings differ. It is judged by the
-//! oracles of every world, and says itself what must be seen besides. Invariant: each makes sure that it got to where the bug
-//! would show ([`Script::until`], `ensure!`), so that none passes by missing it.
+//! A scenario drives complete members through the sequence that caused the bug, with several seeds to vary
+//! the timing. The usual oracles check the run, and the script adds its own assertions.
+//!
+//! Invariant: every scenario verifies that it reached the state in which the bug would appear
+//! ([`Script::wait_until`], `ensure!`), so that it cannot pass vacuously.
 
 mod auth;
 mod compaction;
@@ -10,116 +12,116 @@ mod durability;
 mod elections;
 mod joins;
 mod leases;
-mod levels;
+mod feature_versions;
 mod members;
 mod queues;
 mod reads;
 mod snapshots;
-mod survivor;
+mod force_new_cluster;
 mod watches;
 
 use quorate_models::keys::{RangeResult, Value};
 use quorate_replica::joining::JoinPolicy;
 
-use crate::nemesis::Plan;
-use crate::oracle::Checked;
-use crate::report::{Mutant, Options, Outcome};
-use crate::world::script::{self, Script, Setting};
-use crate::world::{Kind, Settings, Way};
+use crate::nemesis::FaultPlan;
+use crate::oracle::CheckResult;
+use crate::report::{Mutant, RunOptions, RunOutcome};
+use crate::world::script::{self, Script, ScriptConfig};
+use crate::world::{WorldKind, MemberSettings, JoinMethod};
 
-/// One scripted world.
+/// A scripted simulation run.
 #[derive(Clone, Copy)]
 pub struct Scenario {
     pub name: &'static str,
-    setting: Setting,
-    steps: fn(&mut Script) -> Checked,
-    /// In how many seeds it is run.
+    setting: ScriptConfig,
+    steps: fn(&mut Script) -> CheckResult,
+    /// The number of seeds to run it with.
     pub seeds: u64,
-    /// The planted bugs that it must find.
-    pub finds: &'static [&'static str],
+    /// The names of the mutants (planted bugs) that it must detect.
+    pub detects: &'static [&'static str],
 }
 
 impl Scenario {
-    /// Three members that stay, and nobody else who asks for anything.
-    const fn new(name: &'static str, steps: fn(&mut Script) -> Checked) -> Self {
-        let setting = Setting {
-            kind: Kind::Fixed,
-            founders: 3,
-            machines: 3,
-            starts_founders: true,
-            load: 0,
-            way: Way::Absorbed,
-            admits: JoinPolicy::Anyone,
+    /// Creates a scenario with three fixed members and no background clients.
+    const fn new(name: &'static str, steps: fn(&mut Script) -> CheckResult) -> Self {
+        let setting = ScriptConfig {
+            kind: WorldKind::Fixed,
+            initial_members: 3,
+            nodes: 3,
+            starts_initial_members: true,
+            background_clients: 0,
+            join_method: JoinMethod::Merge,
+            admission: JoinPolicy::Anyone,
             tune: |_, _| {},
         };
-        Self { name, setting, steps, seeds: 6, finds: &[] }
+        Self { name, setting, steps, seeds: 6, detects: &[] }
     }
 
     const fn members(mut self, members: usize) -> Self {
-        (self.setting.founders, self.setting.machines) = (members, members);
+        (self.setting.initial_members, self.setting.nodes) = (members, members);
         self
     }
 
-    /// Members come and go: so many machines stand empty at first.
-    const fn spare(mut self, machines: usize) -> Self {
-        self.setting.kind = Kind::Members;
-        self.setting.machines += machines;
+    /// Enables membership changes and adds `nodes` nodes that start out vacant.
+    const fn with_vacant_nodes(mut self, nodes: usize) -> Self {
+        self.setting.kind = WorldKind::Members;
+        self.setting.nodes += nodes;
         self
     }
 
-    /// So many machines found clusters of their own, and may be absorbed.
-    const fn lone(mut self, machines: usize) -> Self {
-        self.setting.kind = Kind::Joins;
-        self.setting.machines += machines;
+    /// Adds `nodes` nodes that bootstrap their own single-member clusters and may be merged.
+    const fn with_standalone_nodes(mut self, nodes: usize) -> Self {
+        self.setting.kind = WorldKind::Joins;
+        self.setting.nodes += nodes;
         self
     }
 
-    /// Nobody is let in who was not added.
+    /// Admits only members that were added explicitly.
     const fn closed(mut self) -> Self {
-        self.setting.admits = JoinPolicy::AddedOnly;
+        self.setting.admission = JoinPolicy::AddedOnly;
         self
     }
 
-    /// Machines come empty, and ask.
-    const fn asking(mut self) -> Self {
-        self.setting.way = Way::Asks;
+    /// Makes joining nodes start empty and request admission.
+    const fn joining_by_request(mut self) -> Self {
+        self.setting.join_method = JoinMethod::RequestAdmission;
         self
     }
 
-    /// Nobody runs when the script begins.
-    const fn down(mut self) -> Self {
-        self.setting.starts_founders = false;
+    /// Starts the script with no member running.
+    const fn initially_stopped(mut self) -> Self {
+        self.setting.starts_initial_members = false;
         self
     }
 
-    const fn tune(mut self, tune: fn(&mut Plan, &mut Settings)) -> Self {
+    const fn tune(mut self, tune: fn(&mut FaultPlan, &mut MemberSettings)) -> Self {
         self.setting.tune = tune;
         self
     }
 
     const fn load(mut self, clients: usize) -> Self {
-        self.setting.load = clients;
+        self.setting.background_clients = clients;
         self
     }
 
-    const fn finds(mut self, mutants: &'static [&'static str]) -> Self {
-        self.finds = mutants;
+    const fn detects(mut self, mutants: &'static [&'static str]) -> Self {
+        self.detects = mutants;
         self
     }
 
     #[must_use]
-    pub fn run(&self, options: Options) -> Outcome {
+    pub fn run(&self, options: RunOptions) -> RunOutcome {
         script::run(options, self.setting, self.steps)
     }
 
-    /// The planted bugs of this build that it must find.
+    /// Returns the mutants in this build that the scenario must detect.
     pub fn mutants(&self) -> impl Iterator<Item = (&'static str, Mutant)> {
-        let finds = self.finds;
-        Mutant::all().iter().copied().filter(move |(name, _)| finds.contains(name))
+        let detects = self.detects;
+        Mutant::all().iter().copied().filter(move |(name, _)| detects.contains(name))
     }
 }
 
-/// All of them.
+/// All scenarios, grouped by module.
 pub const ALL: &[&[Scenario]] = &[
     durability::ALL,
     compaction::ALL,
@@ -129,14 +131,14 @@ pub const ALL: &[&[Scenario]] = &[
     queues::ALL,
     leases::ALL,
     auth::ALL,
-    levels::ALL,
+    feature_versions::ALL,
     elections::ALL,
     members::ALL,
     joins::ALL,
-    survivor::ALL,
+    force_new_cluster::ALL,
 ];
 
-/// The scenario of this name, or all of them.
+/// Returns the scenario with this name, or all scenarios if `name` is "all".
 #[must_use]
 pub fn named(name: &str) -> Vec<Scenario> {
     all().filter(|scenario| name == "all" || name == scenario.name).collect()
@@ -146,14 +148,14 @@ pub fn all() -> impl Iterator<Item = Scenario> {
     ALL.iter().copied().flatten().copied()
 }
 
-/// Whether a read of one key shows this value.
-fn shows(reply: &RangeResult, value: &str) -> bool {
+/// Returns whether a single-key read returned `value`.
+fn has_value(reply: &RangeResult, value: &str) -> bool {
     let [kv] = &reply.kvs[..] else { return false };
     matches!(&kv.value, Value::Inline(bytes) if bytes == value.as_bytes())
 }
 
-/// So many puts of values of so many bytes, one after the other, over a few keys.
-fn puts(s: &mut Script, member: usize, count: usize, bytes: usize) -> Checked {
+/// Writes `count` values of about `bytes` bytes sequentially, spread over a few keys.
+fn put_many(s: &mut Script, member: usize, count: usize, bytes: usize) -> CheckResult {
     for number in 0..count {
         let value = format!("{}.{number}.{}", s.now(), "x".repeat(bytes));
         s.put(member, &format!("p{}", number % 7), &value)?;

@@ -1,45 +1,47 @@
-//! Queues that nobody empties: each keeps its bound, which the world looks at after each step.
+//! Scenarios in which queues are never drained. Each queue must stay within its limit, which the world checks
+//! after every step.
 
-use super::{Scenario, puts};
-use crate::nemesis::Shape;
-use crate::oracle::Checked;
+use super::{Scenario, put_many};
+use crate::nemesis::PartitionShape;
+use crate::oracle::CheckResult;
 use crate::world::script::{Script, put};
 
 pub const ALL: &[Scenario] = &[
-    Scenario::new("requests-pile-up-while-nobody-leads", requests)
+    Scenario::new("requests-pile-up-while-nobody-leads", requests_pile_up)
         .tune(|_, settings| settings.proposals_max = 2)
-        .finds(&["keep-given-up"]),
-    Scenario::new("reads-pile-up-while-a-leader-does-not-hear", reads)
+        .detects(&["keep-given-up"]),
+    Scenario::new("reads-pile-up-while-a-leader-does-not-hear", reads_pile_up)
         .tune(|_, settings| settings.reads_max = 1),
 ];
 
-/// A member that knows of no leader is asked, and gives up, for long.
-fn requests(s: &mut Script) -> Checked {
+/// A member without a leader keeps receiving requests, which all time out.
+fn requests_pile_up(s: &mut Script) -> CheckResult {
     let leader = s.leader()?;
     let member = (leader + 1) % 3;
-    s.cut_all();
+    s.isolate_all();
     for number in 0..20 {
-        let asked = s.ask(member, &put("k", &number.to_string()))?;
-        s.hear(asked)?;
+        let pending = s.send_command(member, &put("k", &number.to_string()))?;
+        s.wait_for_outcome(pending)?;
     }
     s.heal();
     let leader = s.leader()?;
-    puts(s, leader, 3, 10)
+    put_many(s, leader, 3, 10)
 }
 
-/// A member hears its leader, which does not hear it: none of its rounds is answered, and more is asked of it all the time.
-fn reads(s: &mut Script) -> Checked {
+/// A member receives its leader's messages but cannot reach the leader. None of its read index requests gets
+/// a response, while more reads keep arriving.
+fn reads_pile_up(s: &mut Script) -> CheckResult {
     let leader = s.leader()?;
     let member = (leader + 1) % 3;
-    s.partition(&Shape::OneWay { from: member, to: leader });
-    let mut asked = Vec::new();
+    s.partition(&PartitionShape::OneWay { from: member, to: leader });
+    let mut pending = Vec::new();
     for _ in 0..20 {
-        asked.push(s.ask_read(member, "k")?);
-        s.pass(s.election_timeout_nanos())?;
+        pending.push(s.send_read(member, "k")?);
+        s.advance(s.election_timeout_nanos())?;
     }
     s.heal();
-    for asked in asked {
-        s.hear(asked)?;
+    for pending in pending {
+        s.wait_for_outcome(pending)?;
     }
     Ok(())
 }

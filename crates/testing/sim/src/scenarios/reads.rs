@@ -1,68 +1,69 @@
-//! Reads that answered with old data.
+//! Scenarios in which a linearizable read could return stale data.
 
-use super::{Scenario, shows};
-use crate::oracle::{Checked, ensure};
-use crate::world::script::{Script, Told};
+use super::{Scenario, has_value};
+use crate::oracle::{CheckResult, ensure};
+use crate::world::script::{Script, RequestOutcome};
 
 pub const ALL: &[Scenario] = &[
-    Scenario::new("a-paused-leader-answers-with-old-data", paused_leader).finds(&["skip-read-round"]),
-    Scenario::new("a-read-overtakes-the-writes-that-it-must-show", overtaking).finds(&["read-before-apply"]),
+    Scenario::new("a-paused-leader-answers-with-old-data", paused_leader).detects(&["skip-read-round"]),
+    Scenario::new("a-read-overtakes-the-writes-that-it-must-show", read_on_lagging_follower).detects(&["read-before-apply"]),
 ];
 
-/// A leader is paused, alone or with its whole machine, and another is elected and takes a write; resumed, it still believes
-/// that it leads, and is asked.
-fn paused_leader(s: &mut Script) -> Checked {
-    for sleeps in [false, true] {
+/// A leader is paused, or its whole host is suspended, while another member is elected and commits a write.
+/// When it resumes, it still believes that it is the leader and receives reads.
+fn paused_leader(s: &mut Script) -> CheckResult {
+    for suspends in [false, true] {
         let old = s.leader()?;
         let others: Vec<usize> = (0..s.members()).filter(|member| *member != old).collect();
         s.put(old, "k", "old")?;
-        if sleeps {
-            s.sleep(old)
+        if suspends {
+            s.suspend(old)
         } else {
             s.pause(old)
         }
-        // One read waits in the member's inbox all the while, one comes as soon as it runs again.
-        let early = s.ask_read(old, "k")?;
-        s.cut_off(old);
+        // One read waits in the member's inbox during the pause, and another arrives as soon as it resumes.
+        let early = s.send_read(old, "k")?;
+        s.isolate(old);
         let new = s.leader_among(&others)?;
         s.put(new, "k", "new")?;
-        ensure!(s.leads(old) && s.term(old) < s.term(new), "the old leader knows that it leads no more");
-        let late = s.ask_read(old, "k")?;
+        ensure!(s.is_leader(old) && s.term(old) < s.term(new), "the old leader already knows that it was deposed");
+        let late = s.send_read(old, "k")?;
         s.resume(old);
-        // Cut off for longer than it can believe that it leads.
-        s.until("the old leader gives up", |s| !s.leads(old))?;
+        // Keep the old leader isolated until it steps down.
+        s.wait_until("the old leader has stepped down", |s| !s.is_leader(old))?;
         s.heal();
         for read in [early, late] {
-            if let Told::Read(reply) = s.hear(read)? {
-                ensure!(shows(&reply, "new"), "a leader of the past read {reply:?}");
+            if let RequestOutcome::Read(reply) = s.wait_for_outcome(read)? {
+                ensure!(has_value(&reply, "new"), "a deposed leader returned {reply:?}");
             }
         }
         let reply = s.read(old, "k")?;
-        ensure!(shows(&reply, "new"), "the old leader, a follower by now, read {reply:?}");
+        ensure!(has_value(&reply, "new"), "the old leader, which is now a follower, returned {reply:?}");
     }
     Ok(())
 }
 
-/// A follower hears from its leader all the while, but entries reach it late; it is asked for what the others know.
-fn overtaking(s: &mut Script) -> Checked {
+/// A follower receives heartbeats, but entries reach it late. It receives a read for a write that the other
+/// members have already committed.
+fn read_on_lagging_follower(s: &mut Script) -> CheckResult {
     let leader = s.leader()?;
-    let late = (leader + 1) % s.members();
+    let lagging = (leader + 1) % s.members();
     s.put(leader, "k", "0")?;
     for round in 1..=5 {
-        s.catch(move |_, to, message| to == late && message.entries_count() > 0);
+        s.capture_and_drop(move |_, to, message| to == lagging && message.entries_count() > 0);
         let value = round.to_string();
         s.put(leader, "k", &value)?;
-        let asked = s.ask_read(late, "k")?;
-        s.pass(s.election_timeout_nanos())?;
+        let request = s.send_read(lagging, "k")?;
+        s.advance(s.election_timeout_nanos())?;
         ensure!(
-            s.told(&asked).is_none() && s.applied(late) < s.applied(leader),
-            "a follower without the entry was told {:?}",
-            s.told(&asked)
+            s.outcome(&request).is_none() && s.applied(lagging) < s.applied(leader),
+            "a follower without the entry returned {:?}",
+            s.outcome(&request)
         );
-        s.release();
-        let told = s.hear(asked)?;
-        let shown = matches!(&told, Told::Read(reply) if shows(reply, &value));
-        ensure!(shown, "a follower that was late read {told:?} after {value} was put");
+        s.stop_intercepting();
+        let outcome = s.wait_for_outcome(request)?;
+        let is_current = matches!(&outcome, RequestOutcome::Read(reply) if has_value(reply, &value));
+        ensure!(is_current, "a lagging follower returned {outcome:?} after {value} was put");
     }
     Ok(())
 }

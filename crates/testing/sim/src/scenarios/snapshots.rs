@@ -1,13 +1,13 @@
-//! Snapshots that met one another, or newer data.
+//! Scenarios in which a snapshot overlaps with another snapshot or with newer data.
 
 use bytes::Bytes;
 use quorate_consensus::MessageKind;
 use quorate_ids::Revision;
 use quorate_models::keys::{Command, DeleteRange, RangeEnd};
 
-use super::{Scenario, puts};
+use super::{Scenario, put_many};
 use crate::disk::CrashKind;
-use crate::oracle::{Checked, ensure};
+use crate::oracle::{CheckResult, ensure};
 use crate::world::script::Script;
 
 pub const ALL: &[Scenario] = &[
@@ -17,40 +17,41 @@ pub const ALL: &[Scenario] = &[
     Scenario::new("two-snapshots-in-a-row-across-a-change-of-leader", |s| two_in_a_row(s, true))
         .members(5)
         .tune(small_log),
-    Scenario::new("a-snapshot-outlives-the-compactions-of-its-sender", |s| outlives(s, false))
-        .tune(many_pieces),
-    Scenario::new("a-snapshot-outlives-the-leadership-of-its-sender", |s| outlives(s, true))
-        .tune(many_pieces),
-    Scenario::new("a-stale-snapshot-takes-the-place-of-newer-data", stale).tune(small_log),
+    Scenario::new("a-snapshot-outlives-the-compactions-of-its-sender", |s| snapshot_outlives_sender_state(s, false))
+        .tune(large_snapshots),
+    Scenario::new("a-snapshot-outlives-the-leadership-of-its-sender", |s| snapshot_outlives_sender_state(s, true))
+        .tune(large_snapshots),
+    Scenario::new("a-stale-snapshot-takes-the-place-of-newer-data", stale_snapshot_offer).tune(small_log),
 ];
 
-fn small_log(_: &mut crate::nemesis::Plan, settings: &mut crate::world::Settings) {
+fn small_log(_: &mut crate::nemesis::FaultPlan, settings: &mut crate::world::MemberSettings) {
     (settings.checkpoint_entries, settings.log_retained_bytes) = (15, 0);
     settings.wal_segment_bytes = 1 << 20;
 }
 
-/// A snapshot of dozens of files takes seconds, and its sender keeps no log for anybody.
-fn many_pieces(plan: &mut crate::nemesis::Plan, settings: &mut crate::world::Settings) {
+/// Configures snapshots of dozens of files that take seconds to transfer, and a sender that retains no log.
+fn large_snapshots(plan: &mut crate::nemesis::FaultPlan, settings: &mut crate::world::MemberSettings) {
     small_log(plan, settings);
     (settings.segment_bytes_max, settings.snapshot_kib_nanos) = (128 << 10, 1_000_000);
 }
 
-/// While a snapshot is under way its sender deletes and compacts all that is in it, rewrites or removes each of its segments,
-/// makes checkpoint after checkpoint, and (`resigns`) leads no more. What was begun is installed all the same.
-fn outlives(s: &mut Script, resigns: bool) -> Checked {
+/// During a snapshot transfer, the sender deletes and compacts all of the snapshot's data, rewrites or
+/// removes each of its segments, writes several checkpoints and, if `resigns` is set, gives up its
+/// leadership. The snapshot must still be installed.
+fn snapshot_outlives_sender_state(s: &mut Script, resigns: bool) -> CheckResult {
     let leader = s.leader()?;
-    let (away, next) = ((leader + 1) % 3, (leader + 2) % 3);
-    s.cut_off(away);
-    puts(s, leader, 150, 20_000)?;
-    s.until("the other has it", |s| s.applied(next) >= s.applied(leader))?;
+    let (lagging, next) = ((leader + 1) % 3, (leader + 2) % 3);
+    s.isolate(lagging);
+    put_many(s, leader, 150, 20_000)?;
+    s.wait_until("the other follower has caught up", |s| s.applied(next) >= s.applied(leader))?;
     s.heal();
-    s.until("it fetches a snapshot", |s| s.counted("snapshot: fetch begun") > 0)?;
+    s.wait_until("the member is fetching a snapshot", |s| s.counter("snapshot: fetch started") > 0)?;
     let segments = |s: &Script| -> Vec<String> {
         let files = s.store(leader).map(|store| store.export().files()).unwrap_or_default();
         files.into_iter().map(|file| file.name).collect()
     };
     let first = segments(s);
-    ensure!(first.len() > 20, "the snapshot has {} files", first.len());
+    ensure!(first.len() > 20, "the snapshot has only {} files", first.len());
     if resigns {
         s.elect(next)?;
     }
@@ -59,87 +60,89 @@ fn outlives(s: &mut Script, resigns: bool) -> Checked {
         end: RangeEnd::Before(Bytes::from_static(b"q")),
         prev_kv: false,
     };
-    let through = s.leader()?;
-    s.does(through, &Command::DeleteRange(everything))?;
+    let via = s.leader()?;
+    s.execute(via, &Command::DeleteRange(everything))?;
     let revision = Revision(s.oracle().reference().revision());
-    s.does(through, &Command::Compact { revision })?;
+    s.execute(via, &Command::Compact { revision })?;
     for _ in 0..3 {
-        puts(s, through, 16, 100)?;
-        s.until("the other has it", |s| s.applied(leader) >= s.applied(through))?;
+        put_many(s, via, 16, 100)?;
+        s.wait_until("the sender has caught up", |s| s.applied(leader) >= s.applied(via))?;
         s.checkpoint(leader)?;
     }
-    s.until("nothing of it is left in the sender's newest checkpoint", |s| {
+    s.wait_until("the sender's latest checkpoint has none of the snapshot's files", |s| {
         let now = segments(s);
         first.iter().all(|name| !now.contains(name))
     })?;
-    ensure!(s.counted("snapshot: installed") == 0, "the snapshot was too quick");
-    s.until("it is installed", |s| s.counted("snapshot: installed after a newer checkpoint") > 0)?;
-    s.until("the member has caught up", |s| s.applied(away) == s.oracle().committed_index())
+    ensure!(s.counter("snapshot: installed") == 0, "the snapshot was installed too early for this scenario");
+    s.wait_until("the snapshot is installed", |s| s.counter("snapshot: installed after a newer checkpoint") > 0)?;
+    s.wait_until("the member has caught up", |s| s.applied(lagging) == s.oracle().committed_index())
 }
 
-/// A member fetches a snapshot over slow links, while so much more is written that another one is offered.
-fn two_in_a_row(s: &mut Script, leader_changes: bool) -> Checked {
+/// A member fetches a snapshot over slow links while so much is written that a second snapshot is offered.
+fn two_in_a_row(s: &mut Script, leader_changes: bool) -> CheckResult {
     let leader = s.leader()?;
-    let (away, next) = ((leader + 1) % 5, (leader + 2) % 5);
-    s.cut_off(away);
-    puts(s, leader, 150, 20_000)?;
-    s.until("all others have it", |s| {
-        (0..5).filter(|m| *m != away).all(|m| s.applied(m) >= s.applied(leader))
+    let (lagging, next) = ((leader + 1) % 5, (leader + 2) % 5);
+    s.isolate(lagging);
+    put_many(s, leader, 150, 20_000)?;
+    s.wait_until("all other members have caught up", |s| {
+        (0..5).filter(|m| *m != lagging).all(|m| s.applied(m) >= s.applied(leader))
     })?;
     s.heal();
-    (0..5).filter(|member| *member != away).for_each(|member| s.slow_link(member, away, 100_000_000));
-    s.until("it fetches a snapshot", |s| s.counted("snapshot: fetch begun") > 0)?;
-    let installed = s.counted("snapshot: installed");
+    (0..5).filter(|member| *member != lagging).for_each(|member| s.slow_link(member, lagging, 100_000_000));
+    s.wait_until("the member is fetching a snapshot", |s| s.counter("snapshot: fetch started") > 0)?;
+    let installed = s.counter("snapshot: installed");
     if leader_changes {
         s.elect(next)?;
     }
-    ensure!(s.counted("snapshot: installed") == installed, "the first snapshot was too quick");
-    // However far it is with the first one: more is written, and checkpointed, until it is offered another.
-    let begun = s.counted("snapshot: fetch begun");
+    ensure!(s.counter("snapshot: installed") == installed, "the first snapshot was installed too early for this scenario");
+    // Keep writing and checkpointing until a second snapshot is offered, regardless of the first one's
+    // progress.
+    let fetches_before = s.counter("snapshot: fetch started");
     let mut rounds = 0;
-    while s.counted("snapshot: fetch begun") == begun {
+    while s.counter("snapshot: fetch started") == fetches_before {
         rounds += 1;
         ensure!(rounds < 200, "no second snapshot was ever offered");
         let leader = s.leader()?;
-        puts(s, leader, 20, 20_000)?;
+        put_many(s, leader, 20, 20_000)?;
     }
     s.heal();
-    s.until("the member has caught up", |s| {
-        s.counted("snapshot: installed") > installed && s.applied(away) == s.oracle().committed_index()
+    s.wait_until("the member has caught up", |s| {
+        s.counter("snapshot: installed") > installed && s.applied(lagging) == s.oracle().committed_index()
     })?;
-    // What it installed is what it starts from.
-    s.crash(away, CrashKind::Power);
-    s.start(away)
+    // The member must be able to restart from the installed snapshot.
+    s.crash(lagging, CrashKind::Power);
+    s.start(lagging)
 }
 
-/// The message that offered a snapshot comes again, after the member has gone on.
-fn stale(s: &mut Script) -> Checked {
+/// The message that offered a snapshot is delivered again after the member has moved past it.
+fn stale_snapshot_offer(s: &mut Script) -> CheckResult {
     let leader = s.leader()?;
-    let away = (leader + 1) % s.members();
-    s.cut_off(away);
-    puts(s, leader, 150, 2_000)?;
-    s.copy(move |_, to, message| to == away && message.kind() == MessageKind::Snapshot);
+    let lagging = (leader + 1) % s.members();
+    s.isolate(lagging);
+    put_many(s, leader, 150, 2_000)?;
+    s.capture_copies(move |_, to, message| to == lagging && message.kind() == MessageKind::Snapshot);
     s.heal();
-    s.until("it installed the snapshot", |s| s.counted("snapshot: installed") > 0)?;
-    let old = s.release();
-    ensure!(!old.is_empty(), "nobody offered a snapshot");
-    // First while the sender has it still, then when the member was started again, then when it is long gone.
+    s.wait_until("the member has installed the snapshot", |s| s.counter("snapshot: installed") > 0)?;
+    let old = s.stop_intercepting();
+    ensure!(!old.is_empty(), "no snapshot was offered");
+    // Deliver it while the sender still has the snapshot, then after the member has restarted, and then after
+    // the snapshot is long gone.
     for (count, crash) in [(3, false), (3, true), (100, false)] {
         let leader = s.leader()?;
-        puts(s, leader, count, 2_000)?;
+        put_many(s, leader, count, 2_000)?;
         if crash {
-            s.crash(away, CrashKind::Power);
-            s.start(away)?;
+            s.crash(lagging, CrashKind::Power);
+            s.start(lagging)?;
         }
-        s.until("it has all", |s| s.applied(away) == s.oracle().committed_index())?;
-        let (applied, begun) = (s.applied(away), s.counted("snapshot: fetch begun"));
-        for caught in &old {
-            s.deliver(caught)?;
+        s.wait_until("the member has caught up", |s| s.applied(lagging) == s.oracle().committed_index())?;
+        let (applied, fetches_before) = (s.applied(lagging), s.counter("snapshot: fetch started"));
+        for captured in &old {
+            s.deliver(captured)?;
         }
-        puts(s, leader, 2, 100)?;
-        s.until("it goes on", |s| s.applied(away) > applied)?;
-        s.pass(s.election_timeout_nanos() / 2)?;
-        ensure!(s.counted("snapshot: fetch begun") == begun, "a snapshot of the past is fetched");
+        put_many(s, leader, 2, 100)?;
+        s.wait_until("the member has applied more entries", |s| s.applied(lagging) > applied)?;
+        s.advance(s.election_timeout_nanos() / 2)?;
+        ensure!(s.counter("snapshot: fetch started") == fetches_before, "the member fetched a stale snapshot");
     }
     Ok(())
 }

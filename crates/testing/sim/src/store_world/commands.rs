@@ -1,4 +1,5 @@
-//! What is done to the tables, and a second, plain implementation that says what must come of it.
+//! The commands of the store world, and a simple reference implementation that computes their expected
+//! results.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -9,20 +10,20 @@ use quorate_store::{MissingLeaf, BodyLocation, RecordOwners, Store, TableId, Tab
 
 use crate::rng::Rng;
 
-/// Two tables larger than memory, and one whose index is in memory.
+/// The two paged tables, which are larger than memory. `PLAIN` is a table whose index is in memory.
 pub const PAGED: [TableId; 2] = [TableId(0x30), TableId(0x31)];
 pub const PLAIN: TableId = TableId(0x10);
 pub const TABLES: [TableId; 3] = [PAGED[0], PAGED[1], PLAIN];
-/// Keys that tables have at most.
+/// The maximum number of keys in a table.
 const KEYS: u64 = 1500;
 
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// Puts rows under the keys from this one on, this far apart.
+    /// Puts `count` rows, starting at key `from`, with a key distance of `stride`.
     Put {
         table: TableId,
         from: u64,
-        apart: u64,
+        stride: u64,
         count: u64,
         seed: u64,
         row_bytes: u64,
@@ -31,10 +32,10 @@ pub enum Command {
     Remove {
         table: TableId,
         from: u64,
-        apart: u64,
+        stride: u64,
         count: u64,
     },
-    /// Removes a row and puts it again, twice, in one command.
+    /// Removes and reinserts a row twice in one command.
     Flap {
         table: TableId,
         number: u64,
@@ -57,18 +58,18 @@ pub enum Command {
     },
 }
 
-/// A row as it was read: its body's place, or its bytes.
-pub type Read<B> = (Vec<u8>, Vec<u8>, Option<B>);
+/// A row as it was read: the key, the row, and the body's location or bytes.
+pub type ReadRow<B> = (Vec<u8>, Vec<u8>, Option<B>);
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer<B> {
+pub enum StoreCommandResult<B> {
     Changed(u64),
-    Rows(Vec<Read<B>>),
+    Rows(Vec<ReadRow<B>>),
     Count(u64),
 }
 
 pub fn key(number: u64) -> Vec<u8> {
-    // Some in the order of their numbers, some after others that they begin with.
+    // Keys sort by their number but have different lengths.
     let mut key = format!("{:05}", number % KEYS).into_bytes();
     key.resize(5 + (number % KEYS) as usize % 3, b'.');
     key
@@ -81,26 +82,26 @@ fn filled(seed: u64, len: u64) -> Vec<u8> {
 }
 
 impl Command {
-    pub fn draw(rng: &mut Rng, appended: &mut u64) -> Self {
+    pub fn generate(rng: &mut Rng, appended: &mut u64) -> Self {
         let table = *rng.pick(&TABLES);
         let from = rng.below(KEYS);
         let to = rng.one_in(2).then(|| from + rng.below(KEYS));
         match rng.below(20) {
-            // As events do: each behind the last one.
+            // Append at the end, as events are.
             0..4 => {
                 let count = rng.between(1, 60);
                 let from = *appended;
                 *appended = (from + count) % KEYS;
                 let seed = rng.draw();
                 let (row_bytes, body_bytes) = (rng.below(60), rng.one_in(4).then(|| rng.below(600)));
-                Self::Put { table: PAGED[0], from, apart: 1, count, seed, row_bytes, body_bytes }
+                Self::Put { table: PAGED[0], from, stride: 1, count, seed, row_bytes, body_bytes }
             }
             4..10 => {
-                let (apart, count, seed) = (rng.between(1, 97), rng.between(1, 40), rng.draw());
+                let (stride, count, seed) = (rng.between(1, 97), rng.between(1, 40), rng.draw());
                 let (row_bytes, body_bytes) = (rng.below(300), rng.one_in(3).then(|| rng.below(1500)));
-                Self::Put { table, from, apart, count, seed, row_bytes, body_bytes }
+                Self::Put { table, from, stride, count, seed, row_bytes, body_bytes }
             }
-            10..13 => Self::Remove { table, from, apart: rng.between(1, 5), count: rng.between(1, 60) },
+            10..13 => Self::Remove { table, from, stride: rng.between(1, 5), count: rng.between(1, 60) },
             13 => Self::Flap { table, number: from },
             14..17 => {
                 Self::Rows { table, from, to, reverse: rng.one_in(2), rows_max: rng.below(60) as usize }
@@ -121,34 +122,34 @@ impl Command {
         }
     }
 
-    fn keys(from: u64, apart: u64, count: u64) -> impl Iterator<Item = Vec<u8>> {
-        (0..count).map(move |at| key(from + at * apart))
+    fn keys(from: u64, stride: u64, count: u64) -> impl Iterator<Item = Vec<u8>> {
+        (0..count).map(move |at| key(from + at * stride))
     }
 
-    /// As a model does it: what is cold is asked for before anything changes.
-    pub fn apply(&self, tables: &mut Tables) -> Result<Answer<BodyLocation>, MissingLeaf> {
+    /// Applies the command as a model does: it requests all cold leaves before it changes anything.
+    pub fn apply(&self, tables: &mut Tables) -> Result<StoreCommandResult<BodyLocation>, MissingLeaf> {
         match *self {
-            Self::Put { table, from, apart, count, seed, row_bytes, body_bytes } => {
+            Self::Put { table, from, stride, count, seed, row_bytes, body_bytes } => {
                 let mut old = Vec::new();
-                for key in Self::keys(from, apart, count) {
+                for key in Self::keys(from, stride, count) {
                     old.push(tables.get_row(table, &key)?.and_then(|row| row.body));
                 }
-                for (key, old) in Self::keys(from, apart, count).zip(old) {
+                for (key, old) in Self::keys(from, stride, count).zip(old) {
                     let owners = RecordOwners { first: (table, &key), second: None };
                     let at = body_bytes.map(|len| tables.append(owners, &[&filled(seed, len)]));
                     tables.put(table, &key, &filled(!seed, row_bytes), at);
                     old.into_iter().for_each(|old| tables.retire(old));
                 }
-                Ok(Answer::Changed(count))
+                Ok(StoreCommandResult::Changed(count))
             }
-            Self::Remove { table, from, apart, count } => {
+            Self::Remove { table, from, stride, count } => {
                 let mut old = Vec::new();
-                for key in Self::keys(from, apart, count) {
+                for key in Self::keys(from, stride, count) {
                     old.push(tables.get_row(table, &key)?.and_then(|row| row.body));
                 }
-                let removed = Self::keys(from, apart, count).filter(|key| tables.remove(table, key)).count();
+                let removed = Self::keys(from, stride, count).filter(|key| tables.remove(table, key)).count();
                 old.into_iter().flatten().for_each(|old| tables.retire(old));
-                Ok(Answer::Changed(removed as u64))
+                Ok(StoreCommandResult::Changed(removed as u64))
             }
             Self::Flap { table, number } => {
                 let key = key(number);
@@ -158,7 +159,7 @@ impl Command {
                     tables.remove(table, &key);
                     tables.put(table, &key, b"again", None);
                 }
-                Ok(Answer::Changed(1))
+                Ok(StoreCommandResult::Changed(1))
             }
             Self::Rows { table, from, to, reverse, rows_max } => {
                 let (from, to, mut rows) = (key(from), to.map(key), Vec::new());
@@ -169,15 +170,15 @@ impl Command {
                     rows.push((key.to_vec(), entry.row.to_vec(), entry.body));
                     ControlFlow::Continue(())
                 })?;
-                Ok(Answer::Rows(rows))
+                Ok(StoreCommandResult::Rows(rows))
             }
             Self::Count { table, from, to } => {
-                tables.count_rows(table, &key(from), to.map(key).as_deref()).map(Answer::Count)
+                tables.count_rows(table, &key(from), to.map(key).as_deref()).map(StoreCommandResult::Count)
             }
             Self::Nth { table, position } => {
-                let found = tables.nth(table, position)?;
-                Ok(Answer::Rows(
-                    found.into_iter().map(|(key, row)| (key, row.row.to_vec(), row.body)).collect(),
+                let row_at_position = tables.nth(table, position)?;
+                Ok(StoreCommandResult::Rows(
+                    row_at_position.into_iter().map(|(key, row)| (key, row.row.to_vec(), row.body)).collect(),
                 ))
             }
         }
@@ -186,54 +187,55 @@ impl Command {
 
 type Rows = BTreeMap<Vec<u8>, (Vec<u8>, Option<Bytes>)>;
 
-/// Plain maps, and the same rows in tables that are all in memory, for their hashes.
-pub struct Reference {
+/// The reference state: plain maps, plus the same rows in a fully in-memory store that provides the expected
+/// hashes.
+pub struct StoreReference {
     pub rows: BTreeMap<TableId, Rows>,
-    pub twin: Store,
+    pub in_memory_store: Store,
 }
 
-impl Reference {
+impl StoreReference {
     pub fn new() -> Self {
-        Self { rows: TABLES.iter().map(|&table| (table, Rows::new())).collect(), twin: Store::in_memory() }
+        Self { rows: TABLES.iter().map(|&table| (table, Rows::new())).collect(), in_memory_store: Store::in_memory() }
     }
 
-    /// What every member must answer to the command at `index`, and the tables' hashes after it.
-    pub fn apply(&mut self, index: LogIndex, command: &Command) -> (Answer<Bytes>, [u128; 3]) {
+    /// Returns the expected result of the command at `index`, and the expected table hashes after it.
+    pub fn apply(&mut self, index: LogIndex, command: &Command) -> (StoreCommandResult<Bytes>, [u128; 3]) {
         {
-            let mut tables = self.twin.write();
+            let mut tables = self.in_memory_store.write();
             tables.begin(index);
-            command.apply(&mut tables).expect("everything is in memory");
+            command.apply(&mut tables).expect("an in-memory store has no cold leaves");
         }
-        let hashes = TABLES.map(|table| self.twin.read().hash(table));
-        (self.answer(command), hashes)
+        let hashes = TABLES.map(|table| self.in_memory_store.read().hash(table));
+        (self.expected_result(command), hashes)
     }
 
-    fn answer(&mut self, command: &Command) -> Answer<Bytes> {
+    fn expected_result(&mut self, command: &Command) -> StoreCommandResult<Bytes> {
         let read = |(key, (row, body)): (&Vec<u8>, &(Vec<u8>, Option<Bytes>))| {
             (key.clone(), row.clone(), body.clone())
         };
-        let rows = self.rows.get_mut(&command.table()).expect("one of the tables");
+        let rows = self.rows.get_mut(&command.table()).expect("the table exists");
         match command {
-            Command::Put { from, apart, count, seed, row_bytes, body_bytes, .. } => {
+            Command::Put { from, stride, count, seed, row_bytes, body_bytes, .. } => {
                 let value =
                     (filled(!seed, *row_bytes), body_bytes.map(|len| Bytes::from(filled(*seed, len))));
-                Command::keys(*from, *apart, *count).for_each(|key| drop(rows.insert(key, value.clone())));
-                Answer::Changed(*count)
+                Command::keys(*from, *stride, *count).for_each(|key| drop(rows.insert(key, value.clone())));
+                StoreCommandResult::Changed(*count)
             }
-            Command::Remove { from, apart, count, .. } => {
-                let removed = Command::keys(*from, *apart, *count).filter(|key| rows.remove(key).is_some());
-                Answer::Changed(removed.count() as u64)
+            Command::Remove { from, stride, count, .. } => {
+                let removed = Command::keys(*from, *stride, *count).filter(|key| rows.remove(key).is_some());
+                StoreCommandResult::Changed(removed.count() as u64)
             }
             Command::Flap { number, .. } => {
                 rows.insert(key(*number), (b"again".to_vec(), None));
-                Answer::Changed(1)
+                StoreCommandResult::Changed(1)
             }
             Command::Rows { from, to, reverse, rows_max, .. } => {
                 let (from, to) = (key(*from), to.map(key));
                 let is_inside =
                     |(key, _): &(&Vec<u8>, _)| **key >= from && to.as_ref().is_none_or(|to| *key < to);
                 let inside = rows.iter().filter(is_inside);
-                Answer::Rows(if *reverse {
+                StoreCommandResult::Rows(if *reverse {
                     inside.rev().take(*rows_max).map(read).collect()
                 } else {
                     inside.take(*rows_max).map(read).collect()
@@ -242,10 +244,10 @@ impl Reference {
             Command::Count { from, to, .. } => {
                 let (from, to) = (key(*from), to.map(key));
                 let is_inside = |key: &&Vec<u8>| **key >= from && to.as_ref().is_none_or(|to| *key < to);
-                Answer::Count(rows.keys().filter(is_inside).count() as u64)
+                StoreCommandResult::Count(rows.keys().filter(is_inside).count() as u64)
             }
             Command::Nth { position, .. } => {
-                Answer::Rows(rows.iter().nth(*position as usize).map(read).into_iter().collect())
+                StoreCommandResult::Rows(rows.iter().nth(*position as usize).map(read).into_iter().collect())
             }
         }
     }

@@ -1,12 +1,19 @@
-//! The world of the store: two members that apply one log to tables in memory and to tables larger than memory.
+//! The store world: two members apply one log to in-memory tables and to paged tables that are larger than
+//! memory.
 //!
-//! Nothing of a member but its store and its disk is here, so that folding, rewriting, merging, checkpoints and transfers
-//! meet crashes, full, failing, rotting and lying disks many times as often as in whole members. Oracles: every answer is
-//! what a plain map says at that index, and the hashes are those of the same rows in memory; what was durable is there
-//! after every crash; damage is named, never served, and mended from the other member; in the end both hold exactly what
-//! the log says, within their memory, and nothing but what their manifests name is left on their disks.
+//! A member here consists only of its store and its disk. Folding, rewriting, merging, checkpoints and
+//! snapshot transfers therefore meet crashes, full disks, I/O errors, bit rot and silent disk faults far more
+//! often than in the full-cluster world. The checks are:
 //!
-//! One disk at most is damaged. Where the other member can't mend it (it went on), its member is replaced by a snapshot.
+//! - Every result equals that of a plain map at the same index, and the hashes equal those of the same rows
+//!   in memory.
+//! - Durable data survives every crash.
+//! - Corruption is reported, never served, and repaired from the other member.
+//! - At the end, both members hold exactly what the log implies and stay within their memory limits, and
+//!   their disks contain only the files that their manifests list.
+//!
+//! At most one disk is corrupt. If the other member cannot repair it because it has moved on, the corrupt
+//! member is replaced from a snapshot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,86 +23,89 @@ use quorate_disk::Disk;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
 use quorate_store::{BodyError, MissingLeaf, CheckpointExport, PendingCheckpoint, MemberIdentity, IncomingCheckpoint, BodyLocation, Store, StoreConfig};
 
-use crate::disk::{CrashKind, DiskFaults, Latency, SimDisk};
+use crate::disk::{CrashKind, DiskFaults, DiskLatency, SimDisk};
 use crate::events::EventHash;
-use crate::oracle::{Checked, Violation, ensure};
-use crate::report::{Options, Outcome, tally};
+use crate::oracle::{CheckResult, Violation, ensure};
+use crate::report::{RunOptions, RunOutcome, tally};
 use crate::rng::{Ppm, Rng};
 
 mod commands;
-mod damage;
-mod end;
-mod life;
+mod faults;
+mod final_check;
+mod lifecycle;
 mod work;
 
-use commands::{Answer, Command, PAGED, Reference, TABLES};
+use commands::{StoreCommandResult, Command, PAGED, StoreReference, TABLES};
 
 const MEMBERS: usize = 2;
-/// What happens in a seed before the faults end.
+/// The range of the number of steps that a seed runs before the faults end.
 const STEPS: std::ops::RangeInclusive<u64> = 200..=900;
-/// A command asks for leaves as often at most, where nothing is damaged.
-const ASKS_MAX: u32 = 10_000;
+/// The maximum number of times that a command may request leaves if nothing is corrupt.
+const LEAF_REQUESTS_MAX: u32 = 10_000;
 
-struct Entry {
+/// A log entry with its expected result and the expected table hashes after it.
+struct ExpectedEntry {
     command: Command,
-    answer: Answer<Bytes>,
+    result: StoreCommandResult<Bytes>,
     hashes: [u128; 3],
 }
 
-/// A snapshot on its way from the other member.
-struct Receiving {
+/// A snapshot transfer from the other member that is in progress.
+struct SnapshotReceipt {
     export: CheckpointExport,
     incoming: IncomingCheckpoint,
     generation: u64,
-    /// Files of an attempt before were kept. One of another snapshot may be as long: it is found out in the end.
+    /// Whether files of an earlier attempt were kept. A file of a different snapshot may have the same
+    /// length, which is only detected at the end.
     resumed: bool,
 }
 
-impl Receiving {
+impl SnapshotReceipt {
     fn new(export: CheckpointExport, incoming: IncomingCheckpoint, generation: u64) -> Self {
         let resumed = incoming.missing().1.len() < export.files().len();
         Self { export, incoming, generation, resumed }
     }
 }
 
-struct Machine {
+/// A member of the store world: a store and its disk.
+struct StoreNode {
     disk: SimDisk,
-    /// The generation that the member's log names.
+    /// The store generation that the member's log refers to.
     generation: u64,
     store: Option<Store>,
     applied: u64,
-    /// The last checkpoint that was complete for sure.
+    /// The index of the last checkpoint that is known to be complete.
     durable: u64,
     frozen: Option<PendingCheckpoint>,
-    receiving: Option<Receiving>,
-    /// Bytes at rest were changed, or calls get wrong answers.
-    damaged: bool,
-    /// Calls were made to fail.
-    errors: bool,
+    receiving: Option<SnapshotReceipt>,
+    /// Whether stored bytes were changed or disk operations return wrong data.
+    is_corrupted: bool,
+    /// Whether I/O errors were injected.
+    has_io_errors: bool,
 }
 
 /// One simulated run of two stores.
 pub struct StoreWorld {
-    options: Options,
+    options: RunOptions,
     rng: Rng,
     now: u64,
     hash: EventHash,
-    taken: u64,
+    steps_taken: u64,
     config: StoreConfig,
-    machines: Vec<Machine>,
-    log: Vec<Entry>,
-    reference: Reference,
+    nodes: Vec<StoreNode>,
+    log: Vec<ExpectedEntry>,
+    reference: StoreReference,
     appended: u64,
-    /// Of all faults one in so many steps.
+    /// The average number of steps per injected fault.
     fault_one_in: u64,
-    damaged: Option<usize>,
+    corrupted_member: Option<usize>,
     operations: u64,
     counts: BTreeMap<&'static str, u64>,
 }
 
-/// Runs one seed to its end.
+/// Runs one seed to completion.
 #[must_use]
-pub fn run(options: Options) -> Outcome {
+pub fn run(options: RunOptions) -> RunOutcome {
     let mut world = StoreWorld::new(options);
     let violation = world.run().err();
     world.outcome(violation)
@@ -106,7 +116,7 @@ fn identity(member: usize) -> MemberIdentity {
 }
 
 impl StoreWorld {
-    fn new(options: Options) -> Self {
+    fn new(options: RunOptions) -> Self {
         let mut rng = Rng::new(options.seed ^ 0x5701_0000);
         let config = StoreConfig {
             memtable_bytes_max: *rng.pick(&[64 << 10, 256 << 10]),
@@ -120,30 +130,30 @@ impl StoreWorld {
             pending_bytes_max: *rng.pick(&[0, 16 << 10, 64 << 10]),
             ..StoreConfig::default()
         };
-        let machines = (0..MEMBERS)
-            .map(|member| Machine {
-                disk: SimDisk::new(rng.fork(10 + member as u64), Latency::default(), true),
+        let nodes = (0..MEMBERS)
+            .map(|member| StoreNode {
+                disk: SimDisk::new(rng.fork(10 + member as u64), DiskLatency::default(), true),
                 generation: 0,
                 store: None,
                 applied: 0,
                 durable: 0,
                 frozen: None,
                 receiving: None,
-                damaged: false,
-                errors: false,
+                is_corrupted: false,
+                has_io_errors: false,
             })
             .collect();
         Self {
             now: 0,
             hash: EventHash::default(),
-            taken: 0,
+            steps_taken: 0,
             config,
-            machines,
+            nodes,
             log: Vec::new(),
-            reference: Reference::new(),
+            reference: StoreReference::new(),
             appended: 0,
             fault_one_in: *rng.pick(&[10, 30, 100]),
-            damaged: None,
+            corrupted_member: None,
             operations: 0,
             counts: BTreeMap::new(),
             options,
@@ -151,20 +161,20 @@ impl StoreWorld {
         }
     }
 
-    fn trace(&self, what: impl FnOnce() -> String) {
+    fn trace(&self, message: impl FnOnce() -> String) {
         if self.options.trace {
-            println!("{:>14.6} ms  {}", self.now as f64 / 1e6, what());
+            println!("{:>14.6} ms  {}", self.now as f64 / 1e6, message());
         }
     }
 
-    fn count(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+    fn count(&mut self, name: &'static str) {
+        *self.counts.entry(name).or_default() += 1;
     }
 
-    fn run(&mut self) -> Checked {
+    fn run(&mut self) -> CheckResult {
         self.trace(|| format!("{:?}", self.config));
         for member in 0..MEMBERS {
-            self.found(member)?;
+            self.create_store(member)?;
         }
         for _ in 0..self.rng.between(*STEPS.start(), *STEPS.end()) {
             let member = self.rng.below(MEMBERS as u64) as usize;
@@ -174,112 +184,113 @@ impl StoreWorld {
             self.step(member)?;
         }
         self.trace(|| "the faults end".to_owned());
-        self.judge_the_end()
+        self.check_final_state()
     }
 
-    /// One step of a member, with a crash in the middle of it now and then.
-    fn step(&mut self, member: usize) -> Checked {
-        self.taken += 1;
-        let begun = self.now;
-        self.machines[member].disk.begin(begun);
-        if self.machines[member].store.is_none() {
+    /// Runs one step of a member, occasionally with a crash in the middle of it.
+    fn step(&mut self, member: usize) -> CheckResult {
+        self.steps_taken += 1;
+        let start = self.now;
+        self.nodes[member].disk.begin(start);
+        if self.nodes[member].store.is_none() {
             self.start(member)?;
         } else {
-            let before = (self.machines[member].generation, self.machines[member].durable);
+            let before = (self.nodes[member].generation, self.nodes[member].durable);
             self.work(member)?;
-            self.passes(member);
+            self.wait_for_disk(member);
             if self.rng.one_in(4 * self.fault_one_in) {
-                // What came after the crash never happened.
-                let at = self.rng.between(begun, self.now);
-                (self.machines[member].generation, self.machines[member].durable) = before;
+                // Roll back the progress that was made after the time of the crash.
+                let at = self.rng.between(start, self.now);
+                (self.nodes[member].generation, self.nodes[member].durable) = before;
                 self.crash(member, at);
             }
         }
-        self.passes(member);
-        let machine = &self.machines[member];
-        let state = [self.now, member as u64, machine.applied, machine.durable, machine.generation];
+        self.wait_for_disk(member);
+        let node = &self.nodes[member];
+        let state = [self.now, member as u64, node.applied, node.durable, node.generation];
         state.into_iter().for_each(|number| self.hash.number(number));
         Ok(())
     }
 
-    /// The disk calls of a step are complete.
-    fn passes(&mut self, member: usize) {
-        self.now = self.now.max(self.machines[member].disk.busy_until());
+    /// Advances the time until the disk operations of a step are complete.
+    fn wait_for_disk(&mut self, member: usize) {
+        self.now = self.now.max(self.nodes[member].disk.busy_until());
     }
 
-    fn entry(&mut self, index: u64) -> &Entry {
+    fn entry(&mut self, index: u64) -> &ExpectedEntry {
         while (self.log.len() as u64) < index {
-            let command = Command::draw(&mut self.rng, &mut self.appended);
+            let command = Command::generate(&mut self.rng, &mut self.appended);
             let index = LogIndex(self.log.len() as u64 + 1);
-            let (answer, hashes) = self.reference.apply(index, &command);
-            self.log.push(Entry { command, answer, hashes });
+            let (result, hashes) = self.reference.apply(index, &command);
+            self.log.push(ExpectedEntry { command, result, hashes });
         }
         &self.log[index as usize - 1]
     }
 
-    /// Applies the next command of the log. False where the member is down, or replaced, because of it.
-    fn apply(&mut self, member: usize) -> Checked<bool> {
-        let index = self.machines[member].applied + 1;
-        let Some(store) = self.machines[member].store.clone() else { return Ok(false) };
+    /// Applies the next command of the log. Returns false if the member went down or was replaced as a
+    /// result.
+    fn apply(&mut self, member: usize) -> CheckResult<bool> {
+        let index = self.nodes[member].applied + 1;
+        let Some(store) = self.nodes[member].store.clone() else { return Ok(false) };
         let command = self.entry(index).command.clone();
         store.write().begin(LogIndex(index));
-        for _ in 0..ASKS_MAX {
-            let asked = command.apply(&mut store.write());
-            let unread = match asked {
+        for _ in 0..LEAF_REQUESTS_MAX {
+            let attempt = command.apply(&mut store.write());
+            let unreadable = match attempt {
                 Err(MissingLeaf(at)) => store.load(at).err().map(|error| (at, error)),
-                Ok(answer) => match self.with_bodies(&store, answer) {
-                    Ok(answer) => {
+                Ok(result) => match self.with_bodies(&store, result) {
+                    Ok(result) => {
                         let hashes = TABLES.map(|table| store.read().hash(table));
                         let entry = &self.log[index as usize - 1];
                         ensure!(
-                            answer == entry.answer,
-                            "member {member} at {index}: {command:?} comes to {answer:?}, not {:?}",
-                            entry.answer
+                            result == entry.result,
+                            "member {member} at index {index}: {command:?} returned {result:?}, expected {:?}",
+                            entry.result
                         );
                         ensure!(
                             hashes == entry.hashes,
-                            "member {member} at {index}: {command:?}: other hashes"
+                            "member {member} at index {index}: the table hashes differ after {command:?}"
                         );
-                        self.machines[member].applied = index;
+                        self.nodes[member].applied = index;
                         self.operations += 1;
                         return Ok(true);
                     }
-                    Err(unread) => Some(unread),
+                    Err(unreadable) => Some(unreadable),
                 },
             };
-            if let Some((at, error)) = unread
-                && !self.unreadable(member, at, &error)?
+            if let Some((at, error)) = unreadable
+                && !self.handle_unreadable(member, at, &error)?
             {
                 return Ok(false);
             }
         }
-        Err(Violation(format!("member {member} never has all leaves for {command:?}")))
+        Err(Violation(format!("member {member} never loads all leaves for {command:?}")))
     }
 
-    /// The same answer with the bodies' bytes.
+    /// Returns the same result with each body location replaced by the body's bytes.
     fn with_bodies(
         &self,
         store: &Store,
-        answer: Answer<BodyLocation>,
-    ) -> Result<Answer<Bytes>, (BodyLocation, BodyError)> {
+        result: StoreCommandResult<BodyLocation>,
+    ) -> Result<StoreCommandResult<Bytes>, (BodyLocation, BodyError)> {
         let load = |at: BodyLocation| store.load(at).map_err(|error| (at, error));
-        Ok(match answer {
-            Answer::Changed(count) => Answer::Changed(count),
-            Answer::Count(count) => Answer::Count(count),
-            Answer::Rows(rows) => {
+        Ok(match result {
+            StoreCommandResult::Changed(count) => StoreCommandResult::Changed(count),
+            StoreCommandResult::Count(count) => StoreCommandResult::Count(count),
+            StoreCommandResult::Rows(rows) => {
                 let rows = rows.into_iter().map(|(key, row, at)| Ok((key, row, at.map(load).transpose()?)));
-                Answer::Rows(rows.collect::<Result<_, _>>()?)
+                StoreCommandResult::Rows(rows.collect::<Result<_, _>>()?)
             }
         })
     }
 
-    fn outcome(&self, violation: Option<Violation>) -> Outcome {
+    fn outcome(&self, violation: Option<Violation>) -> RunOutcome {
         let mut faults = self.counts.clone();
-        self.machines.iter().for_each(|machine| tally(&mut faults, machine.disk.counts().faults()));
-        Outcome {
+        self.nodes.iter().for_each(|node| tally(&mut faults, node.disk.counts().faults()));
+        RunOutcome {
             seed: self.options.seed,
-            violation: violation.map(|Violation(what)| format!("at {:.6} ms: {what}", self.now as f64 / 1e6)),
-            events: self.taken,
+            violation: violation.map(|Violation(message)| format!("at {:.6} ms: {message}", self.now as f64 / 1e6)),
+            events: self.steps_taken,
             virtual_nanos: self.now,
             hash: self.hash.value(),
             operations: self.operations,

@@ -1,4 +1,4 @@
-//! What a member does: commands, checkpoints, and all that its store does in the background.
+//! The work of a member in the store world: commands, checkpoints and the store's background tasks.
 
 use quorate_ids::Term;
 use quorate_store::{
@@ -8,12 +8,12 @@ use quorate_store::{
 use super::*;
 
 impl StoreWorld {
-    pub(super) fn work(&mut self, member: usize) -> Checked {
+    pub(super) fn work(&mut self, member: usize) -> CheckResult {
         match self.rng.below(24) {
             0..10 => {
                 for _ in 0..self.rng.between(1, 12) {
-                    // Where too much waits in memory nothing is admitted.
-                    let store = self.machines[member].store.as_ref();
+                    // Admit no commands while the memtables are too large.
+                    let store = self.nodes[member].store.as_ref();
                     let is_full =
                         store.is_some_and(|store| store.memtable_bytes() > 2 * self.config.memtable_bytes_max);
                     if is_full || !self.apply(member)? {
@@ -36,55 +36,55 @@ impl StoreWorld {
     }
 
     pub(super) fn freeze(&mut self, member: usize) {
-        let machine = &mut self.machines[member];
-        let (Some(store), None) = (&machine.store, &machine.frozen) else { return };
+        let node = &mut self.nodes[member];
+        let (Some(store), None) = (&node.store, &node.frozen) else { return };
         let meta = CheckpointMeta {
-            applied_index: LogIndex(machine.applied),
+            applied_index: LogIndex(node.applied),
             applied_term: Term(1),
             metadata: Bytes::new(),
         };
-        machine.frozen = store.write().freeze(meta);
+        node.frozen = store.write().freeze(meta);
     }
 
-    /// Writes the front that was frozen some time ago, or one of now.
-    pub(super) fn checkpoint(&mut self, member: usize) -> Checked {
+    /// Writes the memtable that was frozen earlier or, if there is none, freezes and writes the current one.
+    pub(super) fn checkpoint(&mut self, member: usize) -> CheckResult {
         self.freeze(member);
-        let machine = &self.machines[member];
-        let (Some(store), Some(frozen)) = (machine.store.clone(), machine.frozen.clone()) else {
+        let node = &self.nodes[member];
+        let (Some(store), Some(frozen)) = (node.store.clone(), node.frozen.clone()) else {
             return Ok(());
         };
         match store.checkpoint(&frozen, &mut Unpaced) {
             Ok(durable) => {
-                let machine = &mut self.machines[member];
-                (machine.frozen, machine.durable) = (None, durable.meta.applied_index.0);
-                let durable = machine.durable;
+                let node = &mut self.nodes[member];
+                (node.frozen, node.durable) = (None, durable.meta.applied_index.0);
+                let durable = node.durable;
                 self.trace(|| format!("m{member}: a checkpoint at {durable}"));
                 Ok(())
             }
-            Err(error) => self.failed(member, &error),
+            Err(error) => self.handle_background_error(member, &error),
         }
     }
 
-    /// What an error of background work means: a full disk is waited for, a failing one ends the process.
-    fn failed(&mut self, member: usize, error: &StoreError) -> Checked {
+    /// Handles an error of background work. The member waits out a full disk and crashes on an I/O error.
+    fn handle_background_error(&mut self, member: usize, error: &StoreError) -> CheckResult {
         self.trace(|| format!("m{member}: {error}"));
-        let machine = &self.machines[member];
+        let node = &self.nodes[member];
         match error {
             StoreError::NoSpace { .. } => {
                 ensure!(
-                    machine.disk.capacity() < u64::MAX,
-                    "member {member}, whose disk is not full: {error}"
+                    node.disk.capacity() < u64::MAX,
+                    "member {member} reported a full disk although it is not full: {error}"
                 );
             }
             StoreError::Corrupt { .. } => {
-                ensure!(machine.damaged, "member {member}, whose disk is sound: {error}");
-                if let Some(store) = &machine.store {
+                ensure!(node.is_corrupted, "member {member} reported corruption although its disk is intact: {error}");
+                if let Some(store) = &node.store {
                     store.mark_index_for_rebuild();
                 }
             }
             StoreError::Io { .. } | StoreError::Stopped => {
-                ensure!(machine.errors, "member {member}, whose disk does not fail: {error}");
-                let at = self.now.max(machine.disk.busy_until());
+                ensure!(node.has_io_errors, "member {member} reported an I/O error although none was injected: {error}");
+                let at = self.now.max(node.disk.busy_until());
                 self.crash(member, at);
             }
             _ => return Err(Violation(format!("member {member}: {error}"))),
@@ -92,68 +92,68 @@ impl StoreWorld {
         Ok(())
     }
 
-    pub(super) fn fold(&mut self, member: usize) -> Checked {
+    pub(super) fn fold(&mut self, member: usize) -> CheckResult {
         for _ in 0..self.rng.between(1, 30) {
-            let Some(store) = self.machines[member].store.clone() else { return Ok(()) };
+            let Some(store) = self.nodes[member].store.clone() else { return Ok(()) };
             match store.fold_step() {
                 Ok(FoldStep::More) => {}
                 Ok(FoldStep::Idle | FoldStep::Full) => break,
                 Ok(FoldStep::Corrupt(record)) => {
-                    self.mend_all(member, vec![record])?;
+                    self.repair_all(member, vec![record])?;
                     break;
                 }
-                Err(error) => return self.failed(member, &error),
+                Err(error) => return self.handle_background_error(member, &error),
             }
         }
         Ok(())
     }
 
-    pub(super) fn merge(&mut self, member: usize) -> Checked {
-        let Some(store) = self.machines[member].store.clone() else { return Ok(()) };
+    pub(super) fn merge(&mut self, member: usize) -> CheckResult {
+        let Some(store) = self.nodes[member].store.clone() else { return Ok(()) };
         let entries = self.rng.between(10, 3000);
         match store.merge_step(entries, &mut Unpaced).and_then(|_| store.reindex_step()) {
             Ok(MergeStep::Idle | MergeStep::More | MergeStep::Full | MergeStep::Done) => Ok(()),
-            Err(error) => self.failed(member, &error),
+            Err(error) => self.handle_background_error(member, &error),
         }
     }
 
-    pub(super) fn rewrite(&mut self, member: usize) -> Checked {
+    pub(super) fn rewrite(&mut self, member: usize) -> CheckResult {
         for _ in 0..self.rng.between(1, 8) {
-            let Some(store) = self.machines[member].store.clone() else { return Ok(()) };
+            let Some(store) = self.nodes[member].store.clone() else { return Ok(()) };
             match store.rewrite_step(16 << 10) {
                 Ok(RewriteStep::More | RewriteStep::Vacated { .. }) => {}
                 Ok(RewriteStep::Idle | RewriteStep::Full) => break,
                 Ok(RewriteStep::Corrupt { records, .. }) => {
-                    self.mend_all(member, records)?;
+                    self.repair_all(member, records)?;
                     break;
                 }
-                Err(error) => return self.failed(member, &error),
+                Err(error) => return self.handle_background_error(member, &error),
             }
         }
         Ok(())
     }
 
-    fn mend_all(&mut self, member: usize, records: Vec<CorruptRecord>) -> Checked {
+    fn repair_all(&mut self, member: usize, records: Vec<CorruptRecord>) -> CheckResult {
         for record in records {
-            let store = self.machines[member].store.clone();
-            // Read once more: some disks answer wrongly only once.
+            let store = self.nodes[member].store.clone();
+            // Read the record again, because some disk faults return wrong data only once.
             let Some(store) = store else { return Ok(()) };
             match store.load(record.at) {
                 Ok(_) | Err(BodyError::SegmentDeleted { .. }) => store.mark_resolved(record.at),
-                Err(error) if !self.unreadable(member, record.at, &error)? => return Ok(()),
+                Err(error) if !self.handle_unreadable(member, record.at, &error)? => return Ok(()),
                 Err(_) => store.mark_resolved(record.at),
             }
         }
         Ok(())
     }
 
-    pub(super) fn collect(&mut self, member: usize) -> Checked {
-        let Some(store) = self.machines[member].store.clone() else { return Ok(()) };
-        store.collect_garbage().or_else(|error| self.failed(member, &error))
+    pub(super) fn collect(&mut self, member: usize) -> CheckResult {
+        let Some(store) = self.nodes[member].store.clone() else { return Ok(()) };
+        store.collect_garbage().or_else(|error| self.handle_background_error(member, &error))
     }
 
-    fn transfer(&mut self, member: usize) -> Checked {
-        let Some(mut receiving) = self.machines[member].receiving.take() else {
+    fn transfer(&mut self, member: usize) -> CheckResult {
+        let Some(mut receiving) = self.nodes[member].receiving.take() else {
             self.begin_receiving(member);
             return Ok(());
         };
@@ -162,13 +162,13 @@ impl StoreWorld {
                 return self.install(member, receiving.generation);
             }
         }
-        self.machines[member].receiving = Some(receiving);
+        self.nodes[member].receiving = Some(receiving);
         Ok(())
     }
 
-    /// Takes the next chunk of a snapshot; true once all of it is there and durable.
-    pub(super) fn receive(&mut self, member: usize, receiving: &mut Receiving) -> Checked<bool> {
-        let Receiving { export, incoming, resumed, .. } = receiving;
+    /// Receives the next chunk of a snapshot. Returns true once the snapshot is complete and durable.
+    pub(super) fn receive(&mut self, member: usize, receiving: &mut SnapshotReceipt) -> CheckResult<bool> {
+        let SnapshotReceipt { export, incoming, resumed, .. } = receiving;
         let (offset, missing) = incoming.missing();
         let result = match missing.first() {
             None => incoming.finish().map(|()| true),
@@ -179,40 +179,40 @@ impl StoreWorld {
                 .map(|()| false),
         };
         result.or_else(|error| {
-            let machine = &self.machines[member];
-            let sender = &self.machines[1 - member];
+            let node = &self.nodes[member];
+            let sender = &self.nodes[1 - member];
             if *resumed && matches!(error, ReceiveError::CorruptFile { .. }) {
                 return Ok(false);
             }
-            let is_full = error.is_no_space() && machine.disk.capacity() < u64::MAX;
+            let is_full = error.is_no_space() && node.disk.capacity() < u64::MAX;
             ensure!(
-                is_full || machine.damaged || machine.errors || sender.errors,
-                "member {member} can't take a snapshot, and nothing is wrong: {error}"
+                is_full || node.is_corrupted || node.has_io_errors || sender.has_io_errors,
+                "member {member} cannot receive a snapshot although no fault was injected: {error}"
             );
             Ok(false)
         })
     }
 
-    /// Another generation takes the store's place.
-    fn install(&mut self, member: usize, generation: u64) -> Checked {
-        let Some(store) = self.machines[member].store.clone() else { return Ok(()) };
-        let before = self.machines[member].generation;
+    /// Replaces the store with the received generation.
+    fn install(&mut self, member: usize, generation: u64) -> CheckResult {
+        let Some(store) = self.nodes[member].store.clone() else { return Ok(()) };
+        let before = self.nodes[member].generation;
         match store.replace_with(generation) {
             Ok(opened) => {
                 let index = opened.meta.applied_index.0;
-                let machine = &mut self.machines[member];
-                (machine.generation, machine.applied, machine.durable) = (generation, index, index);
-                machine.frozen = None;
-                self.count("member: took a snapshot");
-                self.trace(|| format!("m{member}: a snapshot of {index}"));
-                // Whether it goes now or later changes nothing.
-                store.remove_generation(before).map(|_| ()).or_else(|error| self.failed(member, &error))
+                let node = &mut self.nodes[member];
+                (node.generation, node.applied, node.durable) = (generation, index, index);
+                node.frozen = None;
+                self.count("member: snapshot installed");
+                self.trace(|| format!("m{member}: installed a snapshot at {index}"));
+                // It does not matter whether the old generation is removed now or later.
+                store.remove_generation(before).map(|_| ()).or_else(|error| self.handle_background_error(member, &error))
             }
             Err(error) => {
-                let machine = &self.machines[member];
-                let is_known = machine.damaged || machine.errors || machine.disk.capacity() < u64::MAX;
-                ensure!(is_known, "member {member} can't use a snapshot: {error}");
-                let at = self.now.max(machine.disk.busy_until());
+                let node = &self.nodes[member];
+                let is_expected = node.is_corrupted || node.has_io_errors || node.disk.capacity() < u64::MAX;
+                ensure!(is_expected, "member {member} cannot install a snapshot: {error}");
+                let at = self.now.max(node.disk.busy_until());
                 self.crash(member, at);
                 Ok(())
             }

@@ -1,6 +1,8 @@
-//! What another store held, brought by a client before anybody else asks for anything: as `quorate restore` does it.
+//! The import workload. One client imports the contents of another store before any other client sends a
+//! request, as `quorate restore` does.
 //!
-//! Invariant: each step is asked for until it is answered, so that all of them arrive in order, whatever gets lost.
+//! Invariant: each step is retried until it receives a response, so all steps are applied in order regardless
+//! of message loss.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,32 +12,34 @@ use quorate_models::keys::{Command, Import, ImportedChange, ImportedLease, Impor
 
 use crate::rng::Rng;
 
-/// Revisions that the other store had, at most.
+/// The maximum number of revisions in the imported store.
 const REVISIONS_MAX: u64 = 150;
 const CHANGES_PER_STEP_MAX: u64 = 6;
-/// Leases of other clients have the client's number in their upper half.
+/// The first imported lease ID. It cannot collide with the clients' lease IDs, which have the client number
+/// in their upper half.
 const FIRST_LEASE: i64 = 1;
-/// Versions may name a lease that had ended when the store was copied.
+/// The number of lease IDs. A key version may refer to a lease that had already expired when the store was
+/// copied.
 const LEASES_MAX: i64 = 4;
 
-/// The steps that are left of an import.
-pub struct Importing {
+/// The remaining steps of an import.
+pub struct ImportWorkload {
     steps: VecDeque<Command>,
-    /// From then on the cluster takes nothing else.
+    /// Whether the import has started. From then on the cluster accepts no other commands.
     pub has_begun: bool,
 }
 
-impl Importing {
-    /// A store with a history over the keys `k000` to `k(keys - 1)`.
+impl ImportWorkload {
+    /// Generates a store with a history over the keys `k000` to `k(keys - 1)`.
     #[must_use]
-    pub fn draw(rng: &mut Rng, keys: u64) -> Self {
+    pub fn generate(rng: &mut Rng, keys: u64) -> Self {
         let leases: Vec<ImportedLease> = (0..rng.below(LEASES_MAX as u64) as i64)
             .map(|at| ImportedLease { id: FIRST_LEASE + at, ttl_seconds: rng.between(1, 8) as i64 })
             .collect();
         let last = rng.between(2, REVISIONS_MAX);
         let compacted = Revision(if rng.one_in(3) { 0 } else { rng.below(last + 1) });
         let mut changes = history(rng, keys, last);
-        forget(&mut changes, compacted);
+        compact(&mut changes, compacted);
         let mut steps = VecDeque::from([Command::Import(Import { leases, changes: Vec::new() })]);
         while !changes.is_empty() {
             let rest = changes.split_off(changes.len().min(rng.between(1, CHANGES_PER_STEP_MAX) as usize));
@@ -48,16 +52,16 @@ impl Importing {
         Self { steps, has_begun: false }
     }
 
-    /// What to ask for next.
+    /// Returns the next command to send.
     #[must_use]
     pub fn next(&self) -> Command {
-        self.steps.front().expect("an import ends with its last step").clone()
+        self.steps.front().expect("the import has steps left").clone()
     }
 
-    /// Takes an answer; true once it was the last one. What is refused because it is there already arrived when its answer
-    /// got lost.
-    pub fn answered(&mut self, reply: &KeysResult) -> bool {
-        let is_there = match reply {
+    /// Handles a result and returns true if it was the last one. A step that is rejected as a duplicate was
+    /// applied by an earlier attempt whose response was lost.
+    pub fn on_result(&mut self, reply: &KeysResult) -> bool {
+        let is_applied = match reply {
             KeysResult::Import { .. } => true,
             KeysResult::Rejected { error, .. } => matches!(
                 error,
@@ -65,7 +69,7 @@ impl Importing {
             ),
             _ => false,
         };
-        if is_there {
+        if is_applied {
             self.has_begun = true;
             self.steps.pop_front();
         }
@@ -73,13 +77,13 @@ impl Importing {
     }
 }
 
-/// All changes up to the revision `last`.
+/// Generates all changes up to revision `last`.
 fn history(rng: &mut Rng, keys: u64, last: u64) -> Vec<ImportedChange> {
     let mut live: BTreeMap<Bytes, (Revision, u64)> = BTreeMap::new();
     let mut changes = Vec::new();
     for revision in (2..=last).map(Revision) {
-        let wanted: BTreeSet<u64> = (0..rng.between(1, 3)).map(|_| rng.below(keys)).collect();
-        for (sub, number) in (0..).zip(wanted) {
+        let key_numbers: BTreeSet<u64> = (0..rng.between(1, 3)).map(|_| rng.below(keys)).collect();
+        for (sub, number) in (0..).zip(key_numbers) {
             let key = Bytes::from(format!("k{number:03}"));
             let put = if live.contains_key(&key) && rng.one_in(6) {
                 live.remove(&key);
@@ -97,8 +101,8 @@ fn history(rng: &mut Rng, keys: u64, last: u64) -> Vec<ImportedChange> {
     changes
 }
 
-/// Leaves of each key what a compaction leaves: the version that it had then, and all later ones.
-fn forget(changes: &mut Vec<ImportedChange>, compacted: Revision) {
+/// Compacts the changes: for each key, it keeps the version at `compacted` and all later ones.
+fn compact(changes: &mut Vec<ImportedChange>, compacted: Revision) {
     let mut seen = BTreeSet::new();
     changes.reverse();
     changes.retain(|change| {

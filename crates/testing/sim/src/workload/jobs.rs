@@ -1,4 +1,4 @@
-//! What executors and users ask of the jobs: few processes for few executors, so that they get in each other's way.
+//! The workload for the jobs model. It uses few processes and few executors, so that their requests conflict.
 
 use quorate_models::jobs::import::{ImportBatch, ImportItem, ImportedProcess, ImportedObject};
 use quorate_models::jobs::{
@@ -10,119 +10,120 @@ use crate::rng::Rng;
 
 pub const SERVER: Identity = Identity([1; 32]);
 const OWNER: Identity = Identity([2; 32]);
-/// Types of executors: several clients have the same.
+/// The number of executor types. Several clients share each type.
 const TYPES: u64 = 2;
-/// Numbers that a client remembers.
-const KNOWN_MAX: usize = 12;
+/// The number of process numbers that a client remembers.
+const KNOWN_PROCESSES_MAX: usize = 12;
 
-/// How much of what clients ask is for the jobs. A seed has none, some or much of it.
+/// The share and composition of jobs requests in a seed's workload.
 #[derive(Clone, Copy, Debug)]
 pub struct JobsMix {
-    /// Of a thousand requests; 0: the seed has no jobs.
+    /// The number of jobs requests per thousand requests. 0 means that the seed does not use jobs.
     pub per_mille: u64,
-    /// Of a thousand submissions: those that run only so long.
-    hurried_per_mille: u64,
+    /// The number of submissions per thousand that have time limits.
+    time_limited_per_mille: u64,
     crons: bool,
-    /// History, leases and imports.
-    upkeep: bool,
-    /// Beside those: space, nonces, and older attempts that come again.
+    /// Whether the workload includes history, lease and import commands.
+    maintenance: bool,
+    /// Whether it also includes space limits, nonces and replays of older attempts.
     guards: bool,
 }
 
 impl JobsMix {
-    /// For a client that asks nothing of the jobs.
+    /// Returns a mix without jobs requests.
     #[must_use]
     pub fn none() -> Self {
-        Self { per_mille: 0, hurried_per_mille: 0, crons: false, upkeep: false, guards: false }
+        Self { per_mille: 0, time_limited_per_mille: 0, crons: false, maintenance: false, guards: false }
     }
 
-    /// Drawn from the seed itself, apart from all else: a seed without jobs is what it was before there were any.
+    /// Derives the mix from the seed with a separate random stream, so that seeds without jobs are
+    /// unaffected.
     #[must_use]
-    pub fn draw(seed: u64) -> Self {
+    pub fn generate(seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x6a6f_6273);
         Self {
             per_mille: *rng.pick(&[0, 0, 300, 700]),
-            hurried_per_mille: *rng.pick(&[0, 200, 700]),
+            time_limited_per_mille: *rng.pick(&[0, 200, 700]),
             crons: rng.one_in(3),
-            upkeep: rng.one_in(3),
+            maintenance: rng.one_in(3),
             guards: rng.one_in(2),
         }
     }
 }
 
-/// Draws what one client asks, which is an executor and submits, too.
-pub struct JobsWishes {
+/// Generates the jobs requests of one client, which both submits and executes processes.
+pub struct JobsWorkload {
     rng: Rng,
     mix: JobsMix,
-    own: Identity,
+    identity: Identity,
     name: Name,
     kind: Name,
-    /// How far it has come in making itself known.
-    known: u8,
+    /// The number of registration steps that the client has completed.
+    registration_step: u8,
     attempts: u64,
-    /// Asked again until it was answered.
-    unanswered: Option<AssignAttempt>,
-    runs: Vec<ObjectNumber>,
-    seen: Vec<ObjectNumber>,
+    /// The assignment attempt that is retried until it receives a response.
+    pending_attempt: Option<AssignAttempt>,
+    running_processes: Vec<ObjectNumber>,
+    known_processes: Vec<ObjectNumber>,
 }
 
 fn name(text: &str) -> Name {
-    text.try_into().expect("a short name")
+    text.try_into().expect("the name is valid")
 }
 
 fn colony() -> Name {
     name("colony")
 }
 
-impl JobsWishes {
+impl JobsWorkload {
     #[must_use]
     pub fn new(seed: u64, client: usize, mix: JobsMix) -> Self {
         let number = u8::try_from(client).unwrap_or(u8::MAX);
         Self {
             rng: Rng::new(seed ^ 0x776f_726b).fork(client as u64),
             mix,
-            own: Identity([100_u8.saturating_add(number); 32]),
+            identity: Identity([100_u8.saturating_add(number); 32]),
             name: name(&format!("e{client}")),
             kind: name(&format!("t{}", client as u64 % TYPES)),
-            known: 0,
+            registration_step: 0,
             attempts: u64::from(number) << 32,
-            unanswered: None,
-            runs: Vec::new(),
-            seen: Vec::new(),
+            pending_attempt: None,
+            running_processes: Vec::new(),
+            known_processes: Vec::new(),
         }
     }
 
-    /// What this client asks next, where that is to be about jobs.
-    pub fn draw(&mut self) -> Option<Command> {
+    /// Returns the client's next command, if its next request is for the jobs model.
+    pub fn next_command(&mut self) -> Option<Command> {
         if self.mix.per_mille == 0 || self.rng.below(1000) >= self.mix.per_mille {
             return None;
         }
-        let by = |by, action| Some(Command { sender: command_by, action });
-        match self.known {
-            0 => by(SERVER, JobsAction::Bootstrap { salt: Salt([7; 16]) }),
-            1 => by(SERVER, JobsAction::AddColony { name: colony(), id: OWNER }),
+        let command_by = |command_by, action| Some(Command { sender: command_by, action });
+        match self.registration_step {
+            0 => command_by(SERVER, JobsAction::Bootstrap { salt: Salt([7; 16]) }),
+            1 => command_by(SERVER, JobsAction::AddColony { name: colony(), id: OWNER }),
             2 => {
                 let executor = Executor {
                     name: self.name.clone(),
-                    id: self.own,
+                    id: self.identity,
                     kind: self.kind.clone(),
                     ..Executor::default()
                 };
-                by(OWNER, JobsAction::AddExecutor { colony: colony(), executor, document: Default::default() })
+                command_by(OWNER, JobsAction::AddExecutor { colony: colony(), executor, document: Default::default() })
             }
             3 => {
-                by(OWNER, JobsAction::SetExecutorApproval { colony: colony(), name: self.name.clone(), approved: true })
+                command_by(OWNER, JobsAction::SetExecutorApproval { colony: colony(), name: self.name.clone(), approved: true })
             }
-            _ if self.mix.upkeep && self.mix.guards && self.rng.one_in(5) => by(self.own, self.guard()),
-            _ if self.mix.upkeep && self.rng.one_in(5) => Some(self.upkeep()),
+            _ if self.mix.maintenance && self.mix.guards && self.rng.one_in(5) => command_by(self.identity, self.guard_action()),
+            _ if self.mix.maintenance && self.rng.one_in(5) => Some(self.maintenance_command()),
             _ => {
                 let action = self.action();
-                by(self.own, action)
+                command_by(self.identity, action)
             }
         }
     }
 
-    fn guard(&mut self) -> JobsAction {
+    fn guard_action(&mut self) -> JobsAction {
         let attempt = AssignAttempt(u128::from(self.attempts.saturating_sub(self.rng.below(4))).to_be_bytes());
         match self.rng.below(5) {
             0 => JobsAction::SetSpace { bytes_max: *self.rng.pick(&[0, 1, 1]) },
@@ -130,12 +131,12 @@ impl JobsWishes {
                 let (issued, forget_before) = (self.rng.below(8), self.rng.below(4));
                 JobsAction::UseNonce(Nonce { issued, digest: [0; 16], attempt, forget_before })
             }
-            2 => JobsAction::Unassign { process: self.runs.first().copied().unwrap_or_default(), attempt },
+            2 => JobsAction::Unassign { process: self.running_processes.first().copied().unwrap_or_default(), attempt },
             _ => JobsAction::Assign { colony: colony(), attempt, offer: Resources::default() },
         }
     }
 
-    fn upkeep(&mut self) -> Command {
+    fn maintenance_command(&mut self) -> Command {
         let action = match self.rng.below(5) {
             0 => JobsAction::SetPolicy(JobsPolicy {
                 backlog_max: *self.rng.pick(&[0, 5, 1000, 1000, 1000]),
@@ -143,12 +144,12 @@ impl JobsWishes {
                 logs_max: 0,
             }),
             1 => JobsAction::MarkWritten { through: self.rng.below(40) },
-            2 => return Command { sender: self.own, action: JobsAction::RenewLease },
-            // As a server does that has not heard what became of it.
+            2 => return Command { sender: self.identity, action: JobsAction::RenewLease },
+            // Repeat the last attempt, as a server does that has not received its result.
             3 => {
                 let attempt = AssignAttempt(u128::from(self.attempts).to_be_bytes());
                 return Command {
-                    sender: self.own,
+                    sender: self.identity,
                     action: JobsAction::Assign { colony: colony(), attempt, offer: Resources::default() },
                 };
             }
@@ -173,8 +174,8 @@ impl JobsWishes {
 
     fn job(&mut self) -> JobSpec {
         let executor_type = name(&format!("t{}", self.rng.below(TYPES)));
-        let hurried = self.rng.below(1000) < self.mix.hurried_per_mille;
-        let mut seconds = |most| if hurried { self.rng.between(1, most) as i32 } else { -1 };
+        let is_time_limited = self.rng.below(1000) < self.mix.time_limited_per_mille;
+        let mut seconds = |max| if is_time_limited { self.rng.between(1, max) as i32 } else { -1 };
         let limits = ProcessLimits { run_secs: seconds(3), wait_secs: seconds(20), retries: seconds(3) };
         let executors = if self.rng.one_in(6) { vec![self.name.clone()] } else { Vec::new() };
         JobSpec {
@@ -187,19 +188,19 @@ impl JobsWishes {
         }
     }
 
-    /// Each process but the first may wait for one before it.
+    /// Generates a workflow in which each process except the first may depend on an earlier one.
     fn workflow(&mut self) -> Vec<JobSpec> {
         let count = self.rng.between(1, 5) as usize;
-        let parents = |rng: &mut Rng, place: usize| match place {
+        let parents = |rng: &mut Rng, index: usize| match index {
             0 => Vec::new(),
             _ if rng.one_in(4) => Vec::new(),
-            _ => vec![rng.below(place as u64) as u32],
+            _ => vec![rng.below(index as u64) as u32],
         };
-        (0..count).map(|place| JobSpec { parents: parents(&mut self.rng, place), ..self.job() }).collect()
+        (0..count).map(|index| JobSpec { parents: parents(&mut self.rng, index), ..self.job() }).collect()
     }
 
-    fn some(&mut self) -> ObjectNumber {
-        if self.seen.is_empty() { ObjectNumber(1) } else { *self.rng.pick(&self.seen) }
+    fn random_process(&mut self) -> ObjectNumber {
+        if self.known_processes.is_empty() { ObjectNumber(1) } else { *self.rng.pick(&self.known_processes) }
     }
 
     fn action(&mut self) -> JobsAction {
@@ -207,21 +208,21 @@ impl JobsWishes {
             0..25 => JobsAction::Submit { colony: colony(), job: self.job() },
             25..32 => JobsAction::SubmitGraph { colony: colony(), jobs: self.workflow() },
             32..65 => {
-                let attempt = self.unanswered.unwrap_or_else(|| {
+                let attempt = self.pending_attempt.unwrap_or_else(|| {
                     self.attempts += 1;
                     AssignAttempt(u128::from(self.attempts).to_be_bytes())
                 });
-                self.unanswered = Some(attempt);
+                self.pending_attempt = Some(attempt);
                 JobsAction::Assign { colony: colony(), attempt, offer: Resources::default() }
             }
             65..92 => {
-                // Now and then one that it does not run, or not any more.
-                let own = !self.runs.is_empty() && !self.rng.one_in(10);
-                let process = if own {
-                    let at = self.rng.below(self.runs.len() as u64) as usize;
-                    self.runs.swap_remove(at)
+                // Occasionally close a process that this executor does not run, or no longer runs.
+                let is_own = !self.running_processes.is_empty() && !self.rng.one_in(10);
+                let process = if is_own {
+                    let at = self.rng.below(self.running_processes.len() as u64) as usize;
+                    self.running_processes.swap_remove(at)
                 } else {
-                    self.some()
+                    self.random_process()
                 };
                 let outcome = match self.rng.one_in(4) {
                     true => ProcessOutcome::Failure { errors: "[\"broken\"]".to_owned() },
@@ -229,8 +230,8 @@ impl JobsWishes {
                 };
                 JobsAction::Close { process, outcome }
             }
-            92..95 => JobsAction::Cancel { process: self.some() },
-            95..98 => JobsAction::RemoveProcesses(Selection::One(self.some())),
+            92..95 => JobsAction::Cancel { process: self.random_process() },
+            95..98 => JobsAction::RemoveProcesses(Selection::One(self.random_process())),
             _ if self.mix.crons => self.cron(),
             _ => JobsAction::Submit { colony: colony(), job: self.job() },
         }
@@ -248,21 +249,21 @@ impl JobsWishes {
         })
     }
 
-    /// What was asked last was answered.
-    pub fn heard(&mut self, reply: &JobsResult) {
-        self.unanswered = None;
-        if self.known < 4 {
-            self.known += 1;
+    /// Handles the result of the last command.
+    pub fn on_result(&mut self, reply: &JobsResult) {
+        self.pending_attempt = None;
+        if self.registration_step < 4 {
+            self.registration_step += 1;
         }
         match reply {
             JobsResult::Assigned(process) => {
-                self.runs.push(*process);
-                self.seen.push(*process);
+                self.running_processes.push(*process);
+                self.known_processes.push(*process);
             }
-            JobsResult::Stored(number) => self.seen.push(*number),
+            JobsResult::Stored(number) => self.known_processes.push(*number),
             _ => {}
         }
-        let surplus = self.seen.len().saturating_sub(KNOWN_MAX);
-        self.seen.drain(..surplus);
+        let surplus = self.known_processes.len().saturating_sub(KNOWN_PROCESSES_MAX);
+        self.known_processes.drain(..surplus);
     }
 }

@@ -1,5 +1,5 @@
-//! Clients whose commands come in pieces now and then, and what goes wrong with those: pieces in any order, sent twice or left
-//! out, and commands that nobody goes on with.
+//! Makes clients occasionally send a command in chunks, and exercises the failure cases: reordered,
+//! duplicated or missing chunks, and abandoned commands.
 
 use std::collections::BTreeSet;
 
@@ -10,127 +10,131 @@ use quorate_models::staged::{COMMAND_BYTES_MAX, Command, ChunkedCommand, IDLE_TI
 
 use crate::rng::Rng;
 
-const PIECES_MAX: u64 = 6;
+const CHUNKS_MAX: u64 = 6;
 
-/// Cuts commands of one client.
-pub struct Staging {
+/// Splits some of one client's commands into chunks.
+pub struct StagingWorkload {
     rng: Rng,
-    /// Of a thousand commands: those that come in pieces.
+    /// The number of commands per thousand that are sent in chunks.
     per_mille: u64,
-    under_way: Option<UnderWay>,
+    in_progress: Option<ChunkedCommand>,
 }
 
-struct UnderWay {
+/// A command that is being sent in chunks.
+struct ChunkedCommand {
     cut: ChunkedCommand,
-    /// It reserves all that one command may, and leaves it there.
-    hoards: bool,
+    /// Whether the client reserves the maximum command size and then abandons the command.
+    abandons_reservation: bool,
     blob: Option<LogIndex>,
-    /// Pieces that are to be sent, the next one last.
-    left: Vec<u32>,
-    /// The client went on without a piece.
-    lacks_one: bool,
-    taken: BTreeSet<u32>,
-    /// When what is asked for now was asked for first.
+    /// The chunks that remain to be sent, with the next one last.
+    remaining: Vec<u32>,
+    /// Whether the client skipped a chunk.
+    skipped_chunk: bool,
+    accepted: BTreeSet<u32>,
+    /// The time at which the current request was first sent.
     since: u64,
-    /// The same of the last piece that was new: it came into the log later.
-    touched: u64,
+    /// The time at which the last new chunk was first sent. That chunk entered the log no earlier than this.
+    last_progress_at: u64,
 }
 
-impl Staging {
-    /// For all clients of a world: drawn apart, so that the other seeds stay what they are.
+impl StagingWorkload {
+    /// Creates the staging state for all clients of a world. It uses a separate random stream, so that the
+    /// other seeds are unaffected.
     #[must_use]
-    pub fn draw(seed: u64, clients: usize) -> Vec<Self> {
+    pub fn generate(seed: u64, clients: usize) -> Vec<Self> {
         let mut rng = Rng::new(seed ^ 0x0073_7461_6765);
         let per_mille = *rng.pick(&[0, 20, 200]);
-        (0..clients).map(|client| Self { rng: rng.fork(client as u64), per_mille, under_way: None }).collect()
+        (0..clients).map(|client| Self { rng: rng.fork(client as u64), per_mille, in_progress: None }).collect()
     }
 
-    /// For a client that never cuts a command.
+    /// Returns the state of a client that never splits a command.
     #[must_use]
     pub fn none() -> Self {
-        Self { rng: Rng::new(0), per_mille: 0, under_way: None }
+        Self { rng: Rng::new(0), per_mille: 0, in_progress: None }
     }
 
     #[must_use]
-    pub fn is_under_way(&self) -> bool {
-        self.under_way.is_some()
+    pub fn is_in_progress(&self) -> bool {
+        self.in_progress.is_some()
     }
 
-    /// Takes a command that is to come in pieces; false where it is to come whole.
-    pub fn takes(&mut self, model: ModelId, command: &Bytes, now: u64) -> bool {
+    /// Decides whether to send a command in chunks and, if so, starts doing that. Returns false if the
+    /// command is to be sent in one entry.
+    pub fn try_begin(&mut self, model: ModelId, command: &Bytes, now: u64) -> bool {
         if self.rng.below(1000) >= self.per_mille {
             return false;
         }
-        let pieces = self.rng.between(1, PIECES_MAX) as usize;
-        let cut = ChunkedCommand::with_chunk_size(command.len().div_ceil(pieces).max(1), model, command.clone());
-        let mut left: Vec<u32> = (0..cut.chunk_count()).rev().collect();
+        let chunks = self.rng.between(1, CHUNKS_MAX) as usize;
+        let cut = ChunkedCommand::with_chunk_size(command.len().div_ceil(chunks).max(1), model, command.clone());
+        let mut remaining: Vec<u32> = (0..cut.chunk_count()).rev().collect();
         if self.rng.one_in(3) {
-            let (one, other) = (self.rng.below(left.len() as u64), self.rng.below(left.len() as u64));
-            left.swap(one as usize, other as usize);
-            left.push(left[other as usize]);
+            let (first, second) = (self.rng.below(remaining.len() as u64), self.rng.below(remaining.len() as u64));
+            remaining.swap(first as usize, second as usize);
+            remaining.push(remaining[second as usize]);
         }
-        let lacks_one = self.rng.one_in(10);
-        if lacks_one {
-            left.remove(self.rng.below(left.len() as u64) as usize);
+        let skipped_chunk = self.rng.one_in(10);
+        if skipped_chunk {
+            remaining.remove(self.rng.below(remaining.len() as u64) as usize);
         }
-        let hoards = self.rng.one_in(12);
-        let (blob, taken, since, touched) = (None, BTreeSet::new(), now, now);
-        self.under_way = Some(UnderWay { cut, hoards, blob, left, lacks_one, taken, since, touched });
+        let abandons_reservation = self.rng.one_in(12);
+        let (blob, accepted, since, last_progress_at) = (None, BTreeSet::new(), now, now);
+        self.in_progress = Some(ChunkedCommand { cut, abandons_reservation, blob, remaining, skipped_chunk, accepted, since, last_progress_at });
         true
     }
 
-    /// What the client has to ask for next, if a command is under way.
+    /// Returns the client's next staging command, if a chunked command is in progress.
     #[must_use]
     pub fn next(&self) -> Option<Bytes> {
-        let UnderWay { cut, hoards, blob, left, .. } = self.under_way.as_ref()?;
-        Some(match (blob, left.last()) {
-            (None, _) if *hoards => encode(&Command::Begin { bytes: COMMAND_BYTES_MAX as u64 }),
+        let ChunkedCommand { cut, abandons_reservation, blob, remaining, .. } = self.in_progress.as_ref()?;
+        Some(match (blob, remaining.last()) {
+            (None, _) if *abandons_reservation => encode(&Command::Begin { bytes: COMMAND_BYTES_MAX as u64 }),
             (None, _) => cut.begin(),
             (Some(blob), Some(number)) => cut.chunk(*blob, *number),
             (Some(blob), None) => cut.commit(*blob),
         })
     }
 
-    /// An entry of the staging was applied at `index`. False where the command must have taken effect and did not.
+    /// Handles the result of a staging entry that was applied at `index`. Returns false if the command was
+    /// lost although it had to take effect.
     #[must_use]
-    pub fn heard(&mut self, reply: &StagedResult, index: LogIndex, now: u64) -> bool {
-        let Some(under_way) = &mut self.under_way else { return false };
+    pub fn on_result(&mut self, reply: &StagedResult, index: LogIndex, now: u64) -> bool {
+        let Some(in_progress) = &mut self.in_progress else { return false };
         match reply {
-            StagedResult::Begun if !under_way.hoards => under_way.blob = Some(index),
+            StagedResult::Begun if !in_progress.abandons_reservation => in_progress.blob = Some(index),
             StagedResult::Stored => {
-                if under_way.left.pop().is_some_and(|number| under_way.taken.insert(number)) {
-                    under_way.touched = under_way.since;
+                if in_progress.remaining.pop().is_some_and(|number| in_progress.accepted.insert(number)) {
+                    in_progress.last_progress_at = in_progress.since;
                 }
             }
             _ => {
-                let is_old = now - under_way.touched > IDLE_TIMEOUT_NANOS / 2;
-                let is_excused = *reply != StagedResult::Lost || under_way.lacks_one || is_old;
-                self.under_way = None;
-                return is_excused;
+                let is_old = now - in_progress.last_progress_at > IDLE_TIMEOUT_NANOS / 2;
+                let is_acceptable = *reply != StagedResult::Lost || in_progress.skipped_chunk || is_old;
+                self.in_progress = None;
+                return is_acceptable;
             }
         }
-        under_way.since = now;
+        in_progress.since = now;
         true
     }
 
-    /// A request came to nothing, or nobody knows. A piece may be sent again in any case; while faults go on the client may also
-    /// go on without it, or give up.
-    pub fn failed(&mut self, faults_go_on: bool) {
-        let Some(under_way) = &mut self.under_way else { return };
-        let is_piece = under_way.blob.is_some() && !under_way.left.is_empty();
+    /// Handles a request that failed or has an unknown outcome. A chunk can always be resent. While faults
+    /// are active, the client may also skip the chunk or abandon the command.
+    pub fn on_failure(&mut self, faults_active: bool) {
+        let Some(in_progress) = &mut self.in_progress else { return };
+        let is_chunk = in_progress.blob.is_some() && !in_progress.remaining.is_empty();
         match self.rng.below(10) {
-            _ if !is_piece => self.under_way = None,
-            0 | 1 if faults_go_on => self.under_way = None,
-            2 | 3 if faults_go_on => {
-                under_way.left.pop();
-                under_way.lacks_one = true;
+            _ if !is_chunk => self.in_progress = None,
+            0 | 1 if faults_active => self.in_progress = None,
+            2 | 3 if faults_active => {
+                in_progress.remaining.pop();
+                in_progress.skipped_chunk = true;
             }
             _ => {}
         }
     }
 
-    /// The command took effect, or the client has something else to do.
+    /// Ends the chunked command, because it took effect or the client moves on.
     pub fn end(&mut self) {
-        self.under_way = None;
+        self.in_progress = None;
     }
 }

@@ -1,5 +1,5 @@
-//! What clients append to streams: few streams for all of them, so that they expect what is not so any more; and what went
-//! unanswered is said again, as clients do.
+//! The workload for the streams model. All clients share a few streams, so that expected revisions are often
+//! out of date. Like real clients, they retry commands that received no response.
 
 use bytes::Bytes;
 use quorate_ids::LogIndex;
@@ -14,44 +14,45 @@ use quorate_store::Tables;
 
 use crate::rng::Rng;
 
-/// Streams that all clients write to.
+/// The number of streams that all clients write to.
 const STREAMS: u64 = 4;
 const RECORD_BYTES_MAX: u64 = 3000;
-const PIECE_BYTES: usize = 2000;
+const CHUNK_BYTES: usize = 2000;
 
-/// Draws what one client appends.
-pub struct StreamsWishes {
+/// Generates the streams commands of one client.
+pub struct StreamsWorkload {
     rng: Rng,
-    /// Of a thousand requests; 0: the seed has no streams.
+    /// The number of streams requests per thousand requests. 0 means that the seed does not use streams.
     per_mille: u64,
     client: u64,
-    /// Counts its events, for ids that nobody else gives.
+    /// The number of events that the client has created, used to make event IDs unique.
     events: u64,
-    /// Said again until it is answered.
-    unanswered: Option<Command>,
-    /// The revision that it heard of last.
-    heard: u64,
-    /// Imports that it knows to be done.
+    /// The command that is retried until it receives a response.
+    pending_command: Option<Command>,
+    /// The last stream revision that the client received.
+    last_revision: u64,
+    /// The number of import batches that the client knows to be complete.
     imports: u64,
-    consumer: Option<Consumer>,
-    /// What it has asked for an upload for.
+    consumer: Option<SubscriptionConsumer>,
+    /// The append for which the client has requested an upload.
     to_upload: Option<AppendCommand>,
-    /// What is left to say of an upload, from the last command back.
+    /// The remaining commands of an upload, in reverse order.
     uploading: Vec<UploadCommand>,
 }
 
-/// A client as a consumer of the group that all of them are in. It deals for itself, by what a member's tables say.
-struct Consumer {
-    group: u64,
+/// A client's state as a consumer of the persistent subscription that all clients share. It assigns events to
+/// itself, based on a member's tables.
+struct SubscriptionConsumer {
+    subscription: u64,
     number: u64,
     next: u64,
     held: Vec<DeliveryPosition>,
-    /// What nobody holds any more.
+    /// The events that no consumer holds any more.
     waiting: Vec<DeliveryPosition>,
 }
 
-impl StreamsWishes {
-    /// For a client that asks nothing of the streams.
+impl StreamsWorkload {
+    /// Returns a workload without streams requests.
     #[must_use]
     pub fn none() -> Self {
         Self {
@@ -59,8 +60,8 @@ impl StreamsWishes {
             per_mille: 0,
             client: 0,
             events: 0,
-            unanswered: None,
-            heard: 0,
+            pending_command: None,
+            last_revision: 0,
             imports: 0,
             consumer: None,
             to_upload: None,
@@ -68,7 +69,8 @@ impl StreamsWishes {
         }
     }
 
-    /// Drawn from the seed itself, apart from all else: a seed without streams is what it was before there were any.
+    /// Derives the workload from the seed with a separate random stream, so that seeds without streams are
+    /// unaffected.
     #[must_use]
     pub fn new(seed: u64, client: usize) -> Self {
         let per_mille = *Rng::new(seed ^ 0x7374_7265).pick(&[0, 0, 300, 600]);
@@ -76,40 +78,40 @@ impl StreamsWishes {
         Self { rng, per_mille, client: client as u64, ..Self::none() }
     }
 
-    /// What this client asks next, where that is to be about streams.
-    pub fn draw(&mut self) -> Option<Command> {
+    /// Returns the client's next command, if its next request is for the streams model.
+    pub fn next_command(&mut self) -> Option<Command> {
         if self.per_mille == 0 || self.rng.below(1000) >= self.per_mille {
             return None;
         }
-        let command = match self.unanswered.take() {
+        let command = match self.pending_command.take() {
             Some(command) if !self.rng.one_in(5) => command,
             _ => self.command(),
         };
-        self.unanswered = Some(command.clone());
+        self.pending_command = Some(command.clone());
         Some(command)
     }
 
-    pub fn heard(&mut self, reply: &StreamsResult) {
+    pub fn last_revision(&mut self, reply: &StreamsResult) {
         if matches!(reply, StreamsResult::StaleAuth { .. }) {
-            // It was not carried out: it is said again, by the accounts of then.
+            // The command was not executed. It is retried with the then current auth revision.
             return;
         }
-        self.unanswered = None;
+        self.pending_command = None;
         match reply {
-            StreamsResult::Done { revisions, .. } => self.heard = revisions.last().copied().flatten().unwrap_or(0),
+            StreamsResult::Done { revisions, .. } => self.last_revision = revisions.last().copied().flatten().unwrap_or(0),
             StreamsResult::Rejected { .. } | StreamsResult::Reclaimed { .. } | StreamsResult::StaleAuth { .. } => {}
             StreamsResult::Upload(UploadResult::Begun(upload)) => self.plan_upload(*upload),
             StreamsResult::Upload(_) => {}
-            StreamsResult::Subscription(reply) => self.heard_of_group(*reply),
+            StreamsResult::Subscription(reply) => self.on_subscription_result(*reply),
         }
     }
 
-    /// Now and then a command is left out, or said twice.
+    /// Queues the commands of an upload. Occasionally one is omitted or duplicated.
     fn plan_upload(&mut self, upload: LogIndex) {
         let Some(mut append) = self.to_upload.take() else { return };
-        let pieces =
-            append.take_chunks(PIECE_BYTES).into_iter().map(|pieces| UploadCommand::Chunks { upload, chunks });
-        for command in std::iter::once(UploadCommand::Append { upload, append }).chain(pieces) {
+        let chunks =
+            append.take_chunks(CHUNK_BYTES).into_iter().map(|chunks| UploadCommand::Chunks { upload, chunks });
+        for command in std::iter::once(UploadCommand::Append { upload, append }).chain(chunks) {
             let times = *self.rng.pick(&[0, 1, 1, 1, 1, 1, 1, 1, 1, 2]);
             self.uploading.extend(std::iter::repeat_n(command, times));
         }
@@ -131,7 +133,7 @@ impl StreamsWishes {
         match self.rng.below(8) {
             0 => ExpectedState::NoStream,
             1 => ExpectedState::StreamExists,
-            2 | 3 => ExpectedState::Revision(self.heard),
+            2 | 3 => ExpectedState::Revision(self.last_revision),
             _ => ExpectedState::Any,
         }
     }
@@ -147,10 +149,10 @@ impl StreamsWishes {
         }
     }
 
-    /// What is known of a stream changes: it is cut off somewhere, or deleted.
-    fn governing(&mut self) -> StreamWrite {
+    /// Generates a write to a stream's metadata, which truncates or deletes the stream.
+    fn metadata_write(&mut self) -> StreamWrite {
         let stream = self.name();
-        let before = if self.rng.one_in(3) { DELETED } else { self.heard };
+        let before = if self.rng.one_in(3) { DELETED } else { self.last_revision };
         let limits = StreamLimits { truncate_before: before, max_count: self.rng.below(3) * 10, max_age_secs: 0 };
         StreamWrite {
             stream: [b"$$", &stream[..]].concat().into(),
@@ -161,7 +163,8 @@ impl StreamsWishes {
         }
     }
 
-    /// Events of another server, of streams that lack some there. Several clients bring them at once.
+    /// Generates an import of events from another server, whose streams have gaps. Several clients import
+    /// concurrently.
     fn import(&mut self) -> StreamsImport {
         let (number, stream) = (self.imports, Bytes::from(format!("i-{}", self.rng.below(2))));
         let first = 2 * number + self.rng.below(2);
@@ -178,31 +181,32 @@ impl StreamsWishes {
         StreamsImport { number, bookmark: Bytes::new(), is_last: !self.rng.one_in(4), events }
     }
 
-    /// As the call of a consumer does, before it asks for anything.
-    pub fn look(&mut self, tables: &Tables) {
+    /// Refreshes the client's state from a member's tables, as a consumer's call does before it sends a
+    /// command.
+    pub fn refresh(&mut self, tables: &Tables) {
         self.imports = import_progress(tables).number;
         let Some(consumer) = &mut self.consumer else { return };
         let (Some(group), Some(row)) = (
-            subscriptions::get_subscription(tables, consumer.group),
-            subscriptions::consumer(tables, consumer.group, consumer.number),
+            subscriptions::get_subscription(tables, consumer.subscription),
+            subscriptions::consumer(tables, consumer.subscription, consumer.number),
         ) else {
             self.consumer = None;
             return;
         };
         consumer.next = group.next[0];
         consumer.held = row.in_flight.iter().map(|held| held.position).collect();
-        let waiting = subscriptions::waiting(tables, consumer.group, 8).into_iter();
+        let waiting = subscriptions::waiting(tables, consumer.subscription, 8).into_iter();
         consumer.waiting =
-            waiting.filter(|(_, waiting)| waiting.park_reason.is_none()).map(|(place, _)| place).collect();
+            waiting.filter(|(_, waiting)| waiting.park_reason.is_none()).map(|(position, _)| position).collect();
     }
 
-    fn heard_of_group(&mut self, reply: SubscriptionResult) {
+    fn on_subscription_result(&mut self, reply: SubscriptionResult) {
         if let SubscriptionResult::Connected { subscription: group, consumer: number } = reply {
-            self.consumer = Some(Consumer { group, number, next: 0, held: Vec::new(), waiting: Vec::new() });
+            self.consumer = Some(SubscriptionConsumer { subscription: group, number, next: 0, held: Vec::new(), waiting: Vec::new() });
         }
     }
 
-    fn of_group(&mut self) -> SubscriptionCommand {
+    fn subscription_command(&mut self) -> SubscriptionCommand {
         let name = SubscriptionName { source: "$ce-s".to_owned(), name: "workers".to_owned() };
         let timeout_nanos = self.rng.below(3) * 2_000_000_000;
         let rules = SubscriptionSettings { timeout_nanos, retries_max: 3, ..SubscriptionSettings::default() };
@@ -213,9 +217,9 @@ impl StreamsWishes {
                 _ => SubscriptionCommand::Connect { subscription: name, session, capacity: 3, description: String::new() },
             };
         };
-        let (group, number, next) = (consumer.group, consumer.number, consumer.next);
-        let deal = |place, to| {
-            let given = vec![Delivery { position, consumer: number }];
+        let (group, number, next) = (consumer.subscription, consumer.number, consumer.next);
+        let assign = |position, to| {
+            let assignments = vec![Delivery { position, consumer: number }];
             SubscriptionCommand::Dispatch(Dispatch { subscription: group, from: [next, 0], next: [to, 0], deliveries: assignments })
         };
         match self.rng.below(40) {
@@ -223,12 +227,12 @@ impl StreamsWishes {
             1 => SubscriptionCommand::Leave { consumers: vec![(group, number)] },
             2..6 => SubscriptionCommand::Renew { session },
             6..26 if !consumer.held.is_empty() => {
-                let place = *self.rng.pick(&consumer.held);
+                let position = *self.rng.pick(&consumer.held);
                 let outcome = if self.rng.one_in(4) { DeliveryOutcome::Retry } else { DeliveryOutcome::Ack };
                 SubscriptionCommand::Settle { subscription: group, consumer: number, settled: vec![Settlement { position, outcome }] }
             }
-            26..32 if !consumer.waiting.is_empty() => deal(*self.rng.pick(&consumer.waiting), next),
-            _ => deal(DeliveryPosition { source: DeliverySource::Subscribed, offset: next }, next + 1),
+            26..32 if !consumer.waiting.is_empty() => assign(*self.rng.pick(&consumer.waiting), next),
+            _ => assign(DeliveryPosition { source: DeliverySource::Subscribed, offset: next }, next + 1),
         }
     }
 
@@ -237,17 +241,17 @@ impl StreamsWishes {
             return Command::Upload(next);
         }
         if self.rng.one_in(3) {
-            return Command::Subscription(self.of_group());
+            return Command::Subscription(self.subscription_command());
         }
         let append = |writes, checks| Command::Append(AppendCommand { writes, checks });
         match self.rng.below(40) {
             0 => Command::Tombstone {
-                // One of many, or soon there would be none left to write to.
+                // Pick from many streams. Otherwise none would be left to write to.
                 stream: Bytes::from(format!("t-{}", self.rng.below(50))),
                 expected: ExpectedState::Any,
                 event: self.event(),
             },
-            1..4 => append(vec![self.governing()], Vec::new()),
+            1..4 => append(vec![self.metadata_write()], Vec::new()),
             4..8 => append(vec![self.write(), self.write()], Vec::new()),
             8..10 => {
                 let check = StreamCheck { stream: self.name(), expected: self.expected() };

@@ -1,6 +1,6 @@
-//! What clients ask of the tree: few nodes, so that they get in each other's way.
+//! The workload for the tree model. It uses few nodes, so that the clients' requests conflict.
 //!
-//! Invariant: every value that is ever written is unique, so that a value names the request that wrote it.
+//! Invariant: every written value is unique, so a value identifies the request that wrote it.
 
 use bytes::Bytes;
 use quorate_ids::TreeIndex;
@@ -11,34 +11,35 @@ use quorate_models::tree::{
 
 use crate::rng::Rng;
 
-/// Two parts, and three times the end.
+/// The number of import steps: two batches, followed by the end command three times.
 const IMPORT_STEPS: u64 = 5;
 
-/// A request of the tree model.
+/// A request to the tree model.
 #[derive(Clone, Debug)]
-pub enum TreeWish {
+pub enum TreeRequest {
     Command(Command),
     Read { get: GetQuery, linearizable: bool },
 }
 
-/// How much of what clients ask is for the tree. A seed has none, some or much of it.
+/// The share and composition of tree requests in a seed's workload.
 #[derive(Clone, Copy, Debug)]
 pub struct TreeMix {
-    /// Of a thousand requests; 0: the seed has no tree.
+    /// The number of tree requests per thousand requests. 0 means that the seed does not use the tree.
     pub per_mille: u64,
-    /// In thousandths of what changes the tree.
+    /// The number of writes per thousand that have a TTL.
     ttl_per_mille: u64,
-    /// Events that history keeps, where the seed sets it.
+    /// The maximum number of events that the history retains, if the seed sets a limit.
     window: Option<u64>,
     begins_after: u64,
-    /// A client begins the tree with one that it brings from elsewhere.
+    /// Whether one client initializes the tree with an import.
     imports: bool,
-    /// Of a thousand changes: those of users and roles, among commands that all name an auth revision. 0: none does.
+    /// The number of changes per thousand that modify users and roles. If it is nonzero, every change carries
+    /// an auth revision. If it is 0, none does.
     auth_per_mille: u64,
 }
 
 impl TreeMix {
-    /// For a client that asks nothing of the tree.
+    /// Returns a mix without tree requests.
     #[must_use]
     pub fn none() -> Self {
         Self {
@@ -51,9 +52,10 @@ impl TreeMix {
         }
     }
 
-    /// Drawn from the seed itself, apart from all else: a seed without a tree is what it was before there were trees.
+    /// Derives the mix from the seed with a separate random stream, so that seeds without a tree are
+    /// unaffected.
     #[must_use]
-    pub fn draw(seed: u64) -> Self {
+    pub fn generate(seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x7472_6565);
         let mut auth_rng = Rng::new(seed ^ 0x6175_7468);
         Self {
@@ -67,42 +69,42 @@ impl TreeMix {
     }
 }
 
-/// Draws one client's wishes about the tree.
-pub struct TreeWishes {
+/// Generates the tree requests of one client.
+pub struct TreeWorkload {
     rng: Rng,
-    /// Apart, so that a seed without users and roles is what it was before there were any.
+    /// A separate random stream, so that seeds without users and roles are unaffected.
     auth_rng: Rng,
-    /// The auth revision that this client was told of last.
+    /// The last auth revision that this client received.
     revision: AuthRevision,
     client: usize,
     mix: TreeMix,
-    made: u64,
-    /// What is left of an import: steps, the last of which end it.
-    import: u64,
-    /// A file that this client read last.
+    values_written: u64,
+    /// The number of remaining import steps. The final steps end the import.
+    import_steps_left: u64,
+    /// The path, value and index of a file that this client read recently.
     last_read: Option<(Path, Bytes, TreeIndex)>,
 }
 
-impl TreeWishes {
+impl TreeWorkload {
     #[must_use]
     pub fn new(seed: u64, client: usize, mix: TreeMix) -> Self {
         let rng = Rng::new(seed ^ 0x7769_7368).fork(client as u64);
         let auth_rng = Rng::new(seed ^ 0x7573_6572).fork(client as u64);
-        let import = if mix.imports && client == 0 { IMPORT_STEPS } else { 0 };
+        let import_steps_left = if mix.imports && client == 0 { IMPORT_STEPS } else { 0 };
         Self {
             rng,
             auth_rng,
             revision: AuthRevision::default(),
             client,
             mix,
-            made: 0,
-            import,
+            values_written: 0,
+            import_steps_left,
             last_read: None,
         }
     }
 
-    /// The client was shown these nodes.
-    pub fn saw<'a>(&mut self, nodes: impl Iterator<Item = &'a Node>) {
+    /// Records the nodes that a read returned to the client.
+    pub fn on_read<'a>(&mut self, nodes: impl Iterator<Item = &'a Node>) {
         for node in nodes {
             if let Value::Inline(value) = &node.value
                 && self.rng.one_in(3)
@@ -112,14 +114,15 @@ impl TreeWishes {
         }
     }
 
-    /// The client was told of an auth revision.
-    pub fn saw_revision(&mut self, revision: AuthRevision) {
+    /// Records an auth revision that the client received.
+    pub fn on_auth_revision(&mut self, revision: AuthRevision) {
         self.revision = revision;
     }
 
-    /// The command as a face would carry it that found `current` in its member's tables; now and then as one that looked
-    /// long ago. Some become changes of users and roles.
-    pub fn carried(&mut self, command: Command, current: AuthRevision) -> Command {
+    /// Wraps a command as an API would that read the auth revision `current` from its member's tables.
+    /// Occasionally it uses a stale revision instead. Some commands are replaced by changes to users and
+    /// roles.
+    pub fn with_auth(&mut self, command: Command, current: AuthRevision) -> Command {
         if self.mix.auth_per_mille == 0 || !command.is_change() {
             return command;
         }
@@ -134,10 +137,10 @@ impl TreeWishes {
     fn auth_change(&mut self) -> AuthChange {
         let rng = &mut self.auth_rng;
         let name = format!("{}", rng.below(4));
-        let mut list = |one: &str| {
+        let mut list = |prefix: &str| {
             rng.one_in(4).then_some(Vec::new()).or_else(|| {
                 let len = rng.below(4);
-                rng.one_in(2).then(|| (0..len).map(|at| format!("{one}{at}*")).collect())
+                rng.one_in(2).then(|| (0..len).map(|at| format!("{prefix}{at}*")).collect())
             })
         };
         let (first, second) = (list("/a"), list("/b"));
@@ -155,14 +158,14 @@ impl TreeWishes {
         const NAMES: [&str; 4] = ["a", "b", "c", "_h"];
         let depth = self.rng.between(1, 3);
         let names: Vec<&str> = (0..depth).map(|_| *self.rng.pick(&NAMES)).collect();
-        Path::clean(names.join("/").as_bytes()).expect("a short path")
+        Path::clean(names.join("/").as_bytes()).expect("the path is valid")
     }
 
     fn write(&mut self, path: Path) -> NodeWrite {
-        self.made += 1;
-        let mut value = format!("{}.{}.", self.client, self.made).into_bytes();
+        self.values_written += 1;
+        let mut value = format!("{}.{}.", self.client, self.values_written).into_bytes();
         let len = if self.rng.one_in(6) { self.rng.below(3_000) } else { 0 };
-        value.resize(value.len() + len as usize, b'a' + (self.made % 26) as u8);
+        value.resize(value.len() + len as usize, b'a' + (self.values_written % 26) as u8);
         let ttl = self.rng.below(1000) < self.mix.ttl_per_mille;
         let ttl_seconds = if ttl { Some(self.rng.below(8)) } else { None };
         let dir = self.rng.one_in(8);
@@ -171,14 +174,15 @@ impl TreeWishes {
         NodeWrite { path, value, dir, ttl_seconds, refresh }
     }
 
-    /// Conditions that held when this client last looked, or one that never did.
+    /// Returns conditions that held at the client's last read or, if there was none, a condition that never
+    /// holds.
     fn conditions(&mut self, path: Path) -> (Path, Conditions) {
-        let Some((seen, value, index)) = self.last_read.clone() else {
+        let Some((last_path, value, index)) = self.last_read.clone() else {
             return (path, Conditions { value: Some("never".into()), index: None });
         };
-        let by = self.rng.below(3);
-        let conditions = Conditions { value: (by != 0).then_some(value), index: (by != 1).then_some(index) };
-        (seen, conditions)
+        let variant = self.rng.below(3);
+        let conditions = Conditions { value: (variant != 0).then_some(value), index: (variant != 1).then_some(index) };
+        (last_path, conditions)
     }
 
     fn command(&mut self) -> Command {
@@ -207,16 +211,17 @@ impl TreeWishes {
         }
     }
 
-    /// The next step of an import: two parts, then its end, asked for more than once where an answer got lost.
-    fn importing(&mut self) -> Command {
-        self.import -= 1;
-        let step = IMPORT_STEPS - self.import;
+    /// Returns the next step of an import: two batches and then the end command, which is repeated as if its
+    /// response had been lost.
+    fn next_import_step(&mut self) -> Command {
+        self.import_steps_left -= 1;
+        let step = IMPORT_STEPS - self.import_steps_left;
         if step > 2 {
             return Command::EndImport { index: TreeIndex(40) };
         }
         let node = |name: u64, value: Option<Bytes>| {
             let text = if value.is_some() { format!("/i{step}/f{name}") } else { format!("/i{step}") };
-            let path = Path::clean(text.as_bytes()).expect("a short path");
+            let path = Path::clean(text.as_bytes()).expect("the path is valid");
             let index = TreeIndex(step * 10 + name);
             ImportedNode { path, value, created: index, modified: index, expiration: None }
         };
@@ -224,24 +229,24 @@ impl TreeWishes {
         Command::Import { nodes: std::iter::once(node(0, None)).chain(files).collect() }
     }
 
-    /// A wish about the tree, where this request is to be one.
-    pub fn draw(&mut self) -> Option<TreeWish> {
+    /// Returns the client's next request, if it is for the tree model.
+    pub fn next_request(&mut self) -> Option<TreeRequest> {
         if self.mix.per_mille == 0 || self.rng.below(1000) >= self.mix.per_mille {
             return None;
         }
-        if self.import > 0 {
-            self.made = self.made.max(1);
-            return Some(TreeWish::Command(self.importing()));
+        if self.import_steps_left > 0 {
+            self.values_written = self.values_written.max(1);
+            return Some(TreeRequest::Command(self.next_import_step()));
         }
-        if self.made == 0 && self.mix.begins_after > 0 {
-            self.made = 1;
-            return Some(TreeWish::Command(Command::Begin { index: TreeIndex(self.mix.begins_after) }));
+        if self.values_written == 0 && self.mix.begins_after > 0 {
+            self.values_written = 1;
+            return Some(TreeRequest::Command(Command::Begin { index: TreeIndex(self.mix.begins_after) }));
         }
         if self.rng.one_in(3) {
             let path = if self.rng.one_in(3) { Path::root() } else { self.path() };
             let get = GetQuery { path, recursive: self.rng.one_in(2), bytes_max: 64 << 20 };
-            return Some(TreeWish::Read { get, linearizable: !self.rng.one_in(3) });
+            return Some(TreeRequest::Read { get, linearizable: !self.rng.one_in(3) });
         }
-        Some(TreeWish::Command(self.command()))
+        Some(TreeRequest::Command(self.command()))
     }
 }

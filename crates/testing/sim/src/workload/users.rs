@@ -1,4 +1,5 @@
-//! Clients of keys that say who they are, and changes of the users and roles that allow what they ask for.
+//! The authentication workload for the keys model: commands on behalf of users, and changes to users and
+//! roles.
 
 use bytes::Bytes;
 use quorate_models::accounts::{Access, Permission, Role, User, UsersChange};
@@ -7,34 +8,35 @@ use quorate_models::{AuthRevision, Authorization};
 
 use crate::rng::Rng;
 
-/// Draws on whose behalf one client asks.
-pub struct UserWishes {
+/// Chooses the user on whose behalf one client sends each command.
+pub struct UsersWorkload {
     rng: Rng,
-    /// Of a thousand commands: those that become changes of users and roles.
+    /// The number of commands per thousand that are replaced by changes to users and roles.
     changes_per_mille: u64,
-    /// The auth revision that this client was told of last.
-    told: AuthRevision,
+    /// The last auth revision that this client received.
+    last_revision: AuthRevision,
 }
 
-impl UserWishes {
-    /// For all clients of a world, or none.
+impl UsersWorkload {
+    /// Creates the workload for all clients of a world, or returns `None` if the seed has no users.
     #[must_use]
-    pub fn draw(seed: u64, clients: usize) -> Option<Vec<Self>> {
+    pub fn generate(seed: u64, clients: usize) -> Option<Vec<Self>> {
         let mut rng = Rng::new(seed ^ 0x7773_6572);
         let changes_per_mille = *rng.pick(&[0, 0, 10, 100]);
-        let wishes = |client| Self { rng: rng.fork(client as u64), changes_per_mille, told: AuthRevision(1) };
-        (changes_per_mille > 0).then(|| (0..clients).map(wishes).collect())
+        let workload = |client| Self { rng: rng.fork(client as u64), changes_per_mille, last_revision: AuthRevision(1) };
+        (changes_per_mille > 0).then(|| (0..clients).map(workload).collect())
     }
 
-    /// A member told the client of this revision.
-    pub fn heard(&mut self, revision: AuthRevision) {
-        self.told = revision;
+    /// Records an auth revision that a member returned to the client.
+    pub fn on_auth_revision(&mut self, revision: AuthRevision) {
+        self.last_revision = revision;
     }
 
-    /// The command as a face would carry it that found `current` in its member's tables; now and then as one that looked
-    /// long ago. Some become changes of users and roles.
-    pub fn carried(&mut self, command: Command, current: AuthRevision) -> Command {
-        let revision = if self.rng.one_in(12) { self.told } else { current };
+    /// Wraps a command as an API would that read the auth revision `current` from its member's tables.
+    /// Occasionally it uses a stale revision instead. Some commands are replaced by changes to users and
+    /// roles.
+    pub fn with_auth(&mut self, command: Command, current: AuthRevision) -> Command {
+        let revision = if self.rng.one_in(12) { self.last_revision } else { current };
         if self.rng.below(1000) < self.changes_per_mille {
             return Command::ChangeUsers { auth_revision: revision, change: self.change() };
         }

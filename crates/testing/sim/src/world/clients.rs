@@ -1,6 +1,7 @@
-//! The clients: each has one request under way, and one watch over its whole life.
+//! The simulated clients. Each has at most one request in flight, and one watch for its whole lifetime.
 //!
-//! Invariant: each request ends once, with an answer, a refusal (it did not happen), or an unknown outcome.
+//! Invariant: each request ends exactly once, with a result, a rejection (it was not applied) or an unknown
+//! outcome.
 
 use bytes::Bytes;
 use quorate_ids::{LogIndex, RequestOrigin, Revision};
@@ -14,36 +15,38 @@ use quorate_replica::pipeline::{StageInput, LogInput};
 use quorate_replica::{AppliedResult, ProposalResult as Replied, RequestError};
 use quorate_store::Pin;
 
-use super::founding::CLUSTER;
+use super::bootstrap::CLUSTER;
 use super::loading::{load_range, load_reply};
-use super::script::{Scripted, Told};
-use super::stages::hash_of;
+use super::script::{ScriptedClient, RequestOutcome};
+use super::stages::hash_tables;
 use super::tree::TreeClient;
-use super::{Event, HEAL_NANOS_MAX, Kind, LEASES_END_NANOS_MAX, MILLI, SECOND, World, memory};
-use crate::oracle::{Checked, Floor, Violation, Watched, ensure};
+use super::{WorldEvent, HEAL_NANOS_MAX, WorldKind, LEASES_END_NANOS_MAX, MILLI, SECOND, World, memory};
+use crate::oracle::{CheckResult, ObservedFloor, Violation, KeyWatchCursor, ensure};
 use crate::rng::Rng;
-use crate::workload::{JobsMix, JobsWishes, Mix, Staging, StreamsWishes, TreeMix, UserWishes, Wish, Wishes};
+use crate::workload::{JobsMix, JobsWorkload, WorkloadMix, StagingWorkload, StreamsWorkload, TreeMix, UsersWorkload, ClientRequest, RequestGenerator};
 
-/// A client waits for this long; members give up before.
-const PATIENCE_NANOS: u64 = 12 * SECOND;
-/// Operations that each member must serve after the faults ended.
+/// The clients' request timeout. Members time out sooner.
+const REQUEST_TIMEOUT_NANOS: u64 = 12 * SECOND;
+/// The number of operations that each member must serve after the faults have ended.
 const SERVED_MIN: u64 = 5;
 
-/// What a client hears.
-pub enum Delivery {
-    Answer(Box<AppliedResult>),
-    ReadFrom {
+/// The outcome of a request, as a client receives it.
+pub enum ClientResponse {
+    Applied(Box<AppliedResult>),
+    ReadIndex {
         index: LogIndex,
     },
     Lease(LeaseStatus),
-    Refused(RequestError),
-    /// The member died.
-    Gone,
+    Rejected(RequestError),
+    /// The member crashed.
+    MemberCrashed,
     TimedOut,
 }
 
-pub(super) enum Pending {
-    /// The pin keeps what the answer will name: old values are read once it is here.
+/// A client's request in flight.
+pub(super) enum PendingOperation {
+    /// A command. The pin protects the previous values that the result will refer to, which are read when the
+    /// result arrives.
     Command {
         origin: RequestOrigin,
         since: u64,
@@ -55,198 +58,204 @@ pub(super) enum Pending {
     },
     Read {
         query: RangeQuery,
-        floor: Floor,
+        floor: ObservedFloor,
     },
     TreeRead {
         get: GetQuery,
-        floor: Floor,
+        floor: ObservedFloor,
     },
 }
 
-pub struct Client {
+pub struct SimClient {
     pub(super) rng: Rng,
-    wishes: Wishes,
-    /// The member that it talks to.
-    pub(super) at: usize,
-    /// Counts requests.
+    workload: RequestGenerator,
+    /// The member to which the client sends its requests.
+    pub(super) member: usize,
+    /// The sequence number of the client's current request.
     pub(super) operation: u64,
-    pub(super) pending: Option<Pending>,
-    pub(super) watched: Watched,
-    pub(super) watches_at: usize,
+    pub(super) pending: Option<PendingOperation>,
+    pub(super) watched: KeyWatchCursor,
+    pub(super) watch_member: usize,
     pub(super) tree: TreeClient,
-    pub(super) jobs: JobsWishes,
-    pub(super) streams: StreamsWishes,
-    /// Where clients of keys say who they are.
-    pub(super) users: Option<UserWishes>,
-    /// Some of its commands come in pieces.
-    pub(super) staging: Staging,
-    /// Asks what a script has it ask, and nothing else.
-    pub(super) script: Option<Scripted>,
+    pub(super) jobs: JobsWorkload,
+    pub(super) streams: StreamsWorkload,
+    /// The authentication workload, in seeds that have users.
+    pub(super) users: Option<UsersWorkload>,
+    /// The state for sending commands in chunks.
+    pub(super) staging: StagingWorkload,
+    /// Set if a script controls this client, which then sends no requests of its own.
+    pub(super) script: Option<ScriptedClient>,
 }
 
-impl Client {
-    /// Clients that do nothing but keep leases alive; a seed without them is what it was before there were any.
-    pub fn keepers(seed: u64, first: usize, members: usize) -> Vec<Self> {
+impl SimClient {
+    /// Creates clients that only renew leases. They use a separate random stream, so that seeds without them
+    /// are unaffected.
+    pub fn lease_renewers(seed: u64, first: usize, members: usize) -> Vec<Self> {
         let mut rng = Rng::new(seed ^ 0x6b65_6570);
-        let keeper = |client| {
+        let renewer = |client| {
             let tree = TreeClient::new(seed, client, TreeMix::none());
-            Self::new(rng.fork(client as u64), client, Mix::of_leases(), members, tree)
+            Self::new(rng.fork(client as u64), client, WorkloadMix::leases_only(), members, tree)
         };
-        (first..first + 3).map(keeper).collect()
+        (first..first + 3).map(renewer).collect()
     }
 
-    /// Whether it does nothing but keep leases alive.
-    pub fn keeps_leases(&self) -> bool {
-        self.wishes.only_keeps()
+    /// Returns whether the client only renews leases.
+    pub fn only_renews_leases(&self) -> bool {
+        self.workload.is_lease_only()
     }
 
-    /// It brings the keys of another store before it asks for anything else.
+    /// Makes the client import the keys of another store before it sends any other request.
     pub fn begin_with_import(&mut self, rng: &mut Rng) {
-        self.wishes.begin_with_import(rng);
+        self.workload.begin_with_import(rng);
     }
 
     pub fn is_importing(&self) -> bool {
-        self.wishes.is_importing()
+        self.workload.is_importing()
     }
 
-    pub fn lost_touch(&mut self) {
-        self.wishes.lost_touch();
+    pub fn on_keep_alive_failed(&mut self) {
+        self.workload.on_keep_alive_failed();
     }
 
-    pub fn new(mut rng: Rng, client: usize, mix: Mix, members: usize, tree: TreeClient) -> Self {
-        let at = rng.below(members as u64) as usize;
+    pub fn new(mut rng: Rng, client: usize, mix: WorkloadMix, members: usize, tree: TreeClient) -> Self {
+        let member = rng.below(members as u64) as usize;
         let (key, end) = match rng.below(3) {
             0 => (Bytes::from_static(b"k000"), RangeEnd::Single),
             1 => (Bytes::from_static(b"k"), RangeEnd::Before(Bytes::from_static(b"k1"))),
             _ => (Bytes::from_static(b"\0"), RangeEnd::Unbounded),
         };
         Self {
-            wishes: Wishes::new(rng.fork(1), client, mix),
+            workload: RequestGenerator::new(rng.fork(1), client, mix),
             rng,
-            at,
+            member,
             operation: 0,
             pending: None,
-            watched: Watched { key, end, next: Revision(2) },
-            watches_at: at,
+            watched: KeyWatchCursor { key, end, next: Revision(2) },
+            watch_member: member,
             tree,
-            jobs: JobsWishes::new(0, client, JobsMix::none()),
-            streams: StreamsWishes::none(),
+            jobs: JobsWorkload::new(0, client, JobsMix::none()),
+            streams: StreamsWorkload::none(),
             users: None,
-            staging: Staging::none(),
+            staging: StagingWorkload::none(),
             script: None,
         }
     }
 }
 
 impl World {
-    /// The stages of a member that clients may ask: one of the cluster that was there from the start.
-    pub(super) fn serving_clients(&self, member: usize) -> Option<&super::member::Running> {
-        let machine = &self.machines[member];
-        machine.serving(self.events.now()).filter(|_| machine.identity.cluster == CLUSTER)
+    /// Returns the member if clients may use it, that is, if it is serving and belongs to the original
+    /// cluster.
+    pub(super) fn serving_clients(&self, member: usize) -> Option<&super::member::SimMember> {
+        let node = &self.nodes[member];
+        node.serving(self.events.now()).filter(|_| node.identity.cluster == CLUSTER)
     }
 
-    /// A client asks for something, unless it waits for an answer or nobody is to ask any more.
-    pub(super) fn client_turn(&mut self, client: usize) -> Checked {
-        let this = &self.clients[client];
-        if self.draining || this.pending.is_some() || this.script.is_some() {
+    /// Sends a client's next request, unless it has one in flight or the run is draining.
+    pub(super) fn step_client(&mut self, client: usize) -> CheckResult {
+        let state = &self.clients[client];
+        if self.draining || state.pending.is_some() || state.script.is_some() {
             return Ok(());
         }
         let members = self.plan.members as u64;
-        let stays_with = self.stays_with(client);
-        let this = &mut self.clients[client];
-        if this.rng.one_in(20) {
-            this.at = this.rng.below(members) as usize;
+        let pinned_member = self.pinned_leader(client);
+        let state = &mut self.clients[client];
+        if state.rng.one_in(20) {
+            state.member = state.rng.below(members) as usize;
         }
-        this.at = stays_with.unwrap_or(this.at);
-        let member = this.at;
-        let judged = !(self.options.mutant.is_one_members_own() && member == 1);
-        if self.serving_clients(member).is_none() || !judged {
-            let this = &mut self.clients[client];
-            this.at = this.rng.below(members) as usize;
-            self.events.after(10 * MILLI, Event::Client { client });
+        state.member = pinned_member.unwrap_or(state.member);
+        let member = state.member;
+        let is_checked = !(self.options.mutant.affects_one_member() && member == 1);
+        if self.serving_clients(member).is_none() || !is_checked {
+            let state = &mut self.clients[client];
+            state.member = state.rng.below(members) as usize;
+            self.events.after(10 * MILLI, WorldEvent::Client { client });
             return Ok(());
         }
-        let this = &mut self.clients[client];
-        this.operation += 1;
-        let operation = this.operation;
-        if let Some(command) = self.wish_to_empty() {
+        let state = &mut self.clients[client];
+        state.operation += 1;
+        let operation = state.operation;
+        if let Some(command) = self.next_emptying_command() {
             self.clients[client].staging.end();
             return self.propose(client, operation, member, ModelId::KEYS, keys::encode(&command));
         }
-        let this = &mut self.clients[client];
-        if let Some(command) = this.staging.next() {
+        let state = &mut self.clients[client];
+        if let Some(command) = state.staging.next() {
             return self.propose(client, operation, member, ModelId::STAGED, command);
         }
-        // The others wait for the end of an import: whatever else its client wants, every second turn is the import's.
-        let is_for_import = this.is_importing() && operation.is_multiple_of(2);
-        if !is_for_import && let Some(asked) = self.ask_other_models(client, operation, member) {
-            return asked;
+        // The other clients wait for the import to finish, so the importing client spends every second
+        // request on it.
+        let is_for_import = state.is_importing() && operation.is_multiple_of(2);
+        if !is_for_import && let Some(result) = self.send_to_other_models(client, operation, member) {
+            return result;
         }
-        match self.clients[client].wishes.draw() {
-            Wish::Command(command) => {
-                let command = self.says_who(client, member, command);
-                self.propose_any(client, operation, member, ModelId::KEYS, keys::encode(&command))
+        match self.clients[client].workload.next_request() {
+            ClientRequest::Command(command) => {
+                let command = self.with_keys_auth(client, member, command);
+                self.propose_maybe_chunked(client, operation, member, ModelId::KEYS, keys::encode(&command))
             }
-            Wish::KeepAlive { lease } => {
+            ClientRequest::KeepAlive { lease } => {
                 let (seq, _) = self.next_seq(member);
-                self.clients[client].pending = Some(Pending::Lease { id: lease, since: self.events.now() });
-                self.ask(client, operation, member, seq);
+                self.clients[client].pending = Some(PendingOperation::Lease { id: lease, since: self.events.now() });
+                self.track_request(client, operation, member, seq);
                 self.push(member, StageInput::Log(LogInput::Query { seq, query: keep_alive(lease) }))
             }
-            Wish::Read { query, linearizable: true } => {
+            ClientRequest::Read { query, linearizable: true } => {
                 let (seq, _) = self.next_seq(member);
                 let floor = self.oracle.floor();
-                self.clients[client].pending = Some(Pending::Read { query, floor });
-                self.ask(client, operation, member, seq);
+                self.clients[client].pending = Some(PendingOperation::Read { query, floor });
+                self.track_request(client, operation, member, seq);
                 self.push(member, StageInput::Log(LogInput::Read { seq }))
             }
-            Wish::Read { query, linearizable: false } => {
-                if self.answers_alone(member) {
+            ClientRequest::Read { query, linearizable: false } => {
+                if self.serves_local_reads(member) {
                     self.read(client, member, None, &query)?;
                 }
-                self.think(client);
+                self.schedule_next_request(client);
                 Ok(())
             }
         }
     }
 
-    /// Asks for something that is not about keys. `None`: the client wants nothing of the kind.
-    fn ask_other_models(&mut self, client: usize, operation: u64, member: usize) -> Option<Checked> {
-        if let Some(wish) = self.clients[client].tree.wishes.draw() {
-            return Some(self.ask_tree(client, operation, member, wish));
+    /// Sends a request to a model other than the keys. Returns `None` if the client's next request is for the
+    /// keys.
+    fn send_to_other_models(&mut self, client: usize, operation: u64, member: usize) -> Option<CheckResult> {
+        if let Some(request) = self.clients[client].tree.generator.next_request() {
+            return Some(self.send_tree_request(client, operation, member, request));
         }
-        if let Some(command) = self.clients[client].jobs.draw() {
-            return Some(self.ask_jobs(client, operation, member, &command));
+        if let Some(command) = self.clients[client].jobs.next_command() {
+            return Some(self.propose_job_command(client, operation, member, &command));
         }
-        if let Some(running) = &self.machines[member].running {
-            self.clients[client].streams.look(&running.stages.store.read());
+        if let Some(running) = &self.nodes[member].running {
+            self.clients[client].streams.refresh(&running.stages.store.read());
         }
-        let command = self.clients[client].streams.draw()?;
-        let command = self.with_accounts(client, member, command);
-        Some(self.propose_any(client, operation, member, ModelId::STREAMS, streams::encode(&command)))
+        let command = self.clients[client].streams.next_command()?;
+        let command = self.with_streams_auth(client, member, command);
+        Some(self.propose_maybe_chunked(client, operation, member, ModelId::STREAMS, streams::encode(&command)))
     }
 
-    /// Not where others change keys, too, and do not say who they are.
-    pub(super) fn draw_users(&mut self) {
-        if self.lockers.is_none() && self.kind != Kind::Full {
-            let users = UserWishes::draw(self.options.seed, self.clients.len()).into_iter().flatten();
+    /// Enables the authentication workload, except in worlds where other clients change keys without
+    /// authenticating.
+    pub(super) fn set_up_users(&mut self) {
+        if self.lock_clients.is_none() && self.kind != WorldKind::Full {
+            let users = UsersWorkload::generate(self.options.seed, self.clients.len()).into_iter().flatten();
             self.clients.iter_mut().zip(users).for_each(|(client, users)| client.users = Some(users));
         }
     }
 
-    fn hears_of_users(&mut self, client: usize, reply: &KeysResult) {
-        let (what, current) = match reply {
+    fn on_users_result(&mut self, client: usize, reply: &KeysResult) {
+        let (counter, current) = match reply {
             KeysResult::UsersChanged { current, .. } => ("users: changed", current),
-            KeysResult::StaleAuth { current, .. } => ("users: a command came too late for them", current),
+            KeysResult::StaleAuth { current, .. } => ("users: command with an outdated auth revision", current),
             _ => return,
         };
-        self.count(what);
-        self.clients[client].users.iter_mut().for_each(|users| users.heard(*current));
+        self.count(counter);
+        self.clients[client].users.iter_mut().for_each(|users| users.on_auth_revision(*current));
     }
 
-    /// Adds the current auth revision for two clients in three. The others send bare commands, as a member does for itself.
-    fn with_accounts(&self, client: usize, member: usize, command: streams::Command) -> streams::Command {
-        let Some(running) = self.machines[member].running.as_ref().filter(|_| !client.is_multiple_of(3))
+    /// Adds the current auth revision for two clients in three. The others send bare commands, as a member
+    /// does for itself.
+    fn with_streams_auth(&self, client: usize, member: usize, command: streams::Command) -> streams::Command {
+        let Some(running) = self.nodes[member].running.as_ref().filter(|_| !client.is_multiple_of(3))
         else {
             return command;
         };
@@ -255,32 +264,34 @@ impl World {
         streams::Command::Authorized { authority, command: Box::new(command) }
     }
 
-    /// Until an import has ended nobody is asked who it is.
-    fn says_who(&mut self, client: usize, member: usize, command: Command) -> Command {
+    /// Attaches a user and auth revision to a command. Authentication is not used until an import has
+    /// finished.
+    fn with_keys_auth(&mut self, client: usize, member: usize, command: Command) -> Command {
         let is_importing = self.is_importing();
-        let running = self.machines[member].running.as_ref().expect("a client asks a running member");
+        let running = self.nodes[member].running.as_ref().expect("clients only send requests to running members");
         match &mut self.clients[client].users {
             Some(users) if !is_importing => {
-                users.carried(command, users_state(&running.stages.store.read()).revision)
+                users.with_auth(command, users_state(&running.stages.store.read()).revision)
             }
             _ => command,
         }
     }
 
-    /// As it is, or in pieces: while the faults go on, and not where a restore has to come first.
-    pub(super) fn propose_any(
+    /// Proposes a command, possibly in chunks. Chunks are only used while faults are active and no import is
+    /// in progress.
+    pub(super) fn propose_maybe_chunked(
         &mut self,
         client: usize,
         operation: u64,
         member: usize,
         model: ModelId,
         command: Bytes,
-    ) -> Checked {
-        let may_cut = self.storm && !self.is_importing();
+    ) -> CheckResult {
+        let may_split = self.faults_active && !self.is_importing();
         let now = self.events.now();
         let staging = &mut self.clients[client].staging;
-        if may_cut && staging.takes(model, &command, now) {
-            let begin = staging.next().expect("a command was taken");
+        if may_split && staging.try_begin(model, &command, now) {
+            let begin = staging.next().expect("a chunked command was just started");
             return self.propose(client, operation, member, ModelId::STAGED, begin);
         }
         self.propose(client, operation, member, model, command)
@@ -293,293 +304,296 @@ impl World {
         member: usize,
         model: ModelId,
         command: Bytes,
-    ) -> Checked {
+    ) -> CheckResult {
         let (seq, start) = self.next_seq(member);
         let origin = RequestOrigin { member: self.id_of(member), start, seq };
-        let running = self.machines[member].running.as_ref().expect("a client asks a running member");
+        let running = self.nodes[member].running.as_ref().expect("clients only send requests to running members");
         let pin = running.stages.store.pin();
-        self.clients[client].pending = Some(Pending::Command { origin, since: self.events.now(), pin });
-        self.oracle.asked(origin);
-        self.ask(client, operation, member, seq);
-        let command = memory::taken_in(member, &command);
+        self.clients[client].pending = Some(PendingOperation::Command { origin, since: self.events.now(), pin });
+        self.oracle.started(origin);
+        self.track_request(client, operation, member, seq);
+        let command = memory::copy_into_member(member, &command);
         self.push(member, StageInput::Log(LogInput::Propose { seq, model, command }))
     }
 
     pub(super) fn next_seq(&mut self, member: usize) -> (u64, u64) {
-        let running = self.machines[member].running.as_mut().expect("a client asks a running member");
+        let running = self.nodes[member].running.as_mut().expect("clients only send requests to running members");
         running.next_seq += 1;
         (running.next_seq, running.start)
     }
 
-    pub(super) fn ask(&mut self, client: usize, operation: u64, member: usize, seq: u64) {
-        let epoch = self.machines[member].epoch;
-        self.asked.insert((member, epoch, seq), (client, operation));
-        self.events.after(PATIENCE_NANOS, Event::Heard { client, operation, delivery: Delivery::TimedOut });
+    pub(super) fn track_request(&mut self, client: usize, operation: u64, member: usize, seq: u64) {
+        let epoch = self.nodes[member].epoch;
+        self.pending_requests.insert((member, epoch, seq), (client, operation));
+        self.events.after(REQUEST_TIMEOUT_NANOS, WorldEvent::ClientOutcome { client, operation, delivery: ClientResponse::TimedOut });
     }
 
-    pub(super) fn think(&mut self, client: usize) {
+    pub(super) fn schedule_next_request(&mut self, client: usize) {
         let wait = self.clients[client].rng.exponential(self.settings.think_nanos);
-        self.events.after(wait, Event::Client { client });
+        self.events.after(wait, WorldEvent::Client { client });
     }
 
-    pub(super) fn heard(&mut self, client: usize, operation: u64, delivery: Delivery) -> Checked {
-        if let Some(number) = client.checked_sub(super::locks::FIRST) {
-            return self.locker_heard(number, operation, delivery);
+    pub(super) fn on_response(&mut self, client: usize, operation: u64, delivery: ClientResponse) -> CheckResult {
+        if let Some(number) = client.checked_sub(super::locks::FIRST_LOCK_CLIENT) {
+            return self.on_lock_response(number, operation, delivery);
         }
-        let this = &mut self.clients[client];
-        if this.operation != operation {
+        let state = &mut self.clients[client];
+        if state.operation != operation {
             return Ok(());
         }
-        let Some(pending) = this.pending.take() else { return Ok(()) };
-        if matches!(delivery, Delivery::Refused(RequestError::Overloaded)) {
-            self.count("client: refused, a queue is full");
+        let Some(pending) = state.pending.take() else { return Ok(()) };
+        if matches!(delivery, ClientResponse::Rejected(RequestError::Overloaded)) {
+            self.count("client: rejected, queue full");
         }
-        if matches!(delivery, Delivery::TimedOut) {
-            self.asked.retain(|_, asked| *asked != (client, operation));
+        if matches!(delivery, ClientResponse::TimedOut) {
+            self.pending_requests.retain(|_, request| *request != (client, operation));
         }
-        let this = &mut self.clients[client];
-        let member = this.at;
-        let moves = matches!(delivery, Delivery::Refused(_) | Delivery::Gone | Delivery::TimedOut);
-        if let Some(script) = &mut this.script {
-            script.told = Told::of(&delivery);
+        let state = &mut self.clients[client];
+        let member = state.member;
+        let switches_member = matches!(delivery, ClientResponse::Rejected(_) | ClientResponse::MemberCrashed | ClientResponse::TimedOut);
+        if let Some(script) = &mut state.script {
+            script.outcome = RequestOutcome::from_delivery(&delivery);
         }
         match (pending, delivery) {
-            (Pending::Command { origin, since, pin }, Delivery::Answer(applied)) => {
-                let imported = self.is_importing();
-                self.answered(client, member, origin, since, *applied)?;
+            (PendingOperation::Command { origin, since, pin }, ClientResponse::Applied(applied)) => {
+                let was_importing = self.is_importing();
+                self.on_command_applied(client, member, origin, since, *applied)?;
                 drop(pin);
-                if imported && !self.is_importing() {
-                    self.import_ended();
+                if was_importing && !self.is_importing() {
+                    self.on_import_complete();
                 }
             }
-            (Pending::Lease { id, since }, Delivery::Lease(answer)) => {
+            (PendingOperation::Lease { id, since }, ClientResponse::Lease(result)) => {
                 self.oracle.counts.keep_alives += 1;
-                if let LeaseStatus::Alive { ttl_seconds, .. } = answer {
+                if let LeaseStatus::Alive { ttl_seconds, .. } = result {
                     self.oracle.lease_confirmed(id, since, ttl_seconds);
                 }
             }
-            (Pending::Lease { .. }, Delivery::Refused(_) | Delivery::Gone | Delivery::TimedOut) => {
-                self.lost_touch(client);
+            (PendingOperation::Lease { .. }, ClientResponse::Rejected(_) | ClientResponse::MemberCrashed | ClientResponse::TimedOut) => {
+                self.on_keep_alive_failed(client);
             }
-            (Pending::Command { origin, .. }, Delivery::Refused(error)) => {
-                let certain = !matches!(
+            (PendingOperation::Command { origin, .. }, ClientResponse::Rejected(error)) => {
+                let is_definite = !matches!(
                     error,
                     RequestError::LeaderChanged | RequestError::TimedOut | RequestError::Stopped { .. }
                 );
                 self.trace(|| format!("client {client} {origin:?}: {error}"));
                 match error {
-                    RequestError::NoSpace => self.refused_for_space(),
-                    RequestError::UnsupportedCommand => self.refused_as_too_new(member)?,
+                    RequestError::NoSpace => self.on_no_space_rejection(),
+                    RequestError::UnsupportedCommand => self.check_version_rejection(member)?,
                     _ => {}
                 }
-                self.oracle.failed(origin, certain)?;
+                self.oracle.check_failure(origin, is_definite)?;
             }
-            (Pending::Command { origin, .. }, Delivery::Gone | Delivery::TimedOut) => {
-                self.oracle.failed(origin, false)?
+            (PendingOperation::Command { origin, .. }, ClientResponse::MemberCrashed | ClientResponse::TimedOut) => {
+                self.oracle.check_failure(origin, false)?
             }
-            (Pending::Read { query, floor }, Delivery::ReadFrom { index }) => {
+            (PendingOperation::Read { query, floor }, ClientResponse::ReadIndex { index }) => {
                 self.oracle.read_index(floor, index)?;
                 self.read(client, member, Some(floor), &query)?;
-                self.machines[member].served += u64::from(!self.storm);
+                self.nodes[member].served += u64::from(!self.faults_active);
             }
-            (Pending::TreeRead { get, floor }, Delivery::ReadFrom { index }) => {
+            (PendingOperation::TreeRead { get, floor }, ClientResponse::ReadIndex { index }) => {
                 self.oracle.read_index(floor, index)?;
                 self.read_tree(client, member, Some(floor), &get)?;
-                self.machines[member].served += u64::from(!self.storm);
+                self.nodes[member].served += u64::from(!self.faults_active);
             }
             (
-                Pending::Read { .. } | Pending::TreeRead { .. },
-                Delivery::Refused(_) | Delivery::Gone | Delivery::TimedOut,
+                PendingOperation::Read { .. } | PendingOperation::TreeRead { .. },
+                ClientResponse::Rejected(_) | ClientResponse::MemberCrashed | ClientResponse::TimedOut,
             ) => {}
             _ => {
                 return Err(Violation(format!(
-                    "member {member} answered a request of client {client} with another kind"
+                    "member {member} sent client {client} a response of the wrong type"
                 )));
             }
         }
-        if moves {
-            let faults_go_on = self.storm;
-            self.clients[client].staging.failed(faults_go_on);
+        if switches_member {
+            let faults_active = self.faults_active;
+            self.clients[client].staging.on_failure(faults_active);
             let members = self.plan.members as u64;
-            let this = &mut self.clients[client];
-            this.at = this.rng.below(members) as usize;
+            let state = &mut self.clients[client];
+            state.member = state.rng.below(members) as usize;
         }
-        self.spread_out(client);
-        self.think(client);
+        self.move_to_least_served(client);
+        self.schedule_next_request(client);
         self.drain_if_served();
         Ok(())
     }
 
-    fn answered(
+    fn on_command_applied(
         &mut self,
         client: usize,
         member: usize,
         origin: RequestOrigin,
         since: u64,
         applied: AppliedResult,
-    ) -> Checked {
+    ) -> CheckResult {
         if let Replied::Model(ModelReply::Staged(reply)) = applied.reply {
             let now = self.events.now();
-            let excused = self.clients[client].staging.heard(&reply, applied.index, now);
-            ensure!(excused, "{origin:?}, whose pieces were all taken, came to nothing at {}", applied.index);
-            self.machines[member].served += u64::from(!self.storm);
-            return self.oracle.answered(origin, applied.index, Some(&ModelReply::Staged(reply)));
+            let is_tolerated = self.clients[client].staging.on_result(&reply, applied.index, now);
+            ensure!(is_tolerated, "{origin:?} was lost at index {} although all of its chunks were accepted", applied.index);
+            self.nodes[member].served += u64::from(!self.faults_active);
+            return self.oracle.check_response(origin, applied.index, Some(&ModelReply::Staged(reply)));
         }
         self.clients[client].staging.end();
         let reply = match applied.reply {
             Replied::Model(ModelReply::Keys(reply)) => reply,
-            Replied::Model(ModelReply::Staged(_)) => unreachable!("looked at above"),
+            Replied::Model(ModelReply::Staged(_)) => unreachable!("staged results are handled above"),
             Replied::Model(ModelReply::Tree(reply)) => {
-                let reply = self.tree_answer(client, member, since, reply)?;
-                self.machines[member].served += u64::from(!self.storm);
-                return self.oracle.answered(origin, applied.index, reply.as_ref());
+                let reply = self.load_tree_result(client, member, since, reply)?;
+                self.nodes[member].served += u64::from(!self.faults_active);
+                return self.oracle.check_response(origin, applied.index, reply.as_ref());
             }
             Replied::Model(ModelReply::Jobs(reply)) => {
-                self.hears_of_jobs(client, &reply);
-                self.machines[member].served += u64::from(!self.storm);
-                return self.oracle.answered(origin, applied.index, Some(&ModelReply::Jobs(reply)));
+                self.on_job_result(client, &reply);
+                self.nodes[member].served += u64::from(!self.faults_active);
+                return self.oracle.check_response(origin, applied.index, Some(&ModelReply::Jobs(reply)));
             }
             Replied::Model(ModelReply::Streams(reply)) => {
-                self.clients[client].streams.heard(&reply);
-                self.machines[member].served += u64::from(!self.storm);
-                return self.oracle.answered(origin, applied.index, Some(&ModelReply::Streams(reply)));
+                self.clients[client].streams.last_revision(&reply);
+                self.nodes[member].served += u64::from(!self.faults_active);
+                return self.oracle.check_response(origin, applied.index, Some(&ModelReply::Streams(reply)));
             }
             Replied::Members(_) => {
-                return Err(Violation(format!("{origin:?} was answered with a member list")));
+                return Err(Violation(format!("{origin:?} unexpectedly returned a member list")));
             }
         };
-        self.hears_of_users(client, &reply);
-        let Some(running) = &self.machines[member].running else {
-            return Err(Violation(format!("{origin:?} was answered by a member that does not run")));
+        self.on_users_result(client, &reply);
+        let Some(running) = &self.nodes[member].running else {
+            return Err(Violation(format!("{origin:?} received a response from a member that is not running")));
         };
         if let KeysResult::LeaseGrant { id, ttl_seconds, .. } = &reply {
             self.oracle.lease_confirmed(*id, since, *ttl_seconds);
         }
-        self.clients[client].wishes.heard(&reply);
+        self.clients[client].workload.on_result(&reply);
         let is_put = matches!(reply, KeysResult::Put(_));
         let loaded = load_reply(&running.stages.store, reply);
         if is_put {
-            self.put_answered();
+            self.on_put_succeeded();
         }
-        self.clients[client].wishes.seen =
-            self.oracle.revision_at(applied.index).max(self.clients[client].wishes.seen);
-        self.machines[member].served += u64::from(!self.storm);
+        self.clients[client].workload.seen_revision =
+            self.oracle.revision_at(applied.index).max(self.clients[client].workload.seen_revision);
+        self.nodes[member].served += u64::from(!self.faults_active);
         match loaded {
             Ok(reply) => {
-                self.oracle.answered(origin, applied.index, Some(&quorate_models::CommandResult::Keys(reply)))
+                self.oracle.check_response(origin, applied.index, Some(&quorate_models::CommandResult::Keys(reply)))
             }
             Err(error) => {
-                let excused = self.machines[member].damaged || self.machines[member].errors;
-                self.count("client: an answer's old value could not be read");
+                let is_tolerated = self.nodes[member].is_corrupted || self.nodes[member].has_io_errors;
+                self.count("client: previous value unreadable");
                 ensure!(
-                    excused,
-                    "the answer of {origin:?} at {} carries what can't be read: {error}",
+                    is_tolerated,
+                    "the result of {origin:?} at index {} refers to an unreadable value: {error}",
                     applied.index
                 );
                 self.scrub_soon(member);
-                self.oracle.answered(origin, applied.index, None)
+                self.oracle.check_response(origin, applied.index, None)
             }
         }
     }
 
-    /// Reads from a member's tables, as a face does after the read index is applied (or at once).
-    fn read(&mut self, client: usize, member: usize, floor: Option<Floor>, query: &RangeQuery) -> Checked {
-        let Some(running) = &self.machines[member].running else { return Ok(()) };
+    /// Reads from a member's tables as an API does: after the read index is applied, or immediately for a
+    /// serializable read.
+    fn read(&mut self, client: usize, member: usize, floor: Option<ObservedFloor>, query: &RangeQuery) -> CheckResult {
+        let Some(running) = &self.nodes[member].running else { return Ok(()) };
         let store = &running.stages.store;
         let _pin = store.pin();
-        let got = keys::range(store, query).and_then(|reply| load_range(store, reply));
-        if let Err(KeysError::Unreadable { reason }) = &got {
-            let excused = self.machines[member].damaged || self.machines[member].errors;
-            ensure!(excused, "member {member} can't read a value: {reason}");
-            self.count("client: a value could not be read");
+        let result = keys::range(store, query).and_then(|reply| load_range(store, reply));
+        if let Err(KeysError::Unreadable { reason }) = &result {
+            let is_tolerated = self.nodes[member].is_corrupted || self.nodes[member].has_io_errors;
+            ensure!(is_tolerated, "member {member} cannot read a value: {reason}");
+            self.count("client: value unreadable");
             self.scrub_soon(member);
             return Ok(());
         }
         if let Some(script) = &mut self.clients[client].script {
-            script.told = Some(match &got {
-                Ok(reply) => Told::Read(reply.clone()),
-                Err(error) => Told::ReadRefused(error.clone()),
+            script.outcome = Some(match &result {
+                Ok(reply) => RequestOutcome::Read(reply.clone()),
+                Err(error) => RequestOutcome::ReadRejected(error.clone()),
             });
         }
-        if let Ok(reply) = &got {
-            self.showed(member, Some(reply.revision), None)?;
-            let this = &mut self.clients[client];
-            this.wishes.seen = this.wishes.seen.max(reply.revision);
+        if let Ok(reply) = &result {
+            self.check_monotonic_read(member, Some(reply.revision), None)?;
+            let state = &mut self.clients[client];
+            state.workload.seen_revision = state.workload.seen_revision.max(reply.revision);
             if query.end == RangeEnd::Single && query.revision.0 == 0 && !query.count_only {
                 let at = reply.kvs.first().map_or(Revision::ZERO, |kv| kv.meta.mod_revision);
-                this.wishes.last_read = Some((query.key.clone(), at));
+                state.workload.last_read = Some((query.key.clone(), at));
             }
         }
-        self.oracle.read(member, floor, query, got)
+        self.oracle.read(member, floor, query, result)
     }
 
-    // ---- the end ----
+    // ---- After the faults ----
 
-    /// After the faults: clients go where too little was served yet.
-    fn spread_out(&mut self, client: usize) {
-        if self.storm {
+    /// Moves a client to the member that has served the fewest operations since the faults ended.
+    fn move_to_least_served(&mut self, client: usize) {
+        if self.faults_active {
             return;
         }
         let least = (0..self.plan.members)
-            .filter(|member| self.machines[*member].running.is_some() && self.is_judged(*member))
+            .filter(|member| self.nodes[*member].running.is_some() && self.is_checked(*member))
             .filter(|member| self.operator.is_none() || self.is_member(*member))
-            .min_by_key(|member| self.machines[*member].served);
+            .min_by_key(|member| self.nodes[*member].served);
         if let Some(member) = least {
-            self.clients[client].at = member;
+            self.clients[client].member = member;
         }
     }
 
-    /// Once every member served enough after the faults, nobody asks for more.
+    /// Stops the clients once every member has served enough operations after the faults.
     fn drain_if_served(&mut self) {
-        let served = |(member, machine): (usize, &super::Machine)| {
+        let served = |(member, node): (usize, &super::SimNode)| {
             if self.operator.is_some() {
-                return !self.is_member(member) || machine.served >= SERVED_MIN;
+                return !self.is_member(member) || node.served >= SERVED_MIN;
             }
-            machine.given_up || machine.served >= SERVED_MIN || !self.is_judged(member)
+            node.failed_permanently || node.served >= SERVED_MIN || !self.is_checked(member)
         };
-        let full = self.filled.as_ref().is_some_and(|filled| !filled.puts_again());
-        let changing = self.operator.as_ref().is_some_and(|_| !self.is_staffed());
-        // A lock takes transactions: with a member that is down for good, nobody knows whether all are upgraded. And where a
-        // queue has one or two places, others may always be there before.
-        let unknown_version = self.plan.rolls() && self.machines.iter().any(|machine| machine.given_up);
-        let locked = unknown_version
+        let full = self.disk_fill.as_ref().is_some_and(|disk_fill| !disk_fill.has_resumed_puts());
+        let changing = self.operator.as_ref().is_some_and(|_| !self.all_members_running());
+        // Do not wait for the lock clients in two cases. Locks need transactions, which stay disabled if a
+        // permanently failed member's feature version is unknown. And if a queue has only one or two slots,
+        // other clients may always fill it first.
+        let unknown_version = self.plan.is_rolling_upgrade() && self.nodes.iter().any(|node| node.failed_permanently);
+        let locks_done = unknown_version
             || self.settings.has_tiny_queues()
-            || self.lockers.as_ref().is_none_or(super::locks::Lockers::are_served);
-        let staging = self.clients.iter().any(|client| client.staging.is_under_way());
-        if !self.storm
+            || self.lock_clients.as_ref().is_none_or(super::locks::LockClients::all_acquired);
+        let staging = self.clients.iter().any(|client| client.staging.is_in_progress());
+        if !self.faults_active
             && !staging
-            && locked
+            && locks_done
             && !changing
             && !full
             && !self.draining
             && !self.is_importing()
-            && self.machines.iter().enumerate().all(served)
+            && self.nodes.iter().enumerate().all(served)
         {
             self.trace(|| "all members serve again; draining".to_owned());
             self.draining = true;
-            self.events.after(LEASES_END_NANOS_MAX, Event::LeasesEnd);
+            self.events.after(LEASES_END_NANOS_MAX, WorldEvent::LeasesExpired);
         }
     }
 
-    /// All members stand at one index: they must hold the same, and it must be what the log says. Watchers get the rest.
-    pub(super) fn compare_all(&mut self) -> Checked {
+    /// Checks that all members hold the same state and that it matches the log, and that the watchers receive
+    /// all remaining events. All members must have applied the same index.
+    pub(super) fn compare_all(&mut self) -> CheckResult {
         let everything = RangeQuery::new(Bytes::from_static(b"\0"), RangeEnd::Unbounded);
-        self.compare_others()?;
+        self.compare_other_clusters()?;
         if self.operator.is_some() {
             for member in (0..self.plan.members).filter(|member| !self.is_member(*member)).collect::<Vec<_>>()
             {
-                self.machines[member].running = None;
+                self.nodes[member].running = None;
             }
         }
         let end = self.oracle.committed_index();
         for member in 0..self.plan.members {
-            let Some(running) = self.machines[member].running.as_ref().filter(|_| self.is_judged(member))
+            let Some(running) = self.nodes[member].running.as_ref().filter(|_| self.is_checked(member))
             else {
                 continue;
             };
             let store = &running.stages.store;
             let tables = store.read();
-            let hash = hash_of(&tables);
+            let hash = hash_tables(&tables);
             drop(tables);
             self.oracle.hash(member, end, hash)?;
             self.read(0, member, Some(self.oracle.floor()), &everything)?;
@@ -593,15 +607,16 @@ impl World {
                 if !self.oracle.reference().has_changed_since(before) {
                     break;
                 }
-                self.watch_some(client)?;
-                let member = self.clients[client].watches_at;
+                self.poll_watch(client)?;
+                let member = self.clients[client].watch_member;
                 let stuck =
-                    self.clients[client].watched.next == before && self.machines[member].running.is_some();
-                let machine = &self.machines[member];
-                let excused = machine.damaged || machine.errors || !self.is_judged(member);
+                    self.clients[client].watched.next == before && self.nodes[member].running.is_some();
+                let node = &self.nodes[member];
+                let is_tolerated = node.is_corrupted || node.has_io_errors || !self.is_checked(member);
                 ensure!(
-                    !stuck || excused,
-                    "a watch of client {client} gets nothing from {before} on from member {member}"
+                    !stuck || is_tolerated,
+                    "the watch of client {client} receives nothing from revision {before} onwards on \
+                     member {member}"
                 );
                 if stuck {
                     break;
@@ -612,7 +627,7 @@ impl World {
     }
 }
 
-/// What a client asks to keep a lease alive.
+/// Returns the query that renews a lease.
 pub(super) fn keep_alive(lease: i64) -> Query {
     Query::Keys(LeaseQuery { lease, renew: true })
 }

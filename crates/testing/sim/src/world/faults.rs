@@ -1,4 +1,4 @@
-//! Faults put into effect, starting and crashing, and the end of the storm.
+//! Fault injection, member starts and crashes, and the end of the fault phase.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use quorate_replica::pipeline::{CheckpointThresholds, StageInput, LogLoopConfig,
 use quorate_replica::peering::feature_versions::UNSUPPORTED_KIND_MESSAGE;
 use quorate_replica::peering::{LOST_DATA_DIR_MESSAGE, PeerRegistry};
 
-use super::clients::Delivery;
-use super::founding::Begins;
-use super::member::Running;
-use super::{Event, MILLI, SECOND, World, memory};
+use super::clients::ClientResponse;
+use super::bootstrap::StartDecision;
+use super::member::SimMember;
+use super::{WorldEvent, MILLI, SECOND, World, memory};
 use crate::disk::{CrashKind, DiskFaults};
-use crate::nemesis::{Cut, Fault, Shape};
+use crate::nemesis::{SnapshotInterruption, Fault, PartitionShape};
 use crate::network::NetworkFaults;
-use crate::oracle::{Checked, ensure};
+use crate::oracle::{CheckResult, ensure};
 
 impl World {
     fn open_config(&mut self, member: usize) -> OpenConfig {
@@ -38,19 +38,20 @@ impl World {
                 ..quorate_wal::Config::default()
             },
             store: quorate_store::StoreConfig {
-                memtable_bytes_max: settings.front_bytes_max,
+                memtable_bytes_max: settings.memtable_bytes_max,
                 segment_bytes_max: settings.segment_bytes_max,
                 body_cache_bytes: settings.body_cache_bytes,
-                // With so few, checkpoints merge runs themselves.
+                // With a limit of one run, checkpoints have to merge runs themselves.
                 runs_max: if self.options.seed % 18 == 7 { 1 } else { 16 },
                 ..quorate_store::StoreConfig::default()
             },
             consensus,
             log_loop: LogLoopConfig {
-                identity: self.machines[member].identity,
+                identity: self.nodes[member].identity,
                 start: self.rng.draw().max(1),
                 tick_nanos: settings.tick_nanos,
-                // As members have it, and so long that slow networks and disks count as near.
+                // Use the production value, and also values so long that slow networks and disks count as
+                // fast.
                 linger_nanos: settings.tick_nanos / [50, 10, 2][(self.options.seed % 5 % 3) as usize],
                 linger_after_batches: 1,
                 idle_after_ticks: 3,
@@ -62,87 +63,87 @@ impl World {
                 apply_lag_entries_max: settings.apply_lag_entries_max,
                 apply_lag_bytes_max: 8 << 20,
                 log_retained_bytes: settings.log_retained_bytes,
-                join_policy: self.admits(),
+                join_policy: self.admission_policy(),
                 learners_max: self.operator.as_ref().map_or(1, |_| 2),
-                promote_learners: self.operator.as_ref().is_some_and(|operator| operator.promotes_by_itself),
+                promote_learners: self.operator.as_ref().is_some_and(|operator| operator.auto_promote),
                 early_first_election: false,
                 strict_membership: true,
                 verify_bootstrap: self.operator.is_some(),
-                kinds: self.kinds(member),
+                kinds: self.command_kinds(member),
             },
             checkpoint: CheckpointThresholds {
-                memtable_bytes: settings.front_bytes_max / 2,
+                memtable_bytes: settings.memtable_bytes_max / 2,
                 entries: settings.checkpoint_entries,
-                log_bytes: 2 * settings.front_bytes_max,
-                memtable_free_bytes_min: settings.front_bytes_max / 2,
+                log_bytes: 2 * settings.memtable_bytes_max,
+                memtable_free_bytes_min: settings.memtable_bytes_max / 2,
             },
             reserve_bytes: settings.reserve_bytes(),
-            force_new_cluster: std::mem::take(&mut self.machines[member].forced),
+            force_new_cluster: std::mem::take(&mut self.nodes[member].force_new_cluster),
         }
     }
 
-    pub(super) fn start(&mut self, member: usize) -> Checked {
+    pub(super) fn start(&mut self, member: usize) -> CheckResult {
         let now = self.events.now();
-        if self.machines[member].running.is_some() || self.machines[member].given_up {
+        if self.nodes[member].running.is_some() || self.nodes[member].failed_permanently {
             return Ok(());
         }
-        let quiet_at = self.machines[member].disk.quiet_at();
+        let quiet_at = self.nodes[member].disk.quiet_at();
         if quiet_at > now {
             self.restart_after(member, quiet_at - now);
             return Ok(());
         }
         let config = self.open_config(member);
         let (start, kinds) = (config.log_loop.start, config.log_loop.kinds);
-        self.machines[member].epoch += 1;
-        self.machines[member].disk.begin(now);
-        let founding = match self.begins(member, &config.wal) {
-            Begins::With(founding) => founding,
-            Begins::Later => {
+        self.nodes[member].epoch += 1;
+        self.nodes[member].disk.begin(now);
+        let bootstrap = match self.decide_start(member, &config.wal) {
+            StartDecision::Start(bootstrap) => bootstrap,
+            StartDecision::Later => {
                 self.restart_after(member, 500 * MILLI);
                 return Ok(());
             }
-            Begins::Never => return Ok(()),
+            StartDecision::Never => return Ok(()),
         };
-        let work = memory::owner(member, memory::OPENING).works();
+        let memory_scope = memory::owner(member, memory::STARTUP_OWNER).works();
         let feeds = ChangeFeeds::new(self.settings.feed_bytes_max);
-        let come_and_go = self.operator.is_some();
-        let told_removed = self.is_told_that_it_was_removed(member);
-        let machine = &mut self.machines[member];
-        let disk: Arc<dyn Disk> = Arc::new(machine.disk.clone());
-        let opened = open(&disk, &disk, config, founding.as_ref(), feeds.clone(), machine.now(now));
-        // A disk that refuses its peer book refuses the start, like one that refuses anything else.
-        let book = match come_and_go.then(|| PeerRegistry::open(disk)).transpose() {
-            Ok(book) => book,
+        let dynamic_membership = self.operator.is_some();
+        let knows_it_was_removed = self.peer_reports_removal(member);
+        let node = &mut self.nodes[member];
+        let disk: Arc<dyn Disk> = Arc::new(node.disk.clone());
+        let opened = open(&disk, &disk, config, bootstrap.as_ref(), feeds.clone(), node.now(now));
+        // A failure to open the peer registry fails the start, like any other disk error.
+        let registry = match dynamic_membership.then(|| PeerRegistry::open(disk)).transpose() {
+            Ok(registry) => registry,
             Err(error) => {
-                let excused = machine.errors || machine.damaged;
-                ensure!(excused, "the peer book of member {member} can't be read: {error}");
-                if !self.gives_up(member) {
+                let is_expected = node.has_io_errors || node.is_corrupted;
+                ensure!(is_expected, "the peer registry of member {member} cannot be read: {error}");
+                if !self.record_failed_start(member) {
                     self.restart_after(member, 500 * MILLI);
                 }
                 return Ok(());
             }
         };
-        drop(work);
-        let ready_at = machine.disk.busy_until();
+        drop(memory_scope);
+        let ready_at = node.disk.busy_until();
         match opened {
             Ok(stages) => {
-                if machine.asks_anew(&stages.members) || told_removed {
+                if node.requests_readmission(&stages.members) || knows_it_was_removed {
                     drop(stages);
-                    return self.begin_anew(member);
+                    return self.rejoin(member);
                 }
-                if come_and_go && self.newcomers.is_some() {
-                    self.came_back(member, stages.identity, &stages.members)?;
+                if dynamic_membership && self.joiners.is_some() {
+                    self.check_restart_identity(member, stages.identity, &stages.members)?;
                 }
-                let machine = &mut self.machines[member];
+                let node = &mut self.nodes[member];
                 ensure!(
-                    stages.identity == machine.identity,
-                    "member {member} came back as {:?}, not as {:?}",
+                    stages.identity == node.identity,
+                    "member {member} restarted as {:?}, expected {:?}",
                     stages.identity,
-                    machine.identity
+                    node.identity
                 );
-                let epoch = machine.epoch;
+                let epoch = node.epoch;
                 let applied = stages.apply.applied_index();
-                let mut running = Running {
+                let mut running = SimMember {
                     visible: stages.apply.visible(),
                     stages,
                     feeds,
@@ -151,285 +152,285 @@ impl World {
                     queues: Default::default(),
                     next_seq: 1,
                     status: ReplicaStatus::default(),
-                    alone_since: self.events.now(),
-                    shows_less: false,
+                    leaderless_since: self.events.now(),
+                    may_serve_older_data: false,
                     checkpoint: LogIndex::ZERO,
                     fetched_from: None,
                     memory_bytes_max: 0,
-                    hashed: LogIndex::ZERO,
+                    last_hashed_index: LogIndex::ZERO,
                     last_unreachable: 0,
                     ready_at,
-                    handed: [0; 5],
+                    last_hand_off_at: [0; 5],
                     members: Arc::default(),
-                    guests: Default::default(),
-                    book,
-                    doors: Default::default(),
-                    heard_older: Default::default(),
+                    provisional_peers: Default::default(),
+                    peer_registry: registry,
+                    connections: Default::default(),
+                    older_peers_since: Default::default(),
                     passes: Default::default(),
-                    wrote_at: 0,
+                    last_write_at: 0,
                 };
                 for stage in Stage::ALL {
                     running.queue(stage).busy_until = ready_at;
                 }
-                machine.running = Some(Box::new(running));
+                node.running = Some(Box::new(running));
                 self.trace(|| {
                     format!("m{member} starts, applied {applied}, ready at {:.3} ms", ready_at as f64 / 1e6)
                 });
-                self.tell_met(member, ready_at)?;
-                self.dial_founders(member, ready_at);
+                self.report_registered_peers(member, ready_at)?;
+                self.dial_initial_members(member, ready_at);
                 for stage in Stage::ALL {
                     self.wake_at(member, epoch, stage, ready_at);
                 }
                 Ok(())
             }
-            Err(error) => self.refused_to_start(member, &error),
+            Err(error) => self.on_start_failed(member, &error),
         }
     }
 
-    /// A member that does not start must have a reason that the simulator knows of.
-    fn refused_to_start(&mut self, member: usize, error: &OpenError) -> Checked {
-        self.trace(|| format!("m{member} does not start: {error}"));
-        let machine = &mut self.machines[member];
+    /// Handles a failed start. It is a violation unless an injected fault explains it.
+    fn on_start_failed(&mut self, member: usize, error: &OpenError) -> CheckResult {
+        self.trace(|| format!("m{member} fails to start: {error}"));
+        let node = &mut self.nodes[member];
         let full = matches!(
             error,
             OpenError::Wal(quorate_wal::WalError::NoSpace { .. })
                 | OpenError::StoreWrite(quorate_store::StoreError::NoSpace { .. })
         );
-        ensure!(machine.damaged || machine.errors || full, "member {member} does not start: {error}");
-        if !self.gives_up(member) {
+        ensure!(node.is_corrupted || node.has_io_errors || full, "member {member} fails to start: {error}");
+        if !self.record_failed_start(member) {
             self.restart_after(member, 500 * MILLI);
         }
         Ok(())
     }
 
     pub(super) fn restart_after(&mut self, member: usize, nanos: u64) {
-        self.machines[member].restart_pending = true;
-        self.events.after(nanos, Event::Restart { member });
+        self.nodes[member].restart_pending = true;
+        self.events.after(nanos, WorldEvent::Restart { member });
     }
 
     pub(super) fn crash(&mut self, member: usize, kind: CrashKind, down_nanos: u64) {
         let now = self.events.now();
-        if self.machines[member].given_up
-            || (self.machines[member].running.is_none() && self.machines[member].restart_pending)
+        if self.nodes[member].failed_permanently
+            || (self.nodes[member].running.is_none() && self.nodes[member].restart_pending)
         {
             return;
         }
         self.trace(|| format!("m{member} crashes ({kind:?}), down for {:.3} ms", down_nanos as f64 / 1e6));
-        let twice = self.stands_twice(member);
-        let machine = &mut self.machines[member];
-        let epoch = machine.epoch;
-        machine.running = None;
-        machine.epoch += 1;
-        machine.paused_until = 0;
-        machine.crash_on_write = None;
-        machine.crash_on_vote = None;
-        machine.log_rot = None;
-        machine.disk.crash(now, kind);
-        if let Some((path, bytes, mut rng)) = twice
-            && machine.disk.rot_within(&path, bytes, &mut rng).is_some()
+        let tail_copy = self.tail_copy_to_corrupt(member);
+        let node = &mut self.nodes[member];
+        let epoch = node.epoch;
+        node.running = None;
+        node.epoch += 1;
+        node.paused_until = 0;
+        node.crash_on_write = None;
+        node.crash_on_vote = None;
+        node.log_rot = None;
+        node.disk.crash(now, kind);
+        if let Some((path, bytes, mut rng)) = tail_copy
+            && node.disk.flip_bit_within(&path, bytes, &mut rng).is_some()
         {
-            self.count("disk: a bit of the log's end flipped");
+            self.count("disk: bit flipped in the log tail");
         }
-        let machine = &mut self.machines[member];
+        let node = &mut self.nodes[member];
         if kind == CrashKind::Power {
-            machine.clock.reboot(now, self.rng.between(SECOND, 100 * SECOND));
+            node.clock.reboot(now, self.rng.between(SECOND, 100 * SECOND));
         }
         self.network.break_all(member);
-        self.hosting_ended(member);
-        let gone: Vec<_> =
-            self.asked.range((member, epoch, 0)..=(member, epoch, u64::MAX)).map(|(k, v)| (*k, *v)).collect();
-        for (key, (client, operation)) in gone {
-            self.asked.remove(&key);
+        self.drop_admissions_of(member);
+        let abandoned: Vec<_> =
+            self.pending_requests.range((member, epoch, 0)..=(member, epoch, u64::MAX)).map(|(k, v)| (*k, *v)).collect();
+        for (key, (client, operation)) in abandoned {
+            self.pending_requests.remove(&key);
             let wait = self.rng.below(20 * MILLI);
-            self.events.after(wait, Event::Heard { client, operation, delivery: Delivery::Gone });
+            self.events.after(wait, WorldEvent::ClientOutcome { client, operation, delivery: ClientResponse::MemberCrashed });
         }
         self.restart_after(member, down_nanos);
     }
 
     pub(super) fn next_fault(&mut self) {
-        if !self.storm {
+        if !self.faults_active {
             return;
         }
-        let wait = self.rng.exponential(self.plan.fault_every_nanos);
-        if self.is_vigil() {
-            return self.events.after(wait, Event::Fault);
+        let wait = self.rng.exponential(self.plan.fault_interval_nanos);
+        if self.is_lease_partition_active() {
+            return self.events.after(wait, WorldEvent::Fault);
         }
-        if let Some(fault) = self.plan.next(&mut self.rng) {
-            self.trace(|| format!("fault: {fault:?}"));
-            self.fault(fault);
+        if let Some(inject_fault) = self.plan.next_fault(&mut self.rng) {
+            self.trace(|| format!("fault: {inject_fault:?}"));
+            self.inject_fault(inject_fault);
         }
-        self.events.after(wait, Event::Fault);
+        self.events.after(wait, WorldEvent::Fault);
     }
 
-    fn fault(&mut self, fault: Fault) {
+    fn inject_fault(&mut self, inject_fault: Fault) {
         let now = self.events.now();
-        match fault {
+        match inject_fault {
             Fault::Crash { member, kind, down_nanos } => self.crash(member, kind, down_nanos),
             Fault::CrashWhileWriting { member, kind, down_nanos } => {
-                self.machines[member].crash_on_write = Some((kind, down_nanos));
+                self.nodes[member].crash_on_write = Some((kind, down_nanos));
             }
             Fault::CrashAfterVote { member, kind, down_nanos } => {
-                self.machines[member].crash_on_vote = Some((kind, down_nanos));
+                self.nodes[member].crash_on_vote = Some((kind, down_nanos));
             }
             Fault::Blackout { down_nanos } => {
-                self.count("power: all members at once");
+                self.count("power: all members lost power");
                 for member in 0..self.plan.members {
                     self.crash(member, CrashKind::Power, down_nanos);
                 }
             }
             Fault::Partition { shape, nanos } => {
                 shape.apply(&mut self.network, self.plan.members);
-                self.events.after(nanos, Event::HealNetwork);
+                self.events.after(nanos, WorldEvent::HealNetwork);
             }
-            Fault::Pause { member, nanos, asleep } => {
-                self.machines[member].paused_until = now + nanos;
+            Fault::Pause { member, nanos, is_suspended: asleep } => {
+                self.nodes[member].paused_until = now + nanos;
                 self.count("member: paused");
                 if asleep {
-                    self.machines[member].clock.stand_still(now, nanos);
-                    self.count("clock: stood still in a sleep");
+                    self.nodes[member].clock.freeze(now, nanos);
+                    self.count("clock: frozen during a suspend");
                 }
             }
             Fault::SlowDisk { member, factor, stuck, nanos } => {
-                let disk = &self.machines[member].disk;
+                let disk = &self.nodes[member].disk;
                 disk.set_slow(factor, now + nanos);
                 if stuck {
                     disk.set_stuck(now + nanos);
                 }
             }
             Fault::Disk { member, faults, nanos } => {
-                self.machines[member].errors = true;
-                self.machines[member].disk.set_faults(faults);
-                self.events.after(nanos, Event::HealDisk { member });
+                self.nodes[member].has_io_errors = true;
+                self.nodes[member].disk.set_faults(faults);
+                self.events.after(nanos, WorldEvent::HealDisk { member });
             }
             Fault::FullDisk { member, nanos } => {
-                let disk = &self.machines[member].disk;
+                let disk = &self.nodes[member].disk;
                 let capacity_bytes = disk.used_bytes() + self.rng.below(1 << 20);
                 disk.set_faults(DiskFaults { capacity_bytes, ..DiskFaults::default() });
-                self.events.after(nanos, Event::HealDisk { member });
+                self.events.after(nanos, WorldEvent::HealDisk { member });
             }
-            Fault::RotInSnapshot { at } => self.rot_in_snapshot = Some(at),
-            Fault::Damage { how } => self.damage(how),
-            Fault::Clock { member, drift_ppm, wall_nanos, still_nanos } => {
+            Fault::CorruptSnapshot { at } => self.rot_in_snapshot = Some(at),
+            Fault::Corruption { kind: how } => self.inject_corruption(how),
+            Fault::Clock { member, drift_ppm, wall_nanos, frozen_nanos: still_nanos } => {
                 if still_nanos > 0 {
-                    self.machines[member].clock.stand_still(now, still_nanos);
-                    self.still_until = self.still_until.max(Some(now + still_nanos));
-                    self.count("clock: stood still");
+                    self.nodes[member].clock.freeze(now, still_nanos);
+                    self.clock_frozen_until = self.clock_frozen_until.max(Some(now + still_nanos));
+                    self.count("clock: frozen");
                 }
-                let clock = &mut self.machines[member].clock;
+                let clock = &mut self.nodes[member].clock;
                 clock.set_drift(now, drift_ppm);
                 clock.set_wall_offset(wall_nanos);
                 self.count("clock: jumped");
             }
             Fault::VoteRace { hub, kind, delay_nanos, nanos } => {
-                Shape::Star { hub, delay_nanos }.apply(&mut self.network, self.plan.members);
-                self.machines[hub].vote_race = Some((kind, now + nanos));
-                self.events.after(nanos, Event::HealNetwork);
+                PartitionShape::Star { hub, delay_nanos }.apply(&mut self.network, self.plan.members);
+                self.nodes[hub].vote_race = Some((kind, now + nanos));
+                self.events.after(nanos, WorldEvent::HealNetwork);
                 self.count("network: race for a vote");
             }
-            Fault::LonelyLeader { nanos, kept } => {
+            Fault::IsolatedLeader { nanos, with_lease_renewals } => {
                 let Some(member) = self.leader() else { return };
-                if kept {
-                    return self.begin_vigil(member);
+                if with_lease_renewals {
+                    return self.begin_lease_partition(member);
                 }
-                Shape::Alone { member }.apply(&mut self.network, self.plan.members);
-                self.events.after(nanos, Event::HealNetwork);
-                self.count("network: leader cut off");
+                PartitionShape::Isolated { member }.apply(&mut self.network, self.plan.members);
+                self.events.after(nanos, WorldEvent::HealNetwork);
+                self.count("network: leader isolated");
             }
-            Fault::CutSnapshot { who, kind, down_nanos } => self.cut_snapshot = Some((who, kind, down_nanos)),
+            Fault::InterruptSnapshot { target, kind, down_nanos } => self.snapshot_interruption = Some((target, kind, down_nanos)),
             Fault::Transfer { to } => {
                 for member in 0..self.plan.members {
-                    let epoch = self.machines[member].epoch;
+                    let epoch = self.nodes[member].epoch;
                     let input = StageInput::Log(quorate_replica::pipeline::LogInput::TransferLeadership {
                         to: self.id_of(to),
                     });
-                    self.events.after(0, Event::Hand { member, epoch, input });
+                    self.events.after(0, WorldEvent::HandOff { member, epoch, input });
                 }
-                self.count("leadership: asked to move");
+                self.count("leadership: transfer requested");
             }
         }
     }
 
-    /// The member that leads the newest term, as far as members say.
+    /// Returns the member that reports being the leader of the highest term.
     pub(super) fn leader(&self) -> Option<usize> {
-        let leads = |(member, machine): (usize, &super::Machine)| {
-            let status = &machine.running.as_ref()?.status;
+        let leader_term = |(member, node): (usize, &super::SimNode)| {
+            let status = &node.running.as_ref()?.status;
             status.is_leader.then_some((status.term, member))
         };
-        self.machines.iter().enumerate().filter_map(leads).max().map(|(_, member)| member)
+        self.nodes.iter().enumerate().filter_map(leader_term).max().map(|(_, member)| member)
     }
 
-    /// A piece of a snapshot is on its way: it may be the last one.
-    pub(super) fn cut_snapshot(&mut self, from: usize, to: usize, lane: u8) {
-        let Some((who, kind, down_nanos)) = self.cut_snapshot else { return };
-        if !self.storm || !self.rng.one_in(3) {
+    /// Called when a snapshot chunk is sent. May interrupt the transfer, if that fault is armed.
+    pub(super) fn maybe_interrupt_snapshot(&mut self, from: usize, to: usize, lane: u8) {
+        let Some((target, kind, down_nanos)) = self.snapshot_interruption else { return };
+        if !self.faults_active || !self.rng.one_in(3) {
             return;
         }
-        self.cut_snapshot = None;
-        self.count("snapshot: cut off half way");
-        self.trace(|| format!("the snapshot from m{from} to m{to} is cut off: {who:?}"));
-        let member = match who {
-            Cut::Sender => from,
-            Cut::Receiver => to,
-            Cut::Link => return self.network.break_one(from, to, lane),
+        self.snapshot_interruption = None;
+        self.count("snapshot: transfer interrupted");
+        self.trace(|| format!("the snapshot from m{from} to m{to} is interrupted: {target:?}"));
+        let member = match target {
+            SnapshotInterruption::Sender => from,
+            SnapshotInterruption::Receiver => to,
+            SnapshotInterruption::Link => return self.network.break_one(from, to, lane),
         };
-        let epoch = self.machines[member].epoch;
+        let epoch = self.nodes[member].epoch;
         let wait = self.rng.below(2 * MILLI);
-        self.events.after(wait, Event::Crash { member, epoch, kind, down_nanos });
+        self.events.after(wait, WorldEvent::Crash { member, epoch, kind, down_nanos });
     }
 
-    pub(super) fn end_storm(&mut self) {
-        self.trace(|| "the faults end".to_owned());
-        self.storm = false;
+    pub(super) fn end_faults(&mut self) {
+        self.trace(|| "fault injection ends".to_owned());
+        self.faults_active = false;
         self.begin_emptying();
         self.network.heal();
         self.network.faults = NetworkFaults::default();
-        self.network.narrow = None;
+        self.network.bandwidth_limit = None;
         let now = self.events.now();
-        for machine in &mut self.machines {
-            machine.disk.set_faults(DiskFaults::default());
-            machine.disk.end_lies();
-            machine.disk.set_slow(1, now);
-            machine.disk.set_stuck(now);
-            machine.paused_until = machine.paused_until.min(now);
-            machine.crash_on_write = None;
-            machine.crash_on_vote = None;
-            machine.log_rot = None;
-            machine.vote_race = None;
+        for node in &mut self.nodes {
+            node.disk.set_faults(DiskFaults::default());
+            node.disk.end_lies();
+            node.disk.set_slow(1, now);
+            node.disk.set_stuck(now);
+            node.paused_until = node.paused_until.min(now);
+            node.crash_on_write = None;
+            node.crash_on_vote = None;
+            node.log_rot = None;
+            node.vote_race = None;
         }
         self.finish_upgrade();
-        self.events.after(self.heal_nanos_max(), Event::Deadline);
+        self.events.after(self.heal_nanos_max(), WorldEvent::Deadline);
     }
 
-    /// A member says that it no longer serves. It must have a reason that the simulator knows of; its operator starts
-    /// it again.
-    pub(super) fn member_failed(&mut self, member: usize, reason: &str) -> Checked {
-        let machine = &mut self.machines[member];
+    /// Handles a member that reports that it has stopped serving. It is a violation unless an injected fault
+    /// explains it. The operator then restarts the member.
+    pub(super) fn on_member_failed(&mut self, member: usize, reason: &str) -> CheckResult {
+        let node = &mut self.nodes[member];
         if reason.starts_with(LOST_DATA_DIR_MESSAGE) {
-            ensure!(machine.wiped, "member {member} has its disk, and says: {reason}");
-            self.trace(|| format!("m{member} does not begin anew: {reason}"));
-            self.count("member: stopped, another knows it with another data folder");
+            ensure!(node.wiped, "member {member} was not wiped, but reports: {reason}");
+            self.trace(|| format!("m{member} refuses to start with an empty disk: {reason}"));
+            self.count("member: stopped, a peer knows it with a different data directory");
             self.crash(member, CrashKind::Process, 300 * MILLI);
             return Ok(());
         }
         if reason.contains(UNSUPPORTED_KIND_MESSAGE) {
-            ensure!(self.runs_older(member), "member {member} runs the newest program, and says: {reason}");
-            self.trace(|| format!("m{member} is to be upgraded: {reason}"));
+            ensure!(self.runs_older_binary(member), "member {member} runs the newest version, but reports: {reason}");
+            self.trace(|| format!("m{member} needs an upgrade: {reason}"));
             self.count("versions: an older member stopped");
             self.crash(member, CrashKind::Process, 300 * MILLI);
             return Ok(());
         }
-        ensure!(machine.damaged || machine.errors, "member {member} stopped serving: {reason}");
+        ensure!(node.is_corrupted || node.has_io_errors, "member {member} stopped serving: {reason}");
         self.trace(|| format!("m{member} stopped serving: {reason}"));
-        self.count("member: stopped after a failed or damaged call");
-        let (noted_at, now) = (self.machines[member].amnesia_noted_at, self.events.now());
-        if noted_at > now {
-            let epoch = self.machines[member].epoch;
+        self.count("member: stopped after an I/O error or corruption");
+        let (marker_at, now) = (self.nodes[member].lost_log_marker_at, self.events.now());
+        if marker_at > now {
+            let epoch = self.nodes[member].epoch;
             let (kind, down_nanos) = (CrashKind::Process, 300 * MILLI);
-            self.events.at(noted_at, Event::Crash { member, epoch, kind, down_nanos });
+            self.events.at(marker_at, WorldEvent::Crash { member, epoch, kind, down_nanos });
         } else {
             self.crash(member, CrashKind::Process, 300 * MILLI);
         }
-        self.gives_up(member);
+        self.record_failed_start(member);
         Ok(())
     }
 }

@@ -1,30 +1,31 @@
-//! Frames on their way from member to member.
+//! Delivery of frames between members.
 
 use bytes::Bytes;
 use quorate_ids::MemberId;
 use quorate_replica::frame::{FRAME_HEADER_BYTES, Frame, Priority};
 use quorate_replica::pipeline::{StageInput, LogInput};
 
-use super::{Event, MILLI, Sent, World, memory};
-use crate::network::Fate;
-use crate::oracle::Checked;
+use super::{WorldEvent, MILLI, FrameOrigin, World, memory};
+use crate::network::FrameOutcome;
+use crate::oracle::CheckResult;
 
 impl World {
     pub(super) fn send(&mut self, from: usize, to_id: MemberId, lane: Priority, bytes: Bytes) {
         let now = self.events.now();
-        let Some(&to) = self.numbers.get(&to_id) else { return };
-        // A member dials those in its list, and its guests.
-        let dials = self.machines[from].running.as_ref().is_some_and(|running| {
-            running.members.get(to_id).is_some() || running.guests.contains_key(&to_id)
+        let Some(&to) = self.node_by_member_id.get(&to_id) else { return };
+        // A member connects only to the members in its list and to its provisional peers.
+        let is_known_peer = self.nodes[from].running.as_ref().is_some_and(|running| {
+            running.members.get(to_id).is_some() || running.provisional_peers.contains_key(&to_id)
         });
-        if self.operator.is_some() && !dials {
+        if self.operator.is_some() && !is_known_peer {
             return;
         }
-        if self.machines[to].serving(now).is_none() {
-            self.unreachable(from, to_id, 50 * MILLI);
+        if self.nodes[to].serving(now).is_none() {
+            self.report_unreachable(from, to_id, 50 * MILLI);
             return;
         }
-        // Raft messages must survive anything; everything else crosses a connection that keeps order or breaks.
+        // Raft messages must tolerate any network fault. All other frames use a connection that either
+        // preserves order or breaks.
         let frame = Frame::decode(bytes.clone());
         let strict = !matches!(frame, Ok(Frame::Raft(_)));
         if let Ok(Frame::SnapshotStatus { .. } | Frame::SnapshotOpen { .. } | Frame::SnapshotGone { .. }) =
@@ -42,69 +43,69 @@ impl World {
             self.rot_at_sender(from);
         }
         if matches!(frame, Ok(Frame::Chunk { .. })) {
-            self.cut_snapshot(from, to, lane);
+            self.maybe_interrupt_snapshot(from, to, lane);
         }
         let fate = self.network.send(now, from, to, lane, strict, bytes.len());
-        let sent = Sent {
+        let sent = FrameOrigin {
             from_id: self.id_of(from),
-            from_epoch: self.machines[from].epoch,
+            from_epoch: self.nodes[from].epoch,
             to_id,
-            to_epoch: self.machines[to].epoch,
-            lane,
+            to_epoch: self.nodes[to].epoch,
+            priority: lane,
             breaks: self.network.breaks(from, to, lane),
             strict,
         };
-        // What is on its way is no member's.
+        // Copy the bytes, so that a frame in flight does not count towards any member's memory.
         let bytes = Bytes::copy_from_slice(&bytes);
         match fate {
-            Fate::Arrives { at, again_at } => {
+            FrameOutcome::Arrives { at, duplicate_at: again_at } => {
                 for at in [Some(at), again_at].into_iter().flatten() {
-                    self.events.at(at, Event::Frame { from, to, sent, bytes: bytes.clone() });
+                    self.events.at(at, WorldEvent::Frame { from, to, origin: sent, bytes: bytes.clone() });
                 }
             }
-            Fate::Corrupt { at, bit } => {
-                let mut damaged = bytes.to_vec();
-                damaged[(bit / 8) as usize] ^= 1 << (bit % 8);
-                self.events.at(at, Event::Frame { from, to, sent, bytes: Bytes::from(damaged) });
+            FrameOutcome::Corrupt { at, bit } => {
+                let mut corrupted = bytes.to_vec();
+                corrupted[(bit / 8) as usize] ^= 1 << (bit % 8);
+                self.events.at(at, WorldEvent::Frame { from, to, origin: sent, bytes: Bytes::from(corrupted) });
             }
-            Fate::Lost => {}
-            Fate::Broken { known_at } => self.unreachable(from, to_id, known_at - now),
+            FrameOutcome::Lost => {}
+            FrameOutcome::Broken { known_at } => self.report_unreachable(from, to_id, known_at - now),
         }
     }
 
-    pub(super) fn unreachable(&mut self, from: usize, to: MemberId, after: u64) {
+    pub(super) fn report_unreachable(&mut self, from: usize, to: MemberId, after: u64) {
         let now = self.events.now();
-        let Some(running) = &mut self.machines[from].running else { return };
+        let Some(running) = &mut self.nodes[from].running else { return };
         if now < running.last_unreachable + 20 * MILLI {
             return;
         }
         running.last_unreachable = now;
-        let epoch = self.machines[from].epoch;
+        let epoch = self.nodes[from].epoch;
         let input = StageInput::Log(LogInput::Unreachable { to });
-        self.events.after(after, Event::Hand { member: from, epoch, input });
+        self.events.after(after, WorldEvent::HandOff { member: from, epoch, input });
     }
 
-    pub(super) fn arrived(&mut self, from: usize, to: usize, sent: Sent, bytes: Bytes) -> Checked {
-        let current = self.machines[to].epoch == sent.to_epoch;
-        let unbroken = self.network.breaks(from, to, sent.lane) == sent.breaks;
-        if self.machines[to].serving(self.events.now()).is_none() || (sent.strict && !(current && unbroken)) {
+    pub(super) fn on_frame_arrived(&mut self, from: usize, to: usize, sent: FrameOrigin, bytes: Bytes) -> CheckResult {
+        let current = self.nodes[to].epoch == sent.to_epoch;
+        let unbroken = self.network.breaks(from, to, sent.priority) == sent.breaks;
+        if self.nodes[to].serving(self.events.now()).is_none() || (sent.strict && !(current && unbroken)) {
             return Ok(());
         }
-        debug_assert_eq!(self.numbers.get(&sent.to_id), Some(&to));
-        if self.operator.is_some() && !self.is_open(from, to, sent, &bytes)? {
+        debug_assert_eq!(self.node_by_member_id.get(&sent.to_id), Some(&to));
+        if self.operator.is_some() && !self.is_connected(from, to, sent, &bytes)? {
             return Ok(());
         }
         self.hash.bytes(&bytes[FRAME_HEADER_BYTES.min(bytes.len())..bytes.len().min(64)]);
         if Frame::decode(bytes.clone()).is_err() {
-            // The receiver ends a connection that carries nonsense.
-            self.network.break_one(from, to, sent.lane);
-            self.unreachable(from, sent.to_id, MILLI);
+            // The receiver closes a connection on which it receives a malformed frame.
+            self.network.break_one(from, to, sent.priority);
+            self.report_unreachable(from, sent.to_id, MILLI);
             if sent.strict {
                 return Ok(());
             }
         }
-        self.is_heard(from, to);
-        let frame = memory::taken_in(to, &bytes);
+        self.on_frame_received(from, to);
+        let frame = memory::copy_into_member(to, &bytes);
         self.push(to, StageInput::Log(LogInput::Frame { from: sent.from_id, frame }))
     }
 }

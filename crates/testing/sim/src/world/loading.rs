@@ -1,11 +1,11 @@
-//! Values that answers and events name by where they lie, read from a member's store.
+//! Loads the values that results and events reference by location from a member's store.
 
 use quorate_models::keys::{self, KeyEvent as KeyEvent, KeyValue, KeysError, OpResult, RangeResult, KeysResult, Value};
 use quorate_store::Store;
 
 fn load_value(store: &Store, value: Value) -> Result<Value, KeysError> {
     match value {
-        at @ Value::Stored(_) => keys::load_value(store, &at).map(Value::Inline),
+        location @ Value::Stored(_) => keys::load_value(store, &location).map(Value::Inline),
         other => Ok(other),
     }
 }
@@ -44,20 +44,20 @@ fn load_op(store: &Store, reply: OpResult) -> Result<OpResult, KeysError> {
     })
 }
 
-/// Loads every value that an answer carries.
+/// Loads every value that a command result references.
 pub(super) fn load_reply(store: &Store, reply: KeysResult) -> Result<KeysResult, KeysError> {
     Ok(match reply {
         KeysResult::Put(put) => match load_op(store, OpResult::Put(put))? {
             OpResult::Put(put) => KeysResult::Put(put),
-            _ => unreachable!("a put stays one"),
+            _ => unreachable!("loading a put returns a put"),
         },
         KeysResult::DeleteRange(delete) => match load_op(store, OpResult::DeleteRange(delete))? {
             OpResult::DeleteRange(delete) => KeysResult::DeleteRange(delete),
-            _ => unreachable!("a delete stays one"),
+            _ => unreachable!("loading a delete returns a delete"),
         },
         KeysResult::Txn(txn) => match load_op(store, OpResult::Txn(txn))? {
             OpResult::Txn(txn) => KeysResult::Txn(txn),
-            _ => unreachable!("a transaction stays one"),
+            _ => unreachable!("loading a transaction returns a transaction"),
         },
         other => other,
     })

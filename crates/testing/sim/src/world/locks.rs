@@ -1,9 +1,13 @@
-//! Clients that take a lock by the recipe of the library and of etcd's own clients: a key of their own under a lease, in a
-//! queue by creation; the creation revision is the fencing token.
+//! Clients that acquire a lock with the recipe of the client library and of etcd's own clients. Each client
+//! creates its own key under a lease, the keys form a queue ordered by creation revision, and the creation
+//! revision is the fencing token.
 //!
-//! What must hold: nobody takes the lock while another may still believe to hold it; tokens rise from holder to holder; a
-//! commit that names a token changes nothing once a later one was handed out; once the faults end everybody gets the lock,
-//! whoever died holding it.
+//! The checked invariants are:
+//!
+//! - No client acquires the lock while another one may still believe that it holds it.
+//! - Tokens increase from one holder to the next.
+//! - A transaction that is guarded by a token changes nothing once a later token has been issued.
+//! - After the faults end, every client acquires the lock, even if a holder crashed.
 
 use bytes::Bytes;
 use quorate_ids::{RequestOrigin, Revision};
@@ -15,133 +19,137 @@ use quorate_models::{ModelId, CommandResult as ModelReply};
 use quorate_replica::pipeline::{StageInput, LogInput};
 use quorate_replica::{AppliedResult, ProposalResult as Replied, RequestError};
 
-use super::clients::Delivery;
+use super::clients::ClientResponse;
 use super::loading::{load_range, load_reply};
-use super::{Event, MILLI, SECOND, World};
-use crate::oracle::{Checked, Floor, ensure};
+use super::{WorldEvent, MILLI, SECOND, World};
+use crate::oracle::{CheckResult, ObservedFloor, ensure};
 use crate::rng::Rng;
 use crate::world::clients::keep_alive;
 
-/// The first of those who take locks among those who ask.
-pub(super) const FIRST: usize = 1 << 32;
-const PATIENCE_NANOS: u64 = 12 * SECOND;
-/// Below the keys of all other clients, which delete what lies behind theirs.
-const QUEUE: &[u8] = b"a/lock/";
-const GUARDED: &[u8] = b"a/guarded";
+/// The client number of the first lock client.
+pub(super) const FIRST_LOCK_CLIENT: usize = 1 << 32;
+const REQUEST_TIMEOUT_NANOS: u64 = 12 * SECOND;
+/// The prefix of the lock queue. It sorts before the keys of all other clients, whose range deletes extend
+/// beyond their own keys.
+const QUEUE_PREFIX: &[u8] = b"a/lock/";
+const GUARDED_KEY: &[u8] = b"a/guarded";
 
+/// A request that a lock client has sent.
 #[derive(Debug)]
-enum Asked {
+enum LockRequest {
     Grant,
     Enqueue,
-    Look(Floor),
-    /// A change of what the lock guards, under this token; a later token may have been handed out before.
+    ReadQueue(ObservedFloor),
+    /// A write to the guarded key under `token`. `latest_token` is the latest token issued when the write was
+    /// sent, which may be greater.
     Fenced {
         token: i64,
-        newest: i64,
+        latest_token: i64,
     },
     Release,
     KeepAlive,
 }
 
-struct Pending {
-    asked: Asked,
+struct PendingLockRequest {
+    request: LockRequest,
     since: u64,
     origin: Option<RequestOrigin>,
 }
 
-/// One that takes the lock, holds it for a while, and frees it or dies.
-pub struct Locker {
+/// A client that acquires the lock, holds it for a while, and then releases it or crashes.
+pub struct LockClient {
     rng: Rng,
-    at: usize,
+    member: usize,
     operation: u64,
-    made: i64,
-    pending: Option<Pending>,
-    /// The lease, and until when it lives for certain.
+    leases_granted: i64,
+    pending: Option<PendingLockRequest>,
+    /// The client's lease. The next field is the time until which the lease is guaranteed to be alive.
     lease: i64,
     alive_until: u64,
-    /// The creation revision of its key in the queue.
-    place: Option<i64>,
-    holds: bool,
-    /// Places that it gave up as one that dies does: keys and tokens.
+    /// The creation revision of the client's key in the queue.
+    queue_revision: Option<i64>,
+    holds_lock: bool,
+    /// The keys and tokens that the client abandoned in a simulated crash.
     stale: Vec<(Bytes, i64)>,
-    /// How often it got the lock since the faults ended.
-    got: u64,
+    /// The number of times that the client has acquired and released the lock since the faults ended.
+    acquisitions: u64,
 }
 
-/// All of them, and what was handed out.
-pub struct Lockers {
-    all: Vec<Locker>,
-    /// The newest token that was handed out.
-    newest: i64,
-    /// Revisions and tokens of changes under the lock.
-    fenced: std::collections::BTreeMap<i64, i64>,
+/// All lock clients and the tokens issued to them.
+pub struct LockClients {
+    clients: Vec<LockClient>,
+    /// The latest token issued.
+    latest_token: i64,
+    /// The token of each guarded write, by revision.
+    guarded_writes: std::collections::BTreeMap<i64, i64>,
 }
 
-impl Lockers {
-    /// In a third of the seeds; the others are what they were before there were any.
-    pub fn draw(seed: u64, members: usize) -> Option<Self> {
+impl LockClients {
+    /// Creates lock clients in one third of the seeds. It uses a separate random stream, so that the other
+    /// seeds are unaffected.
+    pub fn generate(seed: u64, members: usize) -> Option<Self> {
         let mut rng = Rng::new(seed ^ 0x6c6f_636b);
         if !rng.one_in(3) {
             return None;
         }
-        let all = (0..rng.between(2, 4)).map(|label| {
+        let clients = (0..rng.between(2, 4)).map(|label| {
             let mut rng = rng.fork(label);
             let at = rng.below(members as u64) as usize;
-            Locker {
+            LockClient {
                 rng,
-                at,
+                member: at,
                 operation: 0,
-                made: 0,
+                leases_granted: 0,
                 pending: None,
                 lease: 0,
                 alive_until: 0,
-                place: None,
-                holds: false,
+                queue_revision: None,
+                holds_lock: false,
                 stale: Vec::new(),
-                got: 0,
+                acquisitions: 0,
             }
         });
-        Some(Self { all: all.collect(), newest: 0, fenced: std::collections::BTreeMap::new() })
+        Some(Self { clients: clients.collect(), latest_token: 0, guarded_writes: std::collections::BTreeMap::new() })
     }
 
     pub fn len(&self) -> usize {
-        self.all.len()
+        self.clients.len()
     }
 
-    /// Everybody got the lock since the faults ended.
-    pub fn are_served(&self) -> bool {
-        self.all.iter().all(|locker| locker.got > 0)
+    /// Returns whether every client has acquired the lock since the faults ended.
+    pub fn all_acquired(&self) -> bool {
+        self.clients.iter().all(|lock_client| lock_client.acquisitions > 0)
     }
 }
 
-impl Locker {
+impl LockClient {
     fn key(&self) -> Bytes {
-        Bytes::from([QUEUE, format!("{:x}", self.lease).as_bytes()].concat())
+        Bytes::from([QUEUE_PREFIX, format!("{:x}", self.lease).as_bytes()].concat())
     }
 
-    fn start_over(&mut self) {
-        (self.lease, self.alive_until, self.place, self.holds) = (0, 0, None, false);
+    fn reset(&mut self) {
+        (self.lease, self.alive_until, self.queue_revision, self.holds_lock) = (0, 0, None, false);
     }
 
-    fn draw(&mut self, newest: i64, grants: Option<i64>) -> (Asked, Option<Command>) {
-        if let Some(id) = grants {
+    fn next_request(&mut self, latest_token: i64, new_lease_id: Option<i64>) -> (LockRequest, Option<Command>) {
+        if let Some(id) = new_lease_id {
             let grant = Command::LeaseGrant { id, ttl_seconds: self.rng.between(2, 5) as i64 };
-            return (Asked::Grant, Some(grant));
+            return (LockRequest::Grant, Some(grant));
         }
-        let Some(token) = self.place else { return (Asked::Enqueue, Some(enqueue(self.key(), self.lease))) };
+        let Some(token) = self.queue_revision else { return (LockRequest::Enqueue, Some(enqueue(self.key(), self.lease))) };
         if let Some((key, token)) = self.stale.first().cloned().filter(|_| self.rng.one_in(6)) {
-            return (Asked::Fenced { token, newest }, Some(fenced(key, token, self.value())));
+            return (LockRequest::Fenced { token, latest_token }, Some(guarded_write(key, token, self.value())));
         }
         if self.rng.one_in(3) {
-            return (Asked::KeepAlive, None);
+            return (LockRequest::KeepAlive, None);
         }
-        if !self.holds {
-            return (Asked::Look(Floor::default()), None);
+        if !self.holds_lock {
+            return (LockRequest::ReadQueue(ObservedFloor::default()), None);
         }
         if self.rng.one_in(5) {
-            return (Asked::Release, Some(release(self.key(), token)));
+            return (LockRequest::Release, Some(release(self.key(), token)));
         }
-        (Asked::Fenced { token, newest }, Some(fenced(self.key(), token, self.value())))
+        (LockRequest::Fenced { token, latest_token }, Some(guarded_write(self.key(), token, self.value())))
     }
 
     fn value(&mut self) -> Bytes {
@@ -149,7 +157,7 @@ impl Locker {
     }
 }
 
-fn created(key: Bytes, revision: i64) -> Compare {
+fn has_create_revision(key: Bytes, revision: i64) -> Compare {
     let target = CompareTarget::Create(revision);
     Compare { key, end: RangeEnd::Single, op: CompareOp::Equal, target }
 }
@@ -161,288 +169,293 @@ fn put(key: Bytes, value: Bytes, lease: i64) -> Op {
 fn enqueue(key: Bytes, lease: i64) -> Command {
     let own = RangeQuery::new(key.clone(), RangeEnd::Single);
     Command::Txn(Txn {
-        compare: vec![created(key.clone(), 0)],
+        compare: vec![has_create_revision(key.clone(), 0)],
         success: vec![put(key, Bytes::from_static(b"owner"), lease)],
         failure: vec![Op::Range(own)],
     })
 }
 
-fn fenced(key: Bytes, token: i64, value: Bytes) -> Command {
-    let success = vec![put(Bytes::from_static(GUARDED), value, 0)];
-    Command::Txn(Txn { compare: vec![created(key, token)], success, failure: Vec::new() })
+fn guarded_write(key: Bytes, token: i64, value: Bytes) -> Command {
+    let success = vec![put(Bytes::from_static(GUARDED_KEY), value, 0)];
+    Command::Txn(Txn { compare: vec![has_create_revision(key, token)], success, failure: Vec::new() })
 }
 
 fn release(key: Bytes, token: i64) -> Command {
     let delete = DeleteRange { key: key.clone(), end: RangeEnd::Single, prev_kv: false };
     Command::Txn(Txn {
-        compare: vec![created(key, token)],
+        compare: vec![has_create_revision(key, token)],
         success: vec![Op::DeleteRange(delete)],
         failure: Vec::new(),
     })
 }
 
 fn queue_query() -> RangeQuery {
-    RangeQuery::new(Bytes::from_static(QUEUE), RangeEnd::Before(Bytes::from_static(b"a/lock0")))
+    RangeQuery::new(Bytes::from_static(QUEUE_PREFIX), RangeEnd::Before(Bytes::from_static(b"a/lock0")))
 }
 
 impl World {
-    pub(super) fn locker_turn(&mut self, number: usize) -> Checked {
+    pub(super) fn step_lock_client(&mut self, number: usize) -> CheckResult {
         let now = self.events.now();
         let members = self.plan.members as u64;
-        let Some(lockers) = self.lockers.as_mut().filter(|_| !self.draining) else { return Ok(()) };
-        let newest = lockers.newest;
-        let this = &mut lockers.all[number];
-        let wait = this.rng.between(5, 80) * MILLI;
-        self.events.after(wait, Event::Locker { number });
-        if this.pending.is_some() {
+        let Some(lock_clients) = self.lock_clients.as_mut().filter(|_| !self.draining) else { return Ok(()) };
+        let latest_token = lock_clients.latest_token;
+        let state = &mut lock_clients.clients[number];
+        let wait = state.rng.between(5, 80) * MILLI;
+        self.events.after(wait, WorldEvent::LockClient { number });
+        if state.pending.is_some() {
             return Ok(());
         }
-        if this.lease != 0 && now >= this.alive_until {
-            // It may be gone: the library says so to whoever holds the lock.
-            this.start_over();
+        if state.lease != 0 && now >= state.alive_until {
+            // The lease may have expired. The library reports this to the lock holder.
+            state.reset();
         }
-        if this.holds && this.rng.one_in(25) {
-            // It dies, and what it had under way comes late.
-            this.stale = vec![(this.key(), this.place.unwrap_or_default())];
-            this.start_over();
+        if state.holds_lock && state.rng.one_in(25) {
+            // Simulate a crash, after which the client's in-flight writes arrive late.
+            state.stale = vec![(state.key(), state.queue_revision.unwrap_or_default())];
+            state.reset();
             return Ok(());
         }
-        let moves = this.rng.one_in(20);
-        let member = this.at;
-        if moves || self.serving_clients(member).is_none() || !self.is_judged(member) {
-            let this = &mut self.lockers.as_mut().expect("there are some").all[number];
-            this.at = this.rng.below(members) as usize;
+        let moves = state.rng.one_in(20);
+        let member = state.member;
+        if moves || self.serving_clients(member).is_none() || !self.is_checked(member) {
+            let state = &mut self.lock_clients.as_mut().expect("the world has lock clients").clients[number];
+            state.member = state.rng.below(members) as usize;
             return Ok(());
         }
-        let this = &mut self.lockers.as_mut().expect("there are some").all[number];
-        let grants = (this.lease == 0).then(|| {
-            this.made += 1;
-            (FIRST as i64 + number as i64) << 20 | this.made
+        let state = &mut self.lock_clients.as_mut().expect("the world has lock clients").clients[number];
+        let new_lease_id = (state.lease == 0).then(|| {
+            state.leases_granted += 1;
+            (FIRST_LOCK_CLIENT as i64 + number as i64) << 20 | state.leases_granted
         });
-        let (asked, command) = this.draw(newest, grants);
-        if let Some(id) = grants {
-            this.lease = id;
-            this.alive_until = u64::MAX;
+        let (request, command) = state.next_request(latest_token, new_lease_id);
+        if let Some(id) = new_lease_id {
+            state.lease = id;
+            state.alive_until = u64::MAX;
         }
-        self.ask_for_locker(number, member, asked, command)
+        self.send_lock_request(number, member, request, command)
     }
 
-    fn ask_for_locker(
+    fn send_lock_request(
         &mut self,
         number: usize,
         member: usize,
-        asked: Asked,
+        request: LockRequest,
         command: Option<Command>,
-    ) -> Checked {
+    ) -> CheckResult {
         let since = self.events.now();
         let (seq, start) = self.next_seq(member);
         let origin = command.is_some().then(|| RequestOrigin { member: self.id_of(member), start, seq });
-        let asked = if matches!(asked, Asked::Look(_)) { Asked::Look(self.oracle.floor()) } else { asked };
+        let request = if matches!(request, LockRequest::ReadQueue(_)) { LockRequest::ReadQueue(self.oracle.floor()) } else { request };
         if let Some(origin) = origin {
-            self.oracle.asked(origin);
+            self.oracle.started(origin);
         }
-        let this = &mut self.lockers.as_mut().expect("there are some").all[number];
-        this.operation += 1;
-        let (operation, lease) = (this.operation, this.lease);
-        let input = match (&asked, command) {
+        let state = &mut self.lock_clients.as_mut().expect("the world has lock clients").clients[number];
+        state.operation += 1;
+        let (operation, lease) = (state.operation, state.lease);
+        let input = match (&request, command) {
             (_, Some(command)) => {
                 LogInput::Propose { seq, model: ModelId::KEYS, command: keys::encode(&command) }
             }
-            (Asked::KeepAlive, None) => LogInput::Query { seq, query: keep_alive(lease) },
+            (LockRequest::KeepAlive, None) => LogInput::Query { seq, query: keep_alive(lease) },
             (_, None) => LogInput::Read { seq },
         };
-        this.pending = Some(Pending { asked, since, origin });
-        let epoch = self.machines[member].epoch;
-        let client = FIRST + number;
-        self.asked.insert((member, epoch, seq), (client, operation));
-        self.events.after(PATIENCE_NANOS, Event::Heard { client, operation, delivery: Delivery::TimedOut });
+        state.pending = Some(PendingLockRequest { request, since, origin });
+        let epoch = self.nodes[member].epoch;
+        let client = FIRST_LOCK_CLIENT + number;
+        self.pending_requests.insert((member, epoch, seq), (client, operation));
+        self.events.after(REQUEST_TIMEOUT_NANOS, WorldEvent::ClientOutcome { client, operation, delivery: ClientResponse::TimedOut });
         self.push(member, StageInput::Log(input))
     }
 
-    pub(super) fn locker_heard(&mut self, number: usize, operation: u64, delivery: Delivery) -> Checked {
+    pub(super) fn on_lock_response(&mut self, number: usize, operation: u64, delivery: ClientResponse) -> CheckResult {
         let members = self.plan.members as u64;
-        let Some(lockers) = &mut self.lockers else { return Ok(()) };
-        let this = &mut lockers.all[number];
-        if this.operation != operation {
+        let Some(lock_clients) = &mut self.lock_clients else { return Ok(()) };
+        let state = &mut lock_clients.clients[number];
+        if state.operation != operation {
             return Ok(());
         }
-        let Some(Pending { asked, since, origin }) = this.pending.take() else { return Ok(()) };
-        let member = this.at;
-        self.asked.retain(|_, asked| *asked != (FIRST + number, operation));
-        self.trace(|| format!("locker {number} hears of {asked:?}: {}", heard_as(&delivery)));
+        let Some(PendingLockRequest { request, since, origin }) = state.pending.take() else { return Ok(()) };
+        let member = state.member;
+        self.pending_requests.retain(|_, request| *request != (FIRST_LOCK_CLIENT + number, operation));
+        self.trace(|| format!("lock client {number} receives the result of {request:?}: {}", describe_delivery(&delivery)));
         match delivery {
-            Delivery::Answer(applied) => self.locker_answered(number, member, asked, since, origin, *applied),
-            Delivery::ReadFrom { index } => {
-                let Asked::Look(floor) = asked else { return Ok(()) };
+            ClientResponse::Applied(applied) => self.on_lock_command_applied(number, member, request, since, origin, *applied),
+            ClientResponse::ReadIndex { index } => {
+                let LockRequest::ReadQueue(floor) = request else { return Ok(()) };
                 self.oracle.read_index(floor, index)?;
-                self.locker_looks(number, member, floor)
+                self.read_lock_queue(number, member, floor)
             }
-            Delivery::Lease(answer) => {
-                let this = &mut self.lockers.as_mut().expect("there are some").all[number];
-                match answer {
+            ClientResponse::Lease(result) => {
+                let state = &mut self.lock_clients.as_mut().expect("the world has lock clients").clients[number];
+                match result {
                     LeaseStatus::Alive { ttl_seconds, .. } => {
-                        this.alive_until = this.alive_until.max(certain(since, ttl_seconds));
-                        let lease = this.lease;
+                        state.alive_until = state.alive_until.max(guaranteed_alive_until(since, ttl_seconds));
+                        let lease = state.lease;
                         self.oracle.lease_confirmed(lease, since, ttl_seconds);
                     }
-                    LeaseStatus::NotFound => this.start_over(),
+                    LeaseStatus::NotFound => state.reset(),
                 }
                 Ok(())
             }
-            Delivery::Refused(_) | Delivery::Gone | Delivery::TimedOut => {
-                let this = &mut self.lockers.as_mut().expect("there are some").all[number];
-                this.at = this.rng.below(members) as usize;
-                // What was granted may be, and what was put or deleted may be: a grant is not asked for twice.
-                if matches!(asked, Asked::Grant) {
-                    this.start_over();
+            ClientResponse::Rejected(_) | ClientResponse::MemberCrashed | ClientResponse::TimedOut => {
+                let state = &mut self.lock_clients.as_mut().expect("the world has lock clients").clients[number];
+                state.member = state.rng.below(members) as usize;
+                // A grant, put or delete with an unknown outcome may have been applied. A grant is never
+                // retried with the same ID.
+                if matches!(request, LockRequest::Grant) {
+                    state.reset();
                 }
-                if matches!(asked, Asked::Release) {
-                    this.stale.clear();
-                    this.start_over();
+                if matches!(request, LockRequest::Release) {
+                    state.stale.clear();
+                    state.reset();
                 }
                 let Some(origin) = origin else { return Ok(()) };
-                let certain = matches!(&delivery, Delivery::Refused(error) if !matches!(
+                let is_definite = matches!(&delivery, ClientResponse::Rejected(error) if !matches!(
                     error,
                     RequestError::LeaderChanged | RequestError::TimedOut | RequestError::Stopped { .. }
                 ));
-                self.oracle.failed(origin, certain)
+                self.oracle.check_failure(origin, is_definite)
             }
         }
     }
 
-    fn locker_answered(
+    fn on_lock_command_applied(
         &mut self,
         number: usize,
         member: usize,
-        asked: Asked,
+        request: LockRequest,
         since: u64,
         origin: Option<RequestOrigin>,
         applied: AppliedResult,
-    ) -> Checked {
+    ) -> CheckResult {
         let (Some(origin), Replied::Model(ModelReply::Keys(reply))) = (origin, applied.reply) else {
             return Ok(());
         };
-        let Some(running) = &self.machines[member].running else { return Ok(()) };
+        let Some(running) = &self.nodes[member].running else { return Ok(()) };
         let loaded = load_reply(&running.stages.store, reply.clone()).ok();
         let checked = loaded.map(quorate_models::CommandResult::Keys);
-        self.oracle.answered(origin, applied.index, checked.as_ref())?;
-        let storm = self.storm;
-        let Some(lockers) = &mut self.lockers else { return Ok(()) };
-        let this = &mut lockers.all[number];
-        match (asked, reply) {
-            (Asked::Grant, KeysResult::LeaseGrant { id, ttl_seconds, .. }) => {
-                this.alive_until = certain(since, ttl_seconds);
+        self.oracle.check_response(origin, applied.index, checked.as_ref())?;
+        let faults_active = self.faults_active;
+        let Some(lock_clients) = &mut self.lock_clients else { return Ok(()) };
+        let state = &mut lock_clients.clients[number];
+        match (request, reply) {
+            (LockRequest::Grant, KeysResult::LeaseGrant { id, ttl_seconds, .. }) => {
+                state.alive_until = guaranteed_alive_until(since, ttl_seconds);
                 self.oracle.lease_confirmed(id, since, ttl_seconds);
             }
-            (Asked::Enqueue, KeysResult::Txn(txn)) if txn.succeeded => this.place = Some(txn.revision.0 as i64),
-            (Asked::Enqueue, KeysResult::Txn(txn)) => {
-                // It was put already, by a request whose answer got lost.
+            (LockRequest::Enqueue, KeysResult::Txn(txn)) if txn.succeeded => state.queue_revision = Some(txn.revision.0 as i64),
+            (LockRequest::Enqueue, KeysResult::Txn(txn)) => {
+                // The key was already created by a request whose response was lost.
                 let own = txn.responses.first().and_then(|response| match response {
                     OpResult::Range(range) => range.kvs.first().map(|kv| kv.meta.create_revision.0 as i64),
                     _ => None,
                 });
-                this.place = own;
+                state.queue_revision = own;
             }
-            (Asked::Fenced { token, newest }, KeysResult::Txn(txn)) => {
+            (LockRequest::Fenced { token, latest_token }, KeysResult::Txn(txn)) => {
                 if txn.succeeded {
-                    return self.judge_fenced(number, txn.revision, token, newest);
+                    return self.check_guarded_write(number, txn.revision, token, latest_token);
                 }
-                if this.place == Some(token) {
-                    this.start_over();
+                if state.queue_revision == Some(token) {
+                    state.reset();
                 } else {
-                    this.stale.clear();
-                    self.count("locks: a stale commit refused");
+                    state.stale.clear();
+                    self.count("locks: stale commit rejected");
                 }
             }
-            (Asked::Release, KeysResult::Txn(_)) => {
-                this.start_over();
-                this.got += u64::from(!storm);
-                self.count("locks: freed");
+            (LockRequest::Release, KeysResult::Txn(_)) => {
+                state.reset();
+                state.acquisitions += u64::from(!faults_active);
+                self.count("locks: released");
             }
-            // The lease is gone.
-            (_, KeysResult::Rejected { .. }) => this.start_over(),
+            // The lease has expired.
+            (_, KeysResult::Rejected { .. }) => state.reset(),
             _ => {}
         }
         Ok(())
     }
 
-    /// Tokens of changes under the lock rise with the revisions of those changes, and none comes after a later holder.
-    fn judge_fenced(&mut self, number: usize, revision: Revision, token: i64, newest: i64) -> Checked {
-        self.count("locks: a change under a lock");
+    /// Checks that the tokens of guarded writes increase with their revisions, and that no write succeeds
+    /// after a later holder acquired the lock.
+    fn check_guarded_write(&mut self, number: usize, revision: Revision, token: i64, latest_token: i64) -> CheckResult {
+        self.count("locks: guarded write");
         ensure!(
-            token >= newest,
-            "locker {number} changed what a lock guards with token {token}, after {newest} was handed out"
+            token >= latest_token,
+            "lock client {number} wrote the guarded key with token {token} after token {latest_token} \
+             was issued"
         );
-        let Some(lockers) = &mut self.lockers else { return Ok(()) };
+        let Some(lock_clients) = &mut self.lock_clients else { return Ok(()) };
         let at = revision.0 as i64;
-        let before = lockers.fenced.range(..at).next_back().map(|(_, token)| *token);
-        let after = lockers.fenced.range(at + 1..).next().map(|(_, token)| *token);
+        let before = lock_clients.guarded_writes.range(..at).next_back().map(|(_, token)| *token);
+        let after = lock_clients.guarded_writes.range(at + 1..).next().map(|(_, token)| *token);
         ensure!(
             before.is_none_or(|before| before <= token) && after.is_none_or(|after| token <= after),
-            "a change with token {token} at revision {at} stands between {before:?} and {after:?}"
+            "the write with token {token} at revision {at} is out of order between tokens {before:?} and \
+             {after:?}"
         );
-        lockers.fenced.insert(at, token);
+        lock_clients.guarded_writes.insert(at, token);
         Ok(())
     }
 
-    /// Looks at the queue: whoever is the first in it has the lock.
-    fn locker_looks(&mut self, number: usize, member: usize, floor: Floor) -> Checked {
+    /// Reads the lock queue. The client whose key is first holds the lock.
+    fn read_lock_queue(&mut self, number: usize, member: usize, floor: ObservedFloor) -> CheckResult {
         let now = self.events.now();
-        let Some(running) = &self.machines[member].running else { return Ok(()) };
+        let Some(running) = &self.nodes[member].running else { return Ok(()) };
         let store = &running.stages.store;
         let _pin = store.pin();
-        let got = keys::range(store, &queue_query()).and_then(|reply| load_range(store, reply));
-        let Ok(reply) = &got else { return Ok(()) };
+        let result = keys::range(store, &queue_query()).and_then(|reply| load_range(store, reply));
+        let Ok(reply) = &result else { return Ok(()) };
         let first = reply.kvs.iter().min_by_key(|kv| kv.meta.create_revision);
         let first = first.map(|kv| (kv.key.clone(), kv.meta.create_revision.0 as i64));
-        let Some(lockers) = &mut self.lockers else { return Ok(()) };
-        let this = &lockers.all[number];
-        let mine = (this.key(), this.place.unwrap_or_default());
-        let there = reply.kvs.iter().any(|kv| kv.key == mine.0);
-        self.oracle.read(member, Some(floor), &queue_query(), got)?;
-        let this = &mut lockers.all[number];
-        if first.as_ref() != Some(&mine) {
-            if !there {
-                this.start_over();
+        let Some(lock_clients) = &mut self.lock_clients else { return Ok(()) };
+        let state = &lock_clients.clients[number];
+        let own_entry = (state.key(), state.queue_revision.unwrap_or_default());
+        let is_queued = reply.kvs.iter().any(|kv| kv.key == own_entry.0);
+        self.oracle.read(member, Some(floor), &queue_query(), result)?;
+        let state = &mut lock_clients.clients[number];
+        if first.as_ref() != Some(&own_entry) {
+            if !is_queued {
+                state.reset();
             }
             return Ok(());
         }
-        if now >= this.alive_until {
+        if now >= state.alive_until {
             return Ok(());
         }
-        this.holds = true;
-        let token = mine.1;
-        for (other, locker) in lockers.all.iter().enumerate().filter(|(other, _)| *other != number) {
+        state.holds_lock = true;
+        let token = own_entry.1;
+        for (other, lock_client) in lock_clients.clients.iter().enumerate().filter(|(other, _)| *other != number) {
             ensure!(
-                !locker.holds || locker.alive_until <= now || locker.releases(),
-                "locker {number} takes the lock while locker {other} holds it for certain"
+                !lock_client.holds_lock || lock_client.alive_until <= now || lock_client.is_releasing(),
+                "lock client {number} acquired the lock while lock client {other} definitely holds it"
             );
         }
-        ensure!(token > lockers.newest, "token {token} was handed out after {}", lockers.newest);
-        lockers.newest = token;
-        self.count("locks: taken");
+        ensure!(token > lock_clients.latest_token, "token {token} was issued after token {}", lock_clients.latest_token);
+        lock_clients.latest_token = token;
+        self.count("locks: acquired");
         Ok(())
     }
 }
 
-impl Locker {
-    fn releases(&self) -> bool {
-        matches!(&self.pending, Some(Pending { asked: Asked::Release, .. }))
+impl LockClient {
+    fn is_releasing(&self) -> bool {
+        matches!(&self.pending, Some(PendingLockRequest { request: LockRequest::Release, .. }))
     }
 }
 
-fn heard_as(delivery: &Delivery) -> String {
+fn describe_delivery(delivery: &ClientResponse) -> String {
     match delivery {
-        Delivery::Answer(applied) => format!("{:?}", applied.reply),
-        Delivery::ReadFrom { index } => format!("may read from {index}"),
-        Delivery::Lease(answer) => format!("{answer:?}"),
-        Delivery::Refused(error) => error.to_string(),
-        Delivery::Gone => "the member died".to_owned(),
-        Delivery::TimedOut => "nothing".to_owned(),
+        ClientResponse::Applied(applied) => format!("{:?}", applied.reply),
+        ClientResponse::ReadIndex { index } => format!("read index {index}"),
+        ClientResponse::Lease(result) => format!("{result:?}"),
+        ClientResponse::Rejected(error) => error.to_string(),
+        ClientResponse::MemberCrashed => "the member crashed".to_owned(),
+        ClientResponse::TimedOut => "timed out".to_owned(),
     }
 }
 
-/// Until when a lease that was asked for then lives for certain: clocks drift by less than half a percent.
-fn certain(since: u64, ttl_seconds: i64) -> u64 {
+/// Returns the time until which a lease that was requested at `since` is guaranteed to be alive. Clocks drift
+/// by less than 0.5%.
+fn guaranteed_alive_until(since: u64, ttl_seconds: i64) -> u64 {
     since + ttl_seconds.unsigned_abs() * 995 * MILLI
 }

@@ -1,7 +1,10 @@
-//! One simulated machine: its disk, its clock, and, while it runs, the stages of a member with their queues.
+//! A simulated node: its disk, its clock and, while it runs, a member's stages with their queues.
 //!
-//! Invariants: a stage runs one step at a time and is busy until its disk calls are complete; the outputs of a step are
-//! handed on only then; what belongs to an earlier run of the member (its `epoch`) reaches nobody.
+//! Invariants:
+//!
+//! - A stage runs one step at a time and is busy until its disk operations are complete.
+//! - The outputs of a step are only passed on after that.
+//! - Events from an earlier run of the member (an earlier `epoch`) are discarded.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,153 +18,158 @@ use quorate_replica::pipeline::{StageInput, CurrentTime, Stage};
 use quorate_replica::peering::{PeerTokens, PeerRegistry};
 use quorate_replica::{MemberIdentity, Member, MemberList, ReplicaStatus, VisibleState};
 
-use super::damage::LogRot;
-use super::founding::REFOUNDED;
-use super::shown::Shown;
-use crate::clock::Clock;
+use super::corruption::PendingLogBitFlip;
+use super::bootstrap::REBOOTSTRAPPED_CLUSTER;
+use super::monotonic_reads::ReadWatermark;
+use crate::clock::SimClock;
 use crate::disk::{CrashKind, SimDisk};
 
-/// A stage's queue, and when it may run next.
+/// A stage's input queue and the time at which it can run next.
 #[derive(Default)]
-pub struct Queue {
+pub struct StageQueue {
     pub waiting: VecDeque<StageInput>,
     pub busy_until: u64,
-    /// A wake-up is on its way for this time.
+    /// The time for which a wake-up is scheduled.
     pub wake_at: Option<u64>,
 }
 
-/// The stages of a member that runs.
-pub struct Running {
+/// The in-memory state of a running member.
+pub struct SimMember {
     pub stages: ReplicaStages,
     pub feeds: ChangeFeeds,
     pub start: u64,
-    /// What its program knows.
+    /// The command kinds that the member's binary supports.
     pub kinds: CommandKinds,
-    pub queues: [Queue; 5],
+    pub queues: [StageQueue; 5],
     pub next_seq: u64,
     pub status: ReplicaStatus,
-    /// What its readers may see.
+    /// The state that is visible to the member's readers.
     pub visible: VisibleState,
-    /// Since when no leader is known.
-    pub alone_since: u64,
-    /// It heard of no leader for so long that it may show less than it once did.
-    pub shows_less: bool,
-    /// What its newest checkpoint of this run holds.
+    /// The time since which the member has known no leader.
+    pub leaderless_since: u64,
+    /// Whether the member had no leader for so long that it may serve older data than it did before its
+    /// restart.
+    pub may_serve_older_data: bool,
+    /// The log index of the member's latest checkpoint in this run.
     pub checkpoint: LogIndex,
-    /// Who sent it the last snapshot.
+    /// The member that sent the last snapshot.
     pub fetched_from: Option<MemberId>,
-    /// What it may hold in memory, as of when it last held more than it might before.
+    /// The member's memory limit. It is recomputed whenever the member's usage exceeds it.
     pub memory_bytes_max: i64,
-    /// Last index at which the tables' hash was compared.
-    pub hashed: LogIndex,
+    /// The last index at which the hash of the tables was compared.
+    pub last_hashed_index: LogIndex,
     pub last_unreachable: u64,
-    /// The disk calls of its opening are complete; nothing reads its tables before.
+    /// The time at which the disk operations of startup are complete. The tables are not read before then.
     pub ready_at: u64,
-    /// When the last hand-over to each stage arrives.
-    pub handed: [u64; 5],
-    /// The members, as the member itself says.
+    /// The arrival time of the last hand-off to each stage.
+    pub last_hand_off_at: [u64; 5],
+    /// The member list as this member sees it.
     pub members: Arc<MemberList>,
-    /// Who may speak although the list does not name them.
-    pub guests: BTreeMap<MemberId, Member>,
-    /// Where members come and go: whom it met, and who went through a handshake with it.
-    pub book: Option<PeerRegistry>,
-    pub doors: BTreeMap<usize, Door>,
-    /// Since when it has heard from machines that run an older program.
-    pub heard_older: BTreeMap<usize, u64>,
+    /// The provisional peers, which may connect although they are not in the member list.
+    pub provisional_peers: BTreeMap<MemberId, Member>,
+    /// The peers that this member has met, in worlds with membership changes. The next field holds the
+    /// connections that completed a handshake.
+    pub peer_registry: Option<PeerRegistry>,
+    pub connections: BTreeMap<usize, PeerConnection>,
+    /// For each node that runs an older binary, the time at which this member first heard from it.
+    pub older_peers_since: BTreeMap<usize, u64>,
     pub passes: PeerTokens,
-    /// When its log loop last had something written.
-    pub wrote_at: u64,
+    /// The time at which the log loop last submitted a write.
+    pub last_write_at: u64,
 }
 
-/// A connection from another machine that went through its handshake.
+/// A connection from another node that has completed its handshake.
 #[derive(Clone, Copy)]
-pub struct Door {
-    /// The run of the other one.
+pub struct PeerConnection {
+    /// The epoch of the other node.
     pub epoch: u64,
-    /// What the handshake had to make durable is durable.
+    /// The time at which the state that the handshake persists is durable.
     pub open_at: u64,
 }
 
-impl Running {
-    pub fn queue(&mut self, stage: Stage) -> &mut Queue {
+impl SimMember {
+    pub fn queue(&mut self, stage: Stage) -> &mut StageQueue {
         &mut self.queues[stage as usize]
     }
 }
 
-pub struct Machine {
-    /// Whom it runs, or ran last.
+/// A simulated host, which runs at most one member at a time.
+pub struct SimNode {
+    /// The identity of the member that the node runs or ran last.
     pub identity: MemberIdentity,
-    /// Its member was added to a cluster that ran already.
-    pub joins: bool,
-    /// The cluster of its own that its settings have it found.
-    pub founded: Option<MemberIdentity>,
-    /// What its member said that it moved to.
-    pub moved: Option<MembershipOffer>,
-    /// The name in its settings, where that is not its own.
-    pub called: Option<String>,
-    /// What its member said that it does not become.
-    pub refused: Option<MemberId>,
-    /// It asks to be admitted whenever it has no member.
-    pub asks: bool,
-    /// It has no member yet, and asks for one.
-    pub asking: Option<JoinAttempt>,
-    /// It founded the cluster a second time, unaware of the first.
-    pub refounds: bool,
-    /// Its disk was lost since its member first started.
+    /// Whether the member was added to an existing cluster.
+    pub joined_existing_cluster: bool,
+    /// The identity in the single-member cluster that the node is configured to bootstrap.
+    pub own_cluster: Option<MemberIdentity>,
+    /// The offer that the member reported to have accepted when it moved to another cluster.
+    pub accepted_offer: Option<MembershipOffer>,
+    /// The configured member name, if it differs from the node's default name.
+    pub configured_name: Option<String>,
+    /// The offered member ID that the member reported to have declined.
+    pub declined_id: Option<MemberId>,
+    /// Whether the node requests admission whenever it has no member.
+    pub requests_admission: bool,
+    /// The admission request in progress, while the node has no member.
+    pub admission_request: Option<JoinAttempt>,
+    /// Whether the node bootstrapped the cluster a second time, unaware of the first bootstrap.
+    pub bootstrapped_again: bool,
+    /// Whether the disk was wiped since the member first started.
     pub wiped: bool,
-    /// The newest list that its member durably knows.
-    pub kept: Arc<MemberList>,
-    /// The end of its member's log, at its furthest.
+    /// The latest member list that the member has persisted.
+    pub durable_members: Arc<MemberList>,
+    /// The highest index that the member's log has ever reached.
     pub log_end: LogIndex,
-    /// Its peer book is durable from then on.
-    pub book_at: u64,
+    /// The time at which the peer registry is durable.
+    pub registry_durable_at: u64,
     pub disk: SimDisk,
-    pub clock: Clock,
+    pub clock: SimClock,
     pub epoch: u64,
-    pub running: Option<Box<Running>>,
-    /// It will not start again: its disk was damaged, and it said so.
-    pub given_up: bool,
-    /// At its next start its data becomes a cluster of one.
-    pub forced: bool,
+    pub running: Option<Box<SimMember>>,
+    /// Whether the member will never start again because it reported that its disk is corrupt.
+    pub failed_permanently: bool,
+    /// Whether the next start uses force-new-cluster.
+    pub force_new_cluster: bool,
     pub restart_pending: bool,
     pub paused_until: u64,
     pub crash_on_write: Option<(CrashKind, u64)>,
-    /// The newest term that was handed to the writer.
+    /// The highest term that was passed to the log writer.
     pub written_term: u64,
     pub crash_on_vote: Option<(CrashKind, u64)>,
-    /// Until then it dies after each vote, and is back in milliseconds.
+    /// Until this time, the member crashes after each vote and restarts within milliseconds.
     pub vote_race: Option<(CrashKind, u64)>,
-    /// The simulator damaged bytes of this disk: the member may refuse to go on, saying why.
-    pub damaged: bool,
-    /// That it has forgotten what it acknowledged is durable from then on.
-    pub amnesia_noted_at: u64,
-    /// A bit of its log that is to rot.
-    pub log_rot: Option<LogRot>,
-    /// The simulator let calls fail: the member may stop, and start again.
-    pub errors: bool,
+    /// Whether the simulator corrupted this disk. If so, the member may refuse to continue, provided that it
+    /// reports why.
+    pub is_corrupted: bool,
+    /// The time at which the marker that the member has lost acknowledged entries is durable.
+    pub lost_log_marker_at: u64,
+    /// A bit flip that is scheduled for the member's log.
+    pub log_rot: Option<PendingLogBitFlip>,
+    /// Whether the simulator injected I/O errors. If so, the member may stop and restart.
+    pub has_io_errors: bool,
     pub failures: u32,
-    /// Client operations that this member served since the faults ended.
+    /// The number of client operations that this member has served since the faults ended.
     pub served: u64,
-    pub shown: Shown,
+    pub read_watermark: ReadWatermark,
 }
 
-impl Machine {
-    /// The stages of a member that runs and is open.
-    pub fn serving(&self, at: u64) -> Option<&Running> {
+impl SimNode {
+    /// Returns the member's state if it is running and has finished starting up.
+    pub fn serving(&self, at: u64) -> Option<&SimMember> {
         self.running.as_deref().filter(|running| running.ready_at <= at)
     }
 
-    /// Whether its member, which starts with this list, was removed and asks to be admitted anew.
-    pub fn asks_anew(&self, list: &MemberList) -> bool {
-        self.joins && self.founded.is_none() && self.asks && list.was_removed(self.identity.member)
+    /// Returns whether the member, starting with this member list, was removed and requests admission again.
+    pub fn requests_readmission(&self, list: &MemberList) -> bool {
+        self.joined_existing_cluster && self.own_cluster.is_none() && self.requests_admission && list.was_removed(self.identity.member)
     }
 
-    /// The cluster whose log, members and tables are its member's: two foundings of one cluster are two.
-    pub fn judged_in(&self) -> ClusterId {
-        if self.refounds { REFOUNDED } else { self.identity.cluster }
+    /// Returns the cluster against whose log, membership and tables the member is checked. A second bootstrap
+    /// of the same cluster counts as a different cluster.
+    pub fn oracle_cluster(&self) -> ClusterId {
+        if self.bootstrapped_again { REBOOTSTRAPPED_CLUSTER } else { self.identity.cluster }
     }
 
-    /// The member's own time.
+    /// Returns the time on the member's own clock.
     pub fn now(&self, at: u64) -> CurrentTime {
         CurrentTime { monotonic: Monotonic(self.clock.monotonic(at)), wall: WallTime(self.clock.wall(at)) }
     }

@@ -1,17 +1,18 @@
-//! The whole world: members with all their stages, their disks, clocks and links, clients, faults and oracles.
+//! The full-cluster world: members with all their stages, disks, clocks and links, plus clients, faults and
+//! oracles.
 //!
-//! Every stage is a plain struct that the world steps when its turn comes; what a step puts out is handed on once the
-//! step's disk calls are complete in virtual time, after a delay that the seed draws, so stages interleave as threads
-//! would. A crash drops the structs and whatever was under way.
+//! Every stage is a plain struct that the world steps when it is scheduled. The outputs of a step are passed
+//! on once the step's disk operations are complete in virtual time, after a seeded random delay, so stages
+//! interleave as threads would. A crash drops the structs and everything that was in flight.
 
-mod arrivals;
+mod joiner_startup;
 mod clients;
-mod damage;
-mod doors;
+mod corruption;
+mod handshakes;
 mod faults;
-mod founding;
-mod full;
-mod hosting;
+mod bootstrap;
+mod full_disk;
+mod admissions;
 mod importing;
 mod jobs;
 mod leftovers;
@@ -20,60 +21,62 @@ mod loading;
 mod locks;
 mod member;
 mod memory;
-mod newcomers;
+mod joiners;
 mod operator;
 pub mod script;
 mod scrub;
 mod settings;
-mod shown;
+mod monotonic_reads;
 mod snapshot_rot;
 mod stages;
 mod statistics;
 mod streams;
-mod telling;
+mod summary;
 mod tree;
 mod versions;
-mod vigil;
+mod lease_partition;
 mod watching;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use clients::{Client, Delivery};
-use member::Machine;
+use clients::{SimClient, ClientResponse};
+use member::SimNode;
 use quorate_ids::{ClusterId, LogIndex, MemberId};
 use quorate_replica::MemberList;
 use quorate_replica::frame::Priority;
 use quorate_replica::joining::{MembershipOffer, JoinResponse};
 use quorate_replica::pipeline::{StageInput, LogInput, Stage};
 
-use crate::clock::Clock;
-use crate::disk::{CrashKind, Latency, SimDisk};
-use crate::events::{EventHash, Events};
-use crate::nemesis::{Cut, End, Plan};
+use crate::clock::SimClock;
+use crate::disk::{CrashKind, DiskLatency, SimDisk};
+use crate::events::{EventHash, EventQueue};
+use crate::nemesis::{SnapshotInterruption, TransferEnd, FaultPlan};
 use crate::network::SimNetwork;
-use crate::oracle::{Checked, Oracle, Violation, ensure};
-use crate::report::{Options, Outcome};
+use crate::oracle::{CheckResult, Oracle, Violation, ensure};
+use crate::report::{RunOptions, RunOutcome};
 use crate::rng::Rng;
-pub use newcomers::Way;
-pub use settings::Settings;
+pub use joiners::JoinMethod;
+pub use settings::MemberSettings;
 
 const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MILLI;
-/// After the faults end, every member serves and all agree within this time.
+/// The time after the faults end within which every member must serve and all must agree.
 const HEAL_NANOS_MAX: u64 = 60 * SECOND;
-/// Once no client asks for anything any more, every lease (of 8 s at most) has ended within this time.
+/// The time after the last client request within which every lease must expire. Leases have a TTL of at most
+/// 8 s.
 const LEASES_END_NANOS_MAX: u64 = 20 * SECOND;
 
-enum Event {
+/// A scheduled event of the full-cluster world.
+enum WorldEvent {
     Wake {
         member: usize,
         epoch: u64,
         stage: Stage,
     },
-    /// A stage is handed something by another one.
-    Hand {
+    /// A stage receives an input from another stage.
+    HandOff {
         member: usize,
         epoch: u64,
         input: StageInput,
@@ -81,72 +84,72 @@ enum Event {
     Frame {
         from: usize,
         to: usize,
-        sent: Sent,
+        origin: FrameOrigin,
         bytes: Bytes,
     },
-    /// A member answers a client.
-    Tell {
+    /// A member responds to a client.
+    Respond {
         member: usize,
         epoch: u64,
         seq: u64,
-        delivery: Delivery,
+        delivery: ClientResponse,
     },
-    /// A member that has just started connects to a founder.
+    /// A member that has just started connects to an initial member.
     Dial {
         from: usize,
         epoch: u64,
         to: usize,
     },
-    /// One member asks another who the members are.
-    Question {
+    /// One member requests the member list from another.
+    MemberListRequest {
         from: usize,
         from_epoch: u64,
         to: usize,
         of: MemberId,
     },
-    /// Somebody's question about joining arrives, is answered, or the connection breaks.
-    Put {
-        ask: u64,
+    /// A join request arrives. The next two events are its response and a broken connection.
+    JoinRequest {
+        request_id: u64,
     },
-    Reply {
-        ask: u64,
+    JoinResponse {
+        request_id: u64,
         reply: JoinResponse,
     },
-    NoReply {
-        ask: u64,
+    JoinConnectionLost {
+        request_id: u64,
     },
-    /// An admission goes on after a pause.
-    Paused {
+    /// An admission resumes after a pause.
+    AdmissionResumed {
         admission: u64,
         epoch: u64,
     },
-    /// A newcomer asks its peers once more.
-    AskAgain {
-        machine: usize,
+    /// A joining node retries its request to its peers.
+    RetryJoin {
+        node: usize,
         epoch: u64,
     },
-    /// The record of a move to another cluster is durable, or can't be written.
+    /// The record of a move to another cluster has become durable, or could not be written.
     Moved {
         member: usize,
         epoch: u64,
-        ask: u64,
+        request_id: u64,
         offer: MembershipOffer,
         reply: JoinResponse,
     },
-    /// Time to look at who has to be made known, and who votes.
-    Look,
-    /// The operator looks at the cluster.
+    /// Members publish their attributes, and the leader adjusts the voters.
+    Maintenance,
+    /// The operator takes its next action.
     Operator,
-    /// The operator hears of its change, or loses patience.
-    Changed {
+    /// The operator's membership change receives a response or times out.
+    ChangeOutcome {
         operation: u64,
-        delivery: Delivery,
+        delivery: ClientResponse,
     },
-    /// A client hears something, or loses patience.
-    Heard {
+    /// A client's request receives a response or times out.
+    ClientOutcome {
         client: usize,
         operation: u64,
-        delivery: Delivery,
+        delivery: ClientResponse,
     },
     Client {
         client: usize,
@@ -154,7 +157,7 @@ enum Event {
     Watch {
         client: usize,
     },
-    Locker {
+    LockClient {
         number: usize,
     },
     Crash {
@@ -171,254 +174,259 @@ enum Event {
     HealDisk {
         member: usize,
     },
-    StormEnds,
-    /// Time to look for damaged records again.
+    FaultsEnd,
+    /// A member is scrubbed for corrupt records.
     Scrub {
         member: usize,
         epoch: u64,
     },
     Deadline,
-    /// A script waited for this time.
-    Waited,
-    /// Nobody has kept any lease alive for longer than any lasts.
-    LeasesEnd,
+    /// A script's timer expires.
+    ScriptTimer,
+    /// The longest lease TTL has elapsed since the last possible renewal.
+    LeasesExpired,
 }
 
-/// What must still be true of the two ends when a frame arrives.
+/// The state of both ends when a frame was sent, which must still hold when it arrives.
 #[derive(Clone, Copy)]
-struct Sent {
+struct FrameOrigin {
     from_id: MemberId,
     from_epoch: u64,
     to_id: MemberId,
     to_epoch: u64,
-    lane: u8,
+    priority: u8,
     breaks: u64,
     strict: bool,
 }
 
 /// One simulated run of a cluster.
 pub struct World {
-    options: Options,
-    kind: Kind,
-    plan: Plan,
-    settings: Settings,
+    options: RunOptions,
+    kind: WorldKind,
+    plan: FaultPlan,
+    settings: MemberSettings,
     rng: Rng,
-    events: Events<Event>,
+    events: EventQueue<WorldEvent>,
     hash: EventHash,
-    taken: u64,
+    events_processed: u64,
     network: SimNetwork,
-    machines: Vec<Machine>,
-    numbers: BTreeMap<MemberId, usize>,
-    /// Where members come and go: who has it done.
+    nodes: Vec<SimNode>,
+    node_by_member_id: BTreeMap<MemberId, usize>,
+    /// The operator, in worlds with membership changes.
     operator: Option<operator::Operator>,
-    /// Where members join by request: who does.
-    newcomers: Option<newcomers::Newcomers>,
-    /// What holds in the clusters besides the first.
-    lone: BTreeMap<ClusterId, Oracle>,
-    /// Where disks get full: how far that is.
-    filled: Option<full::Filled>,
-    /// Those who take locks, in some seeds.
-    lockers: Option<locks::Lockers>,
-    /// Questions of members that wait for an answer: who asked, in which run.
-    questions: BTreeMap<u64, (usize, u64)>,
-    clients: Vec<Client>,
-    /// Who waits for the answer to a request of a member's run.
-    asked: BTreeMap<(usize, u64, u64), (usize, u64)>,
+    /// The joining nodes, in worlds where members join by request.
+    joiners: Option<joiners::Joiners>,
+    /// The oracles of all clusters other than the original one.
+    other_oracles: BTreeMap<ClusterId, Oracle>,
+    /// The progress of filling the disks, in worlds with full disks.
+    disk_fill: Option<full_disk::FullDiskState>,
+    /// The lock clients, in seeds that have them.
+    lock_clients: Option<locks::LockClients>,
+    /// The members' pending requests to their peers, with the sender and its epoch.
+    peer_requests: BTreeMap<u64, (usize, u64)>,
+    clients: Vec<SimClient>,
+    /// The client and operation that wait for each request, keyed by member, epoch and sequence number.
+    pending_requests: BTreeMap<(usize, u64, u64), (usize, u64)>,
     oracle: Oracle,
     leaders: BTreeMap<(ClusterId, u64), MemberId>,
-    storm: bool,
-    /// The last phase: nobody asks for anything any more, all members come to the same end.
+    faults_active: bool,
+    /// Whether the run is in its final phase, in which clients send no more requests and all members
+    /// converge.
     draining: bool,
-    damaged: Option<usize>,
-    vigil: Option<vigil::Vigil>,
-    /// How a snapshot is to be cut off.
-    cut_snapshot: Option<(Cut, CrashKind, u64)>,
-    /// Where bits of the next snapshot flip, and whether any did at a receiver.
-    rot_in_snapshot: Option<End>,
+    corrupted_member: Option<usize>,
+    lease_partition: Option<lease_partition::LeasePartition>,
+    /// The way in which the next snapshot transfer is interrupted.
+    snapshot_interruption: Option<(SnapshotInterruption, CrashKind, u64)>,
+    /// The side on which bits of the next snapshot flip. The next field records whether any flipped at a
+    /// receiver.
+    rot_in_snapshot: Option<TransferEnd>,
     rot_was_received: bool,
-    /// How often all members' records were read once the faults had ended, and when that may be done again.
+    /// The number of scrubs of all members since the faults ended. The next field is the time of the next
+    /// scrub.
     scrubs: u32,
     scrub_due_at: u64,
-    /// Since when all is as it should be in the end, but for what lies on disks; and when they are looked at again.
-    at_rest_since: Option<u64>,
-    look_for_leftovers_at: u64,
+    /// The time since which the world has been settled except for leftover files. The next field is the time
+    /// of the next check for those.
+    settled_since: Option<u64>,
+    leftover_check_at: u64,
     counts: BTreeMap<&'static str, u64>,
-    /// What a script does with messages of consensus.
-    intercept: Option<script::Intercept>,
-    /// Where two versions meet: when the older one was last heard of, and where the log of each cluster first has what that one
-    /// does not know.
-    older_until: u64,
-    /// Until when the clock of a member that runs stands still.
-    still_until: Option<u64>,
-    logged_newer: BTreeMap<ClusterId, LogIndex>,
+    /// The script's rule for intercepting Raft messages.
+    interceptor: Option<script::MessageInterceptor>,
+    /// In worlds with two feature versions, the time at which a member with the older one was last heard
+    /// from. `first_new_kind_index` holds the first index in each cluster's log that the older version does
+    /// not support.
+    older_last_heard_at: u64,
+    /// The time until which the clock of a running member is frozen.
+    clock_frozen_until: Option<u64>,
+    first_new_kind_index: BTreeMap<ClusterId, LogIndex>,
 }
 
-/// Which world a seed is run in.
+/// The variant of the world in which a seed runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// The members are those that found the cluster.
+pub enum WorldKind {
+    /// The cluster keeps its initial members.
     Fixed,
-    /// Members come and go.
+    /// Members are added and removed.
     Members,
-    /// Members join by request, or give up a cluster of their own to join.
+    /// Members join by request, or abandon their own cluster to join.
     Joins,
-    /// The disks are small, and get full.
+    /// The disks are small and fill up.
     Full,
 }
 
-/// Runs one seed to its end, with the members that found the cluster.
+/// Runs one seed to completion with a fixed membership.
 #[must_use]
-pub fn run(options: Options) -> Outcome {
-    run_with(options, Kind::Fixed)
+pub fn run(options: RunOptions) -> RunOutcome {
+    run_with(options, WorldKind::Fixed)
 }
 
-/// Runs one seed to its end.
+/// Runs one seed to completion.
 #[must_use]
-pub fn run_with(options: Options, kind: Kind) -> Outcome {
+pub fn run_with(options: RunOptions, kind: WorldKind) -> RunOutcome {
     let mut world = World::new(options, kind);
     let violation = world.run().err();
     world.outcome(violation)
 }
 
 impl World {
-    fn new(options: Options, kind: Kind) -> Self {
+    fn new(options: RunOptions, kind: WorldKind) -> Self {
         let mut rng = Rng::new(options.seed);
         let plan = match kind {
-            Kind::Fixed => Plan::draw(&mut rng),
-            Kind::Members => Plan::draw_for_members(&mut rng),
-            Kind::Joins => Plan::draw_for_joins(&mut rng),
-            Kind::Full => Plan::draw_for_full_disks(&mut rng),
+            WorldKind::Fixed => FaultPlan::generate(&mut rng),
+            WorldKind::Members => FaultPlan::generate_for_members(&mut rng),
+            WorldKind::Joins => FaultPlan::generate_for_joins(&mut rng),
+            WorldKind::Full => FaultPlan::generate_for_full_disks(&mut rng),
         };
-        let mut settings = Settings::draw(&mut rng);
+        let mut settings = MemberSettings::generate(&mut rng);
         match kind {
-            Kind::Full => settings = full::settings(&mut rng, settings),
-            Kind::Fixed if plan.members > 1 => settings = settings.with_large_snapshots(options.seed),
+            WorldKind::Full => settings = full_disk::settings(&mut rng, settings),
+            WorldKind::Fixed if plan.members > 1 => settings = settings.with_large_snapshots(options.seed),
             _ => {}
         }
-        let mut world = Self::with(options, kind, plan, settings, rng);
-        world.draw_import();
-        world.draw_users();
+        let mut world = Self::from_parts(options, kind, plan, settings, rng);
+        world.maybe_plan_import();
+        world.set_up_users();
         world
     }
 
-    fn with(options: Options, kind: Kind, plan: Plan, settings: Settings, mut rng: Rng) -> Self {
-        let fills = kind == Kind::Full;
+    fn from_parts(options: RunOptions, kind: WorldKind, plan: FaultPlan, settings: MemberSettings, mut rng: Rng) -> Self {
+        let has_small_disks = kind == WorldKind::Full;
         let mut network = SimNetwork::new(rng.fork(1), rng.between(50_000, 2 * MILLI));
         network.faults = plan.network_faults(&mut rng);
-        network.narrow =
+        network.bandwidth_limit =
             (settings.snapshot_kib_nanos > 0).then_some((Priority::Bulk as u8, settings.snapshot_kib_nanos));
-        let machines: Vec<Machine> = (0..plan.members)
+        let nodes: Vec<SimNode> = (0..plan.members)
             .map(|member| {
                 let drift_ppm = if plan.clock_jumps { rng.below(1_000) as i64 - 500 } else { 0 };
                 let wall_nanos = if plan.clock_jumps { rng.below(60 * SECOND) as i64 } else { 0 };
-                let founds = member < plan.founders;
-                Machine {
-                    identity: if founds { founding::identity(member) } else { founding::NOBODY },
-                    joins: !founds,
-                    founded: None,
-                    moved: None,
-                    asks: false,
-                    called: None,
-                    refused: None,
-                    asking: None,
-                    refounds: false,
+                let is_initial_member = member < plan.initial_members;
+                SimNode {
+                    identity: if is_initial_member { bootstrap::identity(member) } else { bootstrap::VACANT_IDENTITY },
+                    joined_existing_cluster: !is_initial_member,
+                    own_cluster: None,
+                    accepted_offer: None,
+                    requests_admission: false,
+                    configured_name: None,
+                    declined_id: None,
+                    admission_request: None,
+                    bootstrapped_again: false,
                     wiped: false,
-                    kept: Arc::new(MemberList::default()),
+                    durable_members: Arc::new(MemberList::default()),
                     log_end: LogIndex::ZERO,
-                    book_at: 0,
-                    disk: SimDisk::new(rng.fork(100 + member as u64), Latency::default(), plan.direct),
-                    clock: Clock::new(rng.between(SECOND, 1_000 * SECOND), drift_ppm, wall_nanos),
+                    registry_durable_at: 0,
+                    disk: SimDisk::new(rng.fork(100 + member as u64), DiskLatency::default(), plan.direct),
+                    clock: SimClock::new(rng.between(SECOND, 1_000 * SECOND), drift_ppm, wall_nanos),
                     epoch: 0,
                     running: None,
-                    given_up: !founds,
-                    forced: false,
+                    failed_permanently: !is_initial_member,
+                    force_new_cluster: false,
                     restart_pending: false,
                     paused_until: 0,
                     crash_on_write: None,
                     written_term: 0,
                     crash_on_vote: None,
                     vote_race: None,
-                    damaged: false,
-                    amnesia_noted_at: 0,
+                    is_corrupted: false,
+                    lost_log_marker_at: 0,
                     log_rot: None,
-                    errors: false,
+                    has_io_errors: false,
                     failures: 0,
                     served: 0,
-                    shown: shown::Shown::default(),
+                    read_watermark: monotonic_reads::ReadWatermark::default(),
                 }
             })
             .collect();
-        let mut mix = crate::workload::Mix::draw(&mut rng);
-        if fills {
-            mix = full::mix(mix);
-            let capacities = full::capacities(&mut rng, &settings, plan.members);
-            machines.iter().zip(capacities).for_each(|(machine, bytes)| machine.disk.set_capacity(bytes));
+        let mut mix = crate::workload::WorkloadMix::generate(&mut rng);
+        if has_small_disks {
+            mix = full_disk::mix(mix);
+            let capacities = full_disk::capacities(&mut rng, &settings, plan.members);
+            nodes.iter().zip(capacities).for_each(|(node, bytes)| node.disk.set_capacity(bytes));
         }
         if settings.snapshot_kib_nanos > 0 {
             (mix.keys, mix.value_bytes_max) = (200, 60_000);
         }
-        let mut tree_mix = crate::workload::TreeMix::draw(options.seed);
-        if fills {
-            // What it holds would have to be deleted, too.
+        let mut tree_mix = crate::workload::TreeMix::generate(options.seed);
+        if has_small_disks {
+            // The tree's data would have to be deleted too in order to free space.
             tree_mix.per_mille = 0;
         }
-        let jobs_mix = if fills {
+        let jobs_mix = if has_small_disks {
             crate::workload::JobsMix::none()
         } else {
-            crate::workload::JobsMix::draw(options.seed)
+            crate::workload::JobsMix::generate(options.seed)
         };
-        let mut clients: Vec<Client> = (0..plan.clients)
+        let mut clients: Vec<SimClient> = (0..plan.clients)
             .map(|client| {
                 let tree = tree::TreeClient::new(options.seed, client, tree_mix);
-                let mut client_of =
-                    Client::new(rng.fork(1_000 + client as u64), client, mix, plan.members, tree);
-                client_of.jobs = crate::workload::JobsWishes::new(options.seed, client, jobs_mix);
-                if !fills {
-                    client_of.streams = crate::workload::StreamsWishes::new(options.seed, client);
+                let mut sim_client =
+                    SimClient::new(rng.fork(1_000 + client as u64), client, mix, plan.members, tree);
+                sim_client.jobs = crate::workload::JobsWorkload::new(options.seed, client, jobs_mix);
+                if !has_small_disks {
+                    sim_client.streams = crate::workload::StreamsWorkload::new(options.seed, client);
                 }
-                client_of
+                sim_client
             })
             .collect();
-        let staging = crate::workload::Staging::draw(options.seed, clients.len());
+        let staging = crate::workload::StagingWorkload::generate(options.seed, clients.len());
         clients.iter_mut().zip(staging).for_each(|(client, staging)| client.staging = staging);
-        if plan.lonely_leaders && kind == Kind::Fixed {
-            clients.extend(Client::keepers(options.seed, plan.clients, plan.members));
+        if plan.isolated_leaders && kind == WorldKind::Fixed {
+            clients.extend(SimClient::lease_renewers(options.seed, plan.clients, plan.members));
         }
         Self {
-            events: Events::new(rng.fork(2)),
+            events: EventQueue::new(rng.fork(2)),
             hash: EventHash::default(),
-            taken: 0,
+            events_processed: 0,
             network,
-            machines,
-            numbers: (0..plan.founders).map(|member| (member_id(member), member)).collect(),
-            operator: (matches!(kind, Kind::Members | Kind::Joins))
+            nodes,
+            node_by_member_id: (0..plan.initial_members).map(|member| (member_id(member), member)).collect(),
+            operator: (matches!(kind, WorldKind::Members | WorldKind::Joins))
                 .then(|| operator::Operator::new(rng.fork(3), &plan)),
-            newcomers: (kind == Kind::Joins).then(|| newcomers::Newcomers::draw(options.seed, plan.wipes)),
-            lone: BTreeMap::new(),
-            filled: fills.then(full::Filled::new),
-            // Their keys would have to be deleted, too.
-            lockers: if fills { None } else { locks::Lockers::draw(options.seed, plan.members) },
-            questions: BTreeMap::new(),
+            joiners: (kind == WorldKind::Joins).then(|| joiners::Joiners::generate(options.seed, plan.wipes)),
+            other_oracles: BTreeMap::new(),
+            disk_fill: has_small_disks.then(full_disk::FullDiskState::new),
+            // The lock keys would have to be deleted too in order to free space.
+            lock_clients: if has_small_disks { None } else { locks::LockClients::generate(options.seed, plan.members) },
+            peer_requests: BTreeMap::new(),
             clients,
-            asked: BTreeMap::new(),
-            oracle: Oracle::founded(&founding::founders(kind, plan.founders)),
+            pending_requests: BTreeMap::new(),
+            oracle: Oracle::bootstrapped(&bootstrap::initial_members(kind, plan.initial_members)),
             leaders: BTreeMap::new(),
-            storm: true,
+            faults_active: true,
             draining: false,
-            damaged: None,
-            vigil: None,
-            cut_snapshot: None,
+            corrupted_member: None,
+            lease_partition: None,
+            snapshot_interruption: None,
             rot_in_snapshot: None,
             rot_was_received: false,
             scrubs: 0,
             scrub_due_at: 0,
-            at_rest_since: None,
-            look_for_leftovers_at: 0,
+            settled_since: None,
+            leftover_check_at: 0,
             counts: BTreeMap::new(),
-            intercept: None,
-            older_until: 0,
-            still_until: None,
-            logged_newer: Default::default(),
+            interceptor: None,
+            older_last_heard_at: 0,
+            clock_frozen_until: None,
+            first_new_kind_index: Default::default(),
             options,
             kind,
             plan,
@@ -428,176 +436,178 @@ impl World {
     }
 
     fn heal_nanos_max(&self) -> u64 {
-        if self.newcomers.is_some() { newcomers::HEAL_NANOS_MAX } else { HEAL_NANOS_MAX }
+        if self.joiners.is_some() { joiners::HEAL_NANOS_MAX } else { HEAL_NANOS_MAX }
     }
 
-    fn trace(&self, what: impl FnOnce() -> String) {
+    fn trace(&self, message: impl FnOnce() -> String) {
         if self.options.trace {
-            println!("{:>14.6} ms  {}", self.events.now() as f64 / 1e6, what());
+            println!("{:>14.6} ms  {}", self.events.now() as f64 / 1e6, message());
         }
     }
 
-    /// False for a member whose own mistake the others must find: no client talks to it.
-    fn is_judged(&self, member: usize) -> bool {
-        !(self.options.mutant.is_one_members_own() && member == 1)
+    /// Returns false for the member that has a planted bug which the other members must detect. No client
+    /// uses that member.
+    fn is_checked(&self, member: usize) -> bool {
+        !(self.options.mutant.affects_one_member() && member == 1)
     }
 
-    fn count(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+    fn count(&mut self, name: &'static str) {
+        *self.counts.entry(name).or_default() += 1;
     }
 
-    fn run(&mut self) -> Checked {
+    fn run(&mut self) -> CheckResult {
         self.trace(|| format!("{:?}\n{:?}", self.plan, self.settings));
-        for member in 0..self.plan.founders {
+        for member in 0..self.plan.initial_members {
             self.start(member)?;
         }
         if self.operator.is_some() {
-            self.events.at(0, Event::Operator);
+            self.events.at(0, WorldEvent::Operator);
         }
-        if self.newcomers.is_some() {
-            self.events.at(0, Event::Look);
+        if self.joiners.is_some() {
+            self.events.at(0, WorldEvent::Maintenance);
         }
-        self.begin_to_ask();
-        let first = self.rng.exponential(self.plan.fault_every_nanos);
-        self.events.at(first, Event::Fault);
-        self.events.at(self.plan.storm_nanos, Event::StormEnds);
-        self.run_to_the_end()
+        self.start_clients();
+        let first = self.rng.exponential(self.plan.fault_interval_nanos);
+        self.events.at(first, WorldEvent::Fault);
+        self.events.at(self.plan.fault_phase_nanos, WorldEvent::FaultsEnd);
+        self.run_to_completion()
     }
 
-    /// What happens next, happens; false where nothing does.
-    fn step(&mut self) -> Checked<bool> {
+    /// Processes the next event. Returns false if there is none.
+    fn step(&mut self) -> CheckResult<bool> {
         let Some(event) = self.events.take() else { return Ok(false) };
-        self.taken += 1;
+        self.events_processed += 1;
         self.hash.number(self.events.now());
-        self.take(event)?;
+        self.handle_event(event)?;
         Ok(true)
     }
 
-    /// Until nobody asks for anything any more and all members came to the same end, which is looked at then.
-    fn run_to_the_end(&mut self) -> Checked {
+    /// Runs until the clients have stopped and all members have converged, and then checks the final state.
+    fn run_to_completion(&mut self) -> CheckResult {
         while self.step()? {
-            if self.draining && self.is_settled() && self.is_sound()? && self.is_tidy()? {
-                self.judge_memory_at_rest()?;
+            if self.draining && self.is_settled() && self.all_records_intact()? && self.has_no_leftovers()? {
+                self.check_idle_memory()?;
                 self.compare_all()?;
-                return self.judge_memory_left();
+                return self.check_no_leaks();
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, event: Event) -> Checked {
+    fn handle_event(&mut self, event: WorldEvent) -> CheckResult {
         match event {
-            Event::Wake { member, epoch, stage } => self.wake(member, epoch, stage),
-            Event::Hand { member, epoch, input } => {
-                if self.machines[member].epoch == epoch {
+            WorldEvent::Wake { member, epoch, stage } => self.wake(member, epoch, stage),
+            WorldEvent::HandOff { member, epoch, input } => {
+                if self.nodes[member].epoch == epoch {
                     if let StageInput::Log(LogInput::Unreachable { to }) = &input {
-                        self.is_lost(member, *to);
+                        self.on_connection_lost(member, *to);
                     }
                     self.push(member, input)?;
                 }
                 Ok(())
             }
-            Event::Frame { from, to, sent, bytes } => self.arrived(from, to, sent, bytes),
-            Event::Tell { member, epoch, seq, delivery } => match self.asked.remove(&(member, epoch, seq)) {
-                Some((operator::CLIENT, operation)) => self.changed(operation, delivery),
-                Some((newcomers::WRITER, operation)) => self.operator_heard(operation, delivery),
-                Some((hosting::HOST, operation)) => self.admission_heard(operation, delivery),
-                Some((client, operation)) => self.heard(client, operation, delivery),
+            WorldEvent::Frame { from, to, origin, bytes } => self.on_frame_arrived(from, to, origin, bytes),
+            WorldEvent::Respond { member, epoch, seq, delivery } => match self.pending_requests.remove(&(member, epoch, seq)) {
+                Some((operator::OPERATOR_CLIENT, operation)) => self.on_change_outcome(operation, delivery),
+                Some((joiners::OPERATOR_WRITE_CLIENT, operation)) => self.on_operator_response(operation, delivery),
+                Some((admissions::ADMISSION_CLIENT, operation)) => self.on_admission_response(operation, delivery),
+                Some((client, operation)) => self.on_response(client, operation, delivery),
                 None => Ok(()),
             },
-            Event::Dial { from, epoch, to } => self.dialled(from, epoch, to),
-            Event::Question { from, from_epoch, to, of } => self.questioned(from, from_epoch, to, of),
-            Event::Put { ask } => self.question_put(ask),
-            Event::Reply { ask, reply } => self.reply_came(ask, Ok(reply)),
-            Event::NoReply { ask } => self.reply_came(ask, Err("the connection broke".to_owned())),
-            Event::Paused { admission, epoch } => self.admission_paused(admission, epoch),
-            Event::AskAgain { machine, epoch } => self.ask_again(machine, epoch),
-            Event::Moved { member, epoch, ask, offer, reply } => self.moved(member, epoch, ask, offer, reply),
-            Event::Look => self.newcomers_look(),
-            Event::Operator if self.newcomers.is_some() => self.newcomers_turn(),
-            Event::Operator => self.operator_turn(),
-            Event::Changed { operation, delivery } => self.changed(operation, delivery),
-            Event::Heard { client: operator::CLIENT, operation, delivery } => {
-                self.changed(operation, delivery)
+            WorldEvent::Dial { from, epoch, to } => self.on_dial(from, epoch, to),
+            WorldEvent::MemberListRequest { from, from_epoch, to, of } => self.on_member_list_request(from, from_epoch, to, of),
+            WorldEvent::JoinRequest { request_id } => self.on_join_request(request_id),
+            WorldEvent::JoinResponse { request_id, reply } => self.on_join_response(request_id, Ok(reply)),
+            WorldEvent::JoinConnectionLost { request_id } => self.on_join_response(request_id, Err("the connection broke".to_owned())),
+            WorldEvent::AdmissionResumed { admission, epoch } => self.on_admission_pause_over(admission, epoch),
+            WorldEvent::RetryJoin { node, epoch } => self.retry_join(node, epoch),
+            WorldEvent::Moved { member, epoch, request_id, offer, reply } => self.on_move_recorded(member, epoch, request_id, offer, reply),
+            WorldEvent::Maintenance => self.run_member_maintenance(),
+            WorldEvent::Operator if self.joiners.is_some() => self.step_joiners(),
+            WorldEvent::Operator => self.step_operator(),
+            WorldEvent::ChangeOutcome { operation, delivery } => self.on_change_outcome(operation, delivery),
+            WorldEvent::ClientOutcome { client: operator::OPERATOR_CLIENT, operation, delivery } => {
+                self.on_change_outcome(operation, delivery)
             }
-            Event::Heard { client: newcomers::WRITER, operation, delivery } => {
-                self.operator_heard(operation, delivery)
+            WorldEvent::ClientOutcome { client: joiners::OPERATOR_WRITE_CLIENT, operation, delivery } => {
+                self.on_operator_response(operation, delivery)
             }
-            Event::Heard { client: hosting::HOST, operation, delivery } => {
-                self.admission_heard(operation, delivery)
+            WorldEvent::ClientOutcome { client: admissions::ADMISSION_CLIENT, operation, delivery } => {
+                self.on_admission_response(operation, delivery)
             }
-            Event::Heard { client, operation, delivery } => self.heard(client, operation, delivery),
-            Event::Locker { number } => self.locker_turn(number),
-            Event::Client { client } => self.client_turn(client),
-            Event::Watch { client } => self.watch_turn(client),
-            Event::Crash { member, epoch, kind, down_nanos } => {
-                if self.machines[member].epoch == epoch {
+            WorldEvent::ClientOutcome { client, operation, delivery } => self.on_response(client, operation, delivery),
+            WorldEvent::LockClient { number } => self.step_lock_client(number),
+            WorldEvent::Client { client } => self.step_client(client),
+            WorldEvent::Watch { client } => self.run_watch_iteration(client),
+            WorldEvent::Crash { member, epoch, kind, down_nanos } => {
+                if self.nodes[member].epoch == epoch {
                     self.crash(member, kind, down_nanos);
                 }
                 Ok(())
             }
-            Event::Restart { member } => {
-                self.machines[member].restart_pending = false;
+            WorldEvent::Restart { member } => {
+                self.nodes[member].restart_pending = false;
                 self.start(member)
             }
-            Event::Fault => {
+            WorldEvent::Fault => {
                 self.next_fault();
                 Ok(())
             }
-            Event::HealNetwork => {
-                if !self.is_vigil() {
+            WorldEvent::HealNetwork => {
+                if !self.is_lease_partition_active() {
                     self.network.heal();
                 }
                 Ok(())
             }
-            Event::HealDisk { member } => {
-                self.machines[member].disk.set_faults(crate::disk::DiskFaults::default());
+            WorldEvent::HealDisk { member } => {
+                self.nodes[member].disk.set_faults(crate::disk::DiskFaults::default());
                 Ok(())
             }
-            Event::StormEnds => {
-                self.end_storm();
+            WorldEvent::FaultsEnd => {
+                self.end_faults();
                 Ok(())
             }
-            Event::Scrub { member, epoch } => {
-                if self.machines[member].epoch == epoch {
+            WorldEvent::Scrub { member, epoch } => {
+                if self.nodes[member].epoch == epoch {
                     self.scrub(member);
                 }
                 Ok(())
             }
-            Event::LeasesEnd => {
+            WorldEvent::LeasesExpired => {
                 let alive = self.oracle.reference().leases();
                 ensure!(
                     alive == 0,
-                    "{alive} leases live {} s after the last could be renewed",
+                    "{alive} leases are still alive {} s after the last possible renewal",
                     LEASES_END_NANOS_MAX / SECOND
                 );
                 let deadline = self.oracle.tree.reference().next_deadline();
-                ensure!(deadline.is_none(), "a node of the tree outlives its deadline, {deadline:?}");
+                ensure!(deadline.is_none(), "a tree node outlived its deadline {deadline:?}");
                 Ok(())
             }
-            Event::Waited => Ok(()),
-            // At rest, only what lies on disks is waited for.
-            Event::Deadline if self.at_rest_since.is_some() => Ok(()),
-            Event::Deadline => {
+            WorldEvent::ScriptTimer => Ok(()),
+            // The world has settled and only waits for leftover files to be removed.
+            WorldEvent::Deadline if self.settled_since.is_some() => Ok(()),
+            WorldEvent::Deadline => {
                 let seconds = self.heal_nanos_max() / SECOND;
                 Err(Violation(format!(
-                    "not all members serve and agree {seconds} s after the faults ended: {}",
+                    "the members have not all recovered and converged {seconds} s after the faults ended: {}",
                     self.describe()
                 )))
             }
         }
     }
 
-    /// Everybody is up (or given up with reason), idle, at the end of the log, and shows it; no lease is left.
+    /// Returns whether every member is running (or has failed for a valid reason), is idle, and has applied
+    /// and published the whole log, and whether no lease remains.
     fn is_settled(&self) -> bool {
         let end = self.oracle.committed_index();
         let expected = |member: usize| self.operator.is_none() || self.is_member(member);
-        self.asked.is_empty()
+        self.pending_requests.is_empty()
             && self.oracle.reference().leases() == 0
             && self.oracle.tree.reference().next_deadline().is_none()
             && self.oracle.staged.is_empty()
-            && (self.newcomers.is_none() || (self.all_are_home() && self.others_settled()))
-            && self.machines.iter().enumerate().all(|(member, machine)| match &machine.running {
+            && (self.joiners.is_none() || (self.all_joins_complete() && self.other_clusters_settled()))
+            && self.nodes.iter().enumerate().all(|(member, node)| match &node.running {
                 _ if !expected(member) => true,
                 Some(running) => {
                     running.stages.apply.applied_index() == end
@@ -605,16 +615,16 @@ impl World {
                         && !running.stages.apply.has_work()
                         && running.queues.iter().all(|queue| queue.waiting.is_empty())
                 }
-                None => machine.given_up && self.operator.is_none(),
+                None => node.failed_permanently && self.operator.is_none(),
             })
     }
 
-    /// The id of the member on a machine.
+    /// Returns the ID of the member on a node.
     fn id_of(&self, member: usize) -> MemberId {
-        self.machines[member].identity.member
+        self.nodes[member].identity.member
     }
 
-    /// Whether the member on this machine is one of the cluster, as far as anybody committed.
+    /// Returns whether the committed log lists this node's member as a member of the cluster.
     fn is_member(&self, member: usize) -> bool {
         self.oracle.members.is_member(self.id_of(member))
     }

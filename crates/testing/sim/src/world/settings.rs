@@ -1,13 +1,13 @@
-//! How large, how fast and how full the members of a seed are.
+//! The sizes, timings and limits of the members in a seed.
 
 use super::MILLI;
 use crate::rng::Rng;
 
-/// What differs between seeds besides faults.
+/// The member settings that vary between seeds, apart from faults.
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
+pub struct MemberSettings {
     pub checkpoint_entries: u64,
-    pub front_bytes_max: u64,
+    pub memtable_bytes_max: u64,
     pub segment_bytes_max: u32,
     pub log_retained_bytes: usize,
     pub wal_segment_bytes: u64,
@@ -16,30 +16,32 @@ pub struct Settings {
     pub think_nanos: u64,
     pub tick_nanos: u64,
     pub election_ticks: usize,
-    /// Requests, and reads, that a member has under way at most; entries that wait to be applied.
+    /// The maximum number of proposals that a member has in flight. The next two fields limit reads and
+    /// unapplied entries.
     pub proposals_max: usize,
     pub reads_max: usize,
     pub apply_lag_entries_max: u64,
-    /// What a KiB of a snapshot takes on its way, where that is more than of anything else: snapshots are large then, too.
+    /// The extra transfer time per KiB of a snapshot. It is nonzero only in seeds with large snapshots.
     pub snapshot_kib_nanos: u64,
 }
 
-/// One seed in so many has large snapshots.
+/// The inverse of the share of seeds that have large snapshots.
 const LARGE_SNAPSHOTS_ONE_IN: u64 = 6;
 
-impl Settings {
-    /// As much as the shell keeps.
+impl MemberSettings {
+    /// Returns the size of the disk reserve, computed as in a real member.
     pub fn reserve_bytes(&self) -> u64 {
-        self.wal_segment_bytes + 2 * self.front_bytes_max + u64::from(self.segment_bytes_max) / 2
+        self.wal_segment_bytes + 2 * self.memtable_bytes_max + u64::from(self.segment_bytes_max) / 2
     }
 
-    /// Requests are refused most of the time.
+    /// Returns whether the queues are so small that most requests are rejected.
     pub fn has_tiny_queues(&self) -> bool {
         self.proposals_max.min(self.reads_max) < 100
     }
 
-    /// In some seeds a snapshot takes long: it consists of many segments and pieces, on narrow links, while its sender writes
-    /// checkpoints all the time and keeps no log for anybody. Drawn apart, so that the other seeds stay what they are.
+    /// Makes snapshots slow in some seeds: they consist of many segments and chunks and use slow links, while
+    /// the sender writes checkpoints constantly and retains no log. It uses a separate random stream, so that
+    /// the other seeds are unaffected.
     #[must_use]
     pub fn with_large_snapshots(self, seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x736e_6170);
@@ -55,10 +57,10 @@ impl Settings {
         }
     }
 
-    pub fn draw(rng: &mut Rng) -> Self {
+    pub fn generate(rng: &mut Rng) -> Self {
         Self {
             checkpoint_entries: *rng.pick(&[15, 60, 400, 100_000]),
-            front_bytes_max: *rng.pick(&[512 << 10, 4 << 20, 16 << 20]),
+            memtable_bytes_max: *rng.pick(&[512 << 10, 4 << 20, 16 << 20]),
             segment_bytes_max: *rng.pick(&[128 << 10, 1 << 20, 64 << 20]),
             log_retained_bytes: *rng.pick(&[0, 2 << 10, 64 << 10, 16 << 20]),
             wal_segment_bytes: *rng.pick(&[1 << 20, 5 << 20, 8 << 20]),

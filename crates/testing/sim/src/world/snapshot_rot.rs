@@ -1,37 +1,39 @@
-//! Snapshots whose bytes go bad: at the sender before it reads them, or at the receiver before it has looked at all of them.
+//! Injects bit rot into snapshots, either at the sender before it reads the files or at the receiver before
+//! it has verified all of them.
 //!
-//! Neither may be installed. What the receiver has of a snapshot counts only once it was read back whole, so bits of it may
-//! flip without its disk being a damaged one; the sender's disk is one from then on.
+//! A corrupt snapshot must never be installed. The receiver only uses a snapshot after it has read back all
+//! of it, so a flipped bit there does not mark its disk as corrupt. A flipped bit at the sender does.
 
 use super::World;
-use crate::disk::Rot;
-use crate::nemesis::{Damage, End};
+use crate::disk::BitRotTarget;
+use crate::nemesis::{CorruptionKind, TransferEnd};
 
 impl World {
-    /// A snapshot's manifest is on its way: its files are read next.
+    /// Corrupts the sender's files. Called when a snapshot's manifest has been sent and its files are about
+    /// to be read.
     pub(super) fn rot_at_sender(&mut self, member: usize) {
-        if self.rot_in_snapshot != Some(End::Sender) || !self.storm || !self.may_damage(member) {
+        if self.rot_in_snapshot != Some(TransferEnd::Sender) || !self.faults_active || !self.may_corrupt(member) {
             return;
         }
         self.rot_in_snapshot = None;
-        self.damage_disk_of(member, Damage::RotInRecords);
+        self.corrupt_disk_of(member, CorruptionKind::BitsInRecords);
         self.count("snapshot: bits flipped at the sender");
-        self.trace(|| format!("m{member}: bits flip in what it sends"));
+        self.trace(|| format!("m{member}: bits flip in the snapshot that it sends"));
     }
 
-    /// A member took pieces of a snapshot.
+    /// Corrupts a partially received snapshot. Called after a member has stored snapshot chunks.
     pub(super) fn rot_at_receiver(&mut self, member: usize) {
-        if self.rot_in_snapshot != Some(End::Receiver) || !self.storm {
+        if self.rot_in_snapshot != Some(TransferEnd::Receiver) || !self.faults_active {
             return;
         }
-        let disk = self.machines[member].disk.clone();
+        let disk = self.nodes[member].disk.clone();
         let files = disk.listing();
-        // What has a manifest was looked at already.
-        let is_store = |folder: &str| files.iter().any(|(path, _)| *path == format!("{folder}/manifest"));
+        // A directory that has a manifest has already been verified.
+        let is_store = |dir: &str| files.iter().any(|(path, _)| *path == format!("{dir}/manifest"));
         let incoming = |path: &str| {
-            path.split_once('/').is_some_and(|(folder, _)| folder.starts_with("store-") && !is_store(folder))
+            path.split_once('/').is_some_and(|(dir, _)| dir.starts_with("store-") && !is_store(dir))
         };
-        if let Some((path, offset)) = disk.rot(Rot::WrittenByte, &incoming) {
+        if let Some((path, offset)) = disk.flip_random_bit(BitRotTarget::WrittenByte, &incoming) {
             self.rot_in_snapshot = None;
             self.rot_was_received = true;
             self.count("snapshot: bit flipped at the receiver");

@@ -1,4 +1,4 @@
-//! Stepping the stages, and carrying what they put out.
+//! Steps the pipeline stages of the simulated members and routes their outputs.
 
 use quorate_ids::LogIndex;
 use quorate_models::{QueryResult, table_hashes};
@@ -6,74 +6,75 @@ use quorate_replica::VisibleState;
 use quorate_replica::pipeline::{ApplyInput, Effect, StageInput, LogInput, RepairOutcome, StageOutput, Stage, TransferInput};
 use quorate_store::{Tables, Unpaced};
 
-use super::clients::Delivery;
-use super::{Event, MILLI, World, memory};
-use crate::oracle::{Checked, ensure};
+use super::clients::ClientResponse;
+use super::{WorldEvent, MILLI, World, memory};
+use crate::oracle::{CheckResult, ensure};
 
-/// Between looks at background work, retries on a full disk, and transfer timeouts.
-const BACKGROUND_NANOS: u64 = 200 * MILLI;
-/// What a hand-over between two threads takes at most.
-const HAND_OVER_NANOS_MAX: u64 = 20_000;
-/// What is committed is applied, even where the fronts are full: what may have been under way by then.
-const FRONT_BYTES_BEYOND: u64 = 16 << 20;
-/// Processor time of a step.
+/// The interval between checks for background work, retries on a full disk and transfer timeouts.
+const BACKGROUND_INTERVAL_NANOS: u64 = 200 * MILLI;
+/// The maximum delay of a hand-off between two threads.
+const HAND_OFF_NANOS_MAX: u64 = 20_000;
+/// The amount by which the memtables may exceed their limit. Committed entries are applied even if the
+/// memtables are full, so this allows for the entries that were already in flight.
+const MEMTABLE_OVERSHOOT_BYTES: u64 = 16 << 20;
+/// The CPU time of one step.
 const STEP_NANOS: u64 = 3_000;
 
 impl World {
-    /// Wakes a stage at `at`, unless it will wake before.
+    /// Schedules a stage to wake at `at`, unless it is already scheduled to wake earlier.
     pub(super) fn wake_at(&mut self, member: usize, epoch: u64, stage: Stage, at: u64) {
         let now = self.events.now();
-        let Some(running) = &mut self.machines[member].running else { return };
+        let Some(running) = &mut self.nodes[member].running else { return };
         let queue = running.queue(stage);
         let at = at.max(queue.busy_until).max(now);
-        if queue.wake_at.is_some_and(|known| known <= at) {
+        if queue.wake_at.is_some_and(|scheduled| scheduled <= at) {
             return;
         }
         queue.wake_at = Some(at);
-        self.events.at(at, Event::Wake { member, epoch, stage });
+        self.events.at(at, WorldEvent::Wake { member, epoch, stage });
     }
 
-    pub(super) fn push(&mut self, member: usize, input: StageInput) -> Checked {
+    pub(super) fn push(&mut self, member: usize, input: StageInput) -> CheckResult {
         let now = self.events.now();
-        let machine = &mut self.machines[member];
-        let epoch = machine.epoch;
-        let Some(running) = &mut machine.running else { return Ok(()) };
+        let node = &mut self.nodes[member];
+        let epoch = node.epoch;
+        let Some(running) = &mut node.running else { return Ok(()) };
         let stage = input.stage();
         let queue = running.queue(stage);
         queue.waiting.push_back(input);
-        let most = memory::inputs_max(stage);
-        ensure!(queue.waiting.len() <= most, "more than {most} inputs wait for {stage:?} of member {member}");
+        let limit = memory::inputs_max(stage);
+        ensure!(queue.waiting.len() <= limit, "more than {limit} inputs are queued for {stage:?} of member {member}");
         self.wake_at(member, epoch, stage, now);
         Ok(())
     }
 
-    /// Whether a stage is run by the thread that feeds it this time: mostly so in every third seed.
-    fn runs_in_place(&mut self) -> bool {
+    /// Decides whether a stage runs inline on the thread that feeds it. In every third seed it usually does.
+    fn runs_inline(&mut self) -> bool {
         self.options.seed.is_multiple_of(3) && !self.rng.one_in(4)
     }
 
-    /// Hands something to a stage of the same member, `at` or a little later.
-    pub(super) fn hand(&mut self, member: usize, at: u64, input: StageInput) {
-        let epoch = self.machines[member].epoch;
+    /// Passes an input to another stage of the same member, at time `at` or slightly later.
+    pub(super) fn hand_off(&mut self, member: usize, at: u64, input: StageInput) {
+        let epoch = self.nodes[member].epoch;
         let stage = input.stage();
-        let in_place = matches!(stage, Stage::Log | Stage::Apply) && self.runs_in_place();
-        let at = if in_place { at } else { at + self.rng.below(HAND_OVER_NANOS_MAX) };
-        // Hand-overs to one stage keep their order, as a queue does.
-        let Some(running) = &mut self.machines[member].running else { return };
-        let last = &mut running.handed[stage as usize];
+        let is_inline = matches!(stage, Stage::Log | Stage::Apply) && self.runs_inline();
+        let at = if is_inline { at } else { at + self.rng.below(HAND_OFF_NANOS_MAX) };
+        // Inputs for one stage keep their order, as in a queue.
+        let Some(running) = &mut self.nodes[member].running else { return };
+        let last = &mut running.last_hand_off_at[stage as usize];
         *last = at.max(*last + 1);
         let at = *last;
-        self.events.at(at, Event::Hand { member, epoch, input });
+        self.events.at(at, WorldEvent::HandOff { member, epoch, input });
     }
 
-    pub(super) fn wake(&mut self, member: usize, epoch: u64, stage: Stage) -> Checked {
+    pub(super) fn wake(&mut self, member: usize, epoch: u64, stage: Stage) -> CheckResult {
         let now = self.events.now();
-        let machine = &mut self.machines[member];
-        if machine.epoch != epoch {
+        let node = &mut self.nodes[member];
+        if node.epoch != epoch {
             return Ok(());
         }
-        let paused_until = machine.paused_until;
-        let Some(running) = &mut machine.running else { return Ok(()) };
+        let paused_until = node.paused_until;
+        let Some(running) = &mut node.running else { return Ok(()) };
         let queue = running.queue(stage);
         if queue.wake_at != Some(now) {
             return Ok(());
@@ -85,8 +86,8 @@ impl World {
             return Ok(());
         }
         self.hash.number((member as u64) << 8 | stage as u64);
-        machine.disk.settle(now);
-        machine.disk.begin(now + STEP_NANOS);
+        node.disk.settle(now);
+        node.disk.begin(now + STEP_NANOS);
         match stage {
             Stage::Log => self.step_log(member),
             Stage::Writer => self.step_writer(member),
@@ -94,34 +95,35 @@ impl World {
             Stage::Checkpoint => self.step_checkpoint(member),
             Stage::Transfer => self.step_transfer(member),
         }?;
-        self.judge_memory(member)
+        self.check_memory(member)
     }
 
-    /// Notes that the step that just ran keeps its stage busy; returns until when.
-    fn busy(&mut self, member: usize, stage: Stage) -> u64 {
+    /// Marks a stage as busy for the duration of the step that just ran, and returns the time at which that
+    /// step ends.
+    fn mark_busy(&mut self, member: usize, stage: Stage) -> u64 {
         let now = self.events.now();
-        let machine = &mut self.machines[member];
-        let until = machine.disk.busy_until();
-        let epoch = machine.epoch;
-        if let Some(running) = &mut machine.running {
+        let node = &mut self.nodes[member];
+        let until = node.disk.busy_until();
+        let epoch = node.epoch;
+        if let Some(running) = &mut node.running {
             running.queue(stage).busy_until = until;
         }
         let wrote = until > now + STEP_NANOS;
-        if wrote && let Some((kind, down_nanos)) = machine.crash_on_write.take() {
+        if wrote && let Some((kind, down_nanos)) = node.crash_on_write.take() {
             let at = self.rng.between(now, until);
-            self.events.at(at, Event::Crash { member, epoch, kind, down_nanos });
+            self.events.at(at, WorldEvent::Crash { member, epoch, kind, down_nanos });
         }
         until
     }
 
-    // ---- the log loop ----
+    // ---- Log loop ----
 
-    fn step_log(&mut self, member: usize) -> Checked {
+    fn step_log(&mut self, member: usize) -> CheckResult {
         let now = self.events.now();
-        let machine = &mut self.machines[member];
-        let time = machine.now(now);
-        let running = machine.running.as_mut().expect("a stage of a running member");
-        let work = memory::owner(member, Stage::Log as usize).works();
+        let node = &mut self.nodes[member];
+        let time = node.now(now);
+        let running = node.running.as_mut().expect("only a running member's stages are stepped");
+        let memory_scope = memory::owner(member, Stage::Log as usize).works();
         for input in running.queues[Stage::Log as usize].waiting.drain(..) {
             if let StageInput::Log(input) = input {
                 running.stages.log_loop.step(input, time);
@@ -129,68 +131,68 @@ impl World {
         }
         let outputs = running.stages.log_loop.run_iteration(time);
         let wait = running.stages.log_loop.next_iteration_at().since(time.monotonic);
-        drop(work);
-        let at = self.busy(member, Stage::Log);
-        let epoch = self.machines[member].epoch;
-        self.carry(member, at, Stage::Log, outputs)?;
-        // The member's clock may be slow: a little later is certain to be late enough.
+        drop(memory_scope);
+        let at = self.mark_busy(member, Stage::Log);
+        let epoch = self.nodes[member].epoch;
+        self.route_outputs(member, at, Stage::Log, outputs)?;
+        // The member's clock may run slow, so add a margin to avoid waking it too early.
         self.wake_at(member, epoch, Stage::Log, now + wait + wait / 500 + 1);
         Ok(())
     }
 
-    // ---- the way between stages ----
+    // ---- Routing between stages ----
 
-    /// Carries on what a stage put out, once the step that took until `at` is done.
-    fn carry(&mut self, member: usize, at: u64, from: Stage, outputs: Vec<StageOutput>) -> Checked {
-        let epoch = self.machines[member].epoch;
+    /// Routes the outputs of a stage's step, which ends at time `at`.
+    fn route_outputs(&mut self, member: usize, at: u64, from: Stage, outputs: Vec<StageOutput>) -> CheckResult {
+        let epoch = self.nodes[member].epoch;
         for output in outputs {
             match output {
                 StageOutput::ToStage(input) => {
-                    self.judge_input(member, from, &input)?;
-                    self.hand(member, at, input);
+                    self.check_input(member, from, &input)?;
+                    self.hand_off(member, at, input);
                 }
-                StageOutput::Effect(effect) => self.effect(member, at, effect)?,
+                StageOutput::Effect(handle_effect) => self.handle_effect(member, at, handle_effect)?,
             }
-            if self.machines[member].epoch != epoch {
+            if self.nodes[member].epoch != epoch {
                 return Ok(());
             }
         }
         Ok(())
     }
 
-    /// What one stage hands to another shows what the member believes.
-    fn judge_input(&mut self, member: usize, from: Stage, input: &StageInput) -> Checked {
+    /// Checks an input that one stage passes to another, because it reveals the member's internal state.
+    fn check_input(&mut self, member: usize, from: Stage, input: &StageInput) -> CheckResult {
         match input {
-            StageInput::Log(input) => self.judge_report(member, input),
-            StageInput::Writer(batch) => self.is_proposed(member, batch),
+            StageInput::Log(input) => self.check_log_input(member, input),
+            StageInput::Writer(batch) => self.check_proposed_kinds(member, batch),
             StageInput::Apply(ApplyInput::Entries(entries)) => {
                 for committed in entries {
-                    self.is_known(member, &committed.entry)?;
+                    self.check_kind_supported(member, &committed.entry)?;
                     let now = self.events.now();
                     self.oracle_at(member).committed(member, &committed.entry, now)?;
                 }
-                self.judge_promotions()
+                self.check_promotions()
             }
-            StageInput::Apply(ApplyInput::Repaired(place, outcome)) => {
-                self.trace(|| format!("m{member} {place:?}: {outcome:?}"));
+            StageInput::Apply(ApplyInput::Repaired(location, outcome)) => {
+                self.trace(|| format!("m{member} {location:?}: {outcome:?}"));
                 self.count(match outcome {
-                    RepairOutcome::Done => "record: mended",
+                    RepairOutcome::Done => "record: repaired",
                     RepairOutcome::Lost => "record: lost",
-                    RepairOutcome::Busy => "record: one too many at a time",
+                    RepairOutcome::Busy => "record: too many concurrent repairs",
                 });
                 Ok(())
             }
             StageInput::Transfer(TransferInput::Repair(_)) => {
                 self.count(if from == Stage::Apply {
-                    "record: found damaged by a command"
+                    "record: corruption detected by a command"
                 } else {
-                    "record: found damaged by rewriting"
+                    "record: corruption detected by a rewrite"
                 });
                 Ok(())
             }
             StageInput::Transfer(input) => {
                 if matches!(input, TransferInput::Fetch { .. }) {
-                    self.count("snapshot: fetch begun");
+                    self.count("snapshot: fetch started");
                 }
                 if !matches!(input, TransferInput::Frame { .. }) {
                     self.trace(|| format!("m{member} transfer: {input:?}"));
@@ -201,104 +203,104 @@ impl World {
         }
     }
 
-    fn judge_report(&mut self, member: usize, report: &LogInput) -> Checked {
+    fn check_log_input(&mut self, member: usize, report: &LogInput) -> CheckResult {
         match report {
             LogInput::Installed { point, .. } => {
-                self.judge_installed(member)?;
+                self.check_installed_snapshot(member)?;
                 self.count("snapshot: installed");
-                self.look_at_sender(member, point.index);
+                self.count_outdated_snapshot(member, point.index);
                 self.trace(|| format!("m{member} installed a snapshot at {}", point.index));
             }
             LogInput::Checkpointed { point, .. } => {
                 self.count("checkpoint: durable");
-                if let Some(running) = &mut self.machines[member].running {
+                if let Some(running) = &mut self.nodes[member].running {
                     running.checkpoint = point.index;
                 }
             }
             LogInput::SnapshotFetched { from, point, .. } => {
                 self.count("snapshot: fetched");
-                if let Some(running) = &mut self.machines[member].running {
+                if let Some(running) = &mut self.nodes[member].running {
                     running.fetched_from = Some(*from);
                 }
                 self.trace(|| format!("m{member} fetched the snapshot at {} from {from}", point.index));
             }
             LogInput::SnapshotNoSpace { point, bytes, free_bytes } => {
-                self.count("snapshot: no room for it");
-                self.trace(|| format!("m{member}: snapshot at {}: {bytes} bytes, room {room}", point.index));
+                self.count("snapshot: not enough space");
+                self.trace(|| format!("m{member}: snapshot at {}: {bytes} bytes, {free_bytes} free", point.index));
             }
             LogInput::SnapshotFailed { from, point } => {
-                self.count("snapshot: given up");
-                self.trace(|| format!("m{member} gave up the snapshot at {} from {from}", point.index));
+                self.count("snapshot: abandoned");
+                self.trace(|| format!("m{member} abandoned the snapshot at {} from {from}", point.index));
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn effect(&mut self, member: usize, at: u64, effect: Effect) -> Checked {
-        match effect {
-            Effect::Send { to, priority, frame } => self.send(member, to, lane, frame),
+    fn handle_effect(&mut self, member: usize, at: u64, handle_effect: Effect) -> CheckResult {
+        match handle_effect {
+            Effect::Send { to, priority, frame } => self.send(member, to, priority, frame),
             Effect::Respond { seq, outcome } => {
                 if let Ok(applied) = &outcome {
-                    self.is_visible(member, applied.index)?;
+                    self.check_visible(member, applied.index)?;
                 }
                 let delivery = match outcome {
-                    Ok(applied) => Delivery::Answer(Box::new(applied)),
-                    Err(error) => Delivery::Refused(error),
+                    Ok(applied) => ClientResponse::Applied(Box::new(applied)),
+                    Err(error) => ClientResponse::Rejected(error),
                 };
-                self.tell(member, at, seq, delivery);
+                self.deliver_to_client(member, at, seq, delivery);
             }
             Effect::RespondRead { seq, outcome } => {
                 if let Ok(index) = outcome {
-                    self.is_visible(member, index)?;
+                    self.check_visible(member, index)?;
                 }
-                let delivery = outcome.map_or_else(Delivery::Refused, |index| Delivery::ReadFrom { index });
-                self.tell(member, at, seq, delivery);
+                let delivery = outcome.map_or_else(ClientResponse::Rejected, |index| ClientResponse::ReadIndex { index });
+                self.deliver_to_client(member, at, seq, delivery);
             }
             Effect::RespondQuery { seq, outcome } => {
                 let delivery = match outcome {
-                    Ok(QueryResult::Keys(answer)) => Delivery::Lease(answer),
+                    Ok(QueryResult::Keys(result)) => ClientResponse::Lease(result),
                     Ok(QueryResult::Tree(nothing) | QueryResult::Staged(nothing)) => match nothing {},
-                    Err(error) => Delivery::Refused(error),
+                    Err(error) => ClientResponse::Rejected(error),
                 };
-                self.tell(member, at, seq, delivery);
+                self.deliver_to_client(member, at, seq, delivery);
             }
-            Effect::Visible(visible) => self.now_visible(member, visible)?,
-            Effect::Status(status) => self.status(member, status)?,
+            Effect::Visible(visible) => self.on_visible(member, visible)?,
+            Effect::Status(on_status) => self.on_status(member, on_status)?,
             Effect::Members(list) => {
-                if let Some(running) = &mut self.machines[member].running {
+                if let Some(running) = &mut self.nodes[member].running {
                     running.members = list;
                 }
             }
-            Effect::MembersDurable(list) => self.members_kept(member, at, list),
-            Effect::RequestMembers(members) => self.ask_members(member, &members),
-            Effect::ProvisionalPeers(guests) => {
+            Effect::MembersDurable(list) => self.on_members_durable(member, at, list),
+            Effect::RequestMembers(members) => self.request_member_lists(member, &members),
+            Effect::ProvisionalPeers(peers) => {
                 self.trace(|| {
-                    format!("m{member} lets in {:?}", guests.iter().map(|g| g.id).collect::<Vec<_>>())
+                    format!("m{member} admits the provisional peers {:?}", peers.iter().map(|g| g.id).collect::<Vec<_>>())
                 });
-                self.count("handshake: let in before the list names it");
-                if let Some(running) = &mut self.machines[member].running {
-                    running.guests = guests.into_iter().map(|guest| (guest.id, guest)).collect();
+                self.count("handshake: provisional peer admitted");
+                if let Some(running) = &mut self.nodes[member].running {
+                    running.provisional_peers = peers.into_iter().map(|peer| (peer.id, peer)).collect();
                 }
             }
-            Effect::JoinResponse { request_id, response: reply } => self.replied(member, ask, reply),
+            Effect::JoinResponse { request_id, response: reply } => self.on_reply(member, request_id, reply),
             Effect::SendOffer { urls, offer } => self.invite(member, &urls, offer),
             Effect::CorruptFile { file } => {
-                self.trace(|| format!("m{member}: {file} is damaged"));
-                self.count("snapshot: a damaged file, written anew");
+                self.trace(|| format!("m{member}: {file} is corrupt"));
+                self.count("snapshot: corrupt file rewritten");
             }
-            Effect::LostLog(amnesia) => {
-                let machine = &mut self.machines[member];
-                machine.disk.begin(at);
+            Effect::LostLog(lost_log) => {
+                let node = &mut self.nodes[member];
+                node.disk.begin(at);
                 ensure!(
-                    amnesia.persist(&machine.disk.clone()).is_ok() || machine.errors,
-                    "member {member} can't note that it must not vote"
+                    lost_log.persist(&node.disk.clone()).is_ok() || node.has_io_errors,
+                    "member {member} cannot persist that it must not vote"
                 );
-                machine.amnesia_noted_at = machine.disk.busy_until();
-                self.count("member: had forgotten what it acknowledged");
+                node.lost_log_marker_at = node.disk.busy_until();
+                self.count("member: lost acknowledged entries");
             }
-            Effect::Merge { request_id, offer } => self.give_up(member, at, ask, offer)?,
-            Effect::Removed => self.member_ended(member)?,
+            Effect::Merge { request_id, offer } => self.abandon_cluster(member, at, request_id, offer)?,
+            Effect::Removed => self.on_removed_member_exit(member)?,
             Effect::MayStop
             | Effect::Repaired { .. }
             | Effect::Event(_)
@@ -308,126 +310,128 @@ impl World {
         Ok(())
     }
 
-    /// Readers see what a member says is visible: it never goes back, and it is in the tables.
-    fn now_visible(&mut self, member: usize, visible: VisibleState) -> Checked {
-        let Some(running) = &mut self.machines[member].running else { return Ok(()) };
+    /// Checks the state that a member publishes to readers: it must never regress, and it must already be
+    /// applied.
+    fn on_visible(&mut self, member: usize, visible: VisibleState) -> CheckResult {
+        let Some(running) = &mut self.nodes[member].running else { return Ok(()) };
         let before = std::mem::replace(&mut running.visible, visible);
         ensure!(
             visible.index >= before.index
                 && visible.revision >= before.revision
                 && visible.term >= before.term,
-            "member {member} shows {visible:?} after {before:?}"
+            "member {member} published {visible:?} after {before:?}"
         );
         let applied = running.stages.apply.applied_index();
-        ensure!(visible.index <= applied, "member {member} shows {visible:?}, and has applied {applied}");
+        ensure!(visible.index <= applied, "member {member} published {visible:?} but has only applied {applied}");
         Ok(())
     }
 
-    /// Whoever has an answer may look for what it tells of.
-    fn is_visible(&self, member: usize, index: LogIndex) -> Checked {
-        let Some(running) = &self.machines[member].running else { return Ok(()) };
+    /// Checks that `index` is visible to readers, because a client that receives a response may immediately
+    /// read its effect.
+    fn check_visible(&self, member: usize, index: LogIndex) -> CheckResult {
+        let Some(running) = &self.nodes[member].running else { return Ok(()) };
         ensure!(
             index <= running.visible.index,
-            "member {member} answers with index {index} before readers may see it: {:?}",
+            "member {member} responded with index {index} before it was visible to readers: {:?}",
             running.visible
         );
         Ok(())
     }
 
-    fn status(&mut self, member: usize, status: quorate_replica::ReplicaStatus) -> Checked {
-        self.trace(|| format!("m{member} {status:?}"));
-        if status.is_leader {
+    fn on_status(&mut self, member: usize, on_status: quorate_replica::ReplicaStatus) -> CheckResult {
+        self.trace(|| format!("m{member} {on_status:?}"));
+        if on_status.is_leader {
             let id = self.id_of(member);
-            let cluster = self.machines[member].judged_in();
-            let first = *self.leaders.entry((cluster, status.term.0)).or_insert(id);
-            ensure!(first == id, "members {first} and {id} both lead in term {}", status.term);
-            self.look_at_statistics(member)?;
+            let cluster = self.nodes[member].oracle_cluster();
+            let first = *self.leaders.entry((cluster, on_status.term.0)).or_insert(id);
+            ensure!(first == id, "members {first} and {id} are both leader in term {}", on_status.term);
+            self.check_statistics(member)?;
         }
-        let log_end = self.machines[member].log_end;
-        let Some(running) = &mut self.machines[member].running else { return Ok(()) };
+        let log_end = self.nodes[member].log_end;
+        let Some(running) = &mut self.nodes[member].running else { return Ok(()) };
         ensure!(
-            status.term >= running.status.term && status.committed >= running.status.committed,
-            "member {member} went back from {:?} to {status:?}",
+            on_status.term >= running.status.term && on_status.committed >= running.status.committed,
+            "the status of member {member} regressed from {:?} to {on_status:?}",
             running.status
         );
-        let failed = status.failed.clone();
+        let failed = on_status.failed.clone();
         let timeout = self.settings.tick_nanos * self.settings.election_ticks as u64;
-        running.follow(&status, self.events.now(), log_end, timeout);
-        running.status = status;
+        running.track_leaderless_time(&on_status, self.events.now(), log_end, timeout);
+        running.status = on_status;
         let log_end = running.status.last_index;
-        self.machines[member].log_end = self.machines[member].log_end.max(log_end);
+        self.nodes[member].log_end = self.nodes[member].log_end.max(log_end);
         match failed {
-            Some(reason) => self.member_failed(member, &reason),
+            Some(reason) => self.on_member_failed(member, &reason),
             None => Ok(()),
         }
     }
 
-    // ---- the writer ----
+    // ---- Log writer ----
 
-    fn step_writer(&mut self, member: usize) -> Checked {
+    fn step_writer(&mut self, member: usize) -> CheckResult {
         let now = self.events.now();
-        let machine = &mut self.machines[member];
-        let running = machine.running.as_mut().expect("a stage of a running member");
+        let node = &mut self.nodes[member];
+        let running = node.running.as_mut().expect("only a running member's stages are stepped");
         let writer = &mut running.stages.log_writer;
         let (mut voted, mut appended) = (false, false);
-        let work = memory::owner(member, Stage::Writer as usize).works();
+        let memory_scope = memory::owner(member, Stage::Writer as usize).works();
         let report = if writer.is_stuck() {
             writer.retry()
         } else {
             match running.queues[Stage::Writer as usize].waiting.pop_front() {
                 Some(StageInput::Writer(batch)) => {
-                    // A newer term is as good as a vote: most often it comes with one.
+                    // Treat a new term as a vote, because it usually comes with one.
                     let term = batch.hard_state.map_or(0, |state| state.term.0);
-                    voted = term > machine.written_term;
-                    machine.written_term = machine.written_term.max(term);
+                    voted = term > node.written_term;
+                    node.written_term = node.written_term.max(term);
                     appended = !batch.entries.is_empty() || batch.hard_state.is_some();
                     Some(writer.step(batch))
                 }
                 _ => writer.idle(),
             }
         };
-        let news = writer.poll_space_change();
-        drop(work);
+        let space_report = writer.poll_space_change();
+        drop(memory_scope);
         let appended = appended && matches!(report, Some(LogInput::Written { .. }));
-        let epoch = machine.epoch;
-        let at = self.busy(member, Stage::Writer);
-        self.log_rots(member, appended);
-        if let Some(lie) = self.machines[member].disk.lied() {
-            self.lie_shows(member, at, lie);
+        let epoch = node.epoch;
+        let at = self.mark_busy(member, Stage::Writer);
+        self.apply_pending_log_bit_flip(member, appended);
+        if let Some(lie) = self.nodes[member].disk.take_injected_fault() {
+            self.schedule_crash_after_lie(member, at, lie);
         }
         if voted {
-            let race = self.machines[member].vote_race.filter(|(_, until)| now < *until);
+            let race = self.nodes[member].vote_race.filter(|(_, until)| now < *until);
             let race = race.map(|(kind, _)| (kind, MILLI + self.rng.below(10 * MILLI)));
-            if let Some((kind, down_nanos)) = race.or_else(|| self.machines[member].crash_on_vote.take()) {
+            if let Some((kind, down_nanos)) = race.or_else(|| self.nodes[member].crash_on_vote.take()) {
                 let at = at + self.rng.below(10 * MILLI);
-                self.events.at(at, Event::Crash { member, epoch, kind, down_nanos });
+                self.events.at(at, WorldEvent::Crash { member, epoch, kind, down_nanos });
             }
         }
-        for report in report.into_iter().chain(news) {
-            self.hand(member, at, StageInput::Log(report));
+        for report in report.into_iter().chain(space_report) {
+            self.hand_off(member, at, StageInput::Log(report));
         }
-        let more = self.machines[member]
+        let has_more_work = self.nodes[member]
             .running
             .as_mut()
             .is_some_and(|r| !r.queue(Stage::Writer).waiting.is_empty());
-        self.wake_at(member, epoch, Stage::Writer, if more { at } else { now + BACKGROUND_NANOS });
+        self.wake_at(member, epoch, Stage::Writer, if has_more_work { at } else { now + BACKGROUND_INTERVAL_NANOS });
         Ok(())
     }
 
-    // ---- the apply stage ----
+    // ---- Apply stage ----
 
-    fn step_apply(&mut self, member: usize) -> Checked {
+    fn step_apply(&mut self, member: usize) -> CheckResult {
         let now = self.events.now();
-        let take = self.rng.between(1, 4);
-        let in_place = self.runs_in_place();
-        let judged = self.is_judged(member);
-        let machine = &mut self.machines[member];
-        let time = machine.now(now);
-        let cluster = machine.judged_in();
-        let running = machine.running.as_mut().expect("a stage of a running member");
+        let input_count = self.rng.between(1, 4);
+        let is_inline = self.runs_inline();
+        let is_checked = self.is_checked(member);
+        let node = &mut self.nodes[member];
+        let time = node.now(now);
+        let cluster = node.oracle_cluster();
+        let running = node.running.as_mut().expect("only a running member's stages are stepped");
         let stage = &mut running.stages.apply;
-        let work = memory::owner(member, Stage::Apply as usize).works();
-        for _ in 0..take {
+        let memory_scope = memory::owner(member, Stage::Apply as usize).works();
+        for _ in 0..input_count {
             match running.queues[Stage::Apply as usize].waiting.pop_front() {
                 Some(StageInput::Apply(input)) => stage.step(input),
                 _ => break,
@@ -436,62 +440,62 @@ impl World {
         if !stage.has_work() && stage.has_background_work() {
             stage.background();
         }
-        let is_brief = in_place && stage.has_brief_work();
+        let is_brief = is_inline && stage.has_brief_work();
         let outputs = if is_brief { stage.work_briefly(time) } else { stage.work(time) };
-        drop(work);
+        drop(memory_scope);
         if is_brief {
             ensure!(
-                machine.disk.busy_until() <= now + STEP_NANOS,
-                "member {member} waited for its disk in place"
+                node.disk.busy_until() <= now + STEP_NANOS,
+                "member {member} blocked on its disk while applying inline"
             );
-            let what =
-                if stage.is_applying() { "apply: begun in place, and left" } else { "apply: in place" };
-            *self.counts.entry(what).or_default() += 1;
+            let counter =
+                if stage.is_applying() { "apply: started inline, then handed off" } else { "apply: inline" };
+            *self.counts.entry(counter).or_default() += 1;
         }
         let due = stage.next_work().map(|at| at.since(time.monotonic));
-        let more = stage.has_work() || !running.queues[Stage::Apply as usize].waiting.is_empty();
+        let has_more_work = stage.has_work() || !running.queues[Stage::Apply as usize].waiting.is_empty();
         let background = stage.has_background_work();
         let applied = stage.applied_index();
-        let compare = judged && !stage.has_work() && applied > running.hashed;
-        let hash = compare.then(|| {
-            running.hashed = applied;
+        let should_compare = is_checked && !stage.has_work() && applied > running.last_hashed_index;
+        let hash = should_compare.then(|| {
+            running.last_hashed_index = applied;
             let tables = running.stages.store.read();
-            hash_of(&tables)
+            hash_tables(&tables)
         });
         if let Some(hash) = hash {
             let stage = &running.stages.apply;
-            let oracle = self.lone.get_mut(&cluster).unwrap_or(&mut self.oracle);
+            let oracle = self.other_oracles.get_mut(&cluster).unwrap_or(&mut self.oracle);
             oracle.members.compare(member, applied, stage.members(), stage.membership())?;
             oracle.hash(member, applied, hash)?;
         }
-        let front_bytes = self.machines[member].running.as_ref().map_or(0, |r| r.stages.store.memtable_bytes());
+        let memtable_bytes = self.nodes[member].running.as_ref().map_or(0, |r| r.stages.store.memtable_bytes());
         ensure!(
-            front_bytes <= 2 * self.settings.front_bytes_max + FRONT_BYTES_BEYOND,
-            "{front_bytes} bytes wait in memory to be written by a checkpoint of member {member}"
+            memtable_bytes <= 2 * self.settings.memtable_bytes_max + MEMTABLE_OVERSHOOT_BYTES,
+            "member {member} has {memtable_bytes} bytes in memtables waiting for a checkpoint"
         );
-        let epoch = self.machines[member].epoch;
-        let at = self.busy(member, Stage::Apply);
-        self.carry(member, at, Stage::Apply, outputs)?;
-        let next = if more {
+        let epoch = self.nodes[member].epoch;
+        let at = self.mark_busy(member, Stage::Apply);
+        self.route_outputs(member, at, Stage::Apply, outputs)?;
+        let next = if has_more_work {
             at
         } else if background {
             now + MILLI
         } else {
-            now + due.map_or(BACKGROUND_NANOS, |due| (due + due / 500).clamp(MILLI, BACKGROUND_NANOS))
+            now + due.map_or(BACKGROUND_INTERVAL_NANOS, |due| (due + due / 500).clamp(MILLI, BACKGROUND_INTERVAL_NANOS))
         };
         self.wake_at(member, epoch, Stage::Apply, next);
         Ok(())
     }
 
-    // ---- background ----
+    // ---- Background stages ----
 
-    fn step_checkpoint(&mut self, member: usize) -> Checked {
+    fn step_checkpoint(&mut self, member: usize) -> CheckResult {
         let now = self.events.now();
-        let machine = &mut self.machines[member];
-        let running = machine.running.as_mut().expect("a stage of a running member");
+        let node = &mut self.nodes[member];
+        let running = node.running.as_mut().expect("only a running member's stages are stepped");
         let stage = &mut running.stages.checkpoint;
-        let (mut outputs, mut more) = (Vec::new(), false);
-        let work = memory::owner(member, Stage::Checkpoint as usize).works();
+        let (mut outputs, mut has_more_work) = (Vec::new(), false);
+        let memory_scope = memory::owner(member, Stage::Checkpoint as usize).works();
         if stage.is_stuck() {
             stage.retry(&mut Unpaced, &mut outputs);
         } else {
@@ -501,50 +505,50 @@ impl World {
                 stage.step(input, &mut Unpaced, &mut outputs);
             }
             if !stage.is_stuck() {
-                more = stage.background(&mut Unpaced, &mut outputs);
+                has_more_work = stage.background(&mut Unpaced, &mut outputs);
             }
         }
-        drop(work);
-        let epoch = machine.epoch;
-        let at = self.busy(member, Stage::Checkpoint);
-        self.carry(member, at, Stage::Checkpoint, outputs)?;
-        let next = if more { at + MILLI } else { now + BACKGROUND_NANOS };
+        drop(memory_scope);
+        let epoch = node.epoch;
+        let at = self.mark_busy(member, Stage::Checkpoint);
+        self.route_outputs(member, at, Stage::Checkpoint, outputs)?;
+        let next = if has_more_work { at + MILLI } else { now + BACKGROUND_INTERVAL_NANOS };
         self.wake_at(member, epoch, Stage::Checkpoint, next);
         Ok(())
     }
 
-    fn step_transfer(&mut self, member: usize) -> Checked {
+    fn step_transfer(&mut self, member: usize) -> CheckResult {
         let now = self.events.now();
-        let machine = &mut self.machines[member];
-        let time = machine.now(now);
-        let running = machine.running.as_mut().expect("a stage of a running member");
+        let node = &mut self.nodes[member];
+        let time = node.now(now);
+        let running = node.running.as_mut().expect("only a running member's stages are stepped");
         let stage = &mut running.stages.transfer;
-        let work = memory::owner(member, Stage::Transfer as usize).works();
+        let memory_scope = memory::owner(member, Stage::Transfer as usize).works();
         let mut outputs = stage.tick(time);
         for input in running.queues[Stage::Transfer as usize].waiting.drain(..) {
             if let StageInput::Transfer(input) = input {
                 outputs.extend(stage.step(input, time, &mut Unpaced));
             }
         }
-        drop(work);
-        let epoch = machine.epoch;
-        let at = self.busy(member, Stage::Transfer);
+        drop(memory_scope);
+        let epoch = node.epoch;
+        let at = self.mark_busy(member, Stage::Transfer);
         self.rot_at_receiver(member);
-        self.carry(member, at, Stage::Transfer, outputs)?;
-        self.wake_at(member, epoch, Stage::Transfer, now + BACKGROUND_NANOS);
+        self.route_outputs(member, at, Stage::Transfer, outputs)?;
+        self.wake_at(member, epoch, Stage::Transfer, now + BACKGROUND_INTERVAL_NANOS);
         Ok(())
     }
 
-    // ---- answers ----
+    // ---- Responses ----
 
-    /// Tells a client what became of its request, unless the member dies before.
-    fn tell(&mut self, member: usize, at: u64, seq: u64, delivery: Delivery) {
-        let epoch = self.machines[member].epoch;
-        self.events.at(at, Event::Tell { member, epoch, seq, delivery });
+    /// Delivers the result of a request to its client, unless the member crashes first.
+    fn deliver_to_client(&mut self, member: usize, at: u64, seq: u64, delivery: ClientResponse) {
+        let epoch = self.nodes[member].epoch;
+        self.events.at(at, WorldEvent::Respond { member, epoch, seq, delivery });
     }
 }
 
-/// What the tables hold, in one number.
-pub(super) fn hash_of(tables: &Tables) -> u128 {
+/// Returns a single hash of the contents of all tables.
+pub(super) fn hash_tables(tables: &Tables) -> u128 {
     table_hashes(tables, |_| true).fold(0, |sum, hash| sum.rotate_left(1).wrapping_add(hash))
 }

@@ -1,62 +1,64 @@
-//! The clients' part in the streams: what all members have in the end.
+//! The final check of the streams model on all members.
 
 use quorate_models::streams;
 use quorate_store::{MissingLeaf, Store, Tables};
 
 use super::World;
-use crate::oracle::{Checked, ensure};
+use crate::oracle::{CheckResult, ensure};
 
-/// Asks until all leaves are there; `None`: the disk does not give one back.
-fn read<T>(store: &Store, ask: impl Fn(&Tables) -> Result<T, MissingLeaf>) -> Option<T> {
+/// Runs a query, loading leaves from disk until it succeeds. Returns `None` if a leaf cannot be read.
+fn read<T>(store: &Store, query: impl Fn(&Tables) -> Result<T, MissingLeaf>) -> Option<T> {
     loop {
-        let asked = ask(&store.read());
-        match asked {
-            Ok(answer) => return Some(answer),
+        let result = query(&store.read());
+        match result {
+            Ok(value) => return Some(value),
             Err(MissingLeaf(at)) => drop(store.load(at).ok()?),
         }
     }
 }
 
 impl World {
-    /// All members stand at one index: each gives the events of each stream, as the log says, in their order.
-    pub(super) fn compare_streams(&self) -> Checked {
+    /// Checks that each member returns the events of each stream in log order. All members must have applied
+    /// the same index.
+    pub(super) fn compare_streams(&self) -> CheckResult {
         for member in 0..self.plan.members {
-            let machine = &self.machines[member];
-            let Some(running) = machine.running.as_ref().filter(|_| self.is_judged(member)) else {
+            let node = &self.nodes[member];
+            let Some(running) = node.running.as_ref().filter(|_| self.is_checked(member)) else {
                 continue;
             };
             let store = &running.stages.store;
             let position = streams::last_position(&store.read());
             let expected = self.oracle.streams.position;
-            ensure!(position == expected, "member {member} has {position} events, not {expected}");
-            let (pieces, expected) =
-                (store.read().len(streams::tables::EVENTS_CHUNKS), self.oracle.streams.pieces());
-            ensure!(pieces == expected, "member {member} keeps {pieces} pieces of events, not {expected}");
+            ensure!(position == expected, "member {member} has {position} events, expected {expected}");
+            let (chunks, expected) =
+                (store.read().len(streams::tables::EVENTS_CHUNKS), self.oracle.streams.chunks());
+            ensure!(chunks == expected, "member {member} stores {chunks} event chunks, expected {expected}");
             for (name, expected) in &self.oracle.streams.streams {
                 let Some(row) = streams::stream(&store.read(), name) else {
                     ensure!(false, "member {member} has no stream {name:?}");
                     continue;
                 };
-                let found = read(store, |tables| streams::read_stream(tables, &row, 0, u64::MAX, false));
-                let Some(found) = found else {
-                    ensure!(machine.damaged || machine.errors, "member {member} can't read stream {name:?}");
+                let actual = read(store, |tables| streams::read_stream(tables, &row, 0, u64::MAX, false));
+                let Some(actual) = actual else {
+                    ensure!(node.is_corrupted || node.has_io_errors, "member {member} cannot read stream {name:?}");
                     continue;
                 };
-                for event in &found {
+                for event in &actual {
                     let position = event.position;
                     let expected = self.oracle.streams.uploaded.get(&position).map_or(&[][..], Vec::as_slice);
-                    let is_right =
+                    let is_correct =
                         match event.chunks.iter().map(|at| store.load(*at)).collect::<Result<Vec<_>, _>>() {
-                            Ok(pieces) => pieces == expected,
-                            Err(_) => machine.damaged || machine.errors,
+                            Ok(chunks) => chunks == expected,
+                            Err(_) => node.is_corrupted || node.has_io_errors,
                         };
-                    ensure!(is_right, "event {position} of member {member} does not say what was uploaded");
+                    ensure!(is_correct, "event {position} on member {member} differs from the uploaded data");
                 }
-                let found: Vec<_> = found.iter().map(|event| (event.row.id, event.position)).collect();
-                let there = &expected.events[expected.freed as usize..];
+                let actual: Vec<_> = actual.iter().map(|event| (event.row.id, event.position)).collect();
+                let retained = &expected.events[expected.freed as usize..];
                 ensure!(
-                    found == there,
-                    "stream {name:?} of member {member} has the events\n  {found:?}\nbut the log says\n  {there:?}",
+                    actual == retained,
+                    "stream {name:?} on member {member} has the events\n  {actual:?}\nbut the log \
+                     implies\n  {retained:?}",
                 );
             }
         }

@@ -1,4 +1,4 @@
-//! The clients' part in the tree: what they ask, read and watch.
+//! The clients' commands, reads and watches on the tree model.
 
 use quorate_ids::TreeIndex;
 use quorate_models::ModelId;
@@ -9,168 +9,170 @@ use quorate_replica::pipeline::{StageInput, LogInput};
 use quorate_store::Store;
 
 use super::World;
-use super::clients::Pending;
-use crate::oracle::{Auth, Checked, Floor, TreeWatched, Violation, ensure};
-use crate::workload::{TreeMix, TreeWish, TreeWishes};
+use super::clients::PendingOperation;
+use crate::oracle::{Auth, CheckResult, ObservedFloor, TreeWatchCursor, Violation, ensure};
+use crate::workload::{TreeMix, TreeRequest, TreeWorkload};
 
-/// Events that a watcher takes at a time.
+/// The maximum number of events that a watcher receives at a time.
 const WATCH_EVENTS_MAX: usize = 20;
 
-/// A client's own of the tree.
+/// A client's state for the tree model.
 pub struct TreeClient {
-    pub wishes: TreeWishes,
-    pub asked: Option<Command>,
-    watched: TreeWatched,
+    pub generator: TreeWorkload,
+    pub pending_command: Option<Command>,
+    watched: TreeWatchCursor,
 }
 
 impl TreeClient {
     pub fn new(seed: u64, client: usize, mix: TreeMix) -> Self {
-        let path = |text: &str| Path::clean(text.as_bytes()).expect("a short path");
+        let path = |text: &str| Path::clean(text.as_bytes()).expect("the path is valid");
         let watch = match client % 4 {
             0 => Watch { path: Path::root(), recursive: true },
             1 => Watch { path: path("/a"), recursive: true },
             2 => Watch { path: path("/a/b"), recursive: false },
             _ => Watch { path: path("/_h"), recursive: true },
         };
-        let watched = TreeWatched { watch, next: TreeIndex(1) };
-        Self { wishes: TreeWishes::new(seed, client, mix), asked: None, watched }
+        let watched = TreeWatchCursor { watch, next: TreeIndex(1) };
+        Self { generator: TreeWorkload::new(seed, client, mix), pending_command: None, watched }
     }
 }
 
 impl World {
-    pub(super) fn ask_tree(
+    pub(super) fn send_tree_request(
         &mut self,
         client: usize,
         operation: u64,
         member: usize,
-        wish: TreeWish,
-    ) -> Checked {
-        match wish {
-            TreeWish::Command(command) => {
-                let running = self.machines[member].running.as_ref().expect("a client asks a running member");
+        request: TreeRequest,
+    ) -> CheckResult {
+        match request {
+            TreeRequest::Command(command) => {
+                let running = self.nodes[member].running.as_ref().expect("clients only send requests to running members");
                 let current = tree::auth_state(&running.stages.store.read()).revision;
-                let command = self.clients[client].tree.wishes.carried(command, current);
+                let command = self.clients[client].tree.generator.with_auth(command, current);
                 let bytes = tree::encode(&command);
-                self.clients[client].tree.asked = Some(command);
-                self.propose_any(client, operation, member, ModelId::TREE, bytes)
+                self.clients[client].tree.pending_command = Some(command);
+                self.propose_maybe_chunked(client, operation, member, ModelId::TREE, bytes)
             }
-            TreeWish::Read { get, linearizable: true } => {
+            TreeRequest::Read { get, linearizable: true } => {
                 let (seq, _) = self.next_seq(member);
                 let floor = self.oracle.floor();
-                self.clients[client].pending = Some(Pending::TreeRead { get, floor });
-                self.ask(client, operation, member, seq);
+                self.clients[client].pending = Some(PendingOperation::TreeRead { get, floor });
+                self.track_request(client, operation, member, seq);
                 self.push(member, StageInput::Log(LogInput::Read { seq }))
             }
-            TreeWish::Read { get, linearizable: false } => {
-                if self.answers_alone(member) {
+            TreeRequest::Read { get, linearizable: false } => {
+                if self.serves_local_reads(member) {
                     self.read_tree(client, member, None, &get)?;
                 }
-                self.think(client);
+                self.schedule_next_request(client);
                 Ok(())
             }
         }
     }
 
-    /// The answer to a command of the tree, with its values; `None` where a damaged disk kept one from it.
-    pub(super) fn tree_answer(
+    /// Returns the result of a tree command with its values loaded, or `None` if disk corruption makes a
+    /// value unreadable.
+    pub(super) fn load_tree_result(
         &mut self,
         client: usize,
         member: usize,
         since: u64,
         reply: TreeResult,
-    ) -> Checked<Option<quorate_models::CommandResult>> {
-        let Some(running) = &self.machines[member].running else { return Ok(None) };
-        if let Some(command) = self.clients[client].tree.asked.take() {
-            self.oracle.tree.answered(&command, &reply, since);
+    ) -> CheckResult<Option<quorate_models::CommandResult>> {
+        let Some(running) = &self.nodes[member].running else { return Ok(None) };
+        if let Some(command) = self.clients[client].tree.pending_command.take() {
+            self.oracle.tree.on_response(&command, &reply, since);
         }
         if let TreeResult::AuthChanged { revision, .. } | TreeResult::StaleAuth { revision, .. } = &reply {
-            self.clients[client].tree.wishes.saw_revision(*revision);
+            self.clients[client].tree.generator.on_auth_revision(*revision);
         }
-        let loaded = match &reply {
+        let load_result = match &reply {
             TreeResult::Changed(event) => {
                 tree::load_event(&running.stages.store, event).map(|event| TreeResult::Changed(event.into()))
             }
             _ => Ok(reply),
         };
-        match loaded {
+        match load_result {
             Ok(reply) => Ok(Some(quorate_models::CommandResult::Tree(reply))),
             Err(error) => {
-                self.excuse(member, &error)?;
+                self.tolerate_unreadable_value(member, &error)?;
                 Ok(None)
             }
         }
     }
 
-    fn excuse(&mut self, member: usize, error: &TreeError) -> Checked {
-        let excused = self.machines[member].damaged || self.machines[member].errors;
-        ensure!(excused, "member {member} can't read a value of the tree: {error}");
-        self.count("client: a value of the tree could not be read");
+    fn tolerate_unreadable_value(&mut self, member: usize, error: &TreeError) -> CheckResult {
+        let is_tolerated = self.nodes[member].is_corrupted || self.nodes[member].has_io_errors;
+        ensure!(is_tolerated, "member {member} cannot read a tree value: {error}");
+        self.count("client: tree value unreadable");
         self.scrub_soon(member);
         Ok(())
     }
 
-    /// Reads from a member's tables, as a face does after the read index is applied (or at once).
+    /// Reads from a member's tables as an API does: after the read index is applied, or immediately for a
+    /// serializable read.
     pub(super) fn read_tree(
         &mut self,
         client: usize,
         member: usize,
-        floor: Option<Floor>,
+        floor: Option<ObservedFloor>,
         get: &GetQuery,
-    ) -> Checked {
-        let Some(running) = &self.machines[member].running else { return Ok(()) };
+    ) -> CheckResult {
+        let Some(running) = &self.nodes[member].running else { return Ok(()) };
         let store = &running.stages.store;
-        let got = match tree::get(store, get) {
+        let result = match tree::get(store, get) {
             Err(error) => Err(error),
             Ok(reply) => {
-                let below: Result<Vec<_>, _> =
-                    reply.descendants.into_iter().map(|node| loaded(store, node)).collect();
-                let read = loaded(store, reply.node).and_then(|node| Ok((reply.index, node, below?)));
+                let descendants: Result<Vec<_>, _> =
+                    reply.descendants.into_iter().map(|node| load_node(store, node)).collect();
+                let read = load_node(store, reply.node).and_then(|node| Ok((reply.index, node, descendants?)));
                 match read {
-                    Err(error) => return self.excuse(member, &error),
+                    Err(error) => return self.tolerate_unreadable_value(member, &error),
                     Ok(read) => Ok(read),
                 }
             }
         };
-        if let Ok((index, node, below)) = &got {
-            self.clients[client].tree.wishes.saw(std::iter::once(node).chain(below));
-            self.showed(member, None, Some(*index))?;
+        if let Ok((index, node, descendants)) = &result {
+            self.clients[client].tree.generator.on_read(std::iter::once(node).chain(descendants));
+            self.check_monotonic_read(member, None, Some(*index))?;
         }
-        self.oracle.tree.read(member, floor.map(|floor| floor.index), get, got)
+        self.oracle.tree.check_read(member, floor.map(|floor| floor.index), get, result)
     }
 
-    /// A watcher takes what its member has for it.
-    pub(super) fn watch_tree(&mut self, client: usize) -> Checked {
-        let member = self.clients[client].watches_at;
-        if !self.is_judged(member) {
+    /// Lets a watcher receive the events that its member has available.
+    pub(super) fn watch_tree(&mut self, client: usize) -> CheckResult {
+        let member = self.clients[client].watch_member;
+        if !self.is_checked(member) {
             return Ok(());
         }
-        if !self.answers_alone(member) {
+        if !self.serves_local_reads(member) {
             return Ok(());
         }
         let Some(running) = self.serving_clients(member) else { return Ok(()) };
         let store = &running.stages.store;
         let mut watched = self.clients[client].tree.watched.clone();
-        let given = match running.feeds.tree.since(watched.next, WATCH_EVENTS_MAX) {
+        let batch = match running.feeds.tree.since(watched.next, WATCH_EVENTS_MAX) {
             Ok(events) if events.is_empty() => return Ok(()),
             Ok(events) => {
-                let through = events.last().expect("not empty").event.index;
-                let wanted = events.iter().filter(|held| watched.watch.matches(&held.event));
-                let loaded: Result<Vec<_>, _> =
-                    wanted.map(|held| tree::load_event(store, &held.event)).collect();
-                loaded.map(|events| (events, through))
+                let through = events.last().expect("the list is not empty").event.index;
+                let matching = events.iter().filter(|buffered| watched.watch.matches(&buffered.event));
+                let load_result: Result<Vec<_>, _> =
+                    matching.map(|buffered| tree::load_event(store, &buffered.event)).collect();
+                load_result.map(|events| (events, through))
             }
             Err(_) => from_history(store, &watched),
         };
-        match given {
-            Ok((events, through)) => self.oracle.tree.given(&mut watched, &events, through)?,
+        match batch {
+            Ok((events, through)) => self.oracle.tree.check_events(&mut watched, &events, through)?,
             Err(TreeError::HistoryCleared { oldest, .. }) => {
-                self.oracle.tree.cleared(&mut watched, oldest)?;
-                self.count("client: a watch of the tree fell behind history");
+                self.oracle.tree.check_cleared(&mut watched, oldest)?;
+                self.count("client: tree watch fell behind the history");
             }
-            Err(error @ TreeError::Unreadable { .. }) => return self.excuse(member, &error),
+            Err(error @ TreeError::Unreadable { .. }) => return self.tolerate_unreadable_value(member, &error),
             Err(error) => {
                 return Err(Violation(format!(
-                    "member {member} refused a tree watch from {}: {error}",
+                    "member {member} rejected a tree watch from {}: {error}",
                     watched.next
                 )));
             }
@@ -179,12 +181,12 @@ impl World {
         Ok(())
     }
 
-    /// A member that stands at the end of the log knows the users and roles that the log made.
-    fn compare_users(&self, member: usize) -> Checked {
-        let Some(running) = &self.machines[member].running else { return Ok(()) };
+    /// Checks that a member that has applied the whole log has the users and roles that the log created.
+    fn compare_users(&self, member: usize) -> CheckResult {
+        let Some(running) = &self.nodes[member].running else { return Ok(()) };
         let tables = running.stages.store.read();
         let state = tree::auth_state(&tables);
-        let known = Auth {
+        let actual = Auth {
             revision: state.revision.0,
             enabled: state.enabled,
             users: tree::user_names(&tables)
@@ -198,22 +200,23 @@ impl World {
         };
         let expected = &self.oracle.tree.reference().auth;
         ensure!(
-            known == *expected,
-            "member {member} knows the users and roles\n  {known:?}\nbut the log says\n  {expected:?}"
+            actual == *expected,
+            "member {member} has the users and roles\n  {actual:?}\nbut the log implies\n  {expected:?}"
         );
-        let counted = (known.users.len() as u64, known.roles.len() as u64);
+        let counted = (actual.users.len() as u64, actual.roles.len() as u64);
         ensure!(
             counted == (state.users, state.roles),
-            "member {member} counts {state:?} users and roles, but has {counted:?}"
+            "member {member} counts {state:?} users and roles but stores {counted:?}"
         );
         Ok(())
     }
 
-    /// All members stand at one index: each holds the whole tree, and watchers get the rest.
-    pub(super) fn compare_trees(&mut self) -> Checked {
-        let hidden = Path::clean(b"/_h").expect("a short path");
+    /// Checks that each member has the complete tree and that the watchers receive all remaining events. All
+    /// members must have applied the same index.
+    pub(super) fn compare_trees(&mut self) -> CheckResult {
+        let hidden = Path::clean(b"/_h").expect("the path is valid");
         for member in 0..self.plan.members {
-            if !self.is_judged(member) {
+            if !self.is_checked(member) {
                 continue;
             }
             self.compare_users(member)?;
@@ -229,16 +232,17 @@ impl World {
                     break;
                 }
                 self.watch_tree(client)?;
-                let member = self.clients[client].watches_at;
+                let member = self.clients[client].watch_member;
                 if self.clients[client].tree.watched.next > before {
                     continue;
                 }
-                let machine = &self.machines[member];
-                let excused =
-                    machine.damaged || machine.errors || machine.running.is_none() || !self.is_judged(member);
+                let node = &self.nodes[member];
+                let is_tolerated =
+                    node.is_corrupted || node.has_io_errors || node.running.is_none() || !self.is_checked(member);
                 ensure!(
-                    excused,
-                    "a tree watch of client {client} gets nothing from {before} on from member {member}"
+                    is_tolerated,
+                    "the tree watch of client {client} receives nothing from index {before} onwards on \
+                     member {member}"
                 );
                 break;
             }
@@ -247,17 +251,18 @@ impl World {
     }
 }
 
-/// The next event that a watcher wants, or how far there is none.
-fn from_history(store: &Store, watched: &TreeWatched) -> Result<(Vec<TreeEvent>, TreeIndex), TreeError> {
+/// Returns the next event in the history that matches a watch, if any, and the index up to which the history
+/// was searched.
+fn from_history(store: &Store, watched: &TreeWatchCursor) -> Result<(Vec<TreeEvent>, TreeIndex), TreeError> {
     let before = |next: TreeIndex| TreeIndex(next.0 - 1);
-    let found = tree::first_match(&store.read(), &watched.watch, watched.next, WATCH_EVENTS_MAX)?;
-    match found {
+    let search = tree::first_match(&store.read(), &watched.watch, watched.next, WATCH_EVENTS_MAX)?;
+    match search {
         HistorySearch::Event(event) => Ok((vec![tree::load_event(store, &event)?], event.index)),
         HistorySearch::More(next) | HistorySearch::NoMatch(next) => Ok((Vec::new(), before(next))),
     }
 }
 
-fn loaded(store: &Store, node: Node) -> Result<Node, TreeError> {
+fn load_node(store: &Store, node: Node) -> Result<Node, TreeError> {
     let value = match &node.value {
         Value::Absent => Value::Absent,
         value => Value::Inline(tree::load_value(store, value)?),

@@ -1,47 +1,49 @@
-//! Watches: each client has one over its whole life, which moves from member to member.
+//! The clients' watches on keys. Each client has one watch for its whole lifetime, which moves between
+//! members.
 
 use quorate_ids::Revision;
 use quorate_models::keys::{self, KeyEvent as KeyEvent, HistoryResume, KeysError};
 use quorate_store::Store;
 
 use super::loading::load_event;
-use super::{Event, MILLI, World};
-use crate::oracle::{Checked, Violation, ensure};
+use super::{WorldEvent, MILLI, World};
+use crate::oracle::{CheckResult, Violation, ensure};
 
-/// Revisions that a watcher takes at a time.
+/// The maximum number of revisions that a watcher receives at a time.
 const WATCH_REVISIONS_MAX: usize = 50;
 
 impl World {
-    /// A watcher takes what its member has for it; now and then it moves to another member and goes on there.
-    pub(super) fn watch_turn(&mut self, client: usize) -> Checked {
+    /// Lets a watcher receive the available events. Occasionally the watcher moves to another member and
+    /// resumes there.
+    pub(super) fn run_watch_iteration(&mut self, client: usize) -> CheckResult {
         if self.draining {
             return Ok(());
         }
         let wait = self.clients[client].rng.exponential(25 * MILLI);
-        self.events.after(wait, Event::Watch { client });
-        self.watch_some(client)?;
+        self.events.after(wait, WorldEvent::Watch { client });
+        self.poll_watch(client)?;
         self.watch_tree(client)
     }
 
-    pub(super) fn watch_some(&mut self, client: usize) -> Checked {
+    pub(super) fn poll_watch(&mut self, client: usize) -> CheckResult {
         let members = self.plan.members as u64;
-        let this = &mut self.clients[client];
-        let moves = this.rng.one_in(30);
-        let at = this.watches_at;
+        let state = &mut self.clients[client];
+        let moves = state.rng.one_in(30);
+        let at = state.watch_member;
         if moves || self.serving_clients(at).is_none() {
-            let this = &mut self.clients[client];
-            this.watches_at = this.rng.below(members) as usize;
+            let state = &mut self.clients[client];
+            state.watch_member = state.rng.below(members) as usize;
         }
-        self.watch_there(client)
+        self.poll_watch_on_current_member(client)
     }
 
-    /// A watcher takes what the member has for it at which it watches.
-    pub(super) fn watch_there(&mut self, client: usize) -> Checked {
-        let member = self.clients[client].watches_at;
-        if !self.is_judged(member) {
+    /// Lets a watcher receive the events that its current member has available.
+    pub(super) fn poll_watch_on_current_member(&mut self, client: usize) -> CheckResult {
+        let member = self.clients[client].watch_member;
+        if !self.is_checked(member) {
             return Ok(());
         }
-        if !self.answers_alone(member) {
+        if !self.serves_local_reads(member) {
             return Ok(());
         }
         let Some(running) = self.serving_clients(member) else { return Ok(()) };
@@ -49,16 +51,17 @@ impl World {
         let mut watched = self.clients[client].watched.clone();
         let _pin = store.pin();
         let load = |events: Vec<KeyEvent>, through: Revision| {
-            let mine = events.into_iter().filter(|event| watched.wants(event));
-            let loaded: Result<Vec<_>, _> = mine.map(|event| load_event(store, event)).collect();
+            let matching = events.into_iter().filter(|event| watched.matches(event));
+            let loaded: Result<Vec<_>, _> = matching.map(|event| load_event(store, event)).collect();
             loaded.map(|events| (events, through))
         };
         let live = running.feeds.keys.since(watched.next, WATCH_REVISIONS_MAX);
-        // Whether the bodies can still be read or not: if not, history would cover it up.
-        for (revision, wanted) in live.iter().flatten().zip(watched.next.0..) {
+        // Check for gaps before loading the values. If loading fails, the fallback to the history would hide
+        // a gap.
+        for (revision, expected) in live.iter().flatten().zip(watched.next.0..) {
             ensure!(
-                revision.revision.0 == wanted,
-                "a watch from {} at member {member} is given revision {} from memory in place of {wanted}",
+                revision.revision.0 == expected,
+                "a watch from {} on member {member} received revision {} from memory, expected {expected}",
                 watched.next,
                 revision.revision
             );
@@ -67,45 +70,46 @@ impl World {
             let through = revisions.last()?.revision;
             Some((revisions.iter().flat_map(|r| r.events().to_vec()).collect(), through))
         });
-        let given = match live {
+        let batch = match live {
             Ok(None) => Ok(None),
-            // What memory holds may name a body that has moved since; history knows where it is now.
+            // An in-memory event may refer to a value that has since moved. The history has its current
+            // location.
             Ok(Some((events, through))) => match load(events, through) {
                 Ok(loaded) => Ok(Some(loaded)),
                 Err(_) => from_history(store, watched.next)
-                    .and_then(|given| given.map(|(events, through)| load(events, through)).transpose()),
+                    .and_then(|batch| batch.map(|(events, through)| load(events, through)).transpose()),
             },
             Err(_) => from_history(store, watched.next)
-                .and_then(|given| given.map(|(events, through)| load(events, through)).transpose()),
+                .and_then(|batch| batch.map(|(events, through)| load(events, through)).transpose()),
         };
-        match given {
+        match batch {
             Ok(None) => Ok(()),
             Ok(Some((events, through))) => {
-                watched.given(&mut self.oracle, &events, through)?;
+                watched.check_events(&mut self.oracle, &events, through)?;
                 self.clients[client].watched = watched;
                 Ok(())
             }
-            Err(KeysError::Compacted { requested, .. }) if asked.0 < self.oracle.reference().compacted() => {
-                // The watch is cancelled; the client starts a new one where history begins.
+            Err(KeysError::Compacted { requested, .. }) if requested.0 < self.oracle.reference().compacted() => {
+                // The watch is cancelled, and the client starts a new one at the oldest retained revision.
                 watched.next = Revision(self.oracle.reference().compacted());
                 self.clients[client].watched = watched;
                 self.count("client: a watch fell behind compaction");
                 Ok(())
             }
             Err(KeysError::Unreadable { reason }) => {
-                let excused = self.machines[member].damaged || self.machines[member].errors;
-                ensure!(excused, "member {member} can't read an event: {reason}");
+                let is_tolerated = self.nodes[member].is_corrupted || self.nodes[member].has_io_errors;
+                ensure!(is_tolerated, "member {member} cannot read an event: {reason}");
                 self.scrub_soon(member);
                 Ok(())
             }
             Err(error) => {
-                Err(Violation(format!("member {member} refused a watch from {}: {error}", watched.next)))
+                Err(Violation(format!("member {member} rejected a watch from {}: {error}", watched.next)))
             }
         }
     }
 }
 
-/// Whole revisions from history, as a watcher that fell behind gets them.
+/// Reads complete revisions from the history, as for a watcher that has fallen behind.
 fn from_history(store: &Store, from: Revision) -> Result<Option<(Vec<KeyEvent>, Revision)>, KeysError> {
     let tables = store.read();
     let current = keys::current_revision(&tables);

@@ -1,20 +1,21 @@
-//! The scenarios, one of them at least: all run, in more seeds, by `cargo xtask sim --scenario all`.
+//! Smoke tests of the simulator's scenarios. `cargo xtask sim --scenario all` runs all scenarios with more
+//! seeds.
 
-use quorate_sim::report::{Options, guarded};
+use quorate_sim::report::{RunOptions, run_catching_panics};
 use quorate_sim::scenarios;
 
 #[test]
-fn a_scenario_repeats_bit_for_bit() {
-    let scenario = scenarios::all().next().expect("there are scenarios");
-    let options = Options { seed: 1, ..Options::default() };
-    let run = || guarded(options, |options| scenario.run(options));
+fn scenario_is_deterministic() {
+    let scenario = scenarios::all().next().expect("at least one scenario exists");
+    let options = RunOptions { seed: 1, ..RunOptions::default() };
+    let run = || run_catching_panics(options, |options| scenario.run(options));
     let first = run();
     assert_eq!(first.violation, None, "{}; replay: cargo xtask sim --scenario {0} --trace", scenario.name);
     assert_eq!(first, run(), "{}", scenario.name);
 }
 
 #[test]
-fn scenarios_have_names_of_their_own() {
+fn scenario_names_are_unique() {
     let mut names: Vec<_> = scenarios::all().map(|scenario| scenario.name).collect();
     names.sort_unstable();
     let count = names.len();
@@ -23,11 +24,12 @@ fn scenarios_have_names_of_their_own() {
     assert!(names.iter().all(|name| scenarios::named(name).len() == 1 && *name != "all" && *name != "list"));
 }
 
-/// Whether each is found, the run of all scenarios with all planted bugs shows.
+/// This only checks that the planted bugs exist. The run of all scenarios with all planted bugs checks that
+/// each one is detected.
 #[cfg(feature = "mutants")]
 #[test]
-fn every_planted_bug_that_a_scenario_names_can_be_planted() {
+fn every_mutant_named_by_a_scenario_exists() {
     for scenario in scenarios::all() {
-        assert_eq!(scenario.mutants().count(), scenario.finds.len(), "{}", scenario.name);
+        assert_eq!(scenario.mutants().count(), scenario.detects.len(), "{}", scenario.name);
     }
 }

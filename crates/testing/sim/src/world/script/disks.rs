@@ -1,63 +1,64 @@
-//! What a script does to bytes at rest.
+//! Script operations that corrupt or replace stored data.
 
 use super::Script;
-use crate::disk::{Lie, Past, Rot, Spot};
-use crate::oracle::{Checked, Violation, ensure};
+use crate::disk::{SilentFault, DiskSnapshot, BitRotTarget, BitLocation};
+use crate::oracle::{CheckResult, Violation, ensure};
 
-/// A bit of a member's log, of a time at which it was durable.
-pub struct Bit {
+/// The location of a bit in a member's log that was durable when it was chosen.
+pub struct LogBit {
     member: usize,
-    spot: Spot,
+    location: BitLocation,
 }
 
 impl Script {
-    /// Chooses a bit of what this member has written to its log so far.
-    pub fn bit_of_log(&self, member: usize) -> Checked<Bit> {
-        let disk = &self.world.machines[member].disk;
-        // Nothing was written yet to a segment that is spare.
-        let spot = (0..100).find_map(|_| disk.spot(Rot::WrittenByte, &|path| path.starts_with("wal/")));
-        let spot =
-            spot.ok_or_else(|| Violation(format!("member {member} has written nothing to its log")))?;
-        Ok(Bit { member, spot })
+    /// Picks a bit among the bytes that the member has written to its log so far.
+    pub fn pick_log_bit(&self, member: usize) -> CheckResult<LogBit> {
+        let disk = &self.world.nodes[member].disk;
+        // Retry, because a spare segment has no written bytes.
+        let location = (0..100).find_map(|_| disk.choose_bit(BitRotTarget::WrittenByte, &|path| path.starts_with("wal/")));
+        let location =
+            location.ok_or_else(|| Violation(format!("member {member} has written nothing to its log")))?;
+        Ok(LogBit { member, location })
     }
 
-    /// What a member's disk holds now.
+    /// Returns a copy of the current contents of a member's disk.
     #[must_use]
-    pub fn copy_disk(&self, member: usize) -> Past {
-        self.world.machines[member].disk.remember()
+    pub fn copy_disk(&self, member: usize) -> DiskSnapshot {
+        self.world.nodes[member].disk.snapshot()
     }
 
-    /// Puts an older copy in the place of a member's disk, while it is down.
-    pub fn put_back(&mut self, member: usize, past: &Past) {
-        self.say(|| format!("m{member} gets an older copy of its disk"));
-        self.world.machines[member].disk.go_back_to(past);
-        self.world.machines[member].damaged = true;
+    /// Replaces the disk of a stopped member with an older copy.
+    pub fn restore_disk(&mut self, member: usize, image: &DiskSnapshot) {
+        self.trace(|| format!("m{member} gets an older copy of its disk"));
+        self.world.nodes[member].disk.restore(image);
+        self.world.nodes[member].is_corrupted = true;
     }
 
-    /// The next write to the log of a member never happens, whatever its disk says. The member may refuse to start, saying why.
-    pub fn lose_next_write(&mut self, member: usize) -> Checked {
-        self.say(|| format!("m{member} loses the next write of its log"));
+    /// Makes the disk acknowledge the member's next log write but drop it. Afterwards the member may refuse
+    /// to start, provided that it reports why.
+    pub fn lose_next_write(&mut self, member: usize) -> CheckResult {
+        self.trace(|| format!("m{member} will lose its next log write"));
         let rng = self.world.rng.fork(member as u64);
-        let machine = &mut self.world.machines[member];
-        ensure!(machine.disk.lie(Lie::WriteLostForGood, rng), "the disk of member {member} has lied already");
-        machine.damaged = true;
+        let node = &mut self.world.nodes[member];
+        ensure!(node.disk.arm_silent_fault(SilentFault::PermanentlyLostWrite, rng), "the disk of member {member} already has a silent fault");
+        node.is_corrupted = true;
         Ok(())
     }
 
-    /// Flips the bit: the member may refuse to start, saying why.
-    pub fn damage(&mut self, bit: &Bit) -> Checked {
-        self.say(|| format!("m{}: a bit of {} at {} is flipped", bit.member, bit.spot.path, bit.spot.offset));
-        let machine = &mut self.world.machines[bit.member];
-        ensure!(machine.disk.flip(&bit.spot), "the log of member {} has moved on", bit.member);
-        machine.damaged = true;
+    /// Flips the bit. Afterwards the member may refuse to start, provided that it reports why.
+    pub fn corrupt(&mut self, bit: &LogBit) -> CheckResult {
+        self.trace(|| format!("m{}: a bit of {} at {} is flipped", bit.member, bit.location.path, bit.location.offset));
+        let node = &mut self.world.nodes[bit.member];
+        ensure!(node.disk.flip(&bit.location), "the log of member {} no longer contains the chosen bit", bit.member);
+        node.is_corrupted = true;
         Ok(())
     }
 
-    /// Flips it back: the disk is as it was.
-    pub fn undo_damage(&mut self, bit: &Bit) -> Checked {
-        self.damage(bit)?;
-        let machine = &mut self.world.machines[bit.member];
-        (machine.damaged, machine.given_up, machine.failures) = (false, false, 0);
+    /// Flips the bit back, which restores the disk's original contents.
+    pub fn undo_corruption(&mut self, bit: &LogBit) -> CheckResult {
+        self.corrupt(bit)?;
+        let node = &mut self.world.nodes[bit.member];
+        (node.is_corrupted, node.failed_permanently, node.failures) = (false, false, 0);
         Ok(())
     }
 }

@@ -1,163 +1,164 @@
-//! A script's operator: members that come and go, and machines that join by request.
+//! Script operations of a cluster operator: membership changes, and nodes that join by request.
 
 use quorate_ids::{ClusterId, MemberId};
 use quorate_replica::MembershipRequest;
 
 use super::Script;
 use crate::disk::CrashKind;
-use crate::oracle::{Checked, Oracle, Violation};
-use crate::world::founding::{CLUSTER, REFOUNDED, founders, url};
+use crate::oracle::{CheckResult, Oracle, Violation};
+use crate::world::bootstrap::{CLUSTER, REBOOTSTRAPPED_CLUSTER, initial_members, url};
 
 impl Script {
-    /// The id of the member on a machine.
+    /// Returns the ID of the member on a node.
     #[must_use]
-    pub fn id(&self, machine: usize) -> MemberId {
-        self.world.id_of(machine)
+    pub fn id(&self, node: usize) -> MemberId {
+        self.world.id_of(node)
     }
 
-    /// The member that the log has at a machine's address.
+    /// Returns the member that the committed log lists at a node's address.
     #[must_use]
-    pub fn listed(&self, machine: usize) -> Option<MemberId> {
-        self.world.oracle.members.with_url(&url(machine))
+    pub fn listed_member(&self, node: usize) -> Option<MemberId> {
+        self.world.oracle.members.with_url(&url(node))
     }
 
-    /// Has the cluster's members changed, asking this member once; whether that was done.
-    pub fn change(&mut self, through: usize, request: MembershipRequest) -> Checked<bool> {
-        let made = self.counted("members: change made");
-        self.begin_change(through, request)?;
-        self.change_ends()?;
-        Ok(self.counted("members: change made") > made)
+    /// Sends one membership change request to the member `via`, and returns whether the change was made.
+    pub fn try_change_membership(&mut self, via: usize, request: MembershipRequest) -> CheckResult<bool> {
+        let changes_before = self.counter("members: change made");
+        self.begin_membership_change(via, request)?;
+        self.wait_for_membership_change()?;
+        Ok(self.counter("members: change made") > changes_before)
     }
 
-    /// Asks for a change, and goes on.
-    pub fn begin_change(&mut self, through: usize, request: MembershipRequest) -> Checked {
+    /// Sends a membership change request without waiting for its result.
+    pub fn begin_membership_change(&mut self, via: usize, request: MembershipRequest) -> CheckResult {
         if let MembershipRequest::Add { id, peer_urls, .. } = &request
-            && let Some(machine) = self.world.machine_at(&peer_urls[0])
+            && let Some(node) = self.world.node_at(&peer_urls[0])
         {
-            self.world.numbers.insert(*id, machine);
+            self.world.node_by_member_id.insert(*id, node);
         }
-        self.world.change_through(through, request)
+        self.world.request_change_via(via, request)
     }
 
-    /// The change that was asked for was made, or not.
-    pub fn change_ends(&mut self) -> Checked {
-        self.until("the change of members ends", |script| {
+    /// Waits until the requested membership change has succeeded or failed.
+    pub fn wait_for_membership_change(&mut self) -> CheckResult {
+        self.wait_until("the membership change has finished", |script| {
             script.world.operator.as_ref().is_none_or(|operator| !operator.is_busy())
         })
     }
 
-    /// The same, until it is done.
-    pub fn changes(&mut self, through: usize, request: &MembershipRequest) -> Checked {
+    /// Retries a membership change until it succeeds.
+    pub fn change_membership(&mut self, via: usize, request: &MembershipRequest) -> CheckResult {
         for _ in 0..100 {
-            self.until("the member runs", |script| script.world.serving_clients(through).is_some())?;
-            if self.change(through, request.clone())? {
+            self.wait_until("the member is running", |script| script.world.serving_clients(via).is_some())?;
+            if self.try_change_membership(via, request.clone())? {
                 return Ok(());
             }
-            self.pass(self.election_timeout_nanos())?;
+            self.advance(self.election_timeout_nanos())?;
         }
-        Err(Violation(format!("{request:?} is not made")))
+        Err(Violation(format!("{request:?} never succeeded")))
     }
 
-    /// A request for a new member on a machine.
+    /// Returns a request to add a new member on a node.
     #[must_use]
-    pub fn adding(&self, id: u64, machine: usize) -> MembershipRequest {
-        let peer_urls = vec![url(machine)];
+    pub fn add_request(&self, id: u64, node: usize) -> MembershipRequest {
+        let peer_urls = vec![url(node)];
         MembershipRequest::Add { id: MemberId(id), name: String::new(), peer_urls, is_learner: false }
     }
 
-    /// Whether the data folder of a machine's member is in the log.
+    /// Returns whether the log has recorded the current incarnation of a node's data directory.
     #[must_use]
-    pub fn is_known(&self, machine: usize) -> bool {
-        let (id, incarnation) = (self.id(machine), self.world.machines[machine].identity.incarnation);
+    pub fn is_incarnation_recorded(&self, node: usize) -> bool {
+        let (id, incarnation) = (self.id(node), self.world.nodes[node].identity.incarnation);
         self.world.oracle.members.incarnation(id) == incarnation
     }
 
-    /// Starts what was added on machines that stand empty, and turns off what was removed.
-    pub fn look_after_machines(&mut self) {
-        self.world.look_after_machines();
+    /// Starts the added members on their empty nodes, and turns off the nodes of removed members.
+    pub fn reconcile_nodes(&mut self) {
+        self.world.reconcile_nodes();
     }
 
-    /// The machine is down, and gets a new disk.
-    pub fn wipe(&mut self, machine: usize) {
-        self.crash(machine, CrashKind::Power);
-        self.world.lose_disk(machine);
+    /// Crashes a node and gives it an empty disk.
+    pub fn wipe(&mut self, node: usize) {
+        self.crash(node, CrashKind::Power);
+        self.world.lose_disk(node);
     }
 
-    /// Machines without data start with the settings of the founding, while whoever knows of it is away.
-    pub fn found_again(&mut self, machines: &[usize]) -> Checked {
-        let founders = founders(self.world.kind, self.world.plan.founders);
-        self.world.lone.insert(REFOUNDED, Oracle::founded(&founders));
-        for &machine in machines {
-            self.world.machines[machine].refounds = true;
+    /// Starts nodes without data with the original bootstrap configuration, while all members that remember
+    /// the cluster are unavailable.
+    pub fn bootstrap_again(&mut self, nodes: &[usize]) -> CheckResult {
+        let initial_members = initial_members(self.world.kind, self.world.plan.initial_members);
+        self.world.other_oracles.insert(REBOOTSTRAPPED_CLUSTER, Oracle::bootstrapped(&initial_members));
+        for &node in nodes {
+            self.world.nodes[node].bootstrapped_again = true;
         }
-        machines.iter().try_for_each(|machine| self.start(*machine))
+        nodes.iter().try_for_each(|node| self.start(*node))
     }
 
-    /// Starts a member anew, whose data becomes a cluster of one.
-    pub fn force_new_cluster(&mut self, machine: usize) -> Checked {
-        self.crash(machine, CrashKind::Process);
-        self.world.machines[machine].forced = true;
-        self.start(machine)
+    /// Restarts a member with force-new-cluster, which turns its data into a single-member cluster.
+    pub fn force_new_cluster(&mut self, node: usize) -> CheckResult {
+        self.crash(node, CrashKind::Process);
+        self.world.nodes[node].force_new_cluster = true;
+        self.start(node)
     }
 
-    /// Whether its member will not start again by itself.
+    /// Returns whether the node's member has failed permanently and will not restart by itself.
     #[must_use]
-    pub fn is_given_up(&self, machine: usize) -> bool {
-        self.world.machines[machine].given_up
+    pub fn has_failed_permanently(&self, node: usize) -> bool {
+        self.world.nodes[node].failed_permanently
     }
 
-    /// The machine stands empty from now on: its member is gone for good.
-    pub fn empty(&mut self, machine: usize) {
-        self.world.turn_off(machine);
+    /// Turns a node off and leaves it empty. Its member never returns.
+    pub fn decommission(&mut self, node: usize) {
+        self.world.turn_off(node);
     }
 
-    // ---- joining by request ----
+    // ---- Joining by request ----
 
-    /// The machine founds a cluster of its own.
-    pub fn found_alone(&mut self, machine: usize) -> Checked {
-        self.world.set_up(machine);
-        self.start(machine)
-    }
-
-    #[must_use]
-    pub fn cluster(&self, machine: usize) -> ClusterId {
-        self.world.machines[machine].identity.cluster
+    /// Makes a node bootstrap its own single-member cluster.
+    pub fn bootstrap_alone(&mut self, node: usize) -> CheckResult {
+        self.world.set_up_joiner(node);
+        self.start(node)
     }
 
     #[must_use]
-    pub fn is_of_the_first(&self, machine: usize) -> bool {
-        self.cluster(machine) == CLUSTER
+    pub fn cluster(&self, node: usize) -> ClusterId {
+        self.world.nodes[node].identity.cluster
     }
 
-    /// The cluster of a machine is asked to keep a key.
-    pub fn keep_alone(&mut self, machine: usize) -> Checked {
-        self.world.write_alone(machine)?;
-        self.until("its cluster keeps a key", |script| {
-            script.world.lone.get(&script.cluster(machine)).is_some_and(Oracle::holds_anything)
+    #[must_use]
+    pub fn is_in_original_cluster(&self, node: usize) -> bool {
+        self.cluster(node) == CLUSTER
+    }
+
+    /// Writes a key to the node's own cluster.
+    pub fn write_to_own_cluster(&mut self, node: usize) -> CheckResult {
+        self.world.write_to_own_cluster(node)?;
+        self.wait_until("the node's own cluster stores a key", |script| {
+            script.world.other_oracles.get(&script.cluster(node)).is_some_and(Oracle::has_user_commands)
         })
     }
 
-    /// A member is told to absorb the cluster of a machine.
-    pub fn absorb(&mut self, host: usize, machine: usize) -> Checked {
-        self.begin_absorbing(host, machine)?;
-        self.absorbing_ends()
+    /// Tells the member `host` to merge a node's cluster into its own, and waits for the result.
+    pub fn merge(&mut self, host: usize, node: usize) -> CheckResult {
+        self.begin_merge(host, node)?;
+        self.wait_for_merge()
     }
 
-    /// The same, and goes on.
-    pub fn begin_absorbing(&mut self, host: usize, machine: usize) -> Checked {
-        self.world.absorb(host, &format!("m{machine}"), machine, true)
+    /// Starts a merge without waiting for its result.
+    pub fn begin_merge(&mut self, host: usize, node: usize) -> CheckResult {
+        self.world.begin_merge(host, &format!("m{node}"), node, true)
     }
 
-    pub fn absorbing_ends(&mut self) -> Checked {
-        self.until("the admission ends", |script| {
-            script.world.newcomers.as_ref().is_none_or(|newcomers| newcomers.hosting.is_idle())
+    pub fn wait_for_merge(&mut self) -> CheckResult {
+        self.wait_until("the merge has finished", |script| {
+            script.world.joiners.as_ref().is_none_or(|joiners| joiners.hosting.is_idle())
         })
     }
 
-    /// The machine's member leads its own cluster.
-    pub fn leads_alone(&mut self, machine: usize) -> Checked {
-        self.until("it leads alone", |script| {
-            script.leads(machine) && script.status(machine).is_some_and(|status| status.applied.0 > 1)
+    /// Waits until the node's member is the leader of its own cluster.
+    pub fn wait_until_leads_own_cluster(&mut self, node: usize) -> CheckResult {
+        self.wait_until("the member is the leader of its own cluster", |script| {
+            script.is_leader(node) && script.status(node).is_some_and(|status| status.applied.0 > 1)
         })
     }
 }

@@ -1,33 +1,34 @@
-//! Messages of consensus that a script has get lost, or keeps and delivers when it likes.
+//! Script operations that drop Raft messages, or capture them for later delivery.
 
 use bytes::Bytes;
 use quorate_consensus::Message;
 use quorate_replica::pipeline::{StageInput, LogInput};
 
 use super::Script;
-use crate::oracle::Checked;
+use crate::oracle::CheckResult;
 use crate::world::World;
 
-/// A message from one machine to another.
-pub struct Caught {
+/// A captured message from one node to another.
+pub struct CapturedMessage {
     pub from: usize,
     pub to: usize,
     pub message: Message,
     frame: Bytes,
 }
 
-type Wanted = Box<dyn Fn(usize, usize, &Message) -> bool>;
+type MessageFilter = Box<dyn Fn(usize, usize, &Message) -> bool>;
 
-/// What is done with messages that are sent.
-pub struct Intercept {
-    wanted: Wanted,
-    /// What is kept does not arrive.
-    loses: bool,
-    caught: Vec<Caught>,
+/// The active rule for intercepting messages, and the messages that it has captured.
+pub struct MessageInterceptor {
+    filter: MessageFilter,
+    /// Whether captured messages are withheld from their receiver.
+    drops: bool,
+    captured: Vec<CapturedMessage>,
 }
 
 impl World {
-    /// A message is sent; true where it goes no further.
+    /// Applies the intercept rule to a message that is being sent. Returns true if the message must be
+    /// dropped.
     pub(in crate::world) fn is_intercepted(
         &mut self,
         from: usize,
@@ -35,43 +36,44 @@ impl World {
         message: &Bytes,
         frame: &Bytes,
     ) -> bool {
-        let Some(intercept) = &mut self.intercept else { return false };
+        let Some(interceptor) = &mut self.interceptor else { return false };
         let Ok(message) = Message::decode(message) else { return false };
-        if !(intercept.wanted)(from, to, &message) {
+        if !(interceptor.filter)(from, to, &message) {
             return false;
         }
-        let loses = intercept.loses;
-        intercept.caught.push(Caught { from, to, message, frame: frame.clone() });
-        loses
+        let drops = interceptor.drops;
+        interceptor.captured.push(CapturedMessage { from, to, message, frame: frame.clone() });
+        drops
     }
 }
 
 impl Script {
-    /// From now on these messages (sender, receiver) do not arrive; they are kept.
-    pub fn catch(&mut self, wanted: impl Fn(usize, usize, &Message) -> bool + 'static) {
-        self.world.intercept = Some(Intercept { wanted: Box::new(wanted), loses: true, caught: Vec::new() });
+    /// Captures and withholds all future messages that match `filter`, which receives the sender, the
+    /// receiver and the message.
+    pub fn capture_and_drop(&mut self, filter: impl Fn(usize, usize, &Message) -> bool + 'static) {
+        self.world.interceptor = Some(MessageInterceptor { filter: Box::new(filter), drops: true, captured: Vec::new() });
     }
 
-    /// These messages arrive, and are kept as well.
-    pub fn copy(&mut self, wanted: impl Fn(usize, usize, &Message) -> bool + 'static) {
-        self.world.intercept = Some(Intercept { wanted: Box::new(wanted), loses: false, caught: Vec::new() });
+    /// Captures a copy of all future messages that match `filter`, and still delivers them.
+    pub fn capture_copies(&mut self, filter: impl Fn(usize, usize, &Message) -> bool + 'static) {
+        self.world.interceptor = Some(MessageInterceptor { filter: Box::new(filter), drops: false, captured: Vec::new() });
     }
 
-    /// What was kept so far.
+    /// Returns the messages captured so far.
     #[must_use]
-    pub fn caught(&self) -> &[Caught] {
-        self.world.intercept.as_ref().map_or(&[], |intercept| &intercept.caught)
+    pub fn captured(&self) -> &[CapturedMessage] {
+        self.world.interceptor.as_ref().map_or(&[], |interceptor| &interceptor.captured)
     }
 
-    /// All messages arrive again; what was kept is the script's.
-    pub fn release(&mut self) -> Vec<Caught> {
-        self.world.intercept.take().map_or_else(Vec::new, |intercept| intercept.caught)
+    /// Stops intercepting and returns the captured messages.
+    pub fn stop_intercepting(&mut self) -> Vec<CapturedMessage> {
+        self.world.interceptor.take().map_or_else(Vec::new, |interceptor| interceptor.captured)
     }
 
-    /// A kept message arrives now, however old it is.
-    pub fn deliver(&mut self, caught: &Caught) -> Checked {
-        self.say(|| format!("m{} gets {:?}", caught.to, caught.message));
-        let from = self.world.id_of(caught.from);
-        self.world.push(caught.to, StageInput::Log(LogInput::Frame { from, frame: caught.frame.clone() }))
+    /// Delivers a captured message immediately, regardless of its age.
+    pub fn deliver(&mut self, captured: &CapturedMessage) -> CheckResult {
+        self.trace(|| format!("m{} receives {:?}", captured.to, captured.message));
+        let from = self.world.id_of(captured.from);
+        self.world.push(captured.to, StageInput::Log(LogInput::Frame { from, frame: captured.frame.clone() }))
     }
 }

@@ -1,17 +1,18 @@
-//! A world that follows a script: what goes wrong, and what is asked of whom, is said step by step instead of drawn.
+//! A scripted world, in which faults and requests are specified step by step instead of chosen at random.
 //!
-//! A script waits for what it needs ([`Script::until`]), in virtual time; the seed decides all that is left open: delays,
-//! what a disk loses, who is elected. Everything is judged as in any other world, and in the end everything is healed, every
-//! member has to serve, and all have to hold what the log says.
+//! A script waits for conditions in virtual time ([`Script::wait_until`]). The seed decides everything that
+//! the script leaves open, such as delays, which writes a disk loses and which member is elected. The same
+//! checks apply as in any other world. At the end, all faults are healed, and every member must serve
+//! requests and hold the state that the log implies.
 //!
-//! Invariant: a script that cannot get what it waits for is a violation, not a success.
+//! Invariant: a wait that times out is reported as a violation, never as a success.
 
 mod disks;
 mod faults;
 mod joins;
 mod messages;
 mod requests;
-mod survivor;
+mod force_new_cluster;
 
 use bytes::Bytes;
 use quorate_ids::{LogIndex, Revision, Term};
@@ -24,187 +25,187 @@ use quorate_replica::pipeline::{StageInput, LogInput, Stage};
 use quorate_replica::{ProposalResult as Replied, RequestError, ReplicaStatus};
 use quorate_store::Store;
 
-use super::clients::{Client, Delivery, Pending};
-use super::newcomers::Way;
+use super::clients::{SimClient, ClientResponse, PendingOperation};
+use super::joiners::JoinMethod;
 use super::tree::TreeClient;
-use super::{Event, Kind, MILLI, SECOND, Settings, World};
+use super::{WorldEvent, WorldKind, MILLI, SECOND, MemberSettings, World};
 use crate::disk::CrashKind;
-use crate::nemesis::{Plan, Shape};
-use crate::oracle::{Checked, Oracle, Violation, Watched, ensure};
-use crate::report::{Options, Outcome};
+use crate::nemesis::{FaultPlan, PartitionShape};
+use crate::oracle::{CheckResult, Oracle, Violation, KeyWatchCursor, ensure};
+use crate::report::{RunOptions, RunOutcome};
 use crate::rng::Rng;
-use crate::workload::{Mix, TreeMix};
-pub(super) use messages::Intercept;
-pub use survivor::Left;
+use crate::workload::{WorkloadMix, TreeMix};
+pub(super) use messages::MessageInterceptor;
+pub use force_new_cluster::OnDiskState;
 
-/// A script waits so long for anything at most.
+/// The timeout for every wait in a script.
 const WAIT_NANOS_MAX: u64 = 120 * SECOND;
-/// Longer than any script takes.
-const FOR_GOOD_NANOS: u64 = 3_600 * SECOND;
-/// Between two tries of something that has to be done in the end.
+/// A duration longer than any script runs.
+const FOREVER_NANOS: u64 = 3_600 * SECOND;
+/// The delay between two attempts of an operation that must eventually succeed.
 const RETRY_NANOS: u64 = 20 * MILLI;
 
-/// What the world of a script is like; what is not said here is drawn from the seed.
+/// The configuration of a scripted world. Everything else is derived from the seed.
 #[derive(Clone, Copy)]
-pub struct Setting {
-    pub kind: Kind,
-    /// Machines whose members found the cluster, and all machines.
-    pub founders: usize,
-    pub machines: usize,
-    /// The founders run when the script begins.
-    pub starts_founders: bool,
-    /// Clients that ask for what they like all the while.
-    pub load: usize,
-    /// Where machines join by request: how.
-    pub way: Way,
-    /// And whom the members let in.
-    pub admits: JoinPolicy,
-    /// Changes what was drawn.
-    pub tune: fn(&mut Plan, &mut Settings),
+pub struct ScriptConfig {
+    pub kind: WorldKind,
+    /// The number of initial members. The next field is the total number of nodes.
+    pub initial_members: usize,
+    pub nodes: usize,
+    /// Whether the initial members are running when the script begins.
+    pub starts_initial_members: bool,
+    /// The number of clients that send random requests in the background.
+    pub background_clients: usize,
+    /// How nodes join, in worlds where they join by request.
+    pub join_method: JoinMethod,
+    /// Which joining nodes the members admit.
+    pub admission: JoinPolicy,
+    /// Adjusts the randomly generated plan and settings.
+    pub tune: fn(&mut FaultPlan, &mut MemberSettings),
 }
 
-/// What a scripted request came to.
+/// The result of a scripted request.
 #[derive(Clone, Debug)]
-pub enum Told {
-    Answer {
+pub enum RequestOutcome {
+    Applied {
         index: LogIndex,
         reply: Replied,
     },
     Read(RangeResult),
-    ReadRefused(KeysError),
+    ReadRejected(KeysError),
     Lease(LeaseStatus),
-    Refused(RequestError),
-    /// The member died, or nothing came.
-    Nothing,
+    Rejected(RequestError),
+    /// The member crashed or the request timed out.
+    NoResponse,
 }
 
-impl Told {
-    pub(super) fn of(delivery: &Delivery) -> Option<Self> {
+impl RequestOutcome {
+    pub(super) fn from_delivery(delivery: &ClientResponse) -> Option<Self> {
         Some(match delivery {
-            Delivery::Answer(applied) => Self::Answer { index: applied.index, reply: applied.reply.clone() },
-            // What is read then is told.
-            Delivery::ReadFrom { .. } => return None,
-            Delivery::Lease(answer) => Self::Lease(*answer),
-            Delivery::Refused(error) => Self::Refused(error.clone()),
-            Delivery::Gone | Delivery::TimedOut => Self::Nothing,
+            ClientResponse::Applied(applied) => Self::Applied { index: applied.index, reply: applied.reply.clone() },
+            // The result is reported after the read has been executed.
+            ClientResponse::ReadIndex { .. } => return None,
+            ClientResponse::Lease(result) => Self::Lease(*result),
+            ClientResponse::Rejected(error) => Self::Rejected(error.clone()),
+            ClientResponse::MemberCrashed | ClientResponse::TimedOut => Self::NoResponse,
         })
     }
 
-    /// Whether it was done.
+    /// Returns whether the request succeeded.
     #[must_use]
-    pub fn is_done(&self) -> bool {
-        matches!(self, Self::Answer { .. } | Self::Read(_) | Self::Lease(_))
+    pub fn is_success(&self) -> bool {
+        matches!(self, Self::Applied { .. } | Self::Read(_) | Self::Lease(_))
     }
 }
 
-/// A client's part of a script.
+/// The state of a client that a script controls.
 #[derive(Default)]
-pub(super) struct Scripted {
-    pub told: Option<Told>,
-    /// Somebody waits for it.
-    awaited: bool,
+pub(super) struct ScriptedClient {
+    pub outcome: Option<RequestOutcome>,
+    /// Whether the script is waiting for this client's result.
+    is_awaited: bool,
 }
 
-/// A request that was made.
+/// A handle to a request in flight.
 #[derive(Debug)]
 #[must_use]
-pub struct Asked(usize);
+pub struct PendingRequest(usize);
 
-/// A watch that goes where the script sends it.
+/// A handle to a watch whose member the script chooses.
 #[derive(Clone, Copy)]
-pub struct Watcher(usize);
+pub struct ScriptedWatch(usize);
 
-/// One scripted run.
+/// A scripted run.
 pub struct Script {
     world: World,
-    starts_founders: bool,
+    starts_initial_members: bool,
 }
 
-/// Runs a script to its end.
+/// Runs a script to completion.
 #[must_use]
-pub fn run(options: Options, setting: Setting, steps: fn(&mut Script) -> Checked) -> Outcome {
-    let mut script = Script::new(options, setting);
+pub fn run(options: RunOptions, config: ScriptConfig, steps: fn(&mut Script) -> CheckResult) -> RunOutcome {
+    let mut script = Script::new(options, config);
     let violation = script.run(steps).err();
     script.world.outcome(violation)
 }
 
 impl Script {
-    fn new(options: Options, setting: Setting) -> Self {
+    fn new(options: RunOptions, config: ScriptConfig) -> Self {
         let mut rng = Rng::new(options.seed);
-        let mut plan = Plan::quiet(&mut rng, setting.founders, setting.machines, setting.load);
-        let mut settings = Settings::draw(&mut rng);
-        // Nothing is refused for want of a place in a queue.
+        let mut plan = FaultPlan::quiet(&mut rng, config.initial_members, config.nodes, config.background_clients);
+        let mut settings = MemberSettings::generate(&mut rng);
+        // Make the queues large enough that no request is rejected because one is full.
         (settings.proposals_max, settings.reads_max, settings.apply_lag_entries_max) = (1024, 1024, 5_000);
-        (setting.tune)(&mut plan, &mut settings);
-        let mut world = World::with(options, setting.kind, plan, settings, rng);
-        world.lockers = None;
-        if let Some(newcomers) = &mut world.newcomers {
-            newcomers.way = setting.way;
-            newcomers.admits = setting.admits;
+        (config.tune)(&mut plan, &mut settings);
+        let mut world = World::from_parts(options, config.kind, plan, settings, rng);
+        world.lock_clients = None;
+        if let Some(joiners) = &mut world.joiners {
+            joiners.method = config.join_method;
+            joiners.admission = config.admission;
         }
-        Self { world, starts_founders: setting.starts_founders }
+        Self { world, starts_initial_members: config.starts_initial_members }
     }
 
-    fn run(&mut self, steps: fn(&mut Self) -> Checked) -> Checked {
-        if self.world.newcomers.is_some() {
-            self.world.events.at(0, Event::Look);
+    fn run(&mut self, steps: fn(&mut Self) -> CheckResult) -> CheckResult {
+        if self.world.joiners.is_some() {
+            self.world.events.at(0, WorldEvent::Maintenance);
         }
-        if self.starts_founders {
-            for member in 0..self.world.plan.founders {
+        if self.starts_initial_members {
+            for member in 0..self.world.plan.initial_members {
                 self.world.start(member)?;
             }
         }
-        self.world.begin_to_ask();
+        self.world.start_clients();
         steps(self)?;
         self.finish()
     }
 
-    /// Everything is healed and started; all serve, and agree.
-    fn finish(&mut self) -> Checked {
-        self.world.intercept = None;
-        self.world.end_storm();
+    /// Heals all faults, starts all members, and checks that they all serve requests and agree.
+    fn finish(&mut self) -> CheckResult {
+        self.world.interceptor = None;
+        self.world.end_faults();
         for member in 0..self.members() {
             self.resume(member);
             self.start(member)?;
         }
         if self.world.operator.is_some() {
-            self.world.events.after(0, Event::Operator);
+            self.world.events.after(0, WorldEvent::Operator);
         }
         while !self.world.draining {
-            let counts = |member: &usize| self.world.operator.is_none() || self.world.is_member(*member);
-            let serving = (0..self.members()).filter(counts);
+            let is_expected = |member: &usize| self.world.operator.is_none() || self.world.is_member(*member);
+            let serving = (0..self.members()).filter(is_expected);
             let serving = serving.filter(|member| self.world.serving_clients(*member).is_some());
             for member in serving.collect::<Vec<_>>() {
-                let read = self.ask_read(member, "k")?;
-                self.hear(read)?;
+                let read = self.send_read(member, "k")?;
+                self.wait_for_outcome(read)?;
             }
-            self.pass(RETRY_NANOS)?;
+            self.advance(RETRY_NANOS)?;
         }
-        self.world.run_to_the_end()
+        self.world.run_to_completion()
     }
 
-    // ---- time ----
+    // ---- Time ----
 
-    /// Goes on until `condition` holds. `what` names it where it never does.
-    pub fn until(&mut self, what: &str, mut condition: impl FnMut(&Self) -> bool) -> Checked {
+    /// Runs the world until `condition` is true. On timeout, the violation includes the description `what`.
+    pub fn wait_until(&mut self, description: &str, mut condition: impl FnMut(&Self) -> bool) -> CheckResult {
         let deadline = self.now() + WAIT_NANOS_MAX;
         while !condition(self) {
-            let goes_on = self.world.step()?;
+            let has_events = self.world.step()?;
             ensure!(
-                goes_on && self.now() < deadline,
-                "the script waited in vain for this: {what}{}",
+                has_events && self.now() < deadline,
+                "the script timed out waiting for this condition: {description}{}",
                 self.world.describe()
             );
         }
-        self.say(|| format!("now: {what}"));
+        self.trace(|| format!("condition met: {description}"));
         Ok(())
     }
 
-    /// Lets time pass, where time itself is what matters.
-    pub fn pass(&mut self, nanos: u64) -> Checked {
-        let until = self.now() + nanos;
-        self.world.events.at(until, Event::Waited);
-        while self.now() < until && self.world.step()? {}
+    /// Advances virtual time by `nanos`. Use this only if elapsed time itself matters.
+    pub fn advance(&mut self, nanos: u64) -> CheckResult {
+        let wait_until = self.now() + nanos;
+        self.world.events.at(wait_until, WorldEvent::ScriptTimer);
+        while self.now() < wait_until && self.world.step()? {}
         Ok(())
     }
 
@@ -218,30 +219,30 @@ impl Script {
         self.world.settings.tick_nanos * self.world.settings.election_ticks as u64
     }
 
-    /// A number below `below` that the seed decides.
-    pub fn draw(&mut self, below: u64) -> u64 {
-        self.world.rng.below(below)
+    /// Returns a seeded random number less than `below`.
+    pub fn random_below(&mut self, bound: u64) -> u64 {
+        self.world.rng.below(bound)
     }
 
-    fn say(&self, what: impl FnOnce() -> String) {
-        self.world.trace(|| format!("script: {}", what()));
+    fn trace(&self, message: impl FnOnce() -> String) {
+        self.world.trace(|| format!("script: {}", message()));
     }
 
-    // ---- what is so ----
+    // ---- State ----
 
     #[must_use]
     pub fn members(&self) -> usize {
         self.world.plan.members
     }
 
-    /// What a member that runs says of itself.
+    /// Returns the status of a member, if it is running.
     #[must_use]
     pub fn status(&self, member: usize) -> Option<&ReplicaStatus> {
-        self.world.machines[member].running.as_ref().map(|running| &running.status)
+        self.world.nodes[member].running.as_ref().map(|running| &running.status)
     }
 
     #[must_use]
-    pub fn leads(&self, member: usize) -> bool {
+    pub fn is_leader(&self, member: usize) -> bool {
         self.status(member).is_some_and(|status| status.is_leader)
     }
 
@@ -252,101 +253,102 @@ impl Script {
 
     #[must_use]
     pub fn applied(&self, member: usize) -> LogIndex {
-        let running = self.world.machines[member].running.as_ref();
+        let running = self.world.nodes[member].running.as_ref();
         running.map_or(LogIndex::ZERO, |running| running.stages.apply.applied_index())
     }
 
-    /// How often something was counted.
+    /// Returns the value of a counter.
     #[must_use]
-    pub fn counted(&self, what: &str) -> u64 {
-        self.world.counts.get(what).copied().unwrap_or(0)
+    pub fn counter(&self, name: &str) -> u64 {
+        self.world.counts.get(name).copied().unwrap_or(0)
     }
 
-    /// Waits until somebody leads the newest term, and has applied an entry of that term.
-    pub fn leader(&mut self) -> Checked<usize> {
+    /// Waits until a member is the leader of the newest term and has applied an entry of that term, and
+    /// returns that member.
+    pub fn leader(&mut self) -> CheckResult<usize> {
         self.leader_among(&(0..self.members()).collect::<Vec<_>>())
     }
 
-    /// The same among these.
-    pub fn leader_among(&mut self, members: &[usize]) -> Checked<usize> {
-        let lead = |script: &Self| {
+    /// Like [`Self::leader`], but considers only `members`.
+    pub fn leader_among(&mut self, members: &[usize]) -> CheckResult<usize> {
+        let find_leader = |script: &Self| {
             let leader = script.world.leader().filter(|leader| members.contains(leader))?;
             let status = script.status(leader)?;
             let newest = members.iter().map(|member| script.term(*member)).max();
             let inherited = script.world.oracle.committed_index();
-            let up =
+            let is_caught_up =
                 status.applied >= inherited && script.world.oracle.term_at(status.applied) == status.term;
-            (newest == Some(status.term) && up).then_some(leader)
+            (newest == Some(status.term) && is_caught_up).then_some(leader)
         };
-        self.until("somebody leads", |script| lead(script).is_some())?;
-        Ok(lead(self).expect("somebody leads"))
+        self.wait_until("a leader is elected", |script| find_leader(script).is_some())?;
+        Ok(find_leader(self).expect("a leader was elected"))
     }
 
-    /// Has this member lead.
-    pub fn elect(&mut self, member: usize) -> Checked {
+    /// Makes `member` the leader and waits until it has applied an entry of its term.
+    pub fn elect(&mut self, member: usize) -> CheckResult {
         for _ in 0..100 {
             if self.leader()? == member {
                 return Ok(());
             }
-            self.ask_to_lead(member)?;
+            self.request_leadership_transfer(member)?;
         }
-        Err(Violation(format!("leadership does not move to member {member}")))
+        Err(Violation(format!("leadership was not transferred to member {member}")))
     }
 
-    /// Has this member lead, whatever is applied by now.
-    pub fn elect_at_once(&mut self, member: usize) -> Checked {
+    /// Makes `member` the leader without waiting for it to apply anything.
+    pub fn elect_without_waiting(&mut self, member: usize) -> CheckResult {
         for _ in 0..100 {
-            if self.leads(member) {
+            if self.is_leader(member) {
                 return Ok(());
             }
-            self.ask_to_lead(member)?;
+            self.request_leadership_transfer(member)?;
         }
-        Err(Violation(format!("leadership does not move to member {member}")))
+        Err(Violation(format!("leadership was not transferred to member {member}")))
     }
 
-    fn ask_to_lead(&mut self, member: usize) -> Checked {
+    fn request_leadership_transfer(&mut self, member: usize) -> CheckResult {
         let to = self.world.id_of(member);
         for at in 0..self.members() {
             self.world.push(at, StageInput::Log(LogInput::TransferLeadership { to }))?;
         }
-        let patience = self.now() + self.election_timeout_nanos();
-        while self.now() < patience && !self.leads(member) {
-            self.pass(MILLI)?;
+        let deadline = self.now() + self.election_timeout_nanos();
+        while self.now() < deadline && !self.is_leader(member) {
+            self.advance(MILLI)?;
         }
         Ok(())
     }
 
-    // ---- watching ----
+    // ---- Watches ----
 
-    /// A watch of all keys from the first revision on.
-    pub fn watch(&mut self) -> Watcher {
-        let client = self.client();
-        let this = &mut self.world.clients[client];
-        this.script = Some(Scripted { told: None, awaited: true });
-        this.watched =
-            Watched { key: Bytes::from_static(b"\0"), end: RangeEnd::Unbounded, next: Revision(2) };
-        Watcher(client)
+    /// Creates a watch on all keys that starts at the first revision.
+    pub fn watch(&mut self) -> ScriptedWatch {
+        let client = self.idle_client();
+        let state = &mut self.world.clients[client];
+        state.script = Some(ScriptedClient { outcome: None, is_awaited: true });
+        state.watched =
+            KeyWatchCursor { key: Bytes::from_static(b"\0"), end: RangeEnd::Unbounded, next: Revision(2) };
+        ScriptedWatch(client)
     }
 
-    /// The watcher takes what this member has for it, as much as a watcher takes at a time: judged as any watch is.
-    pub fn look(&mut self, watcher: Watcher, member: usize) -> Checked {
-        self.world.clients[watcher.0].watches_at = member;
-        self.world.watch_there(watcher.0)
+    /// Lets the watcher receive one batch of events from `member`. The usual watch checks apply.
+    pub fn poll_watch(&mut self, watcher: ScriptedWatch, member: usize) -> CheckResult {
+        self.world.clients[watcher.0].watch_member = member;
+        self.world.poll_watch_on_current_member(watcher.0)
     }
 
-    /// The first revision that the watcher has not seen.
+    /// Returns the first revision that the watcher has not yet received.
     #[must_use]
-    pub fn next_of(&self, watcher: Watcher) -> Revision {
+    pub fn next_revision(&self, watcher: ScriptedWatch) -> Revision {
         self.world.clients[watcher.0].watched.next
     }
 
-    /// The watcher takes from this member all that there is.
-    pub fn watch_all(&mut self, watcher: Watcher, member: usize) -> Checked {
+    /// Lets the watcher receive all events from `member`, up to the current revision.
+    pub fn watch_all(&mut self, watcher: ScriptedWatch, member: usize) -> CheckResult {
         let deadline = self.now() + WAIT_NANOS_MAX;
-        while self.next_of(watcher).0 <= self.oracle().reference().revision() {
-            ensure!(self.now() < deadline, "a watch at member {member} stops at {}", self.next_of(watcher));
-            self.look(watcher, member)?;
-            self.pass(MILLI)?;
+        while self.next_revision(watcher).0 <= self.oracle().reference().revision() {
+            ensure!(self.now() < deadline, "the watch on member {member} is stuck at revision {}", self.next_revision(watcher));
+            self.poll_watch(watcher, member)?;
+            self.advance(MILLI)?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! What a script asks members for, and hears of it.
+//! Script operations that send client requests and wait for their results.
 
 use quorate_models::CommandResult as ModelReply;
 
@@ -6,146 +6,146 @@ use super::*;
 use crate::world::clients::keep_alive;
 
 impl Script {
-    /// A client that waits for nothing.
-    pub(super) fn client(&mut self) -> usize {
-        let idle = |client: &Client| {
-            client.pending.is_none() && client.script.as_ref().is_some_and(|script| !script.awaited)
+    /// Returns an idle scripted client, creating one if necessary.
+    pub(super) fn idle_client(&mut self) -> usize {
+        let idle = |idle_client: &SimClient| {
+            idle_client.pending.is_none() && idle_client.script.as_ref().is_some_and(|script| !script.is_awaited)
         };
-        if let Some(client) = self.world.clients.iter().position(idle) {
-            return client;
+        if let Some(idle_client) = self.world.clients.iter().position(idle) {
+            return idle_client;
         }
-        let client = self.world.clients.len();
-        let rng = Rng::new(self.world.options.seed ^ 0x7363_7269).fork(client as u64);
-        let tree = TreeClient::new(self.world.options.seed, client, TreeMix::none());
-        let mut new = Client::new(rng, client, Mix::of_leases(), self.members(), tree);
-        new.script = Some(Scripted::default());
-        self.world.clients.push(new);
-        client
+        let idle_client = self.world.clients.len();
+        let rng = Rng::new(self.world.options.seed ^ 0x7363_7269).fork(idle_client as u64);
+        let execute_tree = TreeClient::new(self.world.options.seed, idle_client, TreeMix::none());
+        let mut new_client = SimClient::new(rng, idle_client, WorkloadMix::leases_only(), self.members(), execute_tree);
+        new_client.script = Some(ScriptedClient::default());
+        self.world.clients.push(new_client);
+        idle_client
     }
 
     fn begin_request(&mut self, member: usize) -> (usize, u64) {
-        let client = self.client();
-        let this = &mut self.world.clients[client];
-        this.at = member;
-        this.operation += 1;
-        this.script = Some(Scripted { told: None, awaited: true });
-        (client, this.operation)
+        let idle_client = self.idle_client();
+        let state = &mut self.world.clients[idle_client];
+        state.member = member;
+        state.operation += 1;
+        state.script = Some(ScriptedClient { outcome: None, is_awaited: true });
+        (idle_client, state.operation)
     }
 
-    /// Asks a member that runs for a command.
-    pub fn ask(&mut self, member: usize, command: &Command) -> Checked<Asked> {
-        self.ask_model(member, ModelId::KEYS, keys::encode(command))
+    /// Sends a command to a running member.
+    pub fn send_command(&mut self, member: usize, command: &Command) -> CheckResult<PendingRequest> {
+        self.send_model_command(member, ModelId::KEYS, keys::encode(command))
     }
 
-    pub fn ask_model(&mut self, member: usize, model: ModelId, command: Bytes) -> Checked<Asked> {
-        let (client, operation) = self.begin_request(member);
-        self.world.propose(client, operation, member, model, command)?;
-        Ok(Asked(client))
+    pub fn send_model_command(&mut self, member: usize, model: ModelId, command: Bytes) -> CheckResult<PendingRequest> {
+        let (idle_client, operation) = self.begin_request(member);
+        self.world.propose(idle_client, operation, member, model, command)?;
+        Ok(PendingRequest(idle_client))
     }
 
-    /// Asks for a linearizable read of a key.
-    pub fn ask_read(&mut self, member: usize, key: &str) -> Checked<Asked> {
-        self.ask_query(member, RangeQuery::new(Bytes::copy_from_slice(key.as_bytes()), RangeEnd::Single))
+    /// Sends a linearizable read of one key.
+    pub fn send_read(&mut self, member: usize, key: &str) -> CheckResult<PendingRequest> {
+        self.send_query(member, RangeQuery::new(Bytes::copy_from_slice(key.as_bytes()), RangeEnd::Single))
     }
 
-    /// Asks for a linearizable read of anything.
-    pub fn ask_query(&mut self, member: usize, query: RangeQuery) -> Checked<Asked> {
-        let (client, operation) = self.begin_request(member);
+    /// Sends a linearizable range query.
+    pub fn send_query(&mut self, member: usize, query: RangeQuery) -> CheckResult<PendingRequest> {
+        let (idle_client, operation) = self.begin_request(member);
         let (seq, _) = self.world.next_seq(member);
         let floor = self.world.oracle.floor();
-        self.world.clients[client].pending = Some(Pending::Read { query, floor });
-        self.world.ask(client, operation, member, seq);
+        self.world.clients[idle_client].pending = Some(PendingOperation::Read { query, floor });
+        self.world.track_request(idle_client, operation, member, seq);
         self.world.push(member, StageInput::Log(LogInput::Read { seq }))?;
-        Ok(Asked(client))
+        Ok(PendingRequest(idle_client))
     }
 
-    /// Asks a member to keep a lease alive.
-    pub fn ask_lease(&mut self, member: usize, lease: i64) -> Checked<Asked> {
-        let (client, operation) = self.begin_request(member);
+    /// Sends a lease keep-alive to a member.
+    pub fn send_keep_alive(&mut self, member: usize, lease: i64) -> CheckResult<PendingRequest> {
+        let (idle_client, operation) = self.begin_request(member);
         let (seq, _) = self.world.next_seq(member);
-        self.world.clients[client].pending = Some(Pending::Lease { id: lease, since: self.now() });
-        self.world.ask(client, operation, member, seq);
+        self.world.clients[idle_client].pending = Some(PendingOperation::Lease { id: lease, since: self.now() });
+        self.world.track_request(idle_client, operation, member, seq);
         self.world.push(member, StageInput::Log(LogInput::Query { seq, query: keep_alive(lease) }))?;
-        Ok(Asked(client))
+        Ok(PendingRequest(idle_client))
     }
 
-    /// What a request came to, if it has come to anything.
+    /// Returns the outcome of a request, if it has finished.
     #[must_use]
-    pub fn told(&self, asked: &Asked) -> Option<&Told> {
-        self.world.clients[asked.0].script.as_ref().and_then(|script| script.told.as_ref())
+    pub fn outcome(&self, request: &PendingRequest) -> Option<&RequestOutcome> {
+        self.world.clients[request.0].script.as_ref().and_then(|script| script.outcome.as_ref())
     }
 
-    /// Waits for what becomes of a request: an answer, a refusal, or the client's patience ends.
-    pub fn hear(&mut self, asked: Asked) -> Checked<Told> {
-        self.until("a request ends", |script| script.told(&asked).is_some())?;
-        let script = self.world.clients[asked.0].script.as_mut().expect("a scripted client");
-        script.awaited = false;
-        let told = script.told.take().expect("it ended");
-        self.say(|| format!("heard {told:?}"));
-        Ok(told)
+    /// Waits until a request receives a response, is rejected or times out.
+    pub fn wait_for_outcome(&mut self, request: PendingRequest) -> CheckResult<RequestOutcome> {
+        self.wait_until("the request has finished", |script| script.outcome(&request).is_some())?;
+        let script = self.world.clients[request.0].script.as_mut().expect("the client is scripted");
+        script.is_awaited = false;
+        let outcome = script.outcome.take().expect("the request has finished");
+        self.trace(|| format!("received {outcome:?}"));
+        Ok(outcome)
     }
 
-    /// Has a command done, through this member, asking as often as it takes.
-    pub fn does(&mut self, member: usize, command: &Command) -> Checked<KeysResult> {
+    /// Executes a command through `member`, retrying until it succeeds.
+    pub fn execute(&mut self, member: usize, command: &Command) -> CheckResult<KeysResult> {
         let deadline = self.now() + WAIT_NANOS_MAX;
         while self.now() < deadline {
-            self.until("the member runs", |script| script.world.serving_clients(member).is_some())?;
-            let asked = self.ask(member, command)?;
-            if let Told::Answer { reply: Replied::Model(ModelReply::Keys(reply)), .. } = self.hear(asked)? {
+            self.wait_until("the member is running", |script| script.world.serving_clients(member).is_some())?;
+            let request = self.send_command(member, command)?;
+            if let RequestOutcome::Applied { reply: Replied::Model(ModelReply::Keys(reply)), .. } = self.wait_for_outcome(request)? {
                 return Ok(reply);
             }
-            self.pass(RETRY_NANOS)?;
+            self.advance(RETRY_NANOS)?;
         }
-        Err(Violation(format!("member {member} takes no {command:?}")))
+        Err(Violation(format!("member {member} never executed {command:?}")))
     }
 
-    pub fn put(&mut self, member: usize, key: &str, value: &str) -> Checked<Revision> {
-        match self.does(member, &put(key, value))? {
+    pub fn put(&mut self, member: usize, key: &str, value: &str) -> CheckResult<Revision> {
+        match self.execute(member, &put(key, value))? {
             KeysResult::Put(put) => Ok(put.revision),
-            other => Err(Violation(format!("a put was answered with {other:?}"))),
+            other => Err(Violation(format!("unexpected result of a put: {other:?}"))),
         }
     }
 
-    /// Reads through this member, asking as often as it takes: the value, if there is one.
-    pub fn read(&mut self, member: usize, key: &str) -> Checked<RangeResult> {
+    /// Reads a key through `member`, retrying until the read succeeds.
+    pub fn read(&mut self, member: usize, key: &str) -> CheckResult<RangeResult> {
         let deadline = self.now() + WAIT_NANOS_MAX;
         while self.now() < deadline {
-            self.until("the member runs", |script| script.world.serving_clients(member).is_some())?;
-            let asked = self.ask_read(member, key)?;
-            if let Told::Read(reply) = self.hear(asked)? {
+            self.wait_until("the member is running", |script| script.world.serving_clients(member).is_some())?;
+            let request = self.send_read(member, key)?;
+            if let RequestOutcome::Read(reply) = self.wait_for_outcome(request)? {
                 return Ok(reply);
             }
-            self.pass(RETRY_NANOS)?;
+            self.advance(RETRY_NANOS)?;
         }
-        Err(Violation(format!("member {member} answers no read")))
+        Err(Violation(format!("member {member} never served the read")))
     }
 
-    /// Reads anything through this member, asking as often as it takes.
-    pub fn query(&mut self, member: usize, query: &RangeQuery) -> Checked<Told> {
+    /// Runs a range query through `member`, retrying until the model returns a result or an error.
+    pub fn query(&mut self, member: usize, query: &RangeQuery) -> CheckResult<RequestOutcome> {
         let deadline = self.now() + WAIT_NANOS_MAX;
         while self.now() < deadline {
-            self.until("the member runs", |script| script.world.serving_clients(member).is_some())?;
-            let asked = self.ask_query(member, query.clone())?;
-            let told = self.hear(asked)?;
-            if matches!(told, Told::Read(_) | Told::ReadRefused(_)) {
-                return Ok(told);
+            self.wait_until("the member is running", |script| script.world.serving_clients(member).is_some())?;
+            let request = self.send_query(member, query.clone())?;
+            let outcome = self.wait_for_outcome(request)?;
+            if matches!(outcome, RequestOutcome::Read(_) | RequestOutcome::ReadRejected(_)) {
+                return Ok(outcome);
             }
-            self.pass(RETRY_NANOS)?;
+            self.advance(RETRY_NANOS)?;
         }
-        Err(Violation(format!("member {member} answers no read")))
+        Err(Violation(format!("member {member} never served the read")))
     }
 
-    /// Has a command of the tree done, through this member, asking as often as it takes.
-    pub fn tree(&mut self, member: usize, command: &tree::Command) -> Checked<tree::TreeResult> {
+    /// Executes a tree command through `member`, retrying until it succeeds.
+    pub fn execute_tree(&mut self, member: usize, command: &tree::Command) -> CheckResult<tree::TreeResult> {
         let deadline = self.now() + WAIT_NANOS_MAX;
         while self.now() < deadline {
-            self.until("the member runs", |script| script.world.serving_clients(member).is_some())?;
-            let asked = self.ask_model(member, ModelId::TREE, tree::encode(command))?;
-            if let Told::Answer { reply: Replied::Model(ModelReply::Tree(reply)), .. } = self.hear(asked)? {
+            self.wait_until("the member is running", |script| script.world.serving_clients(member).is_some())?;
+            let request = self.send_model_command(member, ModelId::TREE, tree::encode(command))?;
+            if let RequestOutcome::Applied { reply: Replied::Model(ModelReply::Tree(reply)), .. } = self.wait_for_outcome(request)? {
                 return Ok(reply);
             }
-            self.pass(RETRY_NANOS)?;
+            self.advance(RETRY_NANOS)?;
         }
-        Err(Violation(format!("member {member} takes no {command:?}")))
+        Err(Violation(format!("member {member} never executed {command:?}")))
     }
 }

@@ -1,83 +1,84 @@
-//! Replicas at work: ticks, frames, writes, commits.
+//! The event handlers of running replicas: ticks, frames, writes and commits.
 
 use quorate_consensus::StepError;
 
 use super::*;
 
 impl LogWorld {
-    pub(super) fn tick(&mut self, member: usize, epoch: u64) -> Checked {
+    pub(super) fn tick(&mut self, member: usize, epoch: u64) -> CheckResult {
         let now = self.events.now();
-        let machine = &mut self.machines[member];
-        if machine.epoch != epoch {
+        let node = &mut self.nodes[member];
+        if node.epoch != epoch {
             return Ok(());
         }
-        if machine.paused_until > now {
-            let at = machine.paused_until;
-            self.events.at(at, Event::Tick { member, epoch });
+        if node.paused_until > now {
+            let at = node.paused_until;
+            self.events.at(at, LogWorldEvent::Tick { member, epoch });
             return Ok(());
         }
-        machine.disk.settle(now);
-        let Some(replica) = &mut machine.replica else { return Ok(()) };
+        node.disk.settle(now);
+        let Some(replica) = &mut node.replica else { return Ok(()) };
         replica.consensus.tick();
         if replica.retry {
             replica.retry = false;
         }
-        self.events.after(TICK_NANOS, Event::Tick { member, epoch });
-        self.turn(member)
+        self.events.after(TICK_NANOS, LogWorldEvent::Tick { member, epoch });
+        self.process_ready(member)
     }
 
-    pub(super) fn frame(&mut self, from: usize, to: usize, to_epoch: u64, bytes: Bytes) -> Checked {
+    pub(super) fn on_frame(&mut self, from: usize, to: usize, to_epoch: u64, bytes: Bytes) -> CheckResult {
         let now = self.events.now();
-        let machine = &mut self.machines[to];
+        let node = &mut self.nodes[to];
         self.hash.bytes(&bytes);
-        if machine.paused_until > now {
-            let at = machine.paused_until;
-            self.events.at(at, Event::Frame { from, to, to_epoch, bytes });
+        if node.paused_until > now {
+            let at = node.paused_until;
+            self.events.at(at, LogWorldEvent::Frame { from, to, to_epoch, bytes });
             return Ok(());
         }
-        let Some(replica) = &mut machine.replica else { return Ok(()) };
-        // A flipped bit that the decoder accepts would be caught by the frame's checksum; only whole frames get here.
+        let Some(replica) = &mut node.replica else { return Ok(()) };
+        // Only intact frames arrive here, because the frame checksum would catch a flipped bit that the
+        // decoder accepts.
         let Ok(message) = Message::decode(&bytes) else {
-            return Err(Violation("a whole message does not decode".to_owned()));
+            return Err(Violation("an intact message failed to decode".to_owned()));
         };
         if let Err(error @ StepError::CommitBeyondLog { .. }) = replica.consensus.step(message) {
-            return self.forgot(to, &error);
+            return self.on_lost_entries(to, &error);
         }
-        self.turn(to)
+        self.process_ready(to)
     }
 
-    pub(super) fn written(
+    pub(super) fn on_written(
         &mut self,
         member: usize,
         epoch: u64,
         ready: u64,
         (term, end): (Term, Option<LogEnd>),
         messages: Vec<Message>,
-    ) -> Checked {
-        if self.machines[member].epoch != epoch {
+    ) -> CheckResult {
+        if self.nodes[member].epoch != epoch {
             return Ok(());
         }
         let now = self.events.now();
-        if self.machines[member].paused_until > now {
-            let at = self.machines[member].paused_until;
-            self.events.at(at, Event::Written { member, epoch, ready, term, end, messages });
+        if self.nodes[member].paused_until > now {
+            let at = self.nodes[member].paused_until;
+            self.events.at(at, LogWorldEvent::Written { member, epoch, ready, term, end, messages });
             return Ok(());
         }
-        let Some(replica) = &mut self.machines[member].replica else { return Ok(()) };
+        let Some(replica) = &mut self.nodes[member].replica else { return Ok(()) };
         replica.writing = false;
         replica.consensus.persisted(ready);
-        let machine = &mut self.machines[member];
-        machine.durable_term = machine.durable_term.max(term);
-        machine.durable_end = machine.durable_end.max(end.unwrap_or_default());
+        let node = &mut self.nodes[member];
+        node.durable_term = node.durable_term.max(term);
+        node.durable_end = node.durable_end.max(end.unwrap_or_default());
         self.send(member, messages);
-        self.turn(member)
+        self.process_ready(member)
     }
 
-    pub(super) fn turn(&mut self, member: usize) -> Checked {
+    pub(super) fn process_ready(&mut self, member: usize) -> CheckResult {
         loop {
-            let Some(replica) = &mut self.machines[member].replica else { return Ok(()) };
+            let Some(replica) = &mut self.nodes[member].replica else { return Ok(()) };
             let Some(ready) = replica.consensus.ready() else { break };
-            assert!(ready.snapshot.is_none(), "nothing here makes snapshots");
+            assert!(ready.snapshot.is_none(), "this simulation never creates snapshots");
             for entry in &ready.entries {
                 replica.next.records.push(WalRecord::Entry {
                     index: entry.index,
@@ -91,7 +92,7 @@ impl LogWorld {
             }
             if let Some(change) = ready.role_change.filter(|change| change.role == Role::Leader) {
                 let first = *self.leaders.entry(change.term).or_insert(member);
-                ensure!(first == member, "members {first} and {member} both lead in term {}", change.term);
+                ensure!(first == member, "members {first} and {member} are both leader in term {}", change.term);
             }
             replica.next.ready = Some(ready.number);
             replica.next.must_sync |= ready.must_sync;
@@ -102,21 +103,21 @@ impl LogWorld {
         self.write(member)
     }
 
-    pub(super) fn write(&mut self, member: usize) -> Checked {
+    pub(super) fn write(&mut self, member: usize) -> CheckResult {
         let now = self.events.now();
-        let machine = &mut self.machines[member];
-        let Some(replica) = &mut machine.replica else { return Ok(()) };
+        let node = &mut self.nodes[member];
+        let Some(replica) = &mut node.replica else { return Ok(()) };
         if replica.writing || replica.retry {
             return Ok(());
         }
         let Some(ready) = replica.next.ready else { return Ok(()) };
-        let mut batch = std::mem::replace(&mut replica.next, Batch::new());
+        let mut batch = std::mem::replace(&mut replica.next, PendingBatch::new());
         if !batch.must_sync && batch.records.is_empty() {
             replica.consensus.persisted(ready);
             replica.next.hard_state = batch.hard_state;
             let messages = batch.messages;
             self.send(member, messages);
-            return self.turn(member);
+            return self.process_ready(member);
         }
         let mut records = std::mem::take(&mut batch.records);
         if let Some(HardState { term, vote, commit }) = batch.hard_state {
@@ -127,12 +128,12 @@ impl LogWorld {
             WalRecord::Entry { index, term, .. } => Some((*term, *index)),
             _ => None,
         });
-        machine.disk.begin(now);
+        node.disk.begin(now);
         match replica.wal.append(&records) {
             // As in a member, a failure to prepare the next segment is reported by the append that needs it.
             Ok(_) => drop(replica.wal.prepare_spare_in_step()),
             Err(WalError::NoSpace { .. }) => {
-                // Nothing was written: the same batch again at the next tick.
+                // Nothing was written, so retry the same batch at the next tick.
                 *self.counts.entry("member: batch waits for space").or_default() += 1;
                 if batch.hard_state.is_some() {
                     records.pop();
@@ -144,34 +145,34 @@ impl LogWorld {
                 return Ok(());
             }
             Err(error) => {
-                ensure!(machine.errors || machine.damaged, "member {member}: the log stops: {error}");
+                ensure!(node.has_io_errors || node.is_corrupted, "member {member}: the log failed: {error}");
                 *self.counts.entry("member: stopped after a failed write").or_default() += 1;
                 self.crash(member, CrashKind::Process, 200_000_000);
                 return Ok(());
             }
         }
         replica.writing = true;
-        let done = machine.disk.busy_until();
-        let epoch = machine.epoch;
-        if let Some((kind, down_nanos)) = machine.crash_on_write.take() {
+        let done = node.disk.busy_until();
+        let epoch = node.epoch;
+        if let Some((kind, down_nanos)) = node.crash_on_write.take() {
             let at = self.rng.between(now, done);
-            self.events.at(at, Event::Crash { member, epoch, kind, down_nanos });
+            self.events.at(at, LogWorldEvent::Crash { member, epoch, kind, down_nanos });
         }
-        if let Some(lie) = machine.disk.lied() {
-            self.lie_shows(member, done, lie);
+        if let Some(fault) = node.disk.take_injected_fault() {
+            self.schedule_crash_after_silent_fault(member, done, fault);
         }
-        let machine = &mut self.machines[member];
+        let node = &mut self.nodes[member];
         let term = batch.hard_state.map_or(Term::ZERO, |state| state.term);
-        // A newer term is as good as a vote: most often it comes with one.
-        if term > machine.durable_term {
-            let race = machine.vote_race.filter(|(_, until)| now < *until);
+        // Treat a new term like a vote, since it usually comes with one.
+        if term > node.durable_term {
+            let race = node.vote_race.filter(|(_, until)| now < *until);
             let race = race.map(|(kind, _)| (kind, 1_000_000 + self.rng.below(10_000_000)));
-            if let Some((kind, down_nanos)) = race.or_else(|| machine.crash_on_vote.take()) {
+            if let Some((kind, down_nanos)) = race.or_else(|| node.crash_on_vote.take()) {
                 let at = done + self.rng.below(3_000_000);
-                self.events.at(at, Event::Crash { member, epoch, kind, down_nanos });
+                self.events.at(at, LogWorldEvent::Crash { member, epoch, kind, down_nanos });
             }
         }
-        self.events.at(done, Event::Written { member, epoch, ready, term, end, messages: batch.messages });
+        self.events.at(done, LogWorldEvent::Written { member, epoch, ready, term, end, messages: batch.messages });
         Ok(())
     }
 
@@ -182,47 +183,50 @@ impl LogWorld {
             let mut bytes = Vec::new();
             message.encode(&mut bytes);
             let bytes = Bytes::from(bytes);
-            let to_epoch = self.machines[to].epoch;
+            let to_epoch = self.nodes[to].epoch;
             match self.network.send(now, from, to, 0, false, bytes.len()) {
-                Fate::Arrives { at, again_at } => {
+                FrameOutcome::Arrives { at, duplicate_at: again_at } => {
                     for at in [Some(at), again_at].into_iter().flatten() {
-                        self.events.at(at, Event::Frame { from, to, to_epoch, bytes: bytes.clone() });
+                        self.events.at(at, LogWorldEvent::Frame { from, to, to_epoch, bytes: bytes.clone() });
                     }
                 }
-                Fate::Corrupt { .. } | Fate::Lost | Fate::Broken { .. } => {}
+                FrameOutcome::Corrupt { .. } | FrameOutcome::Lost | FrameOutcome::Broken { .. } => {}
             }
         }
     }
 
-    pub(super) fn commit(&mut self, member: usize, entries: Vec<Entry>) -> Checked {
+    pub(super) fn commit(&mut self, member: usize, entries: Vec<Entry>) -> CheckResult {
         for entry in entries {
-            let machine = &mut self.machines[member];
-            let Some(replica) = &mut machine.replica else { return Ok(()) };
+            let node = &mut self.nodes[member];
+            let Some(replica) = &mut node.replica else { return Ok(()) };
             ensure!(
                 entry.index == replica.applied.next(),
-                "member {member} commits {} after {}",
+                "member {member} committed index {} after index {}",
                 entry.index,
                 replica.applied
             );
             replica.applied = entry.index;
             replica.consensus.applied(entry.index);
-            let known = self.committed.entry(entry.index).or_insert_with(|| (entry.term, entry.data.clone()));
+            let previous = self.committed.entry(entry.index).or_insert_with(|| (entry.term, entry.data.clone()));
             ensure!(
-                *known == (entry.term, entry.data.clone()),
-                "committed prefixes disagree: member {member} has another entry at index {} (term {}) than was committed before (term {})",
+                *previous == (entry.term, entry.data.clone()),
+                "committed prefixes disagree: member {member} has an entry at index {} (term {}) that \
+                 differs from the one committed earlier (term {})",
                 entry.index,
                 entry.term,
-                known.0
+                previous.0
             );
             if entry.kind != EntryKind::Command {
                 continue;
             }
-            let value = u64::from_le_bytes(entry.data[..8].try_into().expect("eight bytes"));
-            // The proposer hears of it as soon as any member commits it: the hardest promise to keep.
+            let value = u64::from_le_bytes(entry.data[..8].try_into().expect("the slice is 8 bytes long"));
+            // Assume that the proposer is acknowledged as soon as any member commits the entry, which is the
+            // strictest case.
             if let Some((index, term)) = self.proposed.get(&value) {
                 ensure!(
                     (*index, *term) == (entry.index, entry.term),
-                    "value {value} was proposed at {index} in term {term} and is committed at {} in {}",
+                    "value {value} was proposed at index {index} in term {term} but committed at index \
+                     {} in term {}",
                     entry.index,
                     entry.term
                 );

@@ -1,22 +1,22 @@
-//! Many seeds on all cores. Each world keeps to one thread, so this changes nothing of what a seed does.
+//! Runs many seeds on all CPU cores. Each world stays on one thread, so this does not affect determinism.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::{Mutex, PoisonError, mpsc};
 
-/// As many threads as there are cores.
+/// Returns the number of available CPU cores.
 #[must_use]
-pub fn all() -> usize {
+pub fn core_count() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Does `work` for all `jobs`, on so many threads, and hands what comes of them to `take` in the order of the jobs, until it
-/// has had enough.
-pub fn in_order<Job: Send, Done: Send>(
+/// Runs `work` for all `jobs` on `threads` threads. Passes the results to `consume` in job order, until it
+/// returns `Break`.
+pub fn map_in_order<Job: Send, Output: Send>(
     threads: usize,
     jobs: impl Iterator<Item = Job> + Send,
-    work: impl Fn(Job) -> Done + Sync,
-    mut take: impl FnMut(Done) -> ControlFlow<()>,
+    work: impl Fn(Job) -> Output + Sync,
+    mut consume: impl FnMut(Output) -> ControlFlow<()>,
 ) {
     let jobs = Mutex::new(jobs.enumerate());
     let (done, results) = mpsc::sync_channel(threads);
@@ -28,7 +28,7 @@ pub fn in_order<Job: Send, Done: Send>(
                 loop {
                     let next = jobs.lock().unwrap_or_else(PoisonError::into_inner).next();
                     let Some((number, job)) = next else { return };
-                    // An error: enough were taken.
+                    // An error means that the receiver needs no more results.
                     if done.send((number, work(job))).is_err() {
                         return;
                     }
@@ -36,12 +36,12 @@ pub fn in_order<Job: Send, Done: Send>(
             });
         }
         drop(done);
-        let (mut early, mut next) = (BTreeMap::new(), 0);
+        let (mut out_of_order, mut next) = (BTreeMap::new(), 0);
         for (number, result) in results {
-            early.insert(number, result);
-            while let Some(result) = early.remove(&next) {
+            out_of_order.insert(number, result);
+            while let Some(result) = out_of_order.remove(&next) {
                 next += 1;
-                if take(result).is_break() {
+                if consume(result).is_break() {
                     return;
                 }
             }
@@ -54,17 +54,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_come_in_order_until_enough_were_taken() {
-        let mut taken = Vec::new();
-        in_order(
+    fn results_arrive_in_order_until_the_consumer_stops() {
+        let mut results = Vec::new();
+        map_in_order(
             3,
             0_u64..,
             |job| job * 2,
             |done| {
-                taken.push(done);
-                if taken.len() == 50 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                results.push(done);
+                if results.len() == 50 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             },
         );
-        assert_eq!(taken, (0..50).map(|job| job * 2).collect::<Vec<_>>());
+        assert_eq!(results, (0..50).map(|job| job * 2).collect::<Vec<_>>());
     }
 }

@@ -1,0 +1,51 @@
+//! Snapshots of a disk that can be restored later, to simulate an old disk image or a virtual machine
+//! snapshot.
+
+use std::collections::BTreeMap;
+
+use super::image::FileImage;
+use super::state::{Inode, InodeId, Namespace, DirTree};
+use super::{SimDisk, DiskState};
+
+/// All files of a disk at one point in time.
+#[derive(Clone, PartialEq)]
+pub struct DiskSnapshot {
+    tree: DirTree,
+    images: BTreeMap<InodeId, FileImage>,
+}
+
+impl SimDisk {
+    /// Returns the contents that a member would find if it started now.
+    #[must_use]
+    pub fn snapshot(&self) -> DiskSnapshot {
+        let state = self.lock();
+        let tree = state.names.view.clone();
+        let images = tree.names.values().map(|inode| (*inode, state.inodes[inode].view.clone())).collect();
+        DiskSnapshot { tree, images }
+    }
+
+    /// Returns one random outcome of a power loss at `at`, without changing the disk's contents.
+    #[must_use]
+    pub fn snapshot_after_power_loss(&self, at: u64) -> DiskSnapshot {
+        let mut state = self.lock();
+        let DiskState { names, inodes, rng, .. } = &mut *state;
+        let mut names = names.clone();
+        names.power_loss(at, rng);
+        let mut surviving = |id: &InodeId| {
+            let mut inode = inodes[id].clone();
+            inode.power_loss(at, rng);
+            inode.view
+        };
+        let images = names.view.names.values().map(|id| (*id, surviving(id))).collect();
+        DiskSnapshot { tree: names.view, images }
+    }
+
+    /// Replaces the disk's contents with a snapshot. No file may be open.
+    pub fn restore(&self, snapshot: &DiskSnapshot) {
+        let mut state = self.lock();
+        state.names = Namespace::from_tree(snapshot.tree.clone());
+        let inode = |image: &FileImage| Inode { view: image.clone(), durable: image.clone(), ..Inode::default() };
+        state.inodes = snapshot.images.iter().map(|(id, image)| (*id, inode(image))).collect();
+        state.epoch += 1;
+    }
+}
