@@ -1,131 +1,138 @@
-//! A global allocator that books each piece of memory to an owner, for the simulator.
+//! A global allocator for the simulator that attributes each allocation to an owner.
 //!
-//! A thread says for whom it works ([`Owner::works`]); what it allocates meanwhile is that owner's until it is freed, by whomever.
-//! The owner's number stands in one byte behind each piece. Invariant: as long as all of an owner's work and all frees happen on one
-//! thread, [`Owner::held_bytes`] there is exactly what was asked for and not given back.
+//! A thread selects the current owner with [`MemoryOwner::enter`]. Memory allocated in that scope is charged
+//! to the owner until it is freed, regardless of who frees it. The owner's id is stored in one extra byte
+//! after each allocation.
 //!
-//! The sums are those of a thread, so that worlds on several threads do not disturb each other, and nothing is shared.
+//! Invariant: if all of an owner's allocations and frees happen on one thread, [`MemoryOwner::live_bytes`] on
+//! that thread equals the bytes requested and not yet freed.
+//!
+//! The counters are thread-local, so worlds on different threads share nothing and do not affect each other.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-/// Whose memory it is. There are 255 of them besides [`Owner::NOBODY`].
+/// The owner that an allocation is charged to. There are 255 owners besides [`MemoryOwner::UNATTRIBUTED`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Owner(pub u8);
+pub struct MemoryOwner(pub u8);
 
 thread_local! {
-    // Neither needs a destructor or an allocation, so an allocator may use them at any time of a thread's life.
-    static WORKS_FOR: Cell<u8> = const { Cell::new(0) };
-    static HELD_BYTES: [Cell<i64>; 256] = const { [const { Cell::new(0) }; 256] };
+    // Neither variable needs a destructor or an allocation, so the allocator can use them at any point in a
+    // thread's life.
+    static CURRENT_OWNER: Cell<u8> = const { Cell::new(0) };
+    static LIVE_BYTES: [Cell<i64>; 256] = const { [const { Cell::new(0) }; 256] };
 }
 
-impl Owner {
-    /// Who owns what is allocated while a thread works for no one.
-    pub const NOBODY: Self = Self(0);
+impl MemoryOwner {
+    /// The owner of memory that is allocated outside any owner's scope.
+    pub const UNATTRIBUTED: Self = Self(0);
 
-    /// This thread works for the owner until the answer is dropped.
+    /// Charges this thread's allocations to the owner until the returned guard is dropped.
     #[must_use]
-    pub fn works(self) -> Work {
-        Work { before: WORKS_FOR.replace(self.0) }
+    pub fn enter(self) -> OwnerScope {
+        OwnerScope { previous: CURRENT_OWNER.replace(self.0) }
     }
 
-    /// What was allocated for it on this thread, less what was freed on it.
+    /// Returns the bytes allocated for the owner on this thread, minus the bytes freed on this thread.
     #[must_use]
-    pub fn held_bytes(self) -> i64 {
-        HELD_BYTES.with(|held| held[usize::from(self.0)].get())
+    pub fn live_bytes(self) -> i64 {
+        LIVE_BYTES.with(|live| live[usize::from(self.0)].get())
     }
 }
 
-/// See [`Owner::works`].
+/// A guard that restores the previous owner when dropped. See [`MemoryOwner::enter`].
 #[derive(Debug)]
-pub struct Work {
-    before: u8,
+pub struct OwnerScope {
+    previous: u8,
 }
 
-impl Drop for Work {
+impl Drop for OwnerScope {
     fn drop(&mut self) {
-        WORKS_FOR.set(self.before);
+        CURRENT_OWNER.set(self.previous);
     }
 }
 
-/// Whether [`Books`] is the allocator of this process.
+/// Returns whether [`TrackingAllocator`] is the global allocator of this process.
 #[must_use]
-pub fn is_booked() -> bool {
-    let before = Owner::NOBODY.held_bytes();
-    let _work = Owner::NOBODY.works();
-    let piece = std::hint::black_box(Box::new(0u64));
-    Owner::NOBODY.held_bytes() == before + size_of_val(&*piece) as i64
+pub fn is_installed() -> bool {
+    let before = MemoryOwner::UNATTRIBUTED.live_bytes();
+    let _scope = MemoryOwner::UNATTRIBUTED.enter();
+    let probe = std::hint::black_box(Box::new(0u64));
+    MemoryOwner::UNATTRIBUTED.live_bytes() == before + size_of_val(&*probe) as i64
 }
 
-fn book(owner: u8, bytes: i64) {
-    HELD_BYTES.with(|held| {
-        let held = &held[usize::from(owner)];
-        held.set(held.get().wrapping_add(bytes));
+fn charge(owner: u8, bytes: i64) {
+    LIVE_BYTES.with(|live| {
+        let live = &live[usize::from(owner)];
+        live.set(live.get().wrapping_add(bytes));
     });
 }
 
-/// The allocator: `#[global_allocator] static BOOKS: Books = Books;`
-pub struct Books;
+/// The allocator. Install it with `#[global_allocator]`.
+pub struct TrackingAllocator;
 
-impl Books {
-    /// The piece with room for its owner's number behind it.
-    fn with_owner(bytes: usize, align: usize) -> Option<Layout> {
+impl TrackingAllocator {
+    /// Returns the layout of an allocation extended by one byte for the owner's id.
+    fn layout_with_owner(bytes: usize, align: usize) -> Option<Layout> {
         Layout::from_size_align(bytes.checked_add(1)?, align).ok()
     }
 
-    /// Notes whose the new piece is.
+    /// Records the owner of a new allocation and charges it.
     ///
     /// # Safety
     ///
-    /// `at` is null, or `bytes + 1` bytes there may be written.
-    unsafe fn begin(at: *mut u8, bytes: usize, owner: u8) -> *mut u8 {
-        if !at.is_null() {
-            // SAFETY: the caller promises that the byte behind the piece may be written.
-            unsafe { at.add(bytes).write(owner) };
-            book(owner, bytes as i64);
+    /// `ptr` must be null or valid for writes of `bytes + 1` bytes.
+    unsafe fn tag_and_charge(ptr: *mut u8, bytes: usize, owner: u8) -> *mut u8 {
+        if !ptr.is_null() {
+            // SAFETY: the caller guarantees that the byte after the allocation is writable.
+            unsafe { ptr.add(bytes).write(owner) };
+            charge(owner, bytes as i64);
         }
-        at
+        ptr
     }
 }
 
-// SAFETY: each piece comes from `System` with the alignment that was asked for and one byte more than its caller knows of; it goes
-// back with the same layout. Nothing here allocates or unwinds: the thread's cells are constants at first and have no destructors.
-unsafe impl GlobalAlloc for Books {
+// SAFETY: every allocation comes from `System` with the requested alignment and one byte more than the caller
+// requested, and is returned with the same layout. Nothing here allocates or unwinds, because the
+// thread-locals are const-initialized and have no destructors.
+unsafe impl GlobalAlloc for TrackingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let Some(wide) = Self::with_owner(layout.size(), layout.align()) else { return std::ptr::null_mut() };
-        // SAFETY: `wide` is not empty, and what it gives is one byte longer than `layout`.
-        unsafe { Self::begin(System.alloc(wide), layout.size(), WORKS_FOR.get()) }
+        let Some(padded) = Self::layout_with_owner(layout.size(), layout.align()) else { return std::ptr::null_mut() };
+        // SAFETY: `padded` has a non-zero size, and the resulting allocation is one byte longer than
+        // `layout`.
+        unsafe { Self::tag_and_charge(System.alloc(padded), layout.size(), CURRENT_OWNER.get()) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        let Some(wide) = Self::with_owner(layout.size(), layout.align()) else { return std::ptr::null_mut() };
-        // SAFETY: as in `alloc`; the byte that is written lies behind those that must be zero.
-        unsafe { Self::begin(System.alloc_zeroed(wide), layout.size(), WORKS_FOR.get()) }
+        let Some(padded) = Self::layout_with_owner(layout.size(), layout.align()) else { return std::ptr::null_mut() };
+        // SAFETY: as in `alloc`. The owner byte is written after the bytes that must be zero.
+        unsafe { Self::tag_and_charge(System.alloc_zeroed(padded), layout.size(), CURRENT_OWNER.get()) }
     }
 
-    unsafe fn realloc(&self, at: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        let wide = Self::with_owner(layout.size(), layout.align());
-        let (Some(wide), Some(wider)) = (wide, Self::with_owner(bytes, layout.align())) else {
+    unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        let padded = Self::layout_with_owner(layout.size(), layout.align());
+        let (Some(padded), Some(new_padded)) = (padded, Self::layout_with_owner(bytes, layout.align())) else {
             return std::ptr::null_mut();
         };
-        // SAFETY: `at` came from here with `layout`, so from `System` with `wide`, and its owner stands behind it. A piece that
-        // can't be moved stays as it is, with its owner and what was booked for it.
+        // SAFETY: `ptr` was allocated here with `layout`, so it came from `System` with `padded` and is
+        // followed by its owner's id. If the reallocation fails, the allocation, its owner and the charged
+        // bytes are unchanged.
         unsafe {
-            let owner = at.add(layout.size()).read();
-            let moved = System.realloc(at, wide, wider.size());
+            let owner = ptr.add(layout.size()).read();
+            let moved = System.realloc(ptr, padded, new_padded.size());
             if !moved.is_null() {
-                book(owner, -(layout.size() as i64));
+                charge(owner, -(layout.size() as i64));
             }
-            Self::begin(moved, bytes, owner)
+            Self::tag_and_charge(moved, bytes, owner)
         }
     }
 
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: `at` came from here with `layout`, so from `System` with one byte more, in which its owner stands; that layout was
-        // valid then.
+    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
+        // SAFETY: `ptr` was allocated here with `layout`, so it came from `System` with one extra byte that
+        // holds its owner's id. That layout was valid at the time of the allocation.
         unsafe {
-            book(at.add(layout.size()).read(), -(layout.size() as i64));
-            System.dealloc(at, Layout::from_size_align_unchecked(layout.size() + 1, layout.align()));
+            charge(ptr.add(layout.size()).read(), -(layout.size() as i64));
+            System.dealloc(ptr, Layout::from_size_align_unchecked(layout.size() + 1, layout.align()));
         }
     }
 }

@@ -10,7 +10,7 @@ use quorate_sim::scenarios::{self, Scenario};
 
 /// Tracks how much memory each simulated member has allocated.
 #[global_allocator]
-static ALLOCATOR: quorate_sim_allocator::Books = quorate_sim_allocator::Books;
+static ALLOCATOR: quorate_sim_allocator::TrackingAllocator = quorate_sim_allocator::TrackingAllocator;
 
 const USAGE: &str = "quorate-sim: deterministic simulation of complete clusters on one thread, with disk, network and \
      clock faults\n\n  --seeds N       number of seeds to run (default 200)\n  --from S        first seed \

@@ -1,57 +1,57 @@
-//! What is allocated is booked to whom the thread works for, until it is freed.
+//! Tests that an allocation is charged to the thread's current owner until it is freed.
 
-use quorate_sim_allocator::{Books, Owner, is_booked};
+use quorate_sim_allocator::{TrackingAllocator, MemoryOwner, is_installed};
 
 #[global_allocator]
-static BOOKS: Books = Books;
+static ALLOCATOR: TrackingAllocator = TrackingAllocator;
 
-const ONE: Owner = Owner(1);
-const OTHER: Owner = Owner(255);
+const FIRST: MemoryOwner = MemoryOwner(1);
+const SECOND: MemoryOwner = MemoryOwner(255);
 
 #[test]
-fn a_piece_is_its_first_owners_until_it_is_freed() {
-    assert!(is_booked());
-    let piece = {
-        let _work = ONE.works();
+fn allocation_is_charged_to_its_first_owner_until_freed() {
+    assert!(is_installed());
+    let buffer = {
+        let _scope = FIRST.enter();
         vec![7u8; 1000]
     };
-    assert_eq!((ONE.held_bytes(), OTHER.held_bytes()), (1000, 0));
-    let piece = {
-        let _work = OTHER.works();
-        let mut piece = piece;
-        piece.reserve_exact(4000);
-        assert!(piece.iter().all(|byte| *byte == 7));
-        piece
+    assert_eq!((FIRST.live_bytes(), SECOND.live_bytes()), (1000, 0));
+    let buffer = {
+        let _scope = SECOND.enter();
+        let mut buffer = buffer;
+        buffer.reserve_exact(4000);
+        assert!(buffer.iter().all(|byte| *byte == 7));
+        buffer
     };
-    assert_eq!((ONE.held_bytes(), OTHER.held_bytes()), (5000, 0), "it grew, and is whose it was");
-    let _work = OTHER.works();
-    drop(piece);
-    assert_eq!((ONE.held_bytes(), OTHER.held_bytes()), (0, 0));
+    assert_eq!((FIRST.live_bytes(), SECOND.live_bytes()), (5000, 0), "a reallocation keeps its original owner");
+    let _scope = SECOND.enter();
+    drop(buffer);
+    assert_eq!((FIRST.live_bytes(), SECOND.live_bytes()), (0, 0));
 }
 
 #[test]
-fn work_within_work_ends_with_it() {
-    let _outer = ONE.works();
-    let inner = OTHER.works();
-    let theirs = Box::new([0u8; 64]);
+fn nested_scope_restores_the_outer_owner() {
+    let _outer = FIRST.enter();
+    let inner = SECOND.enter();
+    let inner_box = Box::new([0u8; 64]);
     drop(inner);
-    let ours = Box::new([0u8; 32]);
-    assert_eq!((ONE.held_bytes(), OTHER.held_bytes()), (32, 64));
-    drop((theirs, ours));
-    assert_eq!((ONE.held_bytes(), OTHER.held_bytes()), (0, 0));
+    let outer_box = Box::new([0u8; 32]);
+    assert_eq!((FIRST.live_bytes(), SECOND.live_bytes()), (32, 64));
+    drop((inner_box, outer_box));
+    assert_eq!((FIRST.live_bytes(), SECOND.live_bytes()), (0, 0));
 }
 
 #[test]
-fn pieces_are_zeroed_and_aligned_as_asked_for() {
+fn allocations_are_zeroed_and_aligned_as_requested() {
     #[repr(align(4096))]
     struct Page([u8; 4096]);
-    let _work = ONE.works();
+    let _scope = FIRST.enter();
     for _ in 0..100 {
         let page = Box::new(Page([1; 4096]));
         let zeroed = vec![0u8; 300_000];
         assert!(std::ptr::from_ref(&*page).addr().is_multiple_of(4096) && page.0[4095] == 1);
         assert!(zeroed.iter().all(|byte| *byte == 0));
-        assert_eq!(ONE.held_bytes(), 304_096);
+        assert_eq!(FIRST.live_bytes(), 304_096);
     }
-    assert_eq!(ONE.held_bytes(), 0);
+    assert_eq!(FIRST.live_bytes(), 0);
 }

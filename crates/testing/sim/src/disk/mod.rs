@@ -26,7 +26,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_disk::{Disk, File, FileInfo, OpenMode};
-use quorate_sim_allocator::{Owner, Work};
+use quorate_sim_allocator::{MemoryOwner, OwnerScope};
 
 use crate::rng::{Ppm, Rng};
 pub use faults::{DiskCounts, DiskFaults, DiskLatency};
@@ -76,7 +76,7 @@ struct DiskState {
 
 struct DiskStateGuard<'a> {
     state: MutexGuard<'a, DiskState>,
-    _memory_scope: Work,
+    _memory_scope: OwnerScope,
 }
 
 impl Deref for DiskStateGuard<'_> {
@@ -128,7 +128,7 @@ impl SimDisk {
     /// Locks the state. Allocations under the lock are not charged to any member's memory.
     fn lock(&self) -> DiskStateGuard<'_> {
         let state = self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        DiskStateGuard { state, _memory_scope: Owner::NOBODY.works() }
+        DiskStateGuard { state, _memory_scope: MemoryOwner::UNATTRIBUTED.enter() }
     }
 
     /// Starts a stage's step at virtual time `now`, in nanoseconds.

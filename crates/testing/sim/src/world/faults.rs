@@ -104,7 +104,7 @@ impl World {
             }
             StartDecision::Never => return Ok(()),
         };
-        let memory_scope = memory::owner(member, memory::STARTUP_OWNER).works();
+        let memory_scope = memory::owner(member, memory::STARTUP_OWNER).enter();
         let feeds = ChangeFeeds::new(self.settings.feed_bytes_max);
         let dynamic_membership = self.operator.is_some();
         let knows_it_was_removed = self.peer_reports_removal(member);

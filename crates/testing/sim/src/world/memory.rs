@@ -13,7 +13,7 @@
 use bytes::Bytes;
 use quorate_ids::LogIndex;
 use quorate_replica::pipeline::{INBOX_MAX, Stage};
-use quorate_sim_allocator::Owner;
+use quorate_sim_allocator::MemoryOwner;
 
 use super::member::SimMember;
 use super::{MemberSettings, World};
@@ -34,18 +34,18 @@ const OWNERS_PER_NODE: usize = 6;
 pub(super) const STARTUP_OWNER: usize = 5;
 
 /// Returns the memory owner for one part of a node's member.
-pub(super) fn owner(member: usize, part: usize) -> Owner {
-    Owner((1 + member * OWNERS_PER_NODE + part) as u8)
+pub(super) fn owner(member: usize, part: usize) -> MemoryOwner {
+    MemoryOwner((1 + member * OWNERS_PER_NODE + part) as u8)
 }
 
 /// Returns the bytes that a member holds, per owner.
 fn allocated_bytes(member: usize) -> [i64; OWNERS_PER_NODE] {
-    std::array::from_fn(|part| owner(member, part).held_bytes())
+    std::array::from_fn(|part| owner(member, part).live_bytes())
 }
 
 /// Copies incoming bytes into memory that is attributed to the member.
 pub(super) fn copy_into_member(member: usize, bytes: &Bytes) -> Bytes {
-    let _memory_scope = owner(member, Stage::Log as usize).works();
+    let _memory_scope = owner(member, Stage::Log as usize).enter();
     Bytes::copy_from_slice(bytes)
 }
 

@@ -123,7 +123,7 @@ impl World {
         let node = &mut self.nodes[member];
         let time = node.now(now);
         let running = node.running.as_mut().expect("only a running member's stages are stepped");
-        let memory_scope = memory::owner(member, Stage::Log as usize).works();
+        let memory_scope = memory::owner(member, Stage::Log as usize).enter();
         for input in running.queues[Stage::Log as usize].waiting.drain(..) {
             if let StageInput::Log(input) = input {
                 running.stages.log_loop.step(input, time);
@@ -374,7 +374,7 @@ impl World {
         let running = node.running.as_mut().expect("only a running member's stages are stepped");
         let writer = &mut running.stages.log_writer;
         let (mut voted, mut appended) = (false, false);
-        let memory_scope = memory::owner(member, Stage::Writer as usize).works();
+        let memory_scope = memory::owner(member, Stage::Writer as usize).enter();
         let report = if writer.is_stuck() {
             writer.retry()
         } else {
@@ -430,7 +430,7 @@ impl World {
         let cluster = node.oracle_cluster();
         let running = node.running.as_mut().expect("only a running member's stages are stepped");
         let stage = &mut running.stages.apply;
-        let memory_scope = memory::owner(member, Stage::Apply as usize).works();
+        let memory_scope = memory::owner(member, Stage::Apply as usize).enter();
         for _ in 0..input_count {
             match running.queues[Stage::Apply as usize].waiting.pop_front() {
                 Some(StageInput::Apply(input)) => stage.step(input),
@@ -495,7 +495,7 @@ impl World {
         let running = node.running.as_mut().expect("only a running member's stages are stepped");
         let stage = &mut running.stages.checkpoint;
         let (mut outputs, mut has_more_work) = (Vec::new(), false);
-        let memory_scope = memory::owner(member, Stage::Checkpoint as usize).works();
+        let memory_scope = memory::owner(member, Stage::Checkpoint as usize).enter();
         if stage.is_stuck() {
             stage.retry(&mut Unpaced, &mut outputs);
         } else {
@@ -523,7 +523,7 @@ impl World {
         let time = node.now(now);
         let running = node.running.as_mut().expect("only a running member's stages are stepped");
         let stage = &mut running.stages.transfer;
-        let memory_scope = memory::owner(member, Stage::Transfer as usize).works();
+        let memory_scope = memory::owner(member, Stage::Transfer as usize).enter();
         let mut outputs = stage.tick(time);
         for input in running.queues[Stage::Transfer as usize].waiting.drain(..) {
             if let StageInput::Transfer(input) = input {

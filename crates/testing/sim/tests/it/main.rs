@@ -7,7 +7,7 @@ use quorate_sim::{log_world, run_joins, run_members, store_world, world};
 
 /// The allocator that tracks how much memory each simulated member holds.
 #[global_allocator]
-static ALLOCATOR: quorate_sim_allocator::Books = quorate_sim_allocator::Books;
+static ALLOCATOR: quorate_sim_allocator::TrackingAllocator = quorate_sim_allocator::TrackingAllocator;
 
 fn run(world: fn(RunOptions) -> RunOutcome, seed: u64) -> RunOutcome {
     let outcome = run_catching_panics(RunOptions { seed, ..RunOptions::default() }, world);
