@@ -1,7 +1,7 @@
 //! Administrative commands of the `quorate` binary.
 //!
-//! [`doctor`] diagnoses a machine or a running cluster, [`cluster`] reports the status of all members, and [`migrate`] imports
-//! the data of etcd, Colonies or Event Store.
+//! [`doctor`] diagnoses a machine or a running cluster, [`cluster`] reports the status of all members, and
+//! [`migrate`] imports the data of etcd, Colonies or Event Store.
 
 #![forbid(unsafe_code)]
 

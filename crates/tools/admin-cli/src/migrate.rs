@@ -1,4 +1,4 @@
-//! `quorate migrate`: a stopped etcd's data folder becomes one that a member starts from.
+//! `quorate migrate`: converts the data directory of a stopped etcd into a Quorate data directory.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -8,67 +8,68 @@ use clap::{Parser, Subcommand, ValueEnum};
 use quorate_api_etcd3::migrate::{TargetCommand, ImportForm, Kind, NewMember, Source, MigrationTarget, MigrationStats, migrate, read};
 use quorate_command::{command_line, print};
 
-/// Turn the data folder of a stopped etcd into one that Quorate starts from.
+/// Convert the data directory of a stopped etcd into a Quorate data directory.
 ///
-/// Of etcd 0.4 it takes the whole tree, of etcd 2.x and 3.x what the v2 API wrote: keys with the indexes that created
-/// and modified them, the index of the last change, and TTLs. The keys of the v3 API are taken by 'quorate restore'.
+/// From etcd 0.4 this imports the entire tree; from etcd 2.x and 3.x it imports the data written through the
+/// v2 API: keys with their created and modified indexes, the index of the last change, and TTLs. To import v3
+/// keys, use 'quorate restore'.
 ///
-/// The new folder is that of a cluster of one. Start it, then let the other machines join it with empty folders. The
-/// etcd's own folder is not changed; a folder that holds something already is not written to.
+/// The new directory belongs to a single-member cluster. Start that member, then join the other members with
+/// empty directories. The etcd directory is not modified, and the target directory must be empty or absent.
 ///
-/// Of a cluster, stop every machine and take the folder whose log goes furthest: --dry-run tells, and the greatest term
-/// counts first, then the greatest entry.
+/// To migrate a cluster, stop every member and use the directory with the most recent log. --dry-run shows
+/// where each log ends; choose the highest term, then the highest index.
 #[derive(Debug, Parser)]
 #[command(
     name = "quorate-migrate",
     bin_name = "quorate migrate",
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true,
-    after_help = "Example: one machine of etcd 0.4\n  \
-    quorate migrate --from machines/machine1 --data-dir moved/machine1 --name machine1\n  \
-    quorate etcd2 -data-dir moved/machine1 -name machine1\n\n\
-    Example: etcd 2.3, or 3.4 with --enable-v2\n  \
-    quorate migrate --from /var/lib/etcd/default --data-dir /var/lib/quorate --name m1 --peer-url http://10.0.0.1:2380\n  \
-    quorate server --data-dir /var/lib/quorate --name m1 --enable-v2 --initial-advertise-peer-urls http://10.0.0.1:2380 \\\n    \
-    --listen-peer-urls http://10.0.0.1:2380"
+    after_help = "Example: a single etcd 0.4 machine\n  quorate migrate --from machines/machine1 --data-dir \
+         moved/machine1 --name machine1\n  quorate etcd2 -data-dir moved/machine1 -name \
+         machine1\n\nExample: etcd 2.3, or 3.4 with --enable-v2\n  quorate migrate --from \
+         /var/lib/etcd/default --data-dir /var/lib/quorate --name m1 --peer-url http://10.0.0.1:2380\n  \
+         quorate server --data-dir /var/lib/quorate --name m1 --enable-v2 --initial-advertise-peer-urls \
+         http://10.0.0.1:2380 \\\n    --listen-peer-urls http://10.0.0.1:2380"
 )]
-pub struct Migrate {
+pub struct MigrateArgs {
     #[command(subcommand)]
-    system: Option<System>,
-    /// The data folder of the stopped etcd
-    #[arg(long, value_name = "FOLDER", required = true)]
+    system: Option<SourceSystem>,
+    /// Data directory of the stopped etcd
+    #[arg(long, value_name = "DIR", required = true)]
     from: Option<PathBuf>,
-    /// Where that etcd kept its log, if it had a folder of its own
-    #[arg(long, value_name = "FOLDER")]
+    /// WAL directory of the stopped etcd, if it used a separate one
+    #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
-    /// The folder to make
-    #[arg(long, value_name = "FOLDER", required_unless_present = "dry_run")]
+    /// Data directory to create
+    #[arg(long, value_name = "DIR", required_unless_present = "dry_run")]
     data_dir: Option<PathBuf>,
-    /// The member's name; the host's for etcd2, 'default' for server, if not given
+    /// Member name; defaults to the host name for etcd2 and to 'default' for server
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
-    /// What the folder will be started with; etcd2 for a folder of 0.4, else server
+    /// Command that will run the member; defaults to etcd2 for etcd 0.4 data, otherwise to server
     #[arg(long = "for", value_name = "COMMAND")]
     command: Option<CommandName>,
-    /// Where the member's peers will reach it; http://127.0.0.1:7001 for etcd2, http://localhost:2380 for server
+    /// Advertised peer URL; defaults to http://127.0.0.1:7001 for etcd2 and to http://localhost:2380 for
+    /// server
     #[arg(long, value_name = "URL")]
     peer_url: Option<String>,
-    /// As what the tree is taken over: for the v2 API, as keys of the v3 API, or as both
+    /// API for which the tree is imported: as a v2 tree, as v3 keys, or both
     #[arg(long, value_name = "API", default_value = "v2")]
-    to: Api,
-    /// What stands before the path in a key of the v3 API
+    to: TargetApi,
+    /// Prefix prepended to each path to form its v3 key
     #[arg(long, value_name = "TEXT", default_value = "")]
     prefix: String,
-    /// Only read, and tell what is there
+    /// Read and summarize the source without writing anything
     #[arg(long)]
     dry_run: bool,
 }
 
-/// Other systems than etcd.
+/// Migration sources other than etcd.
 #[derive(Debug, Subcommand)]
-enum System {
+enum SourceSystem {
     Colonies(quorate_colonies_postgres::Migrate),
-    Eventstore(crate::eventstore::Migrate),
+    Eventstore(crate::eventstore::EventStoreMigrateArgs),
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -78,7 +79,7 @@ enum CommandName {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Api {
+enum TargetApi {
     V2,
     V3,
     Both,
@@ -86,26 +87,26 @@ enum Api {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    command_line::command("quorate migrate", arguments, |migrate: Migrate| match &migrate.system {
-        Some(System::Colonies(colonies)) => colonies.run(),
-        Some(System::Eventstore(eventstore)) => eventstore.run(),
+    command_line::command("quorate migrate", arguments, |migrate: MigrateArgs| match &migrate.system {
+        Some(SourceSystem::Colonies(colonies)) => colonies.run(),
+        Some(SourceSystem::Eventstore(eventstore)) => eventstore.run(),
         None => run(&migrate),
     })
 }
 
-fn run(asked: &Migrate) -> anyhow::Result<ExitCode> {
-    let from = asked.from.as_deref().context("--from is needed")?;
-    let source = read(from, asked.wal_dir.as_deref())?;
-    print::write(told(&source, from).as_bytes())?;
-    if let Some(data_dir) = asked.data_dir.clone().filter(|_| !asked.dry_run) {
-        let target = asked.target(data_dir, source.kind)?;
+fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
+    let from = args.from.as_deref().context("--from is required")?;
+    let source = read(from, args.wal_dir.as_deref())?;
+    print::write(describe_source(&source, from).as_bytes())?;
+    if let Some(data_dir) = args.data_dir.clone().filter(|_| !args.dry_run) {
+        let target = args.target(data_dir, source.kind)?;
         let written = migrate(&source, &target)?;
-        print::write(done(&source, &target, written).as_bytes())?;
+        print::write(describe_result(&source, &target, written).as_bytes())?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-impl Migrate {
+impl MigrateArgs {
     fn target(&self, data_dir: PathBuf, kind: Kind) -> anyhow::Result<MigrationTarget> {
         let command = match (self.command, kind) {
             (Some(CommandName::Etcd2), _) | (None, Kind::V04) => TargetCommand::Etcd2,
@@ -115,32 +116,32 @@ impl Migrate {
             (Some(name), _) => name.clone(),
             (None, TargetCommand::Server) => "default".to_owned(),
             (None, TargetCommand::Etcd2) => quorate_api_etcd2::settings::host_name()
-                .context("--name: this host has no name; give the machine one")?,
+                .context("cannot determine the host name; set --name")?,
         };
-        let usual = if command == TargetCommand::Etcd2 { "http://127.0.0.1:7001" } else { "http://localhost:2380" };
-        let peer_url = self.peer_url.clone().unwrap_or_else(|| usual.to_owned());
+        let default_peer_url = if command == TargetCommand::Etcd2 { "http://127.0.0.1:7001" } else { "http://localhost:2380" };
+        let peer_url = self.peer_url.clone().unwrap_or_else(|| default_peer_url.to_owned());
         let prefix = self.prefix.clone();
         let form = match self.to {
-            Api::V2 => ImportForm::Tree,
-            Api::V3 => ImportForm::Keys { prefix },
-            Api::Both => ImportForm::Both { prefix },
+            TargetApi::V2 => ImportForm::Tree,
+            TargetApi::V3 => ImportForm::Keys { prefix },
+            TargetApi::Both => ImportForm::Both { prefix },
         };
         Ok(MigrationTarget { member: NewMember::single_member(data_dir, name, peer_url), command, form })
     }
 }
 
-fn told(source: &Source, from: &Path) -> String {
+fn describe_source(source: &Source, from: &Path) -> String {
     let log = source.log;
     let mut text = format!(
-        "read     {} ({}): {} nodes, the last change took index {}\n         the log ends at entry {} of term {}; a \
-         snapshot stands for {}, {} were noted as committed\n",
+        "read     {} ({}): {} nodes, last change at index {}\n         the log ends at entry {} of term \
+         {}; a snapshot covers {}, {} entries are recorded as committed\n",
         from.display(),
         source.kind,
         source.nodes.len(),
         source.index,
         log.index,
         log.term,
-        if log.snapshot == 0 { "none of it".to_owned() } else { format!("entries up to {}", log.snapshot) },
+        if log.snapshot == 0 { "no entries".to_owned() } else { format!("entries up to {}", log.snapshot) },
         log.committed
     );
     for note in &source.notes {
@@ -149,26 +150,26 @@ fn told(source: &Source, from: &Path) -> String {
     text
 }
 
-fn done(source: &Source, target: &MigrationTarget, written: MigrationStats) -> String {
-    let folder = target.member.data_dir.display();
+fn describe_result(source: &Source, target: &MigrationTarget, written: MigrationStats) -> String {
+    let dir = target.member.data_dir.display();
     let mut text = String::new();
     if !matches!(target.form, ImportForm::Keys { .. }) {
         text += &format!(
-            "wrote    {} nodes with their indexes into {folder}; history starts after index {}\n",
+            "wrote    {} nodes with their indexes into {dir}; history starts after index {}\n",
             written.nodes, source.index
         );
     }
     if !matches!(target.form, ImportForm::Tree) {
         text += &format!(
-            "wrote    {} keys of v3 into {folder}; {} had expired, {} directories have no key\n",
+            "wrote    {} v3 keys into {dir}; skipped {} expired keys and {} directories\n",
             written.keys, written.expired, written.directories
         );
     }
     let name = &target.member.name;
     text += &match target.command {
-        TargetCommand::Etcd2 => format!("start it quorate etcd2 -data-dir {folder} -name {name}\n"),
+        TargetCommand::Etcd2 => format!("start it quorate etcd2 -data-dir {dir} -name {name}\n"),
         TargetCommand::Server => format!(
-            "start it quorate server --data-dir {folder} --name {name} --initial-advertise-peer-urls {}{}\n",
+            "start it quorate server --data-dir {dir} --name {name} --initial-advertise-peer-urls {}{}\n",
             target.member.peer_url,
             if matches!(target.form, ImportForm::Keys { .. }) { "" } else { " --enable-v2" }
         ),

@@ -1,4 +1,4 @@
-//! Whether a running cluster is well: all members are asked at once, then what they said is judged.
+//! `doctor cluster`: queries all members concurrently, then checks their responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,96 +7,100 @@ use quorate::client::{Client, Member, StatusResponse};
 use quorate_command::print::causes;
 use quorate_ctl::{self as ctl, Settings};
 
-use super::Findings;
+use super::DoctorReport;
 use super::Severity::{self, Problem, Warning};
-use super::metrics::Metrics;
-use crate::cluster::{place, status};
+use super::metrics::MetricsPage;
+use crate::cluster::{host_and_port, status};
 
-/// A member that has so many entries to apply takes no further ones.
+/// A member with this many unapplied entries stops accepting new ones.
 const LAG_ENTRIES_MAX: u64 = 5000;
 const USED_SHARE_MAX: f64 = 0.8;
-const CLOCK_OFF_MAX: Duration = Duration::from_secs(2);
-/// A history that is written is a tenth of a second behind.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
+/// The age of the history backlog above which a warning is reported. A working export lags by about 0.1 s.
 const HISTORY_SECONDS_MAX: f64 = 30.0;
 pub(super) const DISK_IS_FULL: &str = "the disk is full";
-const NO_QUORUM: &str =
-    "start the members that are down; if they are lost, see 'When a majority is lost' in docs/operations.md";
+const NO_QUORUM_ADVICE: &str =
+    "start the members that are down; if they are permanently lost, see 'Disaster recovery' in \
+     docs/operations.md";
 
-/// A member, and what it said or why it did not.
-pub(super) struct Seen {
+/// A member with its status and metrics, or the errors from fetching them.
+pub(super) struct MemberReport {
     pub member: Member,
     pub status: anyhow::Result<StatusResponse>,
-    pub metrics: anyhow::Result<Metrics>,
+    pub metrics: anyhow::Result<MetricsPage>,
 }
 
-pub(super) async fn examine(settings: &Settings) -> anyhow::Result<Findings> {
+pub(super) async fn examine(settings: &Settings) -> anyhow::Result<DoctorReport> {
     let client = settings.client()?;
-    let mut findings = Findings::default();
+    let mut findings = DoctorReport::default();
     let members = match client.member_list_local().await {
         Ok(list) => list.members,
         Err(error) => {
             let scheme = if settings.tls.is_some() { "https" } else { "http" };
-            let url = |at: String| if at.contains("://") { at } else { format!("{scheme}://{at}") };
+            let url = |endpoint: String| if endpoint.contains("://") { endpoint } else { format!("{scheme}://{endpoint}") };
             let urls: Vec<String> = client.endpoints().into_iter().map(url).collect();
-            if let Some(nodes) = super::nodes::ask(&urls, settings).await {
-                judge_nodes(&nodes, &mut findings);
-            } else if judge_endpoints(urls, settings, &mut findings).await {
-                // Without a leader nobody can sign in.
-                findings.add(Problem, "quorum", "no leader is known".to_owned(), NO_QUORUM);
+            if let Some(nodes) = super::nodes::query_nodes(&urls, settings).await {
+                check_nodes(&nodes, &mut findings);
+            } else if check_endpoints(urls, settings, &mut findings).await {
+                // Authentication is impossible without a leader, which explains why listing the members
+                // failed.
+                findings.add(Problem, "quorum", "no leader is known".to_owned(), NO_QUORUM_ADVICE);
             } else {
-                let advice = "--endpoints names ports for etcd's or Event Store's clients, which may want --cacert, --cert or --user";
+                let advice = "--endpoints must name etcd or Event Store client ports, which may require --cacert, \
+                     --cert or --user";
                 findings.add(Problem, "members", error.to_string(), advice);
             }
             return Ok(findings);
         }
     };
-    let mut seen = ctl::each(members, |member| ask(client.clone(), settings.clone(), member)).await;
-    seen.sort_by_key(Seen::name);
-    let refusal = client.member_list().await.err();
-    let said = refusal.as_ref().map_or("a majority follows a leader".to_owned(), ToString::to_string);
-    findings.add(Problem.when(refusal.is_some()), "quorum", said, NO_QUORUM);
-    judge(&seen, &mut findings);
+    let mut reports = ctl::each(members, |member| query_member(client.clone(), settings.clone(), member)).await;
+    reports.sort_by_key(MemberReport::name);
+    let quorum_error = client.member_list().await.err();
+    let observed = quorum_error.as_ref().map_or("a majority follows a leader".to_owned(), ToString::to_string);
+    findings.add(Problem.when(quorum_error.is_some()), "quorum", observed, NO_QUORUM_ADVICE);
+    check_members(&reports, &mut findings);
     Ok(findings)
 }
 
-fn judge_nodes(all: &[Seen], findings: &mut Findings) {
-    let voters = || all.iter().filter(|seen| !seen.member.is_learner);
-    let following = voters().flat_map(|seen| &seen.status).filter(|status| status.leader != 0).count();
-    let said = format!("{following} of {} say that they know a leader", voters().count());
-    let advice = "start the nodes that are down; status 401 asks for --user of one in $ops";
-    findings.add(Problem.when(2 * following <= voters().count()), "quorum", said, advice);
-    judge(all, findings);
+fn check_nodes(all: &[MemberReport], findings: &mut DoctorReport) {
+    let voters = || all.iter().filter(|report| !report.member.is_learner);
+    let following = voters().flat_map(|report| &report.status).filter(|status| status.leader != 0).count();
+    let observed = format!("{following} of {} report a leader", voters().count());
+    let advice = "start the nodes that are down; if they respond with status 401, set --user to a member of $ops";
+    findings.add(Problem.when(2 * following <= voters().count()), "quorum", observed, advice);
+    check_members(all, findings);
 }
 
-/// Names the endpoints that show not even their metrics. True where others do, and none of those knows a leader.
-async fn judge_endpoints(urls: Vec<String>, settings: &Settings, findings: &mut Findings) -> bool {
-    let answers = ctl::each(urls, |url| {
+/// Reports the endpoints that do not even serve metrics. Returns true if other endpoints do and none of them
+/// has a leader.
+async fn check_endpoints(urls: Vec<String>, settings: &Settings, findings: &mut DoctorReport) -> bool {
+    let responses = ctl::each(urls, |url| {
         let settings = settings.clone();
-        async move { Metrics::of_member(&url, &settings).await.map_err(|error| error.context(url)) }
+        async move { MetricsPage::fetch_from_member(&url, &settings).await.map_err(|error| error.context(url)) }
     });
     let mut leaders = Vec::new();
-    for answer in answers.await {
-        match answer {
+    for response in responses.await {
+        match response {
             Ok(metrics) => leaders.extend(metrics.value("etcd_server_has_leader")),
             Err(error) => {
-                findings.add(Problem, "endpoint", causes(&error), "see whether it runs, and read its log")
+                findings.add(Problem, "endpoint", causes(&error), "check that the member is running, and read its log")
             }
         }
     }
     leaders.contains(&0.0) && !leaders.contains(&1.0)
 }
 
-async fn ask(client: Client, settings: Settings, member: Member) -> Seen {
+async fn query_member(client: Client, settings: Settings, member: Member) -> MemberReport {
     let url = member.client_ur_ls.first().map_or("", String::as_str);
-    let (status, metrics) = tokio::join!(status(&client, &member), Metrics::of_member(url, &settings));
-    Seen { member, status, metrics }
+    let (status, metrics) = tokio::join!(status(&client, &member), MetricsPage::fetch_from_member(url, &settings));
+    MemberReport { member, status, metrics }
 }
 
-fn judge(all: &[Seen], findings: &mut Findings) {
-    placement(all, findings);
-    let versions: BTreeSet<&str> = all.iter().filter_map(Seen::version).collect();
+fn check_members(all: &[MemberReport], findings: &mut DoctorReport) {
+    check_placement(all, findings);
+    let versions: BTreeSet<&str> = all.iter().filter_map(MemberReport::version).collect();
     if !versions.is_empty() {
-        let advice = "finish the upgrade: what only the newer version knows is refused until then";
+        let advice = "finish the upgrade: features of the newer version are rejected until then";
         findings.add(
             Warning.when(versions.len() > 1),
             "versions",
@@ -104,62 +108,64 @@ fn judge(all: &[Seen], findings: &mut Findings) {
             advice,
         );
     }
-    let newest = all.iter().flat_map(|seen| &seen.status).map(|status| status.raft_index).max();
-    for seen in all {
-        let name = seen.name();
-        match &seen.status {
-            Ok(status) => judge_status(&name, status, newest.unwrap_or_default(), findings),
+    let newest = all.iter().flat_map(|report| &report.status).map(|status| status.raft_index).max();
+    for report in all {
+        let name = report.name();
+        match &report.status {
+            Ok(status) => check_status(&name, status, newest.unwrap_or_default(), findings),
             Err(error) => {
-                let advice = "start it and read its log; if it is gone for good, remove it ('quorate ctl member remove', or DELETE /admin/node/HOST:PORT)";
+                let advice = "start the member and read its log; if it is permanently lost, remove it ('quorate \
+                     ctl member remove', or DELETE /admin/node/HOST:PORT)";
                 findings.add(Problem, "member", format!("{name}: {}", causes(error)), advice);
                 continue;
             }
         }
-        match &seen.metrics {
+        match &report.metrics {
             Ok(metrics) => {
-                judge_peers(seen, metrics, all, findings);
-                judge_metrics(&name, metrics, findings);
+                check_peers(report, metrics, all, findings);
+                check_metrics(&name, metrics, findings);
             }
             Err(error) => {
-                let advice = "its syncs, clock, peers and certificate were not looked at: run 'quorate doctor machine' there";
+                let advice = "its sync latency, clock, peers and certificate were not checked: run 'quorate \
+                     doctor machine' on its host";
                 findings.add(Warning, "metrics", format!("{name}: {}", causes(error)), advice);
             }
         }
     }
 }
 
-impl Seen {
+impl MemberReport {
     fn name(&self) -> String {
         if self.member.name.is_empty() { format!("{:x}", self.member.id) } else { self.member.name.clone() }
     }
 
     fn version(&self) -> Option<&str> {
-        let told = self.metrics.as_ref().ok()?.by("quorate_build_info", "version");
-        Some(told.first().map_or("one that does not tell", |(version, _)| version))
+        let series = self.metrics.as_ref().ok()?.series_by_label("quorate_build_info", "version");
+        Some(series.first().map_or("unknown", |(version, _)| version))
     }
 }
 
-/// How many vote, and where they are.
-fn placement(all: &[Seen], findings: &mut Findings) {
+/// Checks the number of voters and their distribution over hosts.
+fn check_placement(all: &[MemberReport], findings: &mut DoctorReport) {
     let mut hosts: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for seen in all.iter().filter(|seen| !seen.member.is_learner) {
-        let host = seen.member.peer_ur_ls.first().map(|url| place(url).0).unwrap_or_default();
+    for item in all.iter().filter(|item| !item.member.is_learner) {
+        let host = item.member.peer_ur_ls.first().map(|url| host_and_port(url).0).unwrap_or_default();
         let is_local = host.starts_with("127.") || ["", "[::1]"].contains(&host.as_str());
-        hosts.entry(if is_local { "localhost".to_owned() } else { host }).or_default().push(seen.name());
+        hosts.entry(if is_local { "localhost".to_owned() } else { host }).or_default().push(item.name());
     }
     let voters: usize = hosts.values().map(Vec::len).sum();
-    let seen = format!("{voters}, of which {} are needed", voters / 2 + 1);
-    let advice = "run three or five: an even number outlasts no more failures than one fewer";
-    findings.add(Warning.when(voters < 3 || voters.is_multiple_of(2)), "voters", seen, advice);
+    let item = format!("{voters}, of which {} form a quorum", voters / 2 + 1);
+    let advice = "run three or five voters: an even number tolerates no more failures than the odd number below it";
+    findings.add(Warning.when(voters < 3 || voters.is_multiple_of(2)), "voters", item, advice);
     for (host, names) in hosts.iter().filter(|(_, names)| names.len() > 1) {
-        let seen = format!("{} share {host}", names.join(", "));
-        findings.add(Warning, "hosts", seen, "they fail together: give each voter a machine of its own");
+        let item = format!("{} share {host}", names.join(", "));
+        findings.add(Warning, "hosts", item, "they would fail together: run each voter on its own host");
     }
 }
 
-fn judge_status(name: &str, status: &StatusResponse, newest: u64, findings: &mut Findings) {
+fn check_status(name: &str, status: &StatusResponse, newest: u64, findings: &mut DoctorReport) {
     let lag = newest.saturating_sub(status.raft_applied_index);
-    let advice = "if that does not get less, look at its disk and its network";
+    let advice = "if the lag does not decrease, check its disk and network";
     findings.add(
         Warning.when(lag > LAG_ENTRIES_MAX),
         "member",
@@ -169,71 +175,72 @@ fn judge_status(name: &str, status: &StatusResponse, newest: u64, findings: &mut
     for error in &status.errors {
         let advice = match error.as_str() {
             DISK_IS_FULL => super::FULL_DISK,
-            // That is no alarm, and is told of the quorum or of its ports.
+            // This is not an alarm; the quorum and port checks report it.
             "etcdserver: no leader" => continue,
-            _ => "its log says why; once the cause of an alarm is gone, run 'quorate ctl alarm disarm'",
+            _ => "see its log for the cause; after fixing the cause of an alarm, run 'quorate ctl alarm \
+                 disarm'",
         };
         findings.add(Problem, "alarm", format!("{name}: {error}"), advice);
     }
     if status.db_size_quota > 0 {
         let used = status.db_size as f64 / status.db_size_quota as f64;
-        let seen = format!("{name} uses {:.0} % of {} MiB", used * 100.0, status.db_size_quota >> 20);
+        let observed = format!("{name} uses {:.0} % of {} MiB", used * 100.0, status.db_size_quota >> 20);
         let advice = "compact the history (--auto-compaction-retention), or raise --quota-backend-bytes";
-        findings.add(Warning.when(used > USED_SHARE_MAX), "quota", seen, advice);
+        findings.add(Warning.when(used > USED_SHARE_MAX), "quota", observed, advice);
     }
 }
 
-/// Members that both run, and of which one does not reach the other.
-fn judge_peers(seen: &Seen, metrics: &Metrics, all: &[Seen], findings: &mut Findings) {
-    let active = metrics.by("etcd_network_active_peers", "Remote");
+/// Reports each running peer that this member cannot reach.
+fn check_peers(report: &MemberReport, metrics: &MetricsPage, all: &[MemberReport], findings: &mut DoctorReport) {
+    let active = metrics.series_by_label("etcd_network_active_peers", "Remote");
     let reaches = |peer| active.iter().any(|(id, up)| *up > 0.0 && u64::from_str_radix(id, 16) == Ok(peer));
-    for peer in all.iter().filter(|peer| peer.status.is_ok() && peer.member.id != seen.member.id) {
+    for peer in all.iter().filter(|peer| peer.status.is_ok() && peer.member.id != report.member.id) {
         if !reaches(peer.member.id) {
             let urls = peer.member.peer_ur_ls.join(", ");
-            let seen = format!("{} does not reach {} at {urls}", seen.name(), peer.name());
+            let report = format!("{} cannot reach {} at {urls}", report.name(), peer.name());
             findings.add(
                 Problem,
                 "port",
-                seen,
-                "open that port between the two, and check their certificates for peers",
+                report,
+                "open that port between the two hosts, and check their peer certificates",
             );
         }
     }
 }
 
-fn judge_metrics(name: &str, metrics: &Metrics, findings: &mut Findings) {
+fn check_metrics(name: &str, metrics: &MetricsPage, findings: &mut DoctorReport) {
     match metrics.p99("etcd_disk_wal_fsync_duration_seconds") {
         Some(p99) => findings.syncs(name, p99),
-        None => findings.add(Severity::Ok, "syncs", format!("{name}: too few since its start to tell"), ""),
+        None => findings.add(Severity::Ok, "syncs", format!("{name}: too few samples since it started"), ""),
     }
-    if let Some(off) = metrics.clock_off {
-        let seen = format!("{name} differs from this machine by {} s", off.as_secs());
-        let advice = "crons, tokens and certificates go by it: run NTP on both";
-        findings.add(Warning.when(off > CLOCK_OFF_MAX), "clock", seen, advice);
+    if let Some(skew) = metrics.clock_skew {
+        let observed = format!("{name} differs from this host by {} s", skew.as_secs());
+        let advice = "crons, tokens and certificates depend on the clock: run NTP on both hosts";
+        findings.add(Warning.when(skew > CLOCK_SKEW_MAX), "clock", observed, advice);
     }
-    if let Some(ends) = metrics.certificate_ends {
-        findings.certificate(&format!("that of {name} for clients (others: 'doctor machine')"), ends);
+    if let Some(expires_at) = metrics.certificate_expiry {
+        findings.certificate(&format!("the client port certificate of {name} (check others with 'doctor machine')"), expires_at);
     }
-    if let Some((open, most)) = metrics.value("process_open_fds").zip(metrics.value("process_max_fds"))
-        && open > most * USED_SHARE_MAX
+    if let Some((open, limit)) = metrics.value("process_open_fds").zip(metrics.value("process_max_fds"))
+        && open > limit * USED_SHARE_MAX
     {
-        let seen = format!("{name} has {open} of {most}");
-        findings.add(Warning, "open files", seen, "raise its limit (ulimit -n, LimitNOFILE)");
+        let observed = format!("{name} uses {open} of {limit}");
+        findings.add(Warning, "open files", observed, "raise its limit (ulimit -n, LimitNOFILE)");
     }
     if let Some(waited) = metrics.value("quorate_colonies_history_backlog_age_seconds") {
-        let seen = format!("{name}: what has ended waits for PostgreSQL since {waited} s");
-        let advice = "see to the database; the leader's log says what it answered";
-        findings.add(Warning.when(waited > HISTORY_SECONDS_MAX), "history", seen, advice);
+        let observed = format!("{name}: the oldest history entry has waited {waited} s for export to PostgreSQL");
+        let advice = "check the database; the leader's log shows its error";
+        findings.add(Warning.when(waited > HISTORY_SECONDS_MAX), "history", observed, advice);
     }
-    for (severity, what) in [(Warning, "mended"), (Problem, "lost")] {
-        let count = metrics.value(&format!("quorate_store_records_{what}_total")).unwrap_or_default();
+    for (severity, state) in [(Warning, "repaired"), (Problem, "lost")] {
+        let count = metrics.value(&format!("quorate_store_records_{state}_total")).unwrap_or_default();
         if count > 0.0 {
-            let seen = format!("{name}: {count} damaged records were {what}");
+            let observed = format!("{name}: {count} corrupt records were {state}");
             findings.add(
                 severity,
                 "disk",
-                seen,
-                "replace its disk: see 'Damaged disks' in docs/operations.md",
+                observed,
+                "replace its disk: see the section on disk corruption in docs/operations.md",
             );
         }
     }
@@ -243,7 +250,7 @@ fn judge_metrics(name: &str, metrics: &Metrics, findings: &mut Findings) {
 mod tests {
     use super::*;
 
-    fn well(id: u64) -> Seen {
+    fn healthy(id: u64) -> MemberReport {
         let peers =
             (1..=3).map(|peer| format!("etcd_network_active_peers{{Local=\"{id}\",Remote=\"{peer}\"}} 1\n"));
         let text = peers.collect::<String>()
@@ -251,32 +258,32 @@ mod tests {
                process_open_fds 10\nprocess_max_fds 100\nquorate_colonies_history_backlog_age_seconds 0\n\
                etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.004\"} 995\n\
                etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.064\"} 1000\n";
-        Seen {
+        MemberReport {
             member: Member { id, peer_ur_ls: vec![format!("http://host{id}:2380")], ..Member::default() },
             status: Ok(StatusResponse { db_size_quota: 100, ..StatusResponse::default() }),
-            metrics: Ok(Metrics { text, ..Metrics::default() }),
+            metrics: Ok(MetricsPage { text, ..MetricsPage::default() }),
         }
     }
 
-    fn ails(change: impl FnOnce(&mut Seen)) -> Vec<&'static str> {
-        let (mut all, mut findings) = ([1, 2, 3].map(well), Findings::default());
+    fn flagged_topics(change: impl FnOnce(&mut MemberReport)) -> Vec<&'static str> {
+        let (mut all, mut findings) = ([1, 2, 3].map(healthy), DoctorReport::default());
         change(&mut all[0]);
-        judge(&all, &mut findings);
+        check_members(&all, &mut findings);
         findings.0.iter().filter(|finding| finding.advice.is_some()).map(|finding| finding.topic).collect()
     }
 
     #[test]
-    fn each_ailment_is_found_and_nothing_else() {
-        assert_eq!(ails(|_| ()), [""; 0]);
-        assert_eq!(ails(|seen| seen.member.is_learner = true), ["voters"]);
-        assert_eq!(ails(|seen| seen.member.peer_ur_ls[0] = "http://host2:1".to_owned()), ["hosts"]);
-        assert_eq!(ails(|seen| seen.status.as_mut().expect("well").db_size = 90), ["quota"]);
+    fn each_fault_is_reported_without_false_positives() {
+        assert_eq!(flagged_topics(|_| ()), [""; 0]);
+        assert_eq!(flagged_topics(|report| report.member.is_learner = true), ["voters"]);
+        assert_eq!(flagged_topics(|report| report.member.peer_ur_ls[0] = "http://host2:1".to_owned()), ["hosts"]);
+        assert_eq!(flagged_topics(|report| report.status.as_mut().expect("the member responded").db_size = 90), ["quota"]);
         assert_eq!(
-            ails(|seen| seen.metrics.as_mut().expect("well").clock_off = Some(2 * CLOCK_OFF_MAX)),
+            flagged_topics(|report| report.metrics.as_mut().expect("the member responded").clock_skew = Some(2 * CLOCK_SKEW_MAX)),
             ["clock"]
         );
-        assert_eq!(ails(|seen| seen.metrics = Err(anyhow::anyhow!("404"))), ["metrics"]);
-        for (well, ill, topic) in [
+        assert_eq!(flagged_topics(|report| report.metrics = Err(anyhow::anyhow!("404"))), ["metrics"]);
+        for (healthy, unhealthy, topic) in [
             ("} 995", "} 980", "syncs"),
             ("version=\"1\"", "version=\"2\"", "versions"),
             ("Remote=\"2\"} 1", "Remote=\"2\"} 0", "port"),
@@ -284,9 +291,9 @@ mod tests {
             ("lost_total 0", "lost_total 1", "disk"),
             ("open_fds 10", "open_fds 90", "open files"),
         ] {
-            let found =
-                ails(|seen| seen.metrics.iter_mut().for_each(|of| of.text = of.text.replace(well, ill)));
-            assert_eq!(found, [topic]);
+            let topics =
+                flagged_topics(|report| report.metrics.iter_mut().for_each(|metrics| metrics.text = metrics.text.replace(healthy, unhealthy)));
+            assert_eq!(topics, [topic]);
         }
     }
 }

@@ -1,6 +1,9 @@
-//! `quorate doctor`: looks at a machine or at a running cluster, and says what to do.
+//! `quorate doctor`: diagnoses a host or a running cluster, and suggests fixes.
 //!
-//! Invariants: it changes nothing that stays; what it could not look at is a finding, never passed over as good.
+//! Invariants:
+//!
+//! - It makes no lasting changes.
+//! - A check that cannot be performed is reported as a finding, never treated as passed.
 
 mod cluster;
 mod machine;
@@ -15,19 +18,20 @@ use quorate_command::{command_line, print, process};
 use quorate_ctl::{Connection, environment};
 use serde::Serialize;
 
-const FULL_DISK: &str = "give it space, or delete keys and compact: see 'A full disk' in docs/operations.md";
+const FULL_DISK: &str = "add disk space, or delete keys and compact: see 'A full disk' in docs/operations.md";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// Time to get a certificate, and to hand it round.
+/// The time needed to obtain and distribute a new certificate.
 const CERTIFICATE_DAYS_MIN: u64 = 30;
-/// Each write waits for a sync. A bound of the buckets that members count syncs in.
+/// The sync latency above which a warning is reported, since every write waits for a sync. It equals a bucket
+/// boundary of the members' sync histogram.
 const SYNC_SLOW: Duration = Duration::from_millis(16);
 
-/// Look at a machine or at a running cluster, and say what to do.
+/// Diagnose a host or a running cluster, and suggest fixes.
 ///
-/// Ends with status 1 where there is a problem; warnings alone leave it 0.
+/// The exit status is 1 if there is a problem, and 0 if there are only warnings.
 #[derive(Debug, Parser)]
 #[command(name = "quorate-doctor", bin_name = "quorate doctor", disable_help_subcommand = true)]
-pub struct Doctor {
+pub struct DoctorArgs {
     /// Print the findings as JSON.
     #[arg(long, global = true)]
     json: bool,
@@ -37,9 +41,10 @@ pub struct Doctor {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// This machine: speed of syncs, free space, open files, ports, certificates, backups.
-    Machine(machine::Machine),
-    /// All members, by their ports for etcd's or Event Store's clients: quorum, hosts, lag, quota, syncs, clocks, certificates, versions.
+    /// Check this host: sync latency, free space, open file limit, ports, certificates, backups.
+    Machine(machine::MachineArgs),
+    /// Check all members through their etcd or Event Store client ports: quorum, hosts, lag, quota, sync
+    /// latency, clocks, certificates, versions.
     Cluster(Connection),
 }
 
@@ -51,50 +56,51 @@ enum Severity {
     Problem,
 }
 
+/// The result of one check.
 #[derive(Debug, Serialize)]
 struct Finding {
     severity: Severity,
     topic: &'static str,
-    seen: String,
-    /// `None` where all is well.
+    observed: String,
+    /// The suggested fix, or `None` if the check passed.
     advice: Option<&'static str>,
 }
 
 #[derive(Debug, Default, Serialize)]
-struct Findings(Vec<Finding>);
+struct DoctorReport(Vec<Finding>);
 
 impl Severity {
-    /// This where `is_so`, else all is well.
-    fn when(self, is_so: bool) -> Self {
-        if is_so { self } else { Self::Ok }
+    /// Returns this severity if `condition` holds, and `Ok` otherwise.
+    fn when(self, condition: bool) -> Self {
+        if condition { self } else { Self::Ok }
     }
 }
 
-impl Findings {
-    fn add(&mut self, severity: Severity, topic: &'static str, seen: String, advice: &'static str) {
-        self.0.push(Finding { severity, topic, seen, advice: (severity != Severity::Ok).then_some(advice) });
+impl DoctorReport {
+    fn add(&mut self, severity: Severity, topic: &'static str, observed: String, advice: &'static str) {
+        self.0.push(Finding { severity, topic, observed, advice: (severity != Severity::Ok).then_some(advice) });
     }
 
-    fn certificate(&mut self, whose: &str, ends: SystemTime) {
-        let (severity, seen) = match ends.duration_since(SystemTime::now()) {
-            Ok(left) => {
-                let days = left.as_secs() / DAY.as_secs();
-                (Severity::Warning.when(days < CERTIFICATE_DAYS_MIN), format!("{whose} ends in {days} days"))
+    fn certificate(&mut self, subject: &str, expires_at: SystemTime) {
+        let (severity, observed) = match expires_at.duration_since(SystemTime::now()) {
+            Ok(remaining) => {
+                let days = remaining.as_secs() / DAY.as_secs();
+                (Severity::Warning.when(days < CERTIFICATE_DAYS_MIN), format!("{subject} expires in {days} days"))
             }
-            Err(_) => (Severity::Problem, format!("{whose} has expired")),
+            Err(_) => (Severity::Problem, format!("{subject} has expired")),
         };
         self.add(
             severity,
             "certificate",
-            seen,
-            "put a new one into its file: members read it without a restart",
+            observed,
+            "replace the certificate file: members reload it without a restart",
         );
     }
 
-    fn syncs(&mut self, whose: &str, p99: Duration) {
-        let seen = format!("{whose}: 99 of 100 take {p99:.1?} at most");
-        let advice = "each write waits for one: give the log a disk of its own (--wal-dir), or a faster one";
-        self.add(Severity::Warning.when(p99 > SYNC_SLOW), "syncs", seen, advice);
+    fn syncs(&mut self, subject: &str, p99: Duration) {
+        let observed = format!("{subject}: p99 latency is at most {p99:.1?}");
+        let advice = "every write waits for a sync: put the WAL on a dedicated disk (--wal-dir), or use a faster disk";
+        self.add(Severity::Warning.when(p99 > SYNC_SLOW), "syncs", observed, advice);
     }
 
     fn count(&self, severity: Severity) -> usize {
@@ -103,13 +109,13 @@ impl Findings {
 
     fn text(&self) -> String {
         let mut text = String::new();
-        for Finding { severity, topic, seen, advice } in &self.0 {
-            let word = match severity {
+        for Finding { severity, topic, observed, advice } in &self.0 {
+            let label = match severity {
                 Severity::Ok => "ok",
                 Severity::Warning => "WARNING",
                 Severity::Problem => "PROBLEM",
             };
-            text += &format!("{word:8} {topic:12} {seen}\n");
+            text += &format!("{label:8} {topic:12} {observed}\n");
             text.extend(advice.map(|advice| format!("{:21} -> {advice}\n", "")));
         }
         let (problems, warnings) = (self.count(Severity::Problem), self.count(Severity::Warning));
@@ -122,7 +128,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
     command_line::command("quorate doctor", arguments, |doctor| run(&doctor))
 }
 
-fn run(doctor: &Doctor) -> anyhow::Result<ExitCode> {
+fn run(doctor: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let findings = match &doctor.command {
         Command::Machine(machine) => machine.examine(),
         Command::Cluster(connection) => {

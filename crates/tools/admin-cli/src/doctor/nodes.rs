@@ -1,21 +1,22 @@
-//! Nodes for Event Store's clients, which have no port for etcd's: their gossip says who they are, and their metrics how they are.
+//! Queries Event Store nodes, which have no etcd client port. Membership comes from their gossip, and status
+//! from their metrics.
 
 use anyhow::Context as _;
 use quorate::client::{Member, StatusResponse};
 use quorate_ctl::{self as ctl, Settings};
 use serde::Deserialize;
 
-use super::cluster::Seen;
-use super::metrics::Metrics;
+use super::cluster::MemberReport;
+use super::metrics::MetricsPage;
 
 #[derive(Deserialize)]
-struct Gossip {
-    members: Vec<Node>,
+struct GossipResponse {
+    members: Vec<GossipNode>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Node {
+struct GossipNode {
     http_end_point_ip: String,
     http_end_point_port: u16,
     internal_tcp_ip: String,
@@ -23,34 +24,34 @@ struct Node {
     is_read_only_replica: bool,
 }
 
-/// All nodes that the first of `urls` knows which has gossip. `None`: none has.
-pub(super) async fn ask(urls: &[String], settings: &Settings) -> Option<Vec<Seen>> {
+/// Queries all nodes listed by the first of `urls` that serves gossip. Returns `None` if none does.
+pub(super) async fn query_nodes(urls: &[String], settings: &Settings) -> Option<Vec<MemberReport>> {
     for url in urls {
-        let Ok(page) = Metrics::fetch(url, "/gossip", settings).await else { continue };
-        let Ok(Gossip { members }) = serde_json::from_str(&page.text) else { continue };
+        let Ok(page) = MetricsPage::fetch(url, "/gossip", settings).await else { continue };
+        let Ok(GossipResponse { members }) = serde_json::from_str(&page.text) else { continue };
         let scheme = url.split("://").next().unwrap_or_default();
-        return Some(ctl::each(members, |node| ask_one(node, scheme.to_owned(), settings.clone())).await);
+        return Some(ctl::each(members, |node| query_node(node, scheme.to_owned(), settings.clone())).await);
     }
     None
 }
 
-async fn ask_one(node: Node, scheme: String, settings: Settings) -> Seen {
+async fn query_node(node: GossipNode, scheme: String, settings: Settings) -> MemberReport {
     let name = format!("{}:{}", node.http_end_point_ip, node.http_end_point_port);
-    let metrics = Metrics::fetch(&format!("{scheme}://{name}"), "/metrics", &settings).await;
-    let own = metrics.iter().flat_map(|of| of.by("etcd_network_active_peers", "Local")).next();
+    let metrics = MetricsPage::fetch(&format!("{scheme}://{name}"), "/metrics", &settings).await;
+    let local_series = metrics.iter().flat_map(|page| page.series_by_label("etcd_network_active_peers", "Local")).next();
     let member = Member {
-        id: own.and_then(|(id, _)| u64::from_str_radix(id, 16).ok()).unwrap_or_default(),
+        id: local_series.and_then(|(id, _)| u64::from_str_radix(id, 16).ok()).unwrap_or_default(),
         name,
         peer_ur_ls: vec![format!("{scheme}://{}:{}", node.internal_tcp_ip, node.internal_tcp_port)],
         is_learner: node.is_read_only_replica,
         ..Member::default()
     };
     let status = metrics.as_ref().map_err(|error| anyhow::anyhow!("{error:#}")).and_then(status);
-    Seen { member, status, metrics }
+    MemberReport { member, status, metrics }
 }
 
-fn status(metrics: &Metrics) -> anyhow::Result<StatusResponse> {
-    let value = |name| metrics.value(name).map(|value| value as u64).context("it is no node of Quorate");
+fn status(metrics: &MetricsPage) -> anyhow::Result<StatusResponse> {
+    let value = |name| metrics.value(name).map(|value| value as u64).context("the server is not a Quorate node");
     let is_full = metrics.value("quorate_disk_full").is_some_and(|full| full > 0.0);
     Ok(StatusResponse {
         leader: value("etcd_server_has_leader")?,

@@ -1,6 +1,7 @@
-//! `quorate migrate eventstore`: reads `$all` of another server, and has a running cluster import it.
+//! `quorate migrate eventstore`: reads `$all` from another server and imports it into a running cluster.
 //!
-//! Invariant: nothing is remembered here. The cluster keeps the bookmark with the events, and each attempt begins by asking for it.
+//! Invariant: this command stores no state. The cluster stores the bookmark together with the events, and
+//! each attempt starts by fetching it.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -24,56 +25,57 @@ use quorate_eventstore_wire::eventstore::streams::streams_client::StreamsClient;
 use quorate_eventstore_wire::eventstore::streams::{ReadReq, ReadResp, read_req, read_resp};
 use tonic::{Code, Streaming};
 
-/// A request is sent once it has so many events, or bytes, or has gathered for so long.
+/// A request is sent when it reaches this number of events, this size, or this age.
 const REQUEST_EVENTS: usize = 1000;
 const REQUEST_BYTES: usize = 1 << 20;
 const REQUEST_TIME: Duration = Duration::from_secs(2);
 const EVENT_BYTES_MAX: usize = 256 << 20;
-const TOLD_EVERY: Duration = Duration::from_secs(2);
-/// Attempts in a row that may come to nothing, and the pause between them.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// The maximum number of consecutive attempts without progress, and the pause between attempts.
 const ATTEMPTS_MAX: u32 = 30;
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 
-/// Bring the events of a running EventStoreDB (20 and later) or KurrentDB into a new, running cluster.
+/// Import the events of a running EventStoreDB (20 or later) or KurrentDB into a new, running cluster.
 ///
-/// Events keep their order, ids, revisions and times; metadata, deletions and tombstones come along. Positions in $all are new.
-/// The other server is only read. Run again, it goes on where it was: so run it while clients still write there, stop them, run
-/// it once more with --groups, and point them here. Users stay behind.
+/// Events keep their order, IDs, revisions and timestamps; metadata, deletions and tombstones are imported
+/// too. Positions in $all change. The source server is only read. Running the command again resumes the
+/// import. To migrate, run it while clients still write to the source, stop the clients, run it once more
+/// with --groups, and then point the clients at the new cluster. Users are not imported.
 #[derive(Debug, Args)]
 #[command(after_help = remote::HELP)]
-pub struct Migrate {
-    /// The other server, with a user who may read $all
+pub struct EventStoreMigrateArgs {
+    /// URL of the source server, with a user who may read $all
     #[arg(long, value_name = "URL", env = "QUORATE_MIGRATE_FROM", hide_env_values = true)]
     from: String,
-    /// Nodes of 'quorate eventstore', with a user in $admins
+    /// URL of the 'quorate eventstore' nodes, with a user in $admins
     #[arg(long, value_name = "URL", env = "QUORATE_MIGRATE_TO", hide_env_values = true)]
     to: String,
-    /// Afterwards make the subscription groups of streams, each behind its checkpoint
+    /// Afterwards, recreate the persistent subscriptions to streams, each starting after its checkpoint
     #[arg(long)]
     groups: bool,
 }
 
-/// A call that failed.
+/// A failed gRPC call to the source or the target.
 #[derive(Debug, thiserror::Error)]
 #[error("{flag}: {} ({:?})", .status.message(), .status.code())]
-pub(super) struct Failed {
+pub(super) struct MigrationRpcError {
     flag: &'static str,
     status: tonic::Status,
 }
 
-impl Failed {
-    pub fn there(status: tonic::Status) -> Self {
+impl MigrationRpcError {
+    pub fn from_source(status: tonic::Status) -> Self {
         Self { flag: "--from", status }
     }
 
-    pub fn here(status: tonic::Status) -> Self {
+    pub fn from_target(status: tonic::Status) -> Self {
         Self { flag: "--to", status }
     }
 }
 
-/// Whether another attempt may fare better.
-fn may_pass(error: &anyhow::Error) -> bool {
-    let Some(Failed { status, .. }) = error.downcast_ref() else {
+/// Returns whether a retry may succeed.
+fn is_retryable(error: &anyhow::Error) -> bool {
+    let Some(MigrationRpcError { status, .. }) = error.downcast_ref() else {
         return error.is::<quorate::client::Error>();
     };
     matches!(
@@ -87,17 +89,17 @@ fn may_pass(error: &anyhow::Error) -> bool {
     )
 }
 
-impl Migrate {
+impl EventStoreMigrateArgs {
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let (from, to) =
             (Remote::parse(&self.from).context("--from")?, Remote::parse(&self.to).context("--to")?);
-        let mut migration = Migration { from, to, attempts_left: 0, told_at: Instant::now() };
+        let mut migration = Migration { from, to, attempts_left: 0, last_report_at: Instant::now() };
         let runtime = process::runtime()?;
         loop {
             match runtime.block_on(migration.attempt(self.groups)) {
-                Ok(told) => return print::write(told.as_bytes()).map(|()| ExitCode::SUCCESS),
-                Err(error) if migration.attempts_left == 0 || !may_pass(&error) => return Err(error),
-                Err(error) => eprintln!("again    {}", print::causes(&error)),
+                Ok(report) => return print::write(report.as_bytes()).map(|()| ExitCode::SUCCESS),
+                Err(error) if migration.attempts_left == 0 || !is_retryable(&error) => return Err(error),
+                Err(error) => eprintln!("retrying {}", print::causes(&error)),
             }
             migration.attempts_left -= 1;
             migration.from.move_on();
@@ -107,45 +109,48 @@ impl Migrate {
     }
 }
 
+/// The state of a migration across attempts.
 struct Migration {
     from: Remote,
     to: Remote,
-    /// None before anything was brought: what is wrong then is likely to stay so.
+    /// The number of retries left. It is zero until the first batch is imported, because an error before that
+    /// is unlikely to be transient.
     attempts_left: u32,
-    told_at: Instant,
+    last_report_at: Instant,
 }
 
 impl Migration {
-    /// Brings all that is not there yet; what is to be told of it.
-    async fn attempt(&mut self, with_groups: bool) -> anyhow::Result<String> {
+    /// Imports all remaining events, and returns the report to print.
+    async fn attempt(&mut self, with_subscriptions: bool) -> anyhow::Result<String> {
         let source = self.from.connect().await.context("--from")?;
         let target = self.to.connect().await.context("--to")?;
-        let Bookmark { brought, left_out, commit_position, .. } = self.bring(&source, &target).await?;
-        let told = format!(
-            "done     {brought} events are here, all up to position {commit_position} there; {left_out} were that server's own\n"
+        let Bookmark { brought, left_out, commit_position, .. } = self.import_events(&source, &target).await?;
+        let report = format!(
+            "done     imported {brought} events, up to source position {commit_position}; skipped \
+             {left_out} of the source's internal events\n"
         );
-        Ok(if with_groups { told + &super::groups::bring(&mut self.from, target).await? } else { told })
+        Ok(if with_subscriptions { report + &super::subscriptions::migrate_subscriptions(&mut self.from, target).await? } else { report })
     }
 
-    async fn bring(&mut self, source: &Channel, target: &Channel) -> anyhow::Result<Bookmark> {
+    async fn import_events(&mut self, source: &Channel, target: &Channel) -> anyhow::Result<Bookmark> {
         let mut imports = ImportsClient::new(target.clone());
         let progress = match imports.get_progress(Empty {}).await {
             Err(status) if status.code() == Code::Unimplemented => {
-                bail!("--to: it is no node of 'quorate eventstore'")
+                bail!("--to: the server is not a 'quorate eventstore' node")
             }
-            progress => progress.map_err(Failed::here)?.into_inner(),
+            progress => progress.map_err(MigrationRpcError::from_target)?.into_inner(),
         };
         let (mut number, mut bookmark) = (progress.number, progress.bookmark.unwrap_or_default());
-        let end = Events::read(source, AllOption::End(Empty {})).await?.next().await?;
+        let end = AllStreamReader::read(source, AllOption::End(Empty {})).await?.next().await?;
         let end = end.map_or(1, |last| last.commit_position.max(1));
-        let (mut reader, mut next) = self.behind(source, &bookmark).await?;
+        let (mut reader, mut next) = self.resume_after(source, &bookmark).await?;
         bookmark.source = self.from.host().to_owned();
-        let (begun, before) = (Instant::now(), bookmark.brought);
+        let (started, before) = (Instant::now(), bookmark.brought);
         loop {
             let (mut events, mut bytes, since) = (Vec::new(), 0, Instant::now());
             while events.len() < REQUEST_EVENTS && bytes < REQUEST_BYTES && since.elapsed() < REQUEST_TIME {
                 let Some(event) = next.take() else { break };
-                if note(&mut bookmark, &event) {
+                if advance_bookmark(&mut bookmark, &event) {
                     bytes += event.encoded_len();
                     events.push(event);
                 }
@@ -153,36 +158,37 @@ impl Migration {
             }
             let request =
                 ImportReq { number, bookmark: Some(bookmark.clone()), is_last: next.is_none(), events };
-            imports.import(request).await.map_err(Failed::here)?;
+            imports.import(request).await.map_err(MigrationRpcError::from_target)?;
             if next.is_none() {
                 return Ok(bookmark);
             }
             (number, self.attempts_left) = (number + 1, ATTEMPTS_MAX);
-            if self.told_at.elapsed() >= TOLD_EVERY {
-                self.told_at = Instant::now();
+            if self.last_report_at.elapsed() >= PROGRESS_INTERVAL {
+                self.last_report_at = Instant::now();
                 let percent = (100.0 * bookmark.commit_position as f64 / end as f64).min(99.0);
-                let rate = (bookmark.brought - before) as f64 / begun.elapsed().as_secs_f64();
-                eprintln!("{percent:3.0} %    {} events, {rate:.0} a second", bookmark.brought);
+                let rate = (bookmark.brought - before) as f64 / started.elapsed().as_secs_f64();
+                eprintln!("{percent:3.0} %    {} events, {rate:.0} per second", bookmark.brought);
             }
         }
     }
 
-    /// The first event behind a bookmark, and those that follow it.
-    async fn behind(
+    /// Opens a reader after `bookmark`, and returns it with the first event.
+    async fn resume_after(
         &self,
         source: &Channel,
         bookmark: &Bookmark,
-    ) -> anyhow::Result<(Events, Option<RecordedEvent>)> {
+    ) -> anyhow::Result<(AllStreamReader, Option<RecordedEvent>)> {
         let Bookmark { commit_position, prepare_position, .. } = *bookmark;
-        let at = AllOption::Position(Position { commit_position, prepare_position });
-        let is_begun = bookmark.id.is_some();
-        let mut events = Events::read(source, if is_begun { at } else { AllOption::Start(Empty {}) }).await?;
+        let position = AllOption::Position(Position { commit_position, prepare_position });
+        let is_resuming = bookmark.id.is_some();
+        let mut events = AllStreamReader::read(source, if is_resuming { position } else { AllOption::Start(Empty {}) }).await?;
         let mut first = events.next().await?;
-        if is_begun {
+        if is_resuming {
             let marked = first.take_if(|first| {
                 (first.commit_position, first.prepare_position) == (commit_position, prepare_position)
             });
-            // Where the event was scavenged since, the address has to do, and that there are later ones.
+            // If the bookmarked event has been scavenged, accept the source if its address matches and it has
+            // later events.
             let is_same = marked
                 .as_ref()
                 .map_or(first.is_some() && self.from.hosts().contains(&bookmark.source), |marked| {
@@ -190,10 +196,10 @@ impl Migration {
                 });
             ensure!(
                 is_same,
-                "--from: the cluster has the events that {} had, and this server has others",
+                "--from: the cluster holds events imported from {}, but this server has different events",
                 bookmark.source
             );
-            eprintln!("going on behind position {commit_position}: {} events are here", bookmark.brought);
+            eprintln!("resuming after position {commit_position}: {} events already imported", bookmark.brought);
             if marked.is_some() {
                 first = events.next().await?;
             }
@@ -202,22 +208,22 @@ impl Migration {
     }
 }
 
-/// Moves the bookmark to an event; whether that one is brought.
-fn note(bookmark: &mut Bookmark, event: &RecordedEvent) -> bool {
+/// Advances the bookmark to `event`, and returns whether the event should be imported.
+fn advance_bookmark(bookmark: &mut Bookmark, event: &RecordedEvent) -> bool {
     (bookmark.commit_position, bookmark.prepare_position) = (event.commit_position, event.prepare_position);
     bookmark.id.clone_from(&event.id);
     let stream = event.stream_identifier.as_ref();
-    let is_brought = stream.is_none_or(|stream| is_importable(&String::from_utf8_lossy(&stream.stream_name)));
-    bookmark.brought += u64::from(is_brought);
-    bookmark.left_out += u64::from(!is_brought);
-    is_brought
+    let should_import = stream.is_none_or(|stream| is_importable(&String::from_utf8_lossy(&stream.stream_name)));
+    bookmark.brought += u64::from(should_import);
+    bookmark.left_out += u64::from(!should_import);
+    should_import
 }
 
-/// A read of the other server's `$all`.
-struct Events(Streaming<ReadResp>);
+/// A reader of the source server's `$all` stream.
+struct AllStreamReader(Streaming<ReadResp>);
 
-impl Events {
-    /// All from a place on; from the end, the last one.
+impl AllStreamReader {
+    /// Reads forward from `from`. Reading from the end returns only the last event.
     async fn read(source: &Channel, from: AllOption) -> anyhow::Result<Self> {
         let (direction, count) = match from {
             AllOption::End(_) => (ReadDirection::Backwards, 1),
@@ -232,13 +238,13 @@ impl Events {
             ..read_req::Options::default()
         };
         let mut client = StreamsClient::new(source.clone()).max_decoding_message_size(EVENT_BYTES_MAX);
-        Ok(Self(client.read(ReadReq { options: Some(options) }).await.map_err(Failed::there)?.into_inner()))
+        Ok(Self(client.read(ReadReq { options: Some(options) }).await.map_err(MigrationRpcError::from_source)?.into_inner()))
     }
 
     async fn next(&mut self) -> anyhow::Result<Option<RecordedEvent>> {
-        while let Some(answer) = self.0.message().await.map_err(Failed::there)? {
-            if let Some(read_resp::Content::Event(read)) = answer.content {
-                return read.event.context("--from: it sends an event without content").map(Some);
+        while let Some(response) = self.0.message().await.map_err(MigrationRpcError::from_source)? {
+            if let Some(read_resp::Content::Event(read)) = response.content {
+                return read.event.context("--from: the server sent an event without content").map(Some);
             }
         }
         Ok(None)

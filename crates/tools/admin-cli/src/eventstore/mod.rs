@@ -1,6 +1,7 @@
-//! `quorate migrate eventstore`: copies events and persistent subscriptions from a running Event Store or KurrentDB.
+//! `quorate migrate eventstore`: copies events and persistent subscriptions from a running Event Store or
+//! KurrentDB.
 
-mod groups;
+mod subscriptions;
 mod migrate;
 
-pub use migrate::Migrate;
+pub use migrate::EventStoreMigrateArgs;
