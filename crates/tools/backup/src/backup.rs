@@ -1,4 +1,4 @@
-//! `quorate backup`: all that a running cluster has, as one file.
+//! `quorate backup`: saves all data of a running cluster to a single file.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
@@ -13,19 +13,21 @@ use quorate_admin::backup::PATH;
 use quorate_command::remote::{self, Remote};
 use quorate_command::{command_line, print, process};
 
-/// Of the words with which a member refuses.
-const REFUSAL_BYTES_MAX: usize = 4096;
+/// The maximum length of an error response body that is read.
+const ERROR_BODY_BYTES_MAX: usize = 4096;
 
-/// Write all that a running cluster has into a file: keys, tree, jobs, streams, subscription groups, users.
+/// Back up a running cluster to a file: keys, tree, jobs, streams, persistent subscriptions, users.
 ///
-/// It has all that was acknowledged when the command began; the cluster goes on serving. 'quorate restore' makes a data folder of
-/// it. Keep the file as secret as a member's own folder.
+/// The backup contains every write that was acknowledged before the command started. The cluster continues to
+/// serve requests. Use 'quorate restore' to create a data directory from the backup. Protect the file as you
+/// would a member's data directory.
 #[derive(Debug, Parser)]
 #[command(name = "quorate-backup", bin_name = "quorate backup", after_help = remote::HELP)]
-pub struct Backup {
-    /// Made anew; one of that name is replaced once the backup is whole and checked
+pub struct BackupArgs {
+    /// The file to write; an existing file is replaced only after the backup is complete and verified
     file: PathBuf,
-    /// A member's port for clients of etcd v3 or of Event Store; where there are users, with one who may do everything
+    /// URL of a member's etcd v3 or Event Store client port; if authentication is enabled, include the
+    /// credentials of a user with full access
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:2379")]
     #[arg(env = "QUORATE_BACKUP_FROM", hide_env_values = true)]
     from: String,
@@ -33,29 +35,29 @@ pub struct Backup {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    command_line::command("quorate backup", arguments, |asked: Backup| {
-        let mut part = asked.file.clone().into_os_string();
-        part.push(".part");
-        let saved = save(&asked, part.as_ref());
+    command_line::command("quorate backup", arguments, |args: BackupArgs| {
+        let mut temp_path = args.file.clone().into_os_string();
+        temp_path.push(".part");
+        let saved = save(&args, temp_path.as_ref());
         if saved.is_err() {
-            let _ = std::fs::remove_file(&part);
+            let _ = std::fs::remove_file(&temp_path);
         }
         saved
     })
 }
 
-fn save(asked: &Backup, part: &Path) -> anyhow::Result<ExitCode> {
-    let (mut from, shown) = (Remote::parse(&asked.from).context("--from")?, asked.file.display());
-    let mut file = private_file(part).with_context(|| format!("making {}", part.display()))?;
+fn save(args: &BackupArgs, temp_path: &Path) -> anyhow::Result<ExitCode> {
+    let (mut from, target) = (Remote::parse(&args.from).context("--from")?, args.file.display());
+    let mut file = private_file(temp_path).with_context(|| format!("cannot create {}", temp_path.display()))?;
     let fetched = process::runtime()?.block_on(fetch(&mut from, &mut file));
-    fetched.with_context(|| format!("no backup of {} in {shown}", from.host()))?;
-    let backup = quorate_api_etcd3::migrate::Backup::open(File::open(part)?)?;
+    fetched.with_context(|| format!("cannot back up {} to {target}", from.host()))?;
+    let backup = quorate_api_etcd3::migrate::Backup::open(File::open(temp_path)?)?;
     let (index, bytes) = (backup.meta().applied_index, file.metadata()?.len());
     backup.verify()?;
-    std::fs::rename(part, &asked.file).with_context(|| format!("naming {shown}"))?;
-    File::open(asked.file.with_file_name("."))?.sync_all()?;
+    std::fs::rename(temp_path, &args.file).with_context(|| format!("cannot rename the backup to {target}"))?;
+    File::open(args.file.with_file_name("."))?.sync_all()?;
     print::write(
-        format!("wrote    {shown}: {bytes} bytes, all up to entry {index} of the log\n").as_bytes(),
+        format!("wrote    {target}: {bytes} bytes, up to log index {index}\n").as_bytes(),
     )?;
     Ok(ExitCode::SUCCESS)
 }
@@ -64,19 +66,20 @@ async fn fetch(from: &mut Remote, file: &mut File) -> anyhow::Result<()> {
     let mut channel = from.connect().await?;
     let (head, mut body) = channel.post(PATH).await.map_err(|error| anyhow!(error))?.into_parts();
     if !head.status.is_success() {
-        let words = Limited::new(body, REFUSAL_BYTES_MAX).collect().await.unwrap_or_default().to_bytes();
-        bail!("{}: {}", head.status, String::from_utf8_lossy(&words).trim());
+        let message = Limited::new(body, ERROR_BODY_BYTES_MAX).collect().await.unwrap_or_default().to_bytes();
+        bail!("{}: {}", head.status, String::from_utf8_lossy(&message).trim());
     }
     while let Some(frame) = body.frame().await {
-        let frame = frame.context("it was broken off, and the member's log says why")?;
+        let frame = frame.context("the transfer was interrupted; see the member's log for the cause")?;
         file.write_all(&frame.into_data().unwrap_or_default())?;
     }
     Ok(file.sync_all()?)
 }
 
-/// A new file that its owner alone may read: a snapshot has all values, and what is kept of passwords.
+/// Creates a file that only its owner can read, because a snapshot contains all values and the password
+/// hashes.
 pub fn private_file(path: &Path) -> std::io::Result<File> {
-    // What an earlier try left may be open to others.
+    // A file left by an earlier attempt may have wider permissions.
     if let Err(error) = std::fs::remove_file(path)
         && error.kind() != std::io::ErrorKind::NotFound
     {

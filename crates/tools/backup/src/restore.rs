@@ -1,4 +1,5 @@
-//! `quorate restore`: a snapshot, or the data folder of a stopped etcd 3, becomes a folder that a member starts from.
+//! `quorate restore`: creates a data directory from a backup, a snapshot, or the data directory of a stopped
+//! etcd 3.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -12,60 +13,63 @@ use quorate_api_etcd3::migrate::{
 };
 use quorate_command::{command_line, print};
 
-/// Make a data folder from a backup, a snapshot, or that of a stopped etcd 3.
+/// Create a data directory from a backup, a snapshot, or the data directory of a stopped etcd 3.
 ///
-/// Of what 'quorate backup' wrote it takes everything: keys, tree, jobs, streams, subscription groups, users.
+/// A file written by 'quorate backup' restores everything: keys, tree, jobs, streams, persistent
+/// subscriptions, users.
 ///
-/// It takes what 'etcdctl snapshot save' wrote, of an etcd or of Quorate, and the data folder of an etcd 3 that was stopped:
-/// keys with their revisions, versions, leases and history, users and roles. Members and alarms stay behind.
+/// A file written by 'etcdctl snapshot save' (from etcd or Quorate), or the data directory of a stopped etcd
+/// 3, restores keys with their revisions, versions, leases and history, as well as users and roles. Members
+/// and alarms are not restored.
 ///
-/// Without --initial-cluster the new folder is that of a cluster of one: start it, add the other members with 'quorate ctl
-/// member add', and start those with empty folders. With --initial-cluster, restore the same backup on the machine of each
-/// member, with the same --initial-cluster and --initial-cluster-token, then start all of them.
+/// Without --initial-cluster, the new directory belongs to a single-member cluster: start it, add the other
+/// members with 'quorate ctl member add', and start those with empty directories. With --initial-cluster,
+/// restore the same backup on each member's host, using the same --initial-cluster and
+/// --initial-cluster-token, and then start all members.
 ///
-/// A folder that holds something already is not written to, but for that of the stopped etcd itself: where --data-dir names it,
-/// too, the new data lies beside the etcd's own files, which stay as they are.
+/// The target directory must be empty or absent, unless it is the stopped etcd's own directory. In that case
+/// the new data is written next to etcd's files, which are not modified.
 #[derive(Debug, Parser)]
 #[command(
     name = "quorate-restore",
     bin_name = "quorate restore",
-    after_help = "Example:\n  \
-    etcdctl snapshot save backup.db\n  \
-    quorate restore backup.db --name m1 --data-dir /var/lib/quorate --initial-advertise-peer-urls http://10.0.0.1:2380\n  \
-    quorate server --name m1 --data-dir /var/lib/quorate --initial-advertise-peer-urls http://10.0.0.1:2380 \\\n    \
-    --listen-peer-urls http://10.0.0.1:2380\n\n\
-    Example: three machines; on each with its own name and address\n  \
-    quorate restore backup.db --name m1 --data-dir /var/lib/quorate --initial-advertise-peer-urls http://10.0.0.1:2380 \\\n    \
-    --initial-cluster m1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380,m3=http://10.0.0.3:2380"
+    after_help = "Example:\n  etcdctl snapshot save backup.db\n  quorate restore backup.db --name m1 --data-dir \
+         /var/lib/quorate --initial-advertise-peer-urls http://10.0.0.1:2380\n  quorate server --name m1 \
+         --data-dir /var/lib/quorate --initial-advertise-peer-urls http://10.0.0.1:2380 \\\n    \
+         --listen-peer-urls http://10.0.0.1:2380\n\nExample: three members; run this on each host with \
+         its own name and address\n  quorate restore backup.db --name m1 --data-dir /var/lib/quorate \
+         --initial-advertise-peer-urls http://10.0.0.1:2380 \\\n    --initial-cluster \
+         m1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380,m3=http://10.0.0.3:2380"
 )]
-pub struct Restore {
-    /// The backup, the snapshot, or the data folder of the stopped etcd
+pub struct RestoreArgs {
+    /// Backup file, snapshot file, or data directory of the stopped etcd
     from: PathBuf,
-    /// The folder to make; NAME.etcd if not given
-    #[arg(long, value_name = "FOLDER")]
+    /// Data directory to create; defaults to NAME.etcd
+    #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// The member's name
+    /// Member name
     #[arg(long, value_name = "TEXT", default_value = "default")]
     name: String,
-    /// Where the member's peers will reach it
+    /// Peer URLs to advertise to the other members
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: String,
-    /// The members of the new cluster, NAME=URL,NAME=URL; this one alone if not given
+    /// Members of the new cluster, as NAME=URL,NAME=URL; defaults to this member only
     #[arg(long, value_name = "TEXT")]
     initial_cluster: Option<String>,
-    /// Keeps clusters apart that have the same members; the same on all machines
+    /// Token that distinguishes clusters with the same members; must be the same for all members
     #[arg(long, value_name = "TEXT", default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// Where the stopped etcd kept its log, if it had a folder of its own
-    #[arg(long, value_name = "FOLDER")]
+    /// WAL directory of the stopped etcd, if it used a separate one
+    #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
-    /// Take a snapshot without a checksum, such as a copy of member/snap/db
+    /// Accept a snapshot without a checksum, such as a copy of member/snap/db
     #[arg(long)]
     skip_hash_check: bool,
-    /// Leave out so many revisions, more than were made since the snapshot: clients then never see one go back
+    /// Increase the revision by N; choose more than the number of revisions since the snapshot, so that
+    /// clients never see the revision decrease
     #[arg(long, value_name = "N", default_value = "0", requires = "mark_compacted")]
     bump_revision: u64,
-    /// Count everything before the new cluster's revision as compacted, so that watches start over
+    /// Mark all revisions before the new cluster's revision as compacted, so that watchers resynchronize
     #[arg(long)]
     mark_compacted: bool,
 }
@@ -75,38 +79,38 @@ pub fn main(arguments: &[String]) -> ExitCode {
     command_line::command("quorate restore", arguments, |restore| run(&restore))
 }
 
-/// Makes the folder, and says how to start a member with it.
-pub fn run(asked: &Restore) -> anyhow::Result<ExitCode> {
-    let place = NewMember {
-        data_dir: asked.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", asked.name).into()),
-        name: asked.name.clone(),
-        peer_url: asked.initial_advertise_peer_urls.clone(),
-        initial_cluster: asked.initial_cluster.clone(),
-        initial_cluster_token: asked.initial_cluster_token.clone(),
+/// Creates the data directory and prints how to start a member with it.
+pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
+    let target = NewMember {
+        data_dir: args.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", args.name).into()),
+        name: args.name.clone(),
+        peer_url: args.initial_advertise_peer_urls.clone(),
+        initial_cluster: args.initial_cluster.clone(),
+        initial_cluster_token: args.initial_cluster_token.clone(),
     };
-    let from = &asked.from;
-    let is_folder = std::fs::metadata(from).with_context(|| format!("{}", from.display()))?.is_dir();
-    let is_within = is_folder && from.canonicalize().ok() == place.data_dir.canonicalize().ok();
-    if !is_within {
-        place.check()?;
+    let from = &args.from;
+    let is_dir = std::fs::metadata(from).with_context(|| format!("{}", from.display()))?.is_dir();
+    let is_in_place = is_dir && from.canonicalize().ok() == target.data_dir.canonicalize().ok();
+    if !is_in_place {
+        target.check()?;
     }
     if is_backup(from) {
-        return of_backup(asked, &place);
+        return restore_from_backup(args, &target);
     }
-    let keys = if is_folder {
-        etcd3::folder(from, asked.wal_dir.as_deref())?
+    let keys = if is_dir {
+        etcd3::folder(from, args.wal_dir.as_deref())?
     } else {
-        ensure!(asked.wal_dir.is_none(), "--wal-dir belongs to a data folder; {} is a file", from.display());
-        etcd3::snapshot(from, !asked.skip_hash_check)?
+        ensure!(args.wal_dir.is_none(), "--wal-dir applies only to a data directory, but {} is a file", from.display());
+        etcd3::snapshot(from, !args.skip_hash_check)?
     };
     let notes = keys.notes.clone();
-    let revisions = RevisionOptions { bump: asked.bump_revision, mark_compacted: asked.mark_compacted };
-    let restored = if is_within {
-        restore_in_place(keys, &place, asked.wal_dir.as_deref(), revisions)?
+    let revisions = RevisionOptions { bump: args.bump_revision, mark_compacted: args.mark_compacted };
+    let restored = if is_in_place {
+        restore_in_place(keys, &target, args.wal_dir.as_deref(), revisions)?
     } else {
-        restore(keys, &place, revisions)?
+        restore(keys, &target, revisions)?
     };
-    print::write(told(&place, restored, &notes).as_bytes())?;
+    print::write(describe_result(&target, restored, &notes).as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -115,39 +119,40 @@ pub fn is_backup(path: &Path) -> bool {
     File::open(path).and_then(|mut file| file.read_exact(&mut magic)).is_ok() && magic == *BACKUP_MAGIC
 }
 
-fn of_backup(asked: &Restore, place: &NewMember) -> anyhow::Result<ExitCode> {
-    let Restore { from, wal_dir, skip_hash_check, mark_compacted, .. } = asked;
+fn restore_from_backup(args: &RestoreArgs, target: &NewMember) -> anyhow::Result<ExitCode> {
+    let RestoreArgs { from, wal_dir, skip_hash_check, mark_compacted, .. } = args;
     ensure!(
         wal_dir.is_none() && !skip_hash_check && !mark_compacted,
-        "--wal-dir, --skip-hash-check, --bump-revision and --mark-compacted are for files of etcd; a backup is restored as it is"
+        "--wal-dir, --skip-hash-check, --bump-revision and --mark-compacted apply only to etcd files; a \
+         backup is restored unchanged"
     );
     let backup = Backup::open(File::open(from)?).with_context(|| from.display().to_string())?;
     let index = backup.meta().applied_index;
-    restore_backup(backup, place)?;
-    let (folder, peer_url) = (place.data_dir.display(), &place.peer_url);
+    restore_backup(backup, target)?;
+    let (dir, peer_url) = (target.data_dir.display(), &target.peer_url);
     let text = format!(
-        "wrote    all that the cluster had at entry {index} of its log into {folder}\n\
-         start it as its members were, with this folder, so that its peers reach it at {peer_url}\n\
-         note     for another address, restore it again with --initial-advertise-peer-urls\n"
+        "wrote    the cluster's state at log index {index} into {dir}\nstart it with the original \
+         members' command and this directory; its peers must reach it at {peer_url}\nnote     to use \
+         another address, restore again with --initial-advertise-peer-urls\n"
     );
     print::write(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn told(place: &NewMember, restored: RestoreStats, notes: &[String]) -> String {
-    let NewMember { data_dir, name, peer_url, .. } = place;
-    let folder = data_dir.display();
+fn describe_result(target: &NewMember, restored: RestoreStats, notes: &[String]) -> String {
+    let NewMember { data_dir, name, peer_url, .. } = target;
+    let dir = data_dir.display();
     let mut text = format!(
-        "wrote    {} changes of keys and {} leases into {folder}; it is at revision {}, compacted at {}\n",
+        "wrote    {} key changes and {} leases into {dir}; it is at revision {}, compacted at {}\n",
         restored.changes, restored.leases, restored.revision, restored.compacted
     );
     if restored.users + restored.roles > 0 {
-        let asked =
-            if restored.auth_enabled { "clients are asked who they are" } else { "nobody is asked who it is" };
-        text += &format!("         and {} users and {} roles; {asked}\n", restored.users, restored.roles);
+        let auth_state =
+            if restored.auth_enabled { "authentication is enabled" } else { "authentication is disabled" };
+        text += &format!("         and {} users and {} roles; {auth_state}\n", restored.users, restored.roles);
     }
     notes.iter().for_each(|note| text += &format!("note     {note}\n"));
     text + &format!(
-        "start it quorate server --data-dir {folder} --name {name} --initial-advertise-peer-urls {peer_url}\n"
+        "start it quorate server --data-dir {dir} --name {name} --initial-advertise-peer-urls {peer_url}\n"
     )
 }

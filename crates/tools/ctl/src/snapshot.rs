@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::printer::{Output, Printer};
 use quorate_backup::backup::private_file;
-use quorate_backup::restore::{self, Restore};
+use quorate_backup::restore::{self, RestoreArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum Snapshot {
@@ -23,7 +23,7 @@ pub enum Snapshot {
     /// Check a file, and print its hash, revision, number of entries and size.
     Status { file: PathBuf },
     /// The same as 'quorate restore': make a data folder from a file. No member is asked.
-    Restore(Restore),
+    Restore(RestoreArgs),
 }
 
 impl Snapshot {
