@@ -22,7 +22,7 @@ use quorate_bolt::etcd::{
     AUTH, AUTH_ENABLED, AUTH_REVISION, BUCKETS, COMPACT_FINISHED, COMPACT_SCHEDULED, CONSISTENT_INDEX, KEYS,
     LEASES, Lease, META, ROLES, RevisionKey, STORAGE_VERSION, TERM, USERS,
 };
-use quorate_bolt::write::{Bucket, Entries, Image, Piece};
+use quorate_bolt::write::{Bucket, BucketEntries, DatabaseImage, ImageChunk};
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_models::accounts;
@@ -75,17 +75,17 @@ async fn send(stream: &ResponseStream<'_>) -> Result<(), Status> {
     let scan = tokio::task::spawn_blocking(move || {
         let (copy, access) = copy(&store)?;
         let copy = Arc::new(copy);
-        Ok::<_, KeysError>((Image::new(buckets(&copy, access, position)), copy))
+        Ok::<_, KeysError>((DatabaseImage::new(buckets(&copy, access, position)), copy))
     });
     let (mut image, copy) = scan.await.map_err(|error| {
         Status::with(Code::Internal, format!("etcdserver: listing the keys failed: {error}"))
     })??;
     let mut file = SnapshotSender { stream, remaining_bytes: image.bytes(), hasher: Sha256::new(), yielder: Yielder::new() };
     let mut buffer = BytesMut::new();
-    while let Some(chunk) = image.next_piece() {
+    while let Some(chunk) = image.next_chunk() {
         match chunk {
-            Piece::Bytes(bytes) => buffer.extend_from_slice(&bytes),
-            Piece::Value { at, .. } => put_version(thread, &copy, &copy.changes[position], &mut buffer).await?,
+            ImageChunk::Bytes(bytes) => buffer.extend_from_slice(&bytes),
+            ImageChunk::Value { index: position, .. } => put_version(thread, &copy, &copy.changes[position], &mut buffer).await?,
         }
         while buffer.len() >= BLOB_BYTES {
             file.send(buffer.split_to(BLOB_BYTES).freeze()).await?;
@@ -165,7 +165,7 @@ fn meta(change: &CopiedChange) -> KeyMeta {
     }
 }
 
-impl Entries for KeyBucket {
+impl BucketEntries for KeyBucket {
     fn len(&self) -> usize {
         self.0.changes.len()
     }
@@ -200,7 +200,7 @@ fn buckets(copy: &Arc<KeysCopy>, mut rows: Buckets, visible: VisibleState) -> Ve
     }
     meta.sort();
     rows.extend([(LEASES, leases.collect()), (META, meta)]);
-    let entries = |name| -> Box<dyn Entries + Send + Sync> {
+    let entries = |name| -> Box<dyn BucketEntries + Send + Sync> {
         match name {
             KEYS => Box::new(KeyBucket(Arc::clone(copy))),
             _ => Box::new(rows.remove(name).unwrap_or_default()),

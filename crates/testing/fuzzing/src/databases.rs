@@ -3,7 +3,7 @@
 use quorate_bolt::etcd::{
     AUTH, AUTH_ENABLED, BUCKETS, COMPACT_FINISHED, KEYS, LEASES, META, ROLES, RevisionKey, USERS,
 };
-use quorate_bolt::write::{Bucket, Image, Piece};
+use quorate_bolt::write::{Bucket, DatabaseImage, ImageChunk};
 use quorate_migrate::etcd3;
 
 use crate::FuzzOutcome;
@@ -49,9 +49,9 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         META => vec![(COMPACT_FINISHED.to_vec(), RevisionKey { main: 2, sub: 0, is_delete: false }.bytes())],
         _ => Vec::new(),
     };
-    let mut image = Image::new(BUCKETS.map(|name| -> Bucket { (name, Box::new(entries(name))) }).into());
+    let mut image = DatabaseImage::new(BUCKETS.map(|name| -> Bucket { (name, Box::new(entries(name))) }).into());
     let mut bytes = Vec::new();
-    while let Some(Piece::Bytes(chunk)) = image.next_piece() {
+    while let Some(ImageChunk::Bytes(chunk)) = image.next_chunk() {
         bytes.extend(chunk);
     }
     vec![("small".to_owned(), bytes)]

@@ -1,42 +1,49 @@
-//! What etcd 3 keeps in which bucket, as far as a copy of its data goes.
+//! The etcd 3 buckets and entries that matter for copying its data.
 //!
-//! `key`: each change by its revision, with a `KeyValue`; `lease`: leases by id (i64, big-endian), with a `Lease`; `meta`:
-//! how far the log was applied and the keys are compacted; `auth`: whether clients are asked who they are; `authUsers` and
-//! `authRoles`: messages of `authpb` by name. `members`: who they are. The rest is about alarms and versions.
+//! - `key`: one `KeyValue` per change, keyed by revision.
+//! - `lease`: one `Lease` per lease, keyed by ID (i64, big-endian).
+//! - `meta`: the applied log index and the compaction revision.
+//! - `auth`: whether authentication is enabled.
+//! - `authUsers` and `authRoles`: `authpb` messages, keyed by name.
+//! - `members`: the cluster membership.
+//!
+//! The remaining buckets hold alarms and version information.
 
 use prost::Message;
 
-/// All buckets, in order. etcd expects each to be there.
+/// All bucket names, sorted. etcd expects each of them to exist.
 pub const BUCKETS: [&str; 10] =
     ["alarm", AUTH, ROLES, USERS, "cluster", KEYS, LEASES, MEMBERS, "members_removed", META];
 pub const KEYS: &str = "key";
 pub const LEASES: &str = "lease";
-/// Members as JSON by their ids, in hexadecimal digits.
+/// The bucket of members: JSON values keyed by hexadecimal member ID.
 pub const MEMBERS: &str = "members";
 pub const META: &str = "meta";
 pub const AUTH: &str = "auth";
 pub const ROLES: &str = "authRoles";
 pub const USERS: &str = "authUsers";
 
-/// Entries of [`AUTH`]: one byte, 1 or 0; and how often users and roles changed, u64, big-endian.
+/// Keys in [`AUTH`]. The enabled flag is one byte, 1 or 0. The auth revision counts changes to users and
+/// roles (u64, big-endian).
 pub const AUTH_ENABLED: &[u8] = b"authEnabled";
 pub const AUTH_REVISION: &[u8] = b"authRevision";
 
-/// Entries of [`META`]. Log index and term are u64, big-endian.
+/// Keys in [`META`]. The log index and the term are big-endian u64 values.
 pub const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 pub const TERM: &[u8] = b"term";
-/// Since 3.6: the version whose form the database has, as text.
+/// The key of the storage schema version, stored as text. It exists since etcd 3.6.
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
-/// The values of these are revisions as [`RevisionKey`]s are written. A compaction that was scheduled is finished at a start.
+/// Keys whose values are revisions encoded as [`RevisionKey`]s. etcd finishes a scheduled compaction at
+/// startup.
 pub const COMPACT_SCHEDULED: &[u8] = b"scheduledCompactRev";
 pub const COMPACT_FINISHED: &[u8] = b"finishedCompactRev";
 
-/// Of the longest key.
+/// The maximum length of an encoded [`RevisionKey`].
 pub const REVISION_KEY_BYTES: usize = 18;
 const TOMBSTONE: u8 = b't';
 
-/// A key of the bucket [`KEYS`]: a revision and the change's number within it, big-endian, with `_` between them. A delete's
-/// has a `t` at the end.
+/// A key in the [`KEYS`] bucket: the main revision and the sub-revision, both big-endian, separated by `_`.
+/// The key of a deletion ends with `t`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RevisionKey {
     pub main: u64,
@@ -45,7 +52,7 @@ pub struct RevisionKey {
 }
 
 impl RevisionKey {
-    /// `None`: the bytes are no such key.
+    /// Decodes a revision key, or returns `None` if `key` is malformed.
     #[must_use]
     pub fn read(key: &[u8]) -> Option<Self> {
         let (head, rest) = key.split_first_chunk::<17>()?;
@@ -76,12 +83,12 @@ impl RevisionKey {
     }
 }
 
-/// A value of the bucket [`LEASES`].
+/// A value in the [`LEASES`] bucket.
 #[derive(Clone, PartialEq, Message)]
 pub struct Lease {
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// In seconds, as it was granted.
+    /// The granted TTL in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
 }

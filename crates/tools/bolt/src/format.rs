@@ -1,23 +1,26 @@
-//! bbolt's pages, byte by byte. All numbers are little-endian.
+//! The byte layout of bbolt pages. All integers are little-endian.
 //!
-//! Any page begins with its number u64, flags u16, count u16 and how many further pages it takes u32. On a leaf and on a
-//! branch `count` elements of 16 bytes follow, then what they point to. A leaf's element: flags u32 (1: a bucket), distance
-//! from the element to the key u32, lengths of key and value u32; the value follows the key. A branch's: distance to the key
-//! u32, its length u32, the child's page u64.
+//! Every page starts with its ID (u64), flags (u16), element count (u16) and number of overflow pages (u32).
+//! In a leaf or branch, `count` elements of 16 bytes follow, and then the data that they point to.
+//!
+//! - Leaf element: flags (u32; 1 marks a bucket), offset from the element to the key (u32), key length (u32),
+//!   value length (u32). The value follows the key.
+//! - Branch element: offset to the key (u32), key length (u32), child page ID (u64).
 
-/// What a page begins with.
+/// The size of a page header.
 pub const HEADER_BYTES: usize = 16;
 pub const ELEMENT_BYTES: usize = 16;
-/// The root and the sequence number, of a bucket without pages its only page after them.
+/// The size of a bucket header: the root page ID and the sequence number. In an inline bucket, the only page
+/// follows this header.
 pub const BUCKET_BYTES: usize = 16;
-/// Of a meta page, behind its header.
+/// The size of a meta page's content, which follows the page header.
 pub const META_BYTES: usize = 64;
 
 pub const FLAG_BRANCH: u16 = 0x01;
 pub const FLAG_LEAF: u16 = 0x02;
 pub const FLAG_META: u16 = 0x04;
 pub const FLAG_FREELIST: u16 = 0x10;
-/// Of a leaf's element.
+/// The leaf element flag that marks a bucket.
 pub const FLAG_BUCKET: u32 = 0x01;
 
 const MAGIC: u32 = 0xED0C_DAED;
@@ -25,29 +28,29 @@ const VERSION: u32 = 2;
 const PAGE_BYTES_MIN: u32 = 512;
 const PAGE_BYTES_MAX: u32 = 64 << 10;
 
-pub(crate) fn u16_at(bytes: &[u8], at: usize) -> u16 {
-    quorate_codec::u16_at(bytes, at).expect("two bytes")
+pub(crate) fn u16_at(bytes: &[u8], offset: usize) -> u16 {
+    quorate_codec::u16_at(bytes, offset).expect("the slice is two bytes long")
 }
 
-pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    quorate_codec::u32_at(bytes, at).expect("four bytes")
+pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    quorate_codec::u32_at(bytes, offset).expect("the slice is four bytes long")
 }
 
-pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    quorate_codec::u64_at(bytes, at).expect("eight bytes")
+pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    quorate_codec::u64_at(bytes, offset).expect("the slice is eight bytes long")
 }
 
-/// What a page says of itself.
+/// The header at the start of every page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub struct PageHeader {
     pub id: u64,
     pub flags: u16,
     pub count: u16,
-    /// Pages that it takes besides its own.
+    /// The number of additional pages that this page spans.
     pub overflow: u32,
 }
 
-impl Header {
+impl PageHeader {
     #[must_use]
     pub fn read(bytes: &[u8; HEADER_BYTES]) -> Self {
         Self {
@@ -66,20 +69,21 @@ impl Header {
     }
 }
 
-/// Where everything begins. There are two, on the first two pages; the valid one with the greater transaction counts.
+/// The entry point of the database. The first two pages each hold one; the valid one with the higher
+/// transaction ID is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Meta {
+pub struct MetaPage {
     pub page_bytes: u32,
-    /// The page of the topmost tree's root.
+    /// The ID of the root tree's root page.
     pub root: u64,
     pub freelist: u64,
-    /// One more than the greatest page in use.
+    /// One more than the highest page ID in use.
     pub pages: u64,
     pub transaction: u64,
 }
 
-impl Meta {
-    /// `None`: it is not valid.
+impl MetaPage {
+    /// Decodes a meta page, or returns `None` if it is invalid.
     #[must_use]
     pub fn read(bytes: &[u8; META_BYTES]) -> Option<Self> {
         let meta = Self {
@@ -109,13 +113,14 @@ impl Meta {
         out.extend_from_slice(&checksum.to_le_bytes());
     }
 
-    /// The sizes that pages may have, for who has no valid first page to ask.
+    /// Returns all possible page sizes, which are needed to locate the second meta page when the first is
+    /// invalid.
     pub(crate) fn page_sizes() -> impl Iterator<Item = u32> {
         (PAGE_BYTES_MIN.ilog2()..=PAGE_BYTES_MAX.ilog2()).map(|bits| 1 << bits)
     }
 }
 
-/// FNV-1a of 64 bits.
+/// Computes the 64-bit FNV-1a hash.
 fn fnv(bytes: &[u8]) -> u64 {
     bytes
         .iter()

@@ -1,9 +1,14 @@
-//! The file that etcd 3 keeps its data in: bbolt's format.
+//! Reader and writer for bbolt database files, in which etcd 3 stores its data.
 //!
-//! A file is pages of one size. A page is a meta page, a branch or a leaf of a B+ tree, or the list of free pages; a large
-//! one takes several pages' room. A leaf of the topmost tree names the *buckets*, each a tree of its own. [`format`] has the
-//! bytes, [`read`] reads a file that may be anything, [`write`] makes one as a stream, [`etcd`] says what etcd keeps in which
-//! bucket, [`snapshot`] what `etcdctl snapshot save` makes of it.
+//! A file consists of fixed-size pages. A page is a meta page, a B+ tree branch or leaf, or the freelist; a
+//! large page spans several consecutive pages. The leaves of the root tree name the *buckets*, each of which
+//! is a tree of its own.
+//!
+//! - [`format`] defines the byte layout.
+//! - [`read`] reads an untrusted file.
+//! - [`write`] writes a file as a stream.
+//! - [`etcd`] describes what etcd stores in each bucket.
+//! - [`snapshot`] handles the files written by `etcdctl snapshot save`.
 
 #![forbid(unsafe_code)]
 
@@ -15,19 +20,20 @@ pub mod write;
 
 use std::io;
 
-/// Why a file can't be read.
+/// An error from reading a bbolt file.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("it is no database of etcd 3: neither of its first two pages has a valid head")]
+    #[error("not an etcd 3 database: neither of the first two pages is a valid meta page")]
     NotADatabase,
-    #[error("page {page} is damaged: {why}")]
-    Damaged { page: u64, why: &'static str },
+    #[error("page {page} is corrupt: {reason}")]
+    Corrupt { page: u64, reason: &'static str },
     #[error(
-        "it has no checksum at its end, as 'etcdctl snapshot save' writes it: it was cut short, or is a copy of a member's file"
+        "the file lacks the trailing checksum that 'etcdctl snapshot save' writes: it is truncated, or \
+         is a copy of a member's database file"
     )]
     NoChecksum,
-    #[error("its checksum is not that of its content: it is damaged")]
+    #[error("checksum mismatch: the file is corrupt")]
     Checksum,
 }

@@ -1,8 +1,13 @@
-//! Reads a database that nobody vouches for.
+//! Reads an untrusted bbolt database.
 //!
-//! Invariants: no bytes make it panic; memory is bounded by the size of the file, and by one page of each level at a time;
-//! a walk ends, because no page is visited more often than there are pages; keys come in strictly ascending order, or the
-//! walk ends with an error. (Pages have no checksums: a changed value shows in that of a snapshot alone.)
+//! Invariants:
+//!
+//! - No input causes a panic.
+//! - Memory use is bounded by the file size, and only one page per tree level is held at a time.
+//! - Every traversal terminates, because it visits at most as many pages as the file has.
+//! - Keys are returned in strictly ascending order, or the traversal fails.
+//!
+//! Pages have no checksums, so only a snapshot's checksum can detect a modified value.
 
 use std::fs::File;
 use std::io;
@@ -12,19 +17,19 @@ use bytes::Bytes;
 
 use crate::Error;
 use crate::format::{
-    BUCKET_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_BUCKET, FLAG_LEAF, HEADER_BYTES, Header, META_BYTES, Meta,
+    BUCKET_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_BUCKET, FLAG_LEAF, HEADER_BYTES, PageHeader, META_BYTES, MetaPage,
     u32_at, u64_at,
 };
 
-/// Trees are at most so high: with two children a page that is more than any file has.
-const LEVELS_MAX: usize = 64;
+/// The maximum tree height. Even with only two children per page, no file is large enough to exceed it.
+const DEPTH_MAX: usize = 64;
 
-/// Where the bytes are.
-pub trait Source {
+/// Random-access storage that holds a database.
+pub trait ByteSource {
     fn bytes(&self) -> u64;
 
-    /// Fills `bytes` with what is at `at`, which is within the length.
-    fn read(&self, at: u64, bytes: &mut [u8]) -> io::Result<()>;
+    /// Fills `bytes` with the data at `offset`, which must be within the source's length.
+    fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()>;
 }
 
 /// The first `len` bytes of a file.
@@ -34,64 +39,64 @@ pub struct FileSource {
     pub len: u64,
 }
 
-impl Source for FileSource {
+impl ByteSource for FileSource {
     fn bytes(&self) -> u64 {
         self.len
     }
 
-    fn read(&self, at: u64, bytes: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(bytes, at)
+    fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.file.read_exact_at(bytes, offset)
     }
 }
 
-impl Source for &[u8] {
+impl ByteSource for &[u8] {
     fn bytes(&self) -> u64 {
         self.len() as u64
     }
 
-    fn read(&self, at: u64, bytes: &mut [u8]) -> io::Result<()> {
-        let from = usize::try_from(at).ok().and_then(|at| self.get(at..)?.get(..bytes.len()));
+    fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        let from = usize::try_from(offset).ok().and_then(|offset| self.get(offset..)?.get(..bytes.len()));
         bytes.copy_from_slice(from.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 }
 
-/// An opened database.
+/// An open database.
 #[derive(Debug)]
 pub struct Database<S> {
     source: S,
-    meta: Meta,
+    meta: MetaPage,
 }
 
-/// A tree: the topmost one, or a bucket.
+/// A B+ tree: the root tree or a bucket.
 #[derive(Clone, Debug)]
 pub enum Tree {
     Page(u64),
-    /// A small bucket lies where it is named: its only page.
+    /// The only page of a small bucket, stored inline in its parent's value.
     Inline(Bytes),
 }
 
-/// A key and its value, or the bucket of that name.
+/// A key with its value, or with the nested bucket of that name.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub struct BucketEntry {
     pub key: Bytes,
     pub value: Bytes,
     pub is_bucket: bool,
 }
 
-impl<S: Source> Database<S> {
+impl<S: ByteSource> Database<S> {
     pub fn open(source: S) -> Result<Self, Error> {
-        let meta = |at: u64| -> Result<Option<Meta>, Error> {
+        let meta = |offset: u64| -> Result<Option<MetaPage>, Error> {
             let mut bytes = [0; META_BYTES];
-            if source.bytes() < at + (HEADER_BYTES + META_BYTES) as u64 {
+            if source.bytes() < offset + (HEADER_BYTES + META_BYTES) as u64 {
                 return Ok(None);
             }
-            source.read(at + HEADER_BYTES as u64, &mut bytes)?;
-            Ok(Meta::read(&bytes))
+            source.read(offset + HEADER_BYTES as u64, &mut bytes)?;
+            Ok(MetaPage::read(&bytes))
         };
         let first = meta(0)?;
         let mut newest = first;
-        for bytes in Meta::page_sizes().filter(|bytes| first.is_none_or(|first| first.page_bytes == *bytes)) {
+        for bytes in MetaPage::page_sizes().filter(|bytes| first.is_none_or(|first| first.page_bytes == *bytes)) {
             let second = meta(u64::from(bytes))?.filter(|second| second.page_bytes == bytes);
             newest = [newest, second].into_iter().flatten().max_by_key(|meta| meta.transaction);
         }
@@ -103,58 +108,58 @@ impl<S: Source> Database<S> {
         self.source.bytes()
     }
 
-    /// The tree that names the buckets.
+    /// Returns the root tree, which lists the buckets.
     #[must_use]
     pub fn root(&self) -> Tree {
         Tree::Page(self.meta.root)
     }
 
-    /// A bucket by its name.
+    /// Looks up a bucket by name.
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Tree>, Error> {
-        let mut walk = Walk::new(self.root());
-        while let Some(entry) = walk.next(self)? {
+        let mut cursor = TreeCursor::new(self.root());
+        while let Some(entry) = cursor.next(self)? {
             if entry.is_bucket && entry.key == name {
-                return Tree::of(&entry).map(Some);
+                return Tree::from_entry(&entry).map(Some);
             }
         }
         Ok(None)
     }
 
-    /// The last entry of a tree. `None`: it has none.
-    pub fn last(&self, tree: &Tree) -> Result<Option<Entry>, Error> {
+    /// Returns the last entry of `tree`, or `None` if it is empty.
+    pub fn last(&self, tree: &Tree) -> Result<Option<BucketEntry>, Error> {
         let mut page = match tree {
             Tree::Page(root) => self.page(*root)?,
             Tree::Inline(bytes) => Page::new(0, bytes.clone())?,
         };
-        for _ in 0..LEVELS_MAX {
+        for _ in 0..DEPTH_MAX {
             let Some(last) = page.count.checked_sub(1) else { return Ok(None) };
             if page.is_leaf {
                 return page.entry(last).map(Some);
             }
             page = self.page(page.child(last))?;
         }
-        Err(Error::Damaged { page: page.id, why: "the tree leads back to where it was" })
+        Err(Error::Corrupt { page: page.id, reason: "the tree contains a cycle" })
     }
 
     fn page(&self, id: u64) -> Result<Page, Error> {
-        let damaged = |why| Error::Damaged { page: id, why };
+        let corrupt = |reason| Error::Corrupt { page: id, reason };
         let size = u64::from(self.meta.page_bytes);
-        let is_there = |pages: u64| {
+        let is_in_bounds = |pages: u64| {
             let end = id.checked_add(pages);
             end.is_some_and(|end| end <= self.meta.pages && end <= self.source.bytes() / size)
         };
-        if !is_there(1) {
-            return Err(damaged("it is beyond the end of the file, which may have been cut short"));
+        if !is_in_bounds(1) {
+            return Err(corrupt("the page is beyond the end of the file, which may be truncated"));
         }
         let mut bytes = vec![0; size as usize];
         self.source.read(id * size, &mut bytes)?;
-        let header = Header::read(bytes.first_chunk().expect("a page is longer than its header"));
+        let header = PageHeader::read(bytes.first_chunk().expect("a page is longer than its header"));
         if header.id != id {
-            return Err(damaged("it has the number of another page"));
+            return Err(corrupt("the page header has the wrong page ID"));
         }
         if header.overflow > 0 {
-            if !is_there(1 + u64::from(header.overflow)) {
-                return Err(damaged("it reaches beyond the end of the file, which may have been cut short"));
+            if !is_in_bounds(1 + u64::from(header.overflow)) {
+                return Err(corrupt("the page extends beyond the end of the file, which may be truncated"));
             }
             bytes.resize(bytes.len() * (1 + header.overflow as usize), 0);
             self.source.read((id + 1) * size, &mut bytes[size as usize..])?;
@@ -164,11 +169,11 @@ impl<S: Source> Database<S> {
 }
 
 impl Tree {
-    /// The bucket that an entry names.
-    pub fn of(entry: &Entry) -> Result<Self, Error> {
-        let damaged = Error::Damaged { page: 0, why: "a bucket has no root" };
+    /// Returns the bucket that `entry` refers to.
+    pub fn from_entry(entry: &BucketEntry) -> Result<Self, Error> {
+        let corrupt = Error::Corrupt { page: 0, reason: "a bucket has no root page" };
         if !entry.is_bucket || entry.value.len() < BUCKET_BYTES {
-            return Err(damaged);
+            return Err(corrupt);
         }
         match u64_at(&entry.value, 0) {
             0 => Ok(Self::Inline(entry.value.slice(BUCKET_BYTES..))),
@@ -177,7 +182,7 @@ impl Tree {
     }
 }
 
-/// A branch or a leaf.
+/// A branch or leaf page.
 #[derive(Debug)]
 struct Page {
     id: u64,
@@ -188,67 +193,67 @@ struct Page {
 
 impl Page {
     fn new(id: u64, bytes: Bytes) -> Result<Self, Error> {
-        let damaged = |why| Error::Damaged { page: id, why };
-        let header = bytes.first_chunk().ok_or(damaged("it is shorter than its head"))?;
-        let header = Header::read(header);
+        let corrupt = |reason| Error::Corrupt { page: id, reason };
+        let header = bytes.first_chunk().ok_or(corrupt("the page is shorter than its header"))?;
+        let header = PageHeader::read(header);
         let is_leaf = match header.flags {
             FLAG_LEAF => true,
             FLAG_BRANCH => false,
-            _ => return Err(damaged("it is neither a branch nor a leaf")),
+            _ => return Err(corrupt("the page is neither a branch nor a leaf")),
         };
         let count = usize::from(header.count);
         if HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
-            return Err(damaged("it has no room for as many elements as it says"));
+            return Err(corrupt("the element count exceeds the page size"));
         }
         Ok(Self { id, is_leaf, count, bytes })
     }
 
-    /// `len` bytes, `distance` behind the element at `at`.
-    fn piece(&self, at: usize, distance: u32, len: usize) -> Result<Bytes, Error> {
-        let start = at + distance as usize;
+    /// Returns `len` bytes that start `distance` bytes after the element at `offset`.
+    fn element_data(&self, offset: usize, distance: u32, len: usize) -> Result<Bytes, Error> {
+        let start = offset + distance as usize;
         let end = start.checked_add(len).filter(|end| *end <= self.bytes.len());
         let end =
-            end.ok_or(Error::Damaged { page: self.id, why: "a key or value reaches beyond its end" })?;
+            end.ok_or(Error::Corrupt { page: self.id, reason: "a key or value extends beyond the end of the page" })?;
         Ok(self.bytes.slice(start..end))
     }
 
-    fn entry(&self, number: usize) -> Result<Entry, Error> {
-        let at = HEADER_BYTES + number * ELEMENT_BYTES;
+    fn entry(&self, index: usize) -> Result<BucketEntry, Error> {
+        let offset = HEADER_BYTES + index * ELEMENT_BYTES;
         let [flags, distance, key_len, value_len] =
-            [0, 4, 8, 12].map(|field| u32_at(&self.bytes, at + field));
+            [0, 4, 8, 12].map(|field| u32_at(&self.bytes, offset + field));
         let (key_len, value_len) = (key_len as usize, value_len as usize);
-        let both = self.piece(at, distance, key_len.saturating_add(value_len))?;
-        Ok(Entry {
-            key: both.slice(..key_len),
-            value: both.slice(key_len..),
+        let key_and_value = self.element_data(offset, distance, key_len.saturating_add(value_len))?;
+        Ok(BucketEntry {
+            key: key_and_value.slice(..key_len),
+            value: key_and_value.slice(key_len..),
             is_bucket: flags & FLAG_BUCKET != 0,
         })
     }
 
-    fn child(&self, number: usize) -> u64 {
-        u64_at(&self.bytes, HEADER_BYTES + number * ELEMENT_BYTES + 8)
+    fn child(&self, index: usize) -> u64 {
+        u64_at(&self.bytes, HEADER_BYTES + index * ELEMENT_BYTES + 8)
     }
 }
 
-/// Goes through a tree in the order of its keys.
+/// A cursor that iterates over a tree in key order.
 #[derive(Debug)]
-pub struct Walk {
-    /// From the root down, with the next element of each.
+pub struct TreeCursor {
+    /// The pages from the root down to the current one, each with the index of its next element.
     path: Vec<(Page, usize)>,
-    begin: Option<Tree>,
-    visited: u64,
-    last: Option<Bytes>,
+    unopened_root: Option<Tree>,
+    visited_pages: u64,
+    last_key: Option<Bytes>,
 }
 
-impl Walk {
+impl TreeCursor {
     #[must_use]
     pub fn new(tree: Tree) -> Self {
-        Self { path: Vec::new(), begin: Some(tree), visited: 0, last: None }
+        Self { path: Vec::new(), unopened_root: Some(tree), visited_pages: 0, last_key: None }
     }
 
-    /// The next entry of `database`, which must always be the same. `None`: there is no more.
-    pub fn next<S: Source>(&mut self, database: &Database<S>) -> Result<Option<Entry>, Error> {
-        match self.begin.take() {
+    /// Returns the next entry, or `None` at the end. Every call must pass the same `database`.
+    pub fn next<S: ByteSource>(&mut self, database: &Database<S>) -> Result<Option<BucketEntry>, Error> {
+        match self.unopened_root.take() {
             Some(Tree::Page(root)) => self.descend(database, root)?,
             Some(Tree::Inline(bytes)) => self.path.push((Page::new(0, bytes)?, 0)),
             None => {}
@@ -259,25 +264,25 @@ impl Walk {
                 self.path.pop();
                 continue;
             }
-            let number = *next;
+            let index = *next;
             *next += 1;
             if page.is_leaf {
-                let (entry, id) = (page.entry(number)?, page.id);
-                if self.last.as_ref().is_some_and(|last| *last >= entry.key) {
-                    return Err(Error::Damaged { page: id, why: "its keys are not in order" });
+                let (entry, id) = (page.entry(index)?, page.id);
+                if self.last_key.as_ref().is_some_and(|last_key| *last_key >= entry.key) {
+                    return Err(Error::Corrupt { page: id, reason: "the keys are out of order" });
                 }
-                self.last = Some(entry.key.clone());
+                self.last_key = Some(entry.key.clone());
                 return Ok(Some(entry));
             }
-            let child = page.child(number);
+            let child = page.child(index);
             self.descend(database, child)?;
         }
     }
 
-    fn descend<S: Source>(&mut self, database: &Database<S>, id: u64) -> Result<(), Error> {
-        self.visited += 1;
-        if self.path.len() == LEVELS_MAX || self.visited > database.meta.pages {
-            return Err(Error::Damaged { page: id, why: "the tree leads back to where it was" });
+    fn descend<S: ByteSource>(&mut self, database: &Database<S>, id: u64) -> Result<(), Error> {
+        self.visited_pages += 1;
+        if self.path.len() == DEPTH_MAX || self.visited_pages > database.meta.pages {
+            return Err(Error::Corrupt { page: id, reason: "the tree contains a cycle" });
         }
         self.path.push((database.page(id)?, 0));
         Ok(())

@@ -1,16 +1,16 @@
-//! What is written is read back; what is damaged is an error and nothing worse.
+//! Tests that written databases can be read back, and that corruption causes an error and never a panic.
 
 use quorate_bolt::Error;
 use quorate_bolt::etcd::{BUCKETS, KEYS, LEASES, RevisionKey};
-use quorate_bolt::read::{Database, Tree, Walk};
-use quorate_bolt::write::{Image, PAGE_BYTES, Piece};
+use quorate_bolt::read::{Database, Tree, TreeCursor};
+use quorate_bolt::write::{DatabaseImage, PAGE_BYTES, ImageChunk};
 
 type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// Entries whose values are asked for.
-struct Asked(Entries);
+/// Entries for which the caller must supply most of the values.
+struct DeferredValues(Entries);
 
-impl quorate_bolt::write::Entries for Asked {
+impl quorate_bolt::write::BucketEntries for DeferredValues {
     fn len(&self) -> usize {
         self.0.len()
     }
@@ -37,24 +37,24 @@ fn image(filled: &[(&'static str, Entries)]) -> Vec<u8> {
             .unwrap_or_default()
     };
     let buckets = BUCKETS.map(|name| (name, entries(name)));
-    let mut image = Image::new(
-        buckets.iter().map(|(name, entries)| (*name, Box::new(Asked(entries.clone())) as _)).collect(),
+    let mut image = DatabaseImage::new(
+        buckets.iter().map(|(name, entries)| (*name, Box::new(DeferredValues(entries.clone())) as _)).collect(),
     );
     let mut bytes = Vec::new();
-    let told = image.bytes();
-    while let Some(piece) = image.next_piece() {
-        match piece {
-            Piece::Bytes(piece) => bytes.extend(piece),
-            Piece::Value { bucket, at } => bytes.extend(&buckets[bucket].1[at].1),
+    let declared_len = image.bytes();
+    while let Some(chunk) = image.next_chunk() {
+        match chunk {
+            ImageChunk::Bytes(chunk) => bytes.extend(chunk),
+            ImageChunk::Value { bucket, index: at } => bytes.extend(&buckets[bucket].1[at].1),
         }
     }
-    assert_eq!(bytes.len() as u64, told);
+    assert_eq!(bytes.len() as u64, declared_len);
     bytes
 }
 
 fn read(bytes: &[u8], name: &str) -> Result<Entries, Error> {
     let database = Database::open(bytes)?;
-    let mut walk = Walk::new(database.bucket(name.as_bytes())?.unwrap_or(Tree::Page(0)));
+    let mut walk = TreeCursor::new(database.bucket(name.as_bytes())?.unwrap_or(Tree::Page(0)));
     let mut entries = Vec::new();
     while let Some(entry) = walk.next(&database)? {
         entries.push((entry.key.to_vec(), entry.value.to_vec()));
@@ -68,7 +68,7 @@ fn changes(count: u64, value_len: impl Fn(u64) -> usize) -> Entries {
 }
 
 #[test]
-fn buckets_come_back_whatever_their_size() {
+fn buckets_of_any_size_round_trip() {
     for count in [0, 1, 2, 100, 10_000, 60_000] {
         let keys = changes(count, |main| (main % 90) as usize);
         let bytes = image(&[(KEYS, keys.clone())]);
@@ -85,11 +85,11 @@ fn buckets_come_back_whatever_their_size() {
 }
 
 #[test]
-fn what_is_damaged_is_an_error() {
+fn corruption_is_reported_as_an_error() {
     let bytes = image(&[(KEYS, changes(1000, |_| 100))]);
     assert!(
-        matches!(read(&bytes[..bytes.len() - PAGE_BYTES], KEYS), Err(Error::Damaged { .. })),
-        "cut short"
+        matches!(read(&bytes[..bytes.len() - PAGE_BYTES], KEYS), Err(Error::Corrupt { .. })),
+        "truncated file"
     );
     assert!(matches!(read(&[0; 10_000], KEYS), Err(Error::NotADatabase)));
     let changed = |at: usize, byte: u8| {
@@ -97,14 +97,14 @@ fn what_is_damaged_is_an_error() {
         bytes[at] = byte;
         bytes
     };
-    // One meta page is enough, without the other.
+    // One valid meta page is sufficient.
     assert!(read(&changed(20, 9), KEYS).is_ok() && read(&changed(PAGE_BYTES + 20, 9), KEYS).is_ok());
     let first_leaf = 4 * PAGE_BYTES;
-    let mut refused = 0;
+    let mut rejected = 0;
     for at in (first_leaf..first_leaf + 64).chain(bytes.len() - PAGE_BYTES..bytes.len() - PAGE_BYTES + 64) {
         for byte in [0, 1, 4, 0x7f, 0xff] {
-            refused += u32::from(read(&changed(at, byte), KEYS).is_err());
+            rejected += u32::from(read(&changed(at, byte), KEYS).is_err());
         }
     }
-    assert!(refused > 100, "{refused}");
+    assert!(rejected > 100, "{rejected}");
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use clap::Subcommand;
 use quorate::client::Client;
-use quorate_bolt::snapshot::{self, Status};
+use quorate_bolt::snapshot::{self, SnapshotStatus};
 use serde_json::json;
 
 use super::printer::{Output, Printer};
@@ -70,8 +70,8 @@ async fn save(client: &Client, part: &Path, file: &Path) -> anyhow::Result<Strin
     Ok(snapshot.version().to_owned())
 }
 
-fn print(status: Status, out: &mut Printer) -> anyhow::Result<()> {
-    let Status { hash, revision, keys, bytes } = status;
+fn print(status: SnapshotStatus, out: &mut Printer) -> anyhow::Result<()> {
+    let SnapshotStatus { hash, revision, keys, bytes } = status;
     let row = [format!("{hash:x}"), revision.to_string(), keys.to_string(), size(bytes)];
     match out.output() {
         Output::Json => {

@@ -13,7 +13,7 @@ use quorate_bolt::etcd::{
     AUTH, AUTH_ENABLED, COMPACT_FINISHED, COMPACT_SCHEDULED, CONSISTENT_INDEX, KEYS, LEASES, Lease, META,
     ROLES, RevisionKey, USERS,
 };
-use quorate_bolt::read::{Database, FileSource, Walk};
+use quorate_bolt::read::{Database, FileSource, TreeCursor};
 use quorate_bolt::snapshot;
 use quorate_etcd3_wire::authpb;
 use quorate_etcd3_wire::etcdserverpb::{CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest};
@@ -59,7 +59,7 @@ pub struct Access {
 pub struct Keys {
     file: PathBuf,
     database: Database<FileSource>,
-    changes: Walk,
+    changes: TreeCursor,
     /// Ids and TTLs in seconds.
     pub leases: Vec<(i64, i64)>,
     /// What was superseded at or before this revision may be missing.
@@ -173,7 +173,7 @@ fn values<T, E: ToString>(
 ) -> Result<Vec<T>, Error> {
     let (mut all, damaged) = (Vec::new(), Error::database(file));
     let Some(bucket) = database.bucket(bucket.as_bytes()).map_err(&damaged)? else { return Ok(all) };
-    let mut walk = Walk::new(bucket);
+    let mut walk = TreeCursor::new(bucket);
     while let Some(entry) = walk.next(database).map_err(&damaged)? {
         all.push(decode(entry.value).map_err(|error| Fault::malformed(what, error).at(file, 0))?);
     }
@@ -181,9 +181,9 @@ fn values<T, E: ToString>(
 }
 
 /// From the first change on.
-fn changes(database: &Database<FileSource>, file: &Path) -> Result<Walk, Error> {
+fn changes(database: &Database<FileSource>, file: &Path) -> Result<TreeCursor, Error> {
     let changes = database.bucket(KEYS.as_bytes()).map_err(Error::database(file))?;
-    changes.map(Walk::new).ok_or_else(|| Error::NoBucket { file: file.to_owned() })
+    changes.map(TreeCursor::new).ok_or_else(|| Error::NoBucket { file: file.to_owned() })
 }
 
 impl Keys {
@@ -232,7 +232,7 @@ impl Keys {
         let Some(bucket) = self.database.bucket(bucket.as_bytes()).map_err(&damaged)? else {
             return Ok(None);
         };
-        let mut walk = Walk::new(bucket);
+        let mut walk = TreeCursor::new(bucket);
         while let Some(entry) = walk.next(&self.database).map_err(&damaged)? {
             if entry.key == name {
                 return Ok(Some(entry.value));

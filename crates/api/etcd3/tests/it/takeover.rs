@@ -8,7 +8,7 @@ use std::path::Path;
 
 use quorate::{Config, Server};
 use quorate_bolt::etcd::{BUCKETS, CONSISTENT_INDEX, KEYS, MEMBERS, META, RevisionKey};
-use quorate_bolt::write::{Bucket, Image, Piece};
+use quorate_bolt::write::{Bucket, DatabaseImage, ImageChunk};
 
 use self::written::{Field, Wal, message};
 
@@ -43,9 +43,9 @@ fn write_etcd(dir: &Path, values: &[&str], members: &[(u64, &str)]) {
         MEMBERS => members.iter().map(member).collect(),
         _ => Vec::new(),
     };
-    let mut image = Image::new(BUCKETS.map(|name| -> Bucket { (name, Box::new(entries(name))) }).into());
+    let mut image = DatabaseImage::new(BUCKETS.map(|name| -> Bucket { (name, Box::new(entries(name))) }).into());
     let mut file = Vec::new();
-    while let Some(Piece::Bytes(bytes)) = image.next_piece() {
+    while let Some(ImageChunk::Bytes(bytes)) = image.next_chunk() {
         file.extend(bytes);
     }
     std::fs::create_dir_all(dir.join("member/snap")).expect("made");

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use quorate_bolt::etcd::{AUTH, AUTH_ENABLED, BUCKETS, CONSISTENT_INDEX, KEYS, META, RevisionKey};
-use quorate_bolt::write::{Bucket, Image, Piece};
+use quorate_bolt::write::{Bucket, DatabaseImage, ImageChunk};
 use quorate_migrate::Error;
 use quorate_migrate::etcd3::{Keys, folder};
 
@@ -31,9 +31,9 @@ fn write_database(folder: &Path, auth_enabled: bool) {
         AUTH => vec![(AUTH_ENABLED.to_vec(), vec![u8::from(auth_enabled)])],
         _ => Vec::new(),
     };
-    let mut image = Image::new(BUCKETS.map(|name| -> Bucket { (name, Box::new(entries(name))) }).into());
+    let mut image = DatabaseImage::new(BUCKETS.map(|name| -> Bucket { (name, Box::new(entries(name))) }).into());
     let mut file = Vec::new();
-    while let Some(Piece::Bytes(bytes)) = image.next_piece() {
+    while let Some(ImageChunk::Bytes(bytes)) = image.next_chunk() {
         file.extend(bytes);
     }
     std::fs::create_dir_all(folder).expect("made");
