@@ -1,5 +1,5 @@
-//! The whole command line as clap knows it, for completions and man pages. The flags of `server` come from their own
-//! table and are read by their own reader; here they are only described.
+//! The complete command line as a clap tree, used for completions and man pages. The flags of `server` are
+//! defined in their own table and have their own parser; this module only describes them.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -19,7 +19,7 @@ use quorate_servers::{balsa, dev, gateway};
 
 const ABOUT: &str = "A replicated store that speaks the protocols of the systems people already run";
 
-/// Print what makes a shell complete the commands and flags of quorate.
+/// Print a shell completion script for quorate.
 #[derive(Debug, Parser)]
 #[command(name = "quorate-completions", bin_name = "quorate completions")]
 #[command(
@@ -27,26 +27,26 @@ const ABOUT: &str = "A replicated store that speaks the protocols of the systems
     zsh:  quorate completions zsh > ~/.zfunc/_quorate, with ~/.zfunc in $fpath\n\
     fish: quorate completions fish > ~/.config/fish/completions/quorate.fish"
 )]
-pub struct Completions {
+pub struct CompletionsArgs {
     #[arg(value_parser = PossibleValuesParser::new(["bash", "zsh", "fish"]).try_map(|name| name.parse::<Shell>()))]
     shell: Shell,
 }
 
-/// Print the manual page of a command, or write those of all commands.
+/// Print the manual page of a command, or write the pages of all commands.
 #[derive(Debug, Parser)]
 #[command(name = "quorate-man", bin_name = "quorate man")]
-pub struct Man {
-    /// The command, such as 'server' or 'ctl get'; quorate as a whole without one.
+pub struct ManArgs {
+    /// The command, such as 'server' or 'ctl get'; omit it for the top-level page.
     #[arg(conflicts_with = "dir")]
     command: Vec<String>,
-    /// Write all pages into this folder, which is made if it is not there.
-    #[arg(long, value_name = "FOLDER")]
+    /// Write all pages to this directory, creating it if necessary.
+    #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
 
 /// Runs `quorate completions`.
 pub fn completions(arguments: &[String]) -> ExitCode {
-    command_line::command("quorate completions", arguments, |Completions { shell }| {
+    command_line::command("quorate completions", arguments, |CompletionsArgs { shell }| {
         let mut script = Vec::new();
         clap_complete::generate(shell, &mut tree(), "quorate", &mut script);
         print::write(&script).map(|()| ExitCode::SUCCESS)
@@ -55,19 +55,19 @@ pub fn completions(arguments: &[String]) -> ExitCode {
 
 /// Runs `quorate man`.
 pub fn man(arguments: &[String]) -> ExitCode {
-    command_line::command("quorate man", arguments, |Man { command, dir }| {
-        let outcome = match dir {
+    command_line::command("quorate man", arguments, |ManArgs { command, dir }| {
+        let result = match dir {
             Some(dir) => write_pages(&dir),
             None => page(&command).and_then(|page| print::write(&page)),
         };
-        outcome.map(|()| ExitCode::SUCCESS)
+        result.map(|()| ExitCode::SUCCESS)
     })
 }
 
 fn write_pages(dir: &Path) -> anyhow::Result<()> {
-    std::fs::create_dir_all(dir).with_context(|| format!("cannot make the folder {}", dir.display()))?;
+    std::fs::create_dir_all(dir).with_context(|| format!("cannot create the directory {}", dir.display()))?;
     clap_mangen::generate_to(tree(), dir)
-        .with_context(|| format!("cannot write the pages into {}", dir.display()))
+        .with_context(|| format!("cannot write the manual pages to {}", dir.display()))
 }
 
 fn page(path: &[String]) -> anyhow::Result<Vec<u8>> {
@@ -77,7 +77,7 @@ fn page(path: &[String]) -> anyhow::Result<Vec<u8>> {
     let mut name = command.get_name().to_owned();
     for part in path.iter().flat_map(|part| part.split(' ')) {
         command =
-            command.find_subcommand(part).with_context(|| format!("there is no command {name} {part}"))?;
+            command.find_subcommand(part).with_context(|| format!("unknown command: {name} {part}"))?;
         name = format!("{name} {part}");
     }
     let mut page = Vec::new();
@@ -85,7 +85,7 @@ fn page(path: &[String]) -> anyhow::Result<Vec<u8>> {
     Ok(page)
 }
 
-/// The whole.
+/// Builds the tree of all commands.
 fn tree() -> Command {
     Command::new("quorate")
         .about(ABOUT)
@@ -96,18 +96,18 @@ fn tree() -> Command {
             server(),
             etcd2(),
             Command::new("balsa")
-                .about("Run one node of a balsa cluster; it takes environment variables")
+                .about("Run one node of a balsa cluster; configured by environment variables")
                 .after_help(balsa::USAGE),
             named(colonies::Colonies::command(), "colonies"),
             Command::new("eventstore")
-                .about("Run one node for clients of Event Store and KurrentDB")
+                .about("Run one node for Event Store and KurrentDB clients")
                 .after_help(quorate_api_eventstore::settings::page()),
             Command::new("dev")
-                .about("Run a cluster of three in this process, to try things out")
+                .about("Run a three-member cluster in this process, for experiments")
                 .args([
-                    text("data-dir", "FOLDER", "Where the members keep their data")
+                    text("data-dir", "DIR", "Directory in which the members store their data")
                         .default_value("quorate-dev"),
-                    text("port-base", "N", "First port of the table of ports").default_value("2379"),
+                    text("port-base", "N", "First port in the port table").default_value("2379"),
                     text("log-level", "LEVEL", "debug, info, warn or error").default_value("warn"),
                 ])
                 .after_help(dev::USAGE),
@@ -118,14 +118,14 @@ fn tree() -> Command {
             named(migrate::MigrateArgs::command(), "migrate"),
             named(backup::BackupArgs::command(), "backup"),
             named(restore::RestoreArgs::command(), "restore"),
-            named(Completions::command(), "completions"),
-            named(Man::command(), "man"),
+            named(CompletionsArgs::command(), "completions"),
+            named(ManArgs::command(), "man"),
             Command::new("version").about("Print the version"),
-            Command::new("help").about("Print help, or that of a command").arg(Arg::new("COMMAND")),
+            Command::new("help").about("Print general help, or the help for a command").arg(Arg::new("COMMAND")),
         ])
 }
 
-/// A command under its name inside the whole.
+/// Renames `command` for use as a subcommand of `quorate`.
 fn named(command: Command, name: &'static str) -> Command {
     command.name(name).bin_name(format!("quorate {name}"))
 }
@@ -150,14 +150,15 @@ fn server() -> Command {
         }
     });
     Command::new("server")
-        .about("Run one member of a cluster; takes etcd's flags")
+        .about("Run one member of a cluster; accepts etcd's flags")
         .long_about(flags::INTRODUCTION)
         .override_usage("quorate server [flags]")
         .disable_version_flag(true)
         .args(flags)
 }
 
-/// Flags of etcd 0.4 have any number of letters after one dash or two; here they stand with two.
+/// Describes `quorate etcd2`. etcd 0.4 accepts every flag with one dash or two; they are listed here with
+/// two.
 fn etcd2() -> Command {
     let flags = etcd2::table::FLAGS.iter().filter(|flag| !matches!(flag.name, "h" | "help"));
     let flags = flags.map(|flag| {
@@ -168,7 +169,7 @@ fn etcd2() -> Command {
         }
     });
     Command::new("etcd2")
-        .about("Run one machine of a cluster; takes the flags of etcd 0.4")
+        .about("Run one machine of an etcd 0.4 cluster; accepts etcd 0.4's flags")
         .long_about(etcd2::INTRODUCTION)
         .disable_version_flag(true)
         .args(flags)
@@ -179,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_whole_is_sound_and_has_every_flag_of_the_server() {
+    fn command_tree_is_valid_and_has_every_server_flag() {
         tree().debug_assert();
         let server = server();
         for flag in flags::all() {
@@ -193,12 +194,12 @@ mod tests {
             let path: Vec<String> = path.iter().map(|&part| part.to_owned()).collect();
             page(&path).map(|page| String::from_utf8(page).expect("UTF-8"))
         };
-        let whole = text(&[]).expect("a page");
-        assert!(whole.starts_with(".ie") || whole.contains(".TH quorate 1"), "{whole}");
-        assert!(text(&["server"]).expect("a page").contains("initial\\-cluster\\-token"));
-        assert!(text(&["ctl", "lease", "keep-alive"]).expect("a page").contains("keep\\-alive"));
-        assert!(text(&["ctl get"]).expect("a page").contains("\\-\\-prefix"));
-        assert_eq!(text(&["fly"]).expect_err("none").to_string(), "there is no command quorate fly");
+        let top_level = text(&[]).expect("the page exists");
+        assert!(top_level.starts_with(".ie") || top_level.contains(".TH quorate 1"), "{top_level}");
+        assert!(text(&["server"]).expect("the page exists").contains("initial\\-cluster\\-token"));
+        assert!(text(&["ctl", "lease", "keep-alive"]).expect("the page exists").contains("keep\\-alive"));
+        assert!(text(&["ctl get"]).expect("the page exists").contains("\\-\\-prefix"));
+        assert_eq!(text(&["fly"]).expect_err("none").to_string(), "unknown command: quorate fly");
     }
 
     #[test]

@@ -1,7 +1,8 @@
-//! What the binary does when it is called by another program's name, as a link or a copy: `etcd` starts a member as the
-//! etcd that the data folder or the flags are of.
+//! Selects a command when the binary is invoked under another program's name, through a link or a copy. As
+//! `etcd`, it emulates the etcd version that the data directory or the flags belong to.
 //!
-//! Only the name and what is beside it decide; the choice is logged, with the command that makes it outright.
+//! The choice depends only on the name, arguments, environment and data directory. It is logged together with
+//! the command that selects the mode explicitly.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -12,88 +13,89 @@ use quorate_api_etcd3::settings as flags;
 use quorate_server::marker::ProtocolMarker;
 use quorate_server::settings::Notice;
 
-/// A command chosen by the program's name.
+/// A command selected by the binary's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Chosen {
+pub struct SelectedCommand {
     pub command: &'static str,
-    /// To be logged once logging runs.
+    /// The explanation to log once logging is initialized.
     pub notice: Notice,
 }
 
-/// The command that `program` stands for; `None` for a name that stands for nothing, such as `quorate`.
-pub fn chosen(
+/// Returns the command that `program` is an alias for, or `None` if the name is not an alias, such as
+/// `quorate`.
+pub fn select_command(
     program: Option<&OsStr>,
     arguments: &[String],
     variables: &BTreeMap<String, String>,
-) -> Option<Chosen> {
+) -> Option<SelectedCommand> {
     let name = Path::new(program?).file_name()?.to_str().filter(|name| *name == "etcd")?;
-    let (command, why) = which_etcd(arguments, variables);
+    let (command, reason) = detect_etcd_version(arguments, variables);
     let text = format!(
-        "called as '{name}': running 'quorate {command}', because {why}. To choose yourself, call 'quorate server' \
-         (etcd 3) or 'quorate etcd2' (etcd 0.4)"
+        "invoked as '{name}': running 'quorate {command}', because {reason}. To choose explicitly, run \
+         'quorate server' (etcd 3) or 'quorate etcd2' (etcd 0.4)"
     );
-    Some(Chosen { command, notice: Notice::info(text) })
+    Some(SelectedCommand { command, notice: Notice::info(text) })
 }
 
-/// Whether etcd 0.4 has this flag and etcd 3 has not.
-fn is_of_0_4_alone(name: &str) -> bool {
+/// Returns whether etcd 0.4 has this flag and etcd 3 does not.
+fn is_etcd_0_4_only(name: &str) -> bool {
     table::find(name).is_some() && !matches!(name, "h" | "help") && flags::find(name).is_none()
 }
 
-fn which_etcd(arguments: &[String], variables: &BTreeMap<String, String>) -> (&'static str, String) {
-    for folder in data_folders(arguments, variables) {
-        if let Some(command) = command_of(&folder) {
-            return (command, format!("the data folder {} is of it", folder.display()));
+fn detect_etcd_version(arguments: &[String], variables: &BTreeMap<String, String>) -> (&'static str, String) {
+    for dir in candidate_data_dirs(arguments, variables) {
+        if let Some(command) = command_for_data_dir(&dir) {
+            return (command, format!("the data directory {} belongs to that mode", dir.display()));
         }
     }
-    if let Some((name, _)) = named(arguments).find(|(name, _)| is_of_0_4_alone(name)) {
-        return ("etcd2", format!("-{name} is a flag of etcd 0.4 alone"));
+    if let Some((name, _)) = parse_flags(arguments).find(|(name, _)| is_etcd_0_4_only(name)) {
+        return ("etcd2", format!("-{name} is a flag that only etcd 0.4 has"));
     }
-    if let Some(variable) = variables.keys().find(|variable| is_variable_of_0_4_alone(variable)) {
-        return ("etcd2", format!("{variable} is a variable of etcd 0.4 alone"));
+    if let Some(variable) = variables.keys().find(|variable| is_etcd04_only_variable(variable)) {
+        return ("etcd2", format!("{variable} is a variable that only etcd 0.4 reads"));
     }
-    ("server", "no flag and no data folder is of etcd 0.4".to_owned())
+    ("server", "no flag or data directory indicates etcd 0.4".to_owned())
 }
 
-/// The command whose data a folder holds.
-fn command_of(folder: &Path) -> Option<&'static str> {
-    match ProtocolMarker::read(folder) {
+/// Returns the command whose data is stored in `dir`.
+fn command_for_data_dir(dir: &Path) -> Option<&'static str> {
+    match ProtocolMarker::read(dir) {
         Ok(Some(marker)) if marker.protocol == "etcd2" => Some("etcd2"),
-        // Another system's: the member that opens it says so.
+        // The directory belongs to another protocol; the member reports that when it opens it.
         Ok(Some(_)) | Err(_) => Some("server"),
-        Ok(None) if folder.join("conf").is_file() && folder.join("log").is_file() => Some("etcd2"),
-        Ok(None) => folder.join("wal").is_dir().then_some("server"),
+        Ok(None) if dir.join("conf").is_file() && dir.join("log").is_file() => Some("etcd2"),
+        Ok(None) => dir.join("wal").is_dir().then_some("server"),
     }
 }
 
-/// The flags that are named, each with what is its value if it takes one.
-fn named(arguments: &[String]) -> impl Iterator<Item = (&str, Option<&str>)> {
-    arguments.iter().enumerate().filter_map(|(place, argument)| {
+/// Returns the name of each flag in `arguments` with the text that would be its value if it takes one.
+fn parse_flags(arguments: &[String]) -> impl Iterator<Item = (&str, Option<&str>)> {
+    arguments.iter().enumerate().filter_map(|(index, argument)| {
         let body = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'))?;
-        let next = arguments.get(place + 1).map(String::as_str);
+        let next = arguments.get(index + 1).map(String::as_str);
         Some(body.split_once('=').map_or((body, next), |(name, value)| (name, Some(value))))
     })
 }
 
-fn is_variable_of_0_4_alone(variable: &str) -> bool {
+fn is_etcd04_only_variable(variable: &str) -> bool {
     table::FLAGS.iter().any(|flag| flag.variables().iter().any(|known| known == variable))
         && !flags::all().any(|flag| flag.variable() == variable)
 }
 
-/// Where the data may be: where it is said, or else in the folder that either etcd takes by itself.
-fn data_folders(arguments: &[String], variables: &BTreeMap<String, String>) -> Vec<PathBuf> {
-    let given = |names: [&str; 2], variable: &str| {
+/// Returns the candidate data directories: the configured one, or else the defaults of both etcd versions.
+fn candidate_data_dirs(arguments: &[String], variables: &BTreeMap<String, String>) -> Vec<PathBuf> {
+    let configured = |names: [&str; 2], variable: &str| {
         let last =
-            named(arguments).filter(|(name, _)| names.contains(name)).last().and_then(|(_, value)| value);
+            parse_flags(arguments).filter(|(name, _)| names.contains(name)).last().and_then(|(_, value)| value);
         last.or(variables.get(variable).map(String::as_str)).filter(|text| !text.is_empty())
     };
-    if let Some(folder) = given(["data-dir", "d"], "ETCD_DATA_DIR") {
-        return vec![folder.into()];
+    if let Some(dir) = configured(["data-dir", "d"], "ETCD_DATA_DIR") {
+        return vec![dir.into()];
     }
-    let own = |name: &str| PathBuf::from(format!("{name}.etcd"));
-    match given(["name", "n"], "ETCD_NAME") {
-        Some(name) => vec![own(name)],
-        None => std::iter::once("default".to_owned()).chain(host_name()).map(|name| own(&name)).collect(),
+    let default_dir = |name: &str| PathBuf::from(format!("{name}.etcd"));
+    match configured(["name", "n"], "ETCD_NAME") {
+        Some(name) => vec![default_dir(name)],
+        None => std::iter::once("default".to_owned()).chain(host_name()).map(|name| default_dir(&name)).collect(),
     }
 }
 
@@ -108,62 +110,62 @@ mod tests {
     ) -> Option<(&'static str, String)> {
         let arguments: Vec<String> = arguments.iter().map(|&argument| argument.to_owned()).collect();
         let variables = variables.iter().map(|&(name, text)| (name.to_owned(), text.to_owned())).collect();
-        chosen(Some(OsStr::new(program)), &arguments, &variables)
-            .map(|chosen| (chosen.command, chosen.notice.text))
+        select_command(Some(OsStr::new(program)), &arguments, &variables)
+            .map(|selected| (selected.command, selected.notice.text))
     }
 
     fn command(arguments: &[&str], variables: &[(&str, &str)]) -> &'static str {
-        choose("/usr/bin/etcd", arguments, variables).expect("etcd stands for something").0
+        choose("/usr/bin/etcd", arguments, variables).expect("etcd is an alias").0
     }
 
     #[test]
-    fn only_etcd_is_another_name() {
+    fn only_etcd_is_an_alias() {
         assert_eq!(choose("quorate", &["server"], &[]), None);
         assert_eq!(choose("./target/debug/quorate", &[], &[]), None);
         let (command, text) = choose("./etcd", &["-peer-addr", "127.0.0.1:7001"], &[]).expect("chosen");
         assert_eq!(command, "etcd2");
         assert!(
-            text.contains("-peer-addr is a flag of etcd 0.4 alone") && text.contains("'quorate server'"),
+            text.contains("-peer-addr is a flag that only etcd 0.4 has") && text.contains("'quorate server'"),
             "{text}"
         );
     }
 
     #[test]
-    fn flags_and_variables_of_0_4_alone_decide() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let none = folder.path().join("none").display().to_string();
+    fn etcd04_only_flags_and_variables_select_etcd2() {
+        let dir = tempfile::tempdir().expect("create a temporary directory");
+        let none = dir.path().join("none").display().to_string();
         assert_eq!(
             command(&["--data-dir", &none, "--name=a", "--listen-client-urls", "http://h:1"], &[]),
             "server"
         );
         assert_eq!(command(&["-data-dir", &none, "-f"], &[]), "etcd2");
-        assert_eq!(command(&["-d", &none], &[]), "etcd2", "an older name is of 0.4 alone, too");
+        assert_eq!(command(&["-d", &none], &[]), "etcd2", "a deprecated flag name also indicates etcd 0.4");
         assert_eq!(command(&["-data-dir", &none], &[("ETCD_PEERS", "h:1")]), "etcd2");
         assert_eq!(command(&["-data-dir", &none], &[("ETCD_NAME", "a"), ("ETCD_DISCOVERY", "u")]), "server");
     }
 
     #[test]
-    fn a_data_folder_decides_before_flags() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().display().to_string();
-        std::fs::create_dir(folder.path().join("wal")).expect("made");
+    fn data_dir_takes_precedence_over_flags() {
+        let dir = tempfile::tempdir().expect("create a temporary directory");
+        let path = dir.path().display().to_string();
+        std::fs::create_dir(dir.path().join("wal")).expect("made");
         assert_eq!(command(&["-data-dir", &path, "-peer-addr", "h:1"], &[]), "server");
-        ProtocolMarker::new("etcd2").write(folder.path()).expect("written");
+        ProtocolMarker::new("etcd2").write(dir.path()).expect("written");
         assert_eq!(command(&["--data-dir", &path, "--listen-client-urls", "u"], &[]), "etcd2");
         assert_eq!(command(&[], &[("ETCD_DATA_DIR", &path)]), "etcd2");
-        ProtocolMarker::new("balsa").write(folder.path()).expect("written");
+        ProtocolMarker::new("balsa").write(dir.path()).expect("written");
         assert_eq!(command(&["-data-dir", &path], &[]), "server");
     }
 
     #[test]
-    fn what_tells_the_two_etcds_apart() {
+    fn flags_specific_to_etcd_0_4_are_recognized() {
         for only in ["peer-addr", "addr", "peers", "f", "C", "bind-addr", "peer-ca-file", "graphite-host"] {
-            assert!(is_of_0_4_alone(only), "-{only}");
+            assert!(is_etcd_0_4_only(only), "-{only}");
         }
         for both in
             ["name", "data-dir", "discovery", "cert-file", "snapshot-count", "help", "version", "no-such"]
         {
-            assert!(!is_of_0_4_alone(both), "-{both}");
+            assert!(!is_etcd_0_4_only(both), "-{both}");
         }
     }
 }

@@ -1,13 +1,13 @@
 //! The `quorate` binary.
 //!
-//! Exit status: 0 after a clean end, 1 when the work can't be done, 2 when the command line is not understood.
+//! The exit status is 0 on success, 1 on failure, and 2 for an invalid command line.
 
 #![deny(unsafe_code)]
 
 mod command_tree;
 mod invoked_as;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-#[allow(unsafe_code, reason = "the C library is told where names come from")]
+#[allow(unsafe_code, reason = "configures name resolution in the C library")]
 mod resolver;
 
 use std::ffi::{OsStr, OsString};
@@ -21,31 +21,30 @@ use quorate_command::{print, process, version};
 use quorate_ctl as ctl;
 use quorate_servers::{balsa, dev, etcd2, eventstore, gateway, server};
 
-const USAGE: &str = "\
-Quorate: a replicated store that speaks the protocols of the systems people already run.
+const USAGE: &str = "Quorate: a replicated store that speaks the protocols of the systems people already run.
 
 Usage: quorate COMMAND [flags]
 
 Commands:
-  server       run one member of a cluster; takes etcd's flags
-  etcd2        run one machine of a cluster; takes the flags of etcd 0.4
-  balsa        run one node of a balsa cluster; takes its environment variables
-  colonies     run a server of Colonies, and look after what it has; takes that system's commands
-  eventstore   run one node for clients of Event Store and KurrentDB; takes the options of their servers
-  dev          run a cluster of three in this process, to try things out
-  ctl          read and write keys, hold leases and locks, look after members
-  doctor       look at a machine or at a running cluster, and say what to do
-  gateway      pass connections on to the members of a cluster; takes etcd's flags
-  cluster      look at a cluster as a whole: quorate cluster info
-  migrate      turn the data folder of a stopped etcd 0.4, 2.x or 3.x (v2 API) into one of Quorate's
-  backup       write all that a running cluster has into a file: keys, tree, jobs, streams, users
-  restore      make a data folder from a backup, a snapshot, or from that of a stopped etcd 3
-  completions  print what makes bash, zsh or fish complete commands and flags
-  man          print a manual page, or write all of them: quorate man --dir FOLDER
+  server       run one member of a cluster; accepts etcd's flags
+  etcd2        run one machine of an etcd 0.4 cluster; accepts etcd 0.4's flags
+  balsa        run one node of a balsa cluster; reads balsa's environment variables
+  colonies     run or manage a Colonies server; accepts the Colonies CLI's commands
+  eventstore   run one node for Event Store and KurrentDB clients; accepts their server options
+  dev          run a three-member cluster in this process, for experiments
+  ctl          read and write keys, hold leases and locks, manage members
+  doctor       diagnose a host or a running cluster, and suggest fixes
+  gateway      forward TCP connections to the members of a cluster; accepts etcd's flags
+  cluster      show an overview of a cluster: quorate cluster info
+  migrate      convert the data directory of a stopped etcd 0.4, 2.x or 3.x (v2 API)
+  backup       back up a running cluster to a file: keys, tree, jobs, streams, users
+  restore      create a data directory from a backup, a snapshot, or a stopped etcd 3's data
+  completions  print a completion script for bash, zsh or fish
+  man          print a manual page, or write all of them: quorate man --dir DIR
   version      print the version
-  help         print this page, or that of a command: quorate help server
+  help         print this page, or the help for a command: quorate help server
 
-'quorate COMMAND --help' explains a command's flags.
+Run 'quorate COMMAND --help' for a command's flags.
 ";
 
 fn main() -> ExitCode {
@@ -55,27 +54,27 @@ fn main() -> ExitCode {
     let program = arguments.next();
     let arguments: Vec<String> = match arguments.map(OsString::into_string).collect() {
         Ok(arguments) => arguments,
-        Err(bad) => return misused(&format!("the argument {bad:?} is not valid UTF-8")),
+        Err(bad) => return usage_error(&format!("the argument {bad:?} is not valid UTF-8")),
     };
     if arguments == [quorate::eventstore::ProjectionsConfig::ARGUMENT] {
         return quorate_projection_runtime::serve();
     }
-    // Called by another program's name, as a link or a copy.
+    // The binary may be invoked under another program's name, through a link or a copy.
     match program.as_deref().map(Path::new).and_then(Path::file_name).and_then(OsStr::to_str) {
         Some("balsa") => return balsa::main(&arguments),
         Some("colonies") => return colonies::main(&arguments),
         Some(name) if eventstore::NAMES.contains(&name) => return eventstore::main(&arguments),
-        // The commands of etcd that run no member.
+        // These etcd subcommands do not run a member.
         Some("etcd") if matches!(arguments.first().map(String::as_str), Some("gateway" | "grpc-proxy")) => {
             return run(&arguments[0], &arguments[1..]);
         }
         _ => {}
     }
-    if let Some(chosen) = invoked_as::chosen(program.as_deref(), &arguments, &process::variables().collect())
+    if let Some(selected) = invoked_as::select_command(program.as_deref(), &arguments, &process::variables().collect())
     {
-        return match chosen.command {
-            "etcd2" => etcd2::main(&arguments, Some(chosen.notice)),
-            _ => server::main(&arguments, Some(chosen.notice)),
+        return match selected.command {
+            "etcd2" => etcd2::main(&arguments, Some(selected.notice)),
+            _ => server::main(&arguments, Some(selected.notice)),
         };
     }
     let Some((command, rest)) = arguments.split_first() else {
@@ -108,7 +107,7 @@ fn run(command: &str, rest: &[String]) -> ExitCode {
         "man" => command_tree::man(rest),
         "version" | "--version" | "-version" => print::line(&version::text()),
         "help" | "--help" | "-help" | "-h" => help(rest),
-        other => misused(&format!("{other:?} is no command of quorate")),
+        other => usage_error(&format!("unknown command {other:?}")),
     }
 }
 
@@ -124,15 +123,15 @@ fn help(topics: &[String]) -> ExitCode {
             command @ ("colonies" | "ctl" | "doctor" | "gateway" | "cluster" | "migrate" | "backup"
             | "restore" | "completions" | "man"),
         ) => {
-            // The command line that answers 'help ctl get' is 'ctl get --help'.
+            // 'help ctl get' is equivalent to 'ctl get --help'.
             run(command, &[&topics[1..], &["--help".to_owned()]].concat())
         }
-        Some(other) => misused(&format!("there is no help on {other:?}")),
+        Some(other) => usage_error(&format!("unknown help topic {other:?}")),
     }
 }
 
-fn misused(what: &str) -> ExitCode {
-    eprintln!("quorate: {what}\n");
+fn usage_error(message: &str) -> ExitCode {
+    eprintln!("quorate: {message}\n");
     eprint!("{USAGE}");
     ExitCode::from(2)
 }

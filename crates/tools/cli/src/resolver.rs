@@ -1,17 +1,18 @@
-//! How a static binary looks up host names.
+//! Host name resolution for statically linked builds.
 //!
-//! glibc loads the modules that `/etc/nsswitch.conf` names (`myhostname`, `resolve`, `mdns4`) from the machine, also into a static
-//! program, which they were not built for and may crash. `files` and `dns` are within glibc itself since 2.34.
+//! glibc loads the modules listed in `/etc/nsswitch.conf` (`myhostname`, `resolve`, `mdns4`) from the host
+//! even into a static binary. They were not built for that and may crash it. `files` and `dns` have been
+//! built into glibc since 2.34.
 
 use std::ffi::{c_char, c_int};
 
 unsafe extern "C" {
-    /// Of `<nss.h>`.
+    /// Declared in `<nss.h>`.
     fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
 }
 
-/// From now on names come from `/etc/hosts` and DNS alone. To be called before there are threads.
-pub fn load_no_modules() {
-    // SAFETY: both strings end with a zero and live for ever; no other thread looks up a name yet.
+/// Restricts name resolution to `/etc/hosts` and DNS. Must be called before any thread is spawned.
+pub fn disable_nss_modules() {
+    // SAFETY: both strings are NUL-terminated and static, and no other thread is resolving names yet.
     unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
 }

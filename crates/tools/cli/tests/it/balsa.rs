@@ -1,8 +1,8 @@
-//! `quorate balsa` from outside: the flow that its users know, with their own curl lines and console lines, and what
-//! happens to it when nodes die, are wiped, or are asked for nonsense.
+//! End-to-end tests of `quorate balsa`: the workflow that balsa's users know, with their curl commands and
+//! console output, and its behavior when nodes are killed, wiped, or sent invalid requests.
 
-mod restored;
-mod secured;
+mod restore;
+mod tls;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,8 +11,8 @@ use quorate_interop::{Process, WAIT_MAX, free_port, http_get, wait_until};
 
 use super::{binary, quorate, scratch};
 
-/// One node, with the variables that its users set.
-struct Node {
+/// A balsa node, configured by the variables that balsa's users set.
+struct BalsaNode {
     name: &'static str,
     http: u16,
     raft: u16,
@@ -22,14 +22,14 @@ struct Node {
     process: Option<Process>,
 }
 
-impl Node {
-    fn plan(folder: &Path, name: &'static str) -> Self {
+impl BalsaNode {
+    fn plan(dir: &Path, name: &'static str) -> Self {
         Self {
             name,
             http: free_port(),
             raft: free_port(),
-            volume: folder.join(name),
-            log: folder.join(format!("{name}.log")),
+            volume: dir.join(name),
+            log: dir.join(format!("{name}.log")),
             variables: Vec::new(),
             process: None,
         }
@@ -59,15 +59,15 @@ impl Node {
     fn spawn(&mut self) {
         let mut command = Command::new(binary());
         command.arg("balsa").env_clear().envs(self.environment());
-        self.process = Some(Process::start(&mut command, &self.log).expect("it starts"));
+        self.process = Some(Process::start(&mut command, &self.log).expect("the node starts"));
     }
 
-    /// Starts it as its users do.
+    /// Starts the node with the example script, as users do.
     fn start_by_script(&mut self) {
         let script = examples().join(format!("start{}.sh", self.name));
         let mut command = Command::new(script);
         command.envs(self.environment()).env("BALSA", binary());
-        self.process = Some(Process::start(&mut command, &self.log).expect("it starts"));
+        self.process = Some(Process::start(&mut command, &self.log).expect("the node starts"));
         self.ready();
     }
 
@@ -97,39 +97,40 @@ impl Node {
         serde_json::from_str(&body).expect("JSON")
     }
 
-    /// As the page does it.
-    fn curl_join(&self, newcomer: &Self) {
+    /// Joins `joiner` to this node with the curl command from the documentation.
+    fn curl_join(&self, joiner: &Self) {
         let url = format!(
             "http://localhost:{}/join?nodeId={}&raftPort={}",
-            self.http, newcomer.name, newcomer.raft
+            self.http, joiner.name, joiner.raft
         );
-        let answer = Command::new("curl").args(["-s", "-f", &url]).output().expect("curl is there");
-        let (told, why) = (&answer.stdout, &answer.stderr);
-        let shown = String::from_utf8_lossy(told);
-        assert!(answer.status.success(), "{url}: {shown}{}\n{}", String::from_utf8_lossy(why), self.output());
-        let told: serde_json::Value = serde_json::from_slice(told).expect("JSON");
-        assert_eq!(told["settled"], true, "{told}");
-        let joined = told["members"].as_array().into_iter().flatten();
-        let joined: Vec<_> = joined.filter(|member| member["node_id"] == newcomer.name).collect();
-        assert_eq!(joined.len(), 1, "{told}");
-        assert_eq!(joined[0]["suffrage"], "Voter", "{told}");
+        let curl_output = Command::new("curl").args(["-s", "-f", &url]).output().expect("curl is installed");
+        let (reply, stderr) = (&curl_output.stdout, &curl_output.stderr);
+        let printed = String::from_utf8_lossy(reply);
+        assert!(curl_output.status.success(), "{url}: {printed}{}\n{}", String::from_utf8_lossy(stderr), self.output());
+        let reply: serde_json::Value = serde_json::from_slice(reply).expect("JSON");
+        assert_eq!(reply["settled"], true, "{reply}");
+        let joined = reply["members"].as_array().into_iter().flatten();
+        let joined: Vec<_> = joined.filter(|member| member["node_id"] == joiner.name).collect();
+        assert_eq!(joined.len(), 1, "{reply}");
+        assert_eq!(joined[0]["suffrage"], "Voter", "{reply}");
     }
 
-    /// Whether the console showed these lines, in this order. `*` stands for anything within a line.
-    fn showed(&self, lines: &[&str]) {
+    /// Asserts that the console output contains these lines in this order. `*` matches any text within a
+    /// line.
+    fn assert_printed(&self, lines: &[&str]) {
         let output = self.output();
         let mut rest = output.lines();
         for line in lines {
-            let found = rest.any(|shown| matches(shown, line));
-            assert!(found, "{} did not show {line:?}, or not in its place:\n{output}", self.name);
+            let is_present = rest.any(|printed| matches(printed, line));
+            assert!(is_present, "{} did not print {line:?}, or printed it out of order:\n{output}", self.name);
         }
     }
 
-    /// None of these texts is on the console.
-    fn shows_nothing_of(&self, texts: &[&str]) {
+    /// Asserts that the console output contains none of these texts.
+    fn assert_not_printed(&self, texts: &[&str]) {
         let output = self.output();
         for text in texts {
-            assert!(!output.contains(text), "{} shows {text:?}:\n{output}", self.name);
+            assert!(!output.contains(text), "{} printed {text:?}:\n{output}", self.name);
         }
     }
 
@@ -138,9 +139,9 @@ impl Node {
     }
 
     fn terminate(&mut self) {
-        let mut process = self.process.take().expect("it runs");
+        let mut process = self.process.take().expect("the node is running");
         process.signal("TERM").expect("sent");
-        let status = process.wait(WAIT_MAX).expect("it ends");
+        let status = process.wait(WAIT_MAX).expect("the process exits");
         assert!(status.success(), "{status}\n{}", process.output());
     }
 }
@@ -153,7 +154,7 @@ fn matches(text: &str, pattern: &str) -> bool {
     let Some((last, middle)) = parts.split_last() else { return rest.is_empty() };
     for part in middle {
         match rest.find(part) {
-            Some(at) => rest = &rest[at + part.len()..],
+            Some(offset) => rest = &rest[offset + part.len()..],
             None => return false,
         }
     }
@@ -164,24 +165,24 @@ fn examples() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../examples/balsa")
 }
 
-fn leader(nodes: &[Node]) -> usize {
-    let mut found = None;
+fn leader(nodes: &[BalsaNode]) -> usize {
+    let mut leader_index = None;
     wait_until("a leader", || {
-        found = nodes.iter().position(|node| {
+        leader_index = nodes.iter().position(|node| {
             node.process.is_some()
                 && http_get(&node.address(), "/status")
                     .is_ok_and(|(status, body)| status == 200 && body.contains(r#""state":"Leader""#))
         });
-        found.is_some()
+        leader_index.is_some()
     })
-    .expect("somebody leads");
-    found.expect("just found")
+    .expect("a leader is elected");
+    leader_index.expect("the wait found a leader")
 }
 
-/// Every node that runs answers every key, from what it has itself.
-fn all_have(nodes: &[Node], keys: u64) {
+/// Asserts that every running node returns every key from its local state.
+fn assert_all_have_keys(nodes: &[BalsaNode], keys: u64) {
     for node in nodes.iter().filter(|node| node.process.is_some()) {
-        node.ready_to_read();
+        node.wait_until_caught_up();
         for key in 1..=keys {
             let got = node.get(&format!("/get?key={key}&level=local"));
             assert_eq!(got, (200, key.to_string()), "{} on {}", key, node.name);
@@ -189,10 +190,10 @@ fn all_have(nodes: &[Node], keys: u64) {
     }
 }
 
-impl Node {
-    /// After this, what was acknowledged before is here.
-    fn ready_to_read(&self) {
-        wait_until("a read of all that was acknowledged", || {
+impl BalsaNode {
+    /// Waits for a linearizable read, after which this node has applied all acknowledged writes.
+    fn wait_until_caught_up(&self) {
+        wait_until("a linearizable read succeeds", || {
             http_get(&self.address(), "/get?key=1").is_ok_and(|(status, _)| status == 200)
         })
         .unwrap_or_else(|error| panic!("{error:#}\n{}", self.output()));
@@ -202,22 +203,22 @@ impl Node {
 #[test]
 fn three_nodes_started_one_by_one_joined_by_curl_and_pumped_while_the_leader_dies() {
     const KEYS: u64 = 1000;
-    let (_guard, folder) = scratch();
-    let mut nodes = ["n1", "n2", "n3"].map(|name| Node::plan(&folder, name));
-    nodes.iter_mut().for_each(Node::start_by_script);
+    let (_guard, dir) = scratch();
+    let mut nodes = ["n1", "n2", "n3"].map(|name| BalsaNode::plan(&dir, name));
+    nodes.iter_mut().for_each(BalsaNode::start_by_script);
     for node in &nodes {
-        let at = format!("127.0.0.1:{}", node.raft);
-        node.showed(&[
+        let address = format!("127.0.0.1:{}", node.raft);
+        node.assert_printed(&[
             &format!("Starting node{}", &node.name[1..]),
             "Cleaning the raft volumes.",
             "*T*+0000 [INFO] raft: initial configuration: index=0 servers=[]",
-            &format!("*[INFO] raft: entering follower state: follower=\"Node at {at} [Follower]\" leader="),
+            &format!("*[INFO] raft: entering follower state: follower=\"Node at {address} [Follower]\" leader="),
             "*[WARN] raft: heartbeat timeout reached, starting election: last-leader=",
-            &format!("*[INFO] raft: entering candidate state: node=\"Node at {at} [Candidate]\" term=2"),
+            &format!("*[INFO] raft: entering candidate state: node=\"Node at {address} [Candidate]\" term=2"),
             "*[DEBUG] raft: votes: needed=1",
             &format!("*[DEBUG] raft: vote granted: from={} term=2 tally=1", node.name),
             "*[INFO] raft: election won: tally=1",
-            &format!("*[INFO] raft: entering leader state: leader=\"Node at {at} [Leader]\""),
+            &format!("*[INFO] raft: entering leader state: leader=\"Node at {address} [Leader]\""),
         ]);
     }
     let [n1, n2, n3] = &nodes;
@@ -229,7 +230,7 @@ fn three_nodes_started_one_by_one_joined_by_curl_and_pumped_while_the_leader_die
         format!("127.0.0.1:{}", n3.raft),
     );
     let two = format!("{{Suffrage:Voter ID:n1 Address:{a1}}} {{Suffrage:Voter ID:n2 Address:{a2}}}");
-    n1.showed(&[
+    n1.assert_printed(&[
         "Join handler called",
         "*/*/* *:*:* node is n2",
         &format!("INFO[*] Joining node n2 on host {a2} source=\"handler.go:28\""),
@@ -249,9 +250,9 @@ fn three_nodes_started_one_by_one_joined_by_curl_and_pumped_while_the_leader_die
         &format!("*[WARN] raft: appendEntries rejected, sending older logs: peer=\"{{Voter n3 {a3}}}\" next=*"),
         &format!("*[INFO] raft: pipelining replication: peer=\"{{Voter n3 {a3}}}\""),
     ]);
-    n1.shows_nothing_of(&["command=AddNonvoter", "Nonvoter"]);
+    n1.assert_not_printed(&["command=AddNonvoter", "Nonvoter"]);
     for joined in [n2, n3] {
-        let at = format!("127.0.0.1:{}", joined.raft);
+        let address = format!("127.0.0.1:{}", joined.raft);
         let after: Vec<String> = joined
             .output()
             .lines()
@@ -263,7 +264,7 @@ fn three_nodes_started_one_by_one_joined_by_curl_and_pumped_while_the_leader_die
             "*[WARN] raft: failed to get previous log: previous-index=* last-index=* error=\"log not found\""
                 .to_owned(),
             format!(
-                "*[INFO] raft: entering follower state: follower=\"Node at {at} [Follower]\" leader={a1}"
+                "*[INFO] raft: entering follower state: follower=\"Node at {address} [Follower]\" leader={a1}"
             ),
         ];
         assert!(after.len() >= 2, "{after:#?}");
@@ -271,52 +272,52 @@ fn three_nodes_started_one_by_one_joined_by_curl_and_pumped_while_the_leader_die
             assert!(matches(line, expected), "{line:?} is not {expected:?} in {after:#?}");
         }
     }
-    followers_forward_or_say_who_leads(&nodes);
+    followers_forward_or_name_the_leader(&nodes);
 
-    let acknowledged = folder.join("acknowledged");
-    let nodes_text = nodes.iter().map(Node::address).collect::<Vec<_>>().join(" ");
+    let acknowledged = dir.join("acknowledged");
+    let nodes_text = nodes.iter().map(BalsaNode::address).collect::<Vec<_>>().join(" ");
     let mut pump = Command::new(examples().join("pump.sh"));
     pump.env("NODES", nodes_text).env("COUNT", KEYS.to_string()).env("ACKNOWLEDGED", &acknowledged);
-    let mut pump = Process::start(&mut pump, &folder.join("pump.log")).expect("it starts");
+    let mut pump = Process::start(&mut pump, &dir.join("pump.log")).expect("the pump starts");
     let pumped = || std::fs::read_to_string(&acknowledged).unwrap_or_default().lines().count();
-    wait_until("a third is set", || pumped() >= 300).expect("the pump works");
+    wait_until("300 keys are written", || pumped() >= 300).expect("the pump makes progress");
     let first = leader(&nodes);
     nodes[first].kill();
-    assert!(pumped() < 1000, "the leader died while the pump worked");
-    let status = pump.wait(4 * WAIT_MAX).expect("it ends");
+    assert!(pumped() < 1000, "the leader must be killed while the pump is running");
+    let status = pump.wait(4 * WAIT_MAX).expect("the pump exits");
     assert!(status.success(), "{}", pump.output());
     assert_eq!(pumped(), 1000);
     assert_ne!(leader(&nodes), first);
     nodes[first].start();
-    all_have(&nodes, KEYS);
+    assert_all_have_keys(&nodes, KEYS);
 
     for node in &mut nodes {
         node.terminate();
     }
-    nodes.iter_mut().for_each(Node::spawn);
-    nodes.iter_mut().for_each(Node::ready);
-    all_have(&nodes, KEYS);
-    nodes[0].showed(&["*[INFO] raft: initial configuration: index=* servers=\"[{Suffrage:Voter ID:*}]\""]);
+    nodes.iter_mut().for_each(BalsaNode::spawn);
+    nodes.iter_mut().for_each(BalsaNode::ready);
+    assert_all_have_keys(&nodes, KEYS);
+    nodes[0].assert_printed(&["*[INFO] raft: initial configuration: index=* servers=\"[{Suffrage:Voter ID:*}]\""]);
 
-    // Its script wipes it: the others know the name, and nothing answers under it.
+    // The start script wipes the node. The others still know its name, but the old node no longer responds.
     nodes[1].kill();
     nodes[1].start_by_script();
     nodes[0].curl_join(&nodes[1]);
-    all_have(&nodes, KEYS);
+    assert_all_have_keys(&nodes, KEYS);
     assert_eq!(nodes[2].json("/members").as_array().map(Vec::len), Some(3));
 }
 
-fn followers_forward_or_say_who_leads(nodes: &[Node]) {
-    let [n1, n2, _] = nodes else { panic!("three nodes") };
+fn followers_forward_or_name_the_leader(nodes: &[BalsaNode]) {
+    let [n1, n2, _] = nodes else { panic!("expected three nodes") };
     let (status, body) = n2.get("/set?key=forwarded&value=no&forward=false");
     assert_eq!(status, 421, "{body}");
-    let told: serde_json::Value = serde_json::from_str(&body).expect("JSON");
-    assert_eq!(told["leader"], format!("http://{}", n1.address()));
+    let reply: serde_json::Value = serde_json::from_str(&body).expect("JSON");
+    assert_eq!(reply["leader"], format!("http://{}", n1.address()));
     assert_eq!(n2.get("/get?key=forwarded").0, 404);
     assert_eq!(n2.get("/set?key=forwarded&value=yes").0, 200);
     assert_eq!(n1.get("/get?key=forwarded"), (200, "yes".to_owned()));
     let address = n1.address();
-    n2.showed(&[
+    n2.assert_printed(&[
         "Set handler called",
         "*/*/* *:*:* Not a leader, do nothing",
         "Set handler called",
@@ -324,22 +325,22 @@ fn followers_forward_or_say_who_leads(nodes: &[Node]) {
     ]);
     let (status, body) = n2.get("/transfer?to=n2&forward=false");
     assert!(status == 421 && body.contains(&address), "{status} {body}");
-    assert_eq!(n2.get("/transfer?to=n2").0, 200, "a follower passes it on");
+    assert_eq!(n2.get("/transfer?to=n2").0, 200, "a follower forwards the request");
     assert_eq!(n2.json("/status")["state"], "Leader");
     assert_eq!(n2.get("/transfer?to=n1").0, 200);
     assert_eq!(n1.json("/status")["state"], "Leader");
     let (status, body) = n2.get("/transfer?to=nobody");
-    assert!(status == 404 && body.contains("there is no node"), "{status} {body}");
+    assert!(status == 404 && body.contains("is not a member of this cluster"), "{status} {body}");
 }
 
 #[test]
-fn a_read_may_be_stale_but_not_for_longer_than_it_says() {
-    let (_guard, folder) = scratch();
-    let mut nodes = ["n1", "n2"].map(|name| Node::plan(&folder, name));
-    nodes.iter_mut().for_each(Node::start);
+fn stale_reads_respect_max_stale() {
+    let (_guard, dir) = scratch();
+    let mut nodes = ["n1", "n2"].map(|name| BalsaNode::plan(&dir, name));
+    nodes.iter_mut().for_each(BalsaNode::start);
     nodes[0].curl_join(&nodes[1]);
     assert_eq!(nodes[0].get("/set?key=k&value=v").0, 200);
-    // Nothing is known of how old it is: it is made sure of once.
+    // The staleness is unknown at first, so this read checks with the leader once.
     assert_eq!(nodes[1].get("/get?key=k&max_stale=1h"), (200, "v".to_owned()));
     nodes[0].kill();
     assert_eq!(nodes[1].get("/get?key=k&max_stale=1h&level=local"), (200, "v".to_owned()));
@@ -352,44 +353,44 @@ fn a_read_may_be_stale_but_not_for_longer_than_it_says() {
 
 #[test]
 fn a_fourth_node_joins_after_the_log_was_compacted_and_one_leaves() {
-    let (_guard, folder) = scratch();
-    let small = |name| Node::plan(&folder, name).with("RAFT_LOG_RETAINED_BYTES", "0");
+    let (_guard, dir) = scratch();
+    let small = |name| BalsaNode::plan(&dir, name).with("RAFT_LOG_RETAINED_BYTES", "0");
     let mut nodes = ["n1", "n2"].map(small);
-    nodes.iter_mut().for_each(Node::start);
+    nodes.iter_mut().for_each(BalsaNode::start);
     nodes[0].curl_join(&nodes[1]);
     for key in 1..=50 {
         assert_eq!(nodes[0].get(&format!("/set?key={key}&value={key}")).0, 200);
     }
-    let taken = nodes[0].json("/snapshot")["index"].as_u64().expect("an index");
+    let taken = nodes[0].json("/snapshot")["index"].as_u64().expect("the response has an index");
     wait_until("the log is compacted", || nodes[0].json("/log")["first"].as_u64() > Some(taken / 2))
-        .expect("it is");
-    let mut fourth = Node::plan(&folder, "n4");
+        .expect("the log is compacted");
+    let mut fourth = BalsaNode::plan(&dir, "n4");
     fourth.start();
     nodes[0].curl_join(&fourth);
-    all_have(std::slice::from_ref(&fourth), 50);
+    assert_all_have_keys(std::slice::from_ref(&fourth), 50);
     assert_eq!(fourth.json("/status")["cluster_id"], nodes[0].json("/status")["cluster_id"]);
 
-    let led = leader(&nodes);
-    assert_eq!(nodes[led].get("/transfer?to=n4").0, 200);
+    let leader_index = leader(&nodes);
+    assert_eq!(nodes[leader_index].get("/transfer?to=n4").0, 200);
     assert_eq!(fourth.json("/status")["state"], "Leader");
     assert_eq!(fourth.get("/remove?nodeId=n2").0, 200);
-    let mut gone = nodes[1].process.take().expect("it runs");
-    let status = gone.wait(WAIT_MAX).expect("a node that was removed ends");
-    assert!(status.success() && gone.output().contains("was removed from its cluster"), "{}", gone.output());
+    let mut removed = nodes[1].process.take().expect("the node is running");
+    let status = removed.wait(WAIT_MAX).expect("a removed node exits");
+    assert!(status.success() && removed.output().contains("was removed from its cluster"), "{}", removed.output());
     assert_eq!(fourth.json("/members").as_array().map(Vec::len), Some(2));
     assert_eq!(fourth.get("/set?key=after&value=1").0, 200);
 }
 
 #[test]
-fn a_node_that_holds_keys_is_refused_with_the_cure_and_lives_on() {
-    let (_guard, folder) = scratch();
-    let mut nodes = ["n1", "n2"].map(|name| Node::plan(&folder, name));
-    nodes.iter_mut().for_each(Node::start);
+fn join_of_a_node_with_keys_is_rejected_with_advice_and_the_node_survives() {
+    let (_guard, dir) = scratch();
+    let mut nodes = ["n1", "n2"].map(|name| BalsaNode::plan(&dir, name));
+    nodes.iter_mut().for_each(BalsaNode::start);
     assert_eq!(nodes[1].get("/set?key=mine&value=1").0, 200);
     let join = format!("/join?nodeId=n2&raftPort={}", nodes[1].raft);
     let (status, body) = nodes[0].get(&join);
     assert_eq!(status, 409, "{body}");
-    assert!(body.contains("would be lost") && body.contains("remove its data folder"), "{body}");
+    assert!(body.contains("would be lost") && body.contains("remove its data directory"), "{body}");
     assert_eq!(nodes[1].get("/get?key=mine"), (200, "1".to_owned()));
     let (status, body) = nodes[0].get(&format!("/join?nodeId=other&raftPort={}", nodes[1].raft));
     assert_eq!(status, 409, "{body}");
@@ -405,15 +406,15 @@ fn a_node_that_holds_keys_is_refused_with_the_cure_and_lives_on() {
     let (status, body) = nodes[0].get(&format!("/join?nodeId=n1&raftPort={}", nodes[0].raft));
     assert_eq!(status, 409, "{body}");
 
-    // The cure: an empty volume.
+    // Apply the suggested fix: an empty volume.
     nodes[1].terminate();
     std::fs::remove_dir_all(&nodes[1].volume).expect("removed");
     nodes[1].start();
     nodes[0].curl_join(&nodes[1]);
     nodes[0].curl_join(&nodes[1]);
-    let mut imposter = Node::plan(&folder, "n2");
-    imposter.volume = folder.join("imposter");
-    imposter.log = folder.join("imposter.log");
+    let mut imposter = BalsaNode::plan(&dir, "n2");
+    imposter.volume = dir.join("imposter");
+    imposter.log = dir.join("imposter.log");
     imposter.start();
     let (status, body) = nodes[0].get(&format!("/join?nodeId=n2&raftPort={}", imposter.raft));
     assert_eq!(status, 409, "{body}");
@@ -423,57 +424,57 @@ fn a_node_that_holds_keys_is_refused_with_the_cure_and_lives_on() {
 }
 
 #[test]
-fn a_node_asks_to_be_admitted_where_its_variables_say_so() {
-    let (_guard, folder) = scratch();
-    let mut founder = Node::plan(&folder, "n1");
-    founder.start();
-    assert_eq!(founder.get("/set?key=1&value=1").0, 200);
-    let peers = format!("127.0.0.1:{}", founder.raft);
-    let mut learner = Node::plan(&folder, "n2").with("RAFT_JOIN", &peers).with("RAFT_VOTER", "false");
+fn node_joins_through_raft_join() {
+    let (_guard, dir) = scratch();
+    let mut initial_member = BalsaNode::plan(&dir, "n1");
+    initial_member.start();
+    assert_eq!(initial_member.get("/set?key=1&value=1").0, 200);
+    let peers = format!("127.0.0.1:{}", initial_member.raft);
+    let mut learner = BalsaNode::plan(&dir, "n2").with("RAFT_JOIN", &peers).with("RAFT_VOTER", "false");
     learner.start();
-    all_have(std::slice::from_ref(&learner), 1);
-    let told = learner.json("/status");
-    assert_eq!((&told["suffrage"], &told["leader"]), (&"Nonvoter".into(), &"n1".into()), "{told}");
+    assert_all_have_keys(std::slice::from_ref(&learner), 1);
+    let reply = learner.json("/status");
+    assert_eq!((&reply["suffrage"], &reply["leader"]), (&"Nonvoter".into(), &"n1".into()), "{reply}");
     learner.terminate();
     learner.start();
     assert_eq!(learner.get("/set?key=2&value=2").0, 200, "a learner forwards");
-    assert_eq!(founder.get("/get?key=2"), (200, "2".to_owned()));
+    assert_eq!(initial_member.get("/get?key=2"), (200, "2".to_owned()));
 }
 
 #[test]
-fn variables_that_are_missing_or_malformed_end_the_start_with_their_names() {
+fn startup_error_names_missing_or_malformed_variables() {
     let none = quorate(&["balsa"], &[]);
     assert_eq!(none.status.code(), Some(1));
-    let told = String::from_utf8_lossy(&none.stderr).into_owned();
+    let reply = String::from_utf8_lossy(&none.stderr).into_owned();
     for variable in ["HTTP_SERVER_PORT", "RAFT_SERVER_PORT", "RAFT_NODE_ID", "RAFT_VOLUME_DIR"] {
-        assert!(told.contains(&format!("{variable} is not set")), "{told}");
+        assert!(reply.contains(&format!("{variable} is not set")), "{reply}");
     }
-    let (_guard, folder) = scratch();
-    let volume = folder.join("n1").display().to_string();
+    let (_guard, dir) = scratch();
+    let volume = dir.join("n1").display().to_string();
     let four = [("HTTP_SERVER_PORT", "x"), ("RAFT_SERVER_PORT", "9000"), ("RAFT_NODE_ID", "n1")];
     let mut variables = four.to_vec();
     variables.push(("RAFT_VOLUME_DIR", &volume));
     let bad = quorate(&["balsa"], &variables);
     assert_eq!(bad.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&bad.stderr).contains("HTTP_SERVER_PORT: \"x\" is no port"));
-    assert!(!Path::new(&volume).exists(), "nothing was begun");
+    assert!(!Path::new(&volume).exists(), "the volume must not be created");
     assert_eq!(quorate(&["balsa", "--data-dir", "x"], &variables).status.code(), Some(2));
     let help = quorate(&["balsa", "--help"], &[]);
     assert!(help.status.success() && String::from_utf8_lossy(&help.stdout).contains("RAFT_NODE_ID"));
 }
 
 #[test]
-fn a_program_called_balsa_is_a_node() {
-    let (_guard, folder) = scratch();
-    let link = folder.join("balsa");
-    std::os::unix::fs::symlink(binary(), &link).expect("a link");
-    let mut node = Node::plan(&folder, "n1");
+fn binary_invoked_as_balsa_runs_a_node() {
+    let (_guard, dir) = scratch();
+    let link = dir.join("balsa");
+    std::os::unix::fs::symlink(binary(), &link).expect("create the symlink");
+    let mut node = BalsaNode::plan(&dir, "n1");
     let mut command = Command::new(&link);
     command.env_clear().envs(node.environment());
-    node.process = Some(Process::start(&mut command, &node.log).expect("it starts"));
+    node.process = Some(Process::start(&mut command, &node.log).expect("the node starts"));
     node.ready();
     assert_eq!(node.json("/status")["node_id"], "n1");
     node.terminate();
-    let help = Command::new(&link).arg("--help").output().expect("it runs");
+    let help = Command::new(&link).arg("--help").output().expect("the binary runs");
     assert!(String::from_utf8_lossy(&help.stdout).contains("RAFT_VOLUME_DIR"));
 }

@@ -1,4 +1,4 @@
-//! Command lines that end at once: help, versions, and all kinds of mistakes.
+//! Tests of command lines that exit immediately: help, versions and usage errors.
 
 use std::process::Output;
 
@@ -31,7 +31,7 @@ fn help_and_version_go_to_standard_output() {
 }
 
 #[test]
-fn a_reader_that_has_gone_is_no_failure_of_what_is_printed() {
+fn closed_stdout_is_not_a_failure() {
     for arguments in [
         &["help"][..],
         &["help", "server"],
@@ -49,21 +49,21 @@ fn a_reader_that_has_gone_is_no_failure_of_what_is_printed() {
         &["completions", "bash"],
         &["man"],
     ] {
-        let (reader, writer) = std::io::pipe().expect("a pipe");
+        let (reader, writer) = std::io::pipe().expect("create a pipe");
         drop(reader);
         let mut command = std::process::Command::new(super::binary());
-        let output = command.args(arguments).stdout(writer).output().expect("it runs");
+        let output = command.args(arguments).stdout(writer).output().expect("the command runs");
         assert!(output.status.success(), "{arguments:?}: {output:?}");
         assert!(output.stderr.is_empty(), "{arguments:?}: {output:?}");
     }
 }
 
 #[test]
-fn a_misused_command_line_is_answered_with_usage_and_status_2() {
+fn invalid_command_line_prints_usage_and_exits_with_2() {
     for (arguments, expected) in [
         (&[][..], "Usage: quorate COMMAND"),
-        (&["fly"], "\"fly\" is no command of quorate"),
-        (&["help", "fly"], "there is no help on \"fly\""),
+        (&["fly"], "unknown command \"fly\""),
+        (&["help", "fly"], "unknown help topic \"fly\""),
         (&["server", "--no-such-flag"], "flag provided but not defined: -no-such-flag"),
         (&["server", "---name=a"], "bad flag syntax: ---name=a"),
         (&["server", "--name"], "flag needs an argument: -name"),
@@ -78,7 +78,7 @@ fn a_misused_command_line_is_answered_with_usage_and_status_2() {
 }
 
 #[test]
-fn settings_that_cannot_work_are_refused_before_anything_is_opened() {
+fn invalid_settings_are_rejected_before_anything_is_opened() {
     for (arguments, expected) in [
         (&["extra"][..], "\"extra\" is not a valid flag"),
         (&["--proxy=on"], "--proxy is not supported: etcd's version 2 proxy is gone"),
@@ -87,8 +87,8 @@ fn settings_that_cannot_work_are_refused_before_anything_is_opened() {
             &["--listen-peer-urls=127.0.0.1:1"],
             "listen-peer-urls: \"127.0.0.1:1\" is no usable URL: it must start with",
         ),
-        (&["--listen-peer-urls=http://127.0.0.1:99999"], "the port must be a number from 0 to 65535"),
-        (&["--listen-peer-urls="], "listen-peer-urls: at least one URL is needed"),
+        (&["--listen-peer-urls=http://127.0.0.1:99999"], "the port must be a number between 0 and 65535"),
+        (&["--listen-peer-urls="], "listen-peer-urls: at least one URL is required"),
         (
             &[
                 "--listen-client-urls=http://example.invalid:1",
@@ -116,13 +116,13 @@ fn settings_that_cannot_work_are_refused_before_anything_is_opened() {
         ),
         (&["--config-file=/no/such/file"], "cannot read the configuration file /no/such/file"),
     ] {
-        let (_guard, folder) = scratch();
-        let data_dir = format!("--data-dir={}", folder.join("data").display());
+        let (_guard, dir) = scratch();
+        let data_dir = format!("--data-dir={}", dir.join("data").display());
         let mut all = vec!["server", &data_dir];
         all.extend(arguments);
         let error = error_of(&quorate(&all, &[]), 1);
         assert!(error.contains(expected), "{arguments:?}: {error}");
-        assert!(!folder.join("data").exists(), "{arguments:?} left a folder");
+        assert!(!dir.join("data").exists(), "{arguments:?} created a data directory");
     }
 }
 
@@ -130,8 +130,8 @@ fn settings_that_cannot_work_are_refused_before_anything_is_opened() {
 fn variables_and_files_are_checked_like_flags() {
     let error = error_of(&quorate(&["server"], &[("ETCD_ELECTION_TIMEOUT", "x")]), 1);
     assert!(error.contains("invalid value \"x\" for ETCD_ELECTION_TIMEOUT"), "{error}");
-    let (_guard, folder) = scratch();
-    let file = folder.join("q.yaml");
+    let (_guard, dir) = scratch();
+    let file = dir.join("q.yaml");
     std::fs::write(&file, "name: a\nno-such-key: 1\n").expect("written");
     let path = file.display().to_string();
     for (arguments, variables) in [
@@ -144,8 +144,8 @@ fn variables_and_files_are_checked_like_flags() {
 }
 
 #[test]
-fn files_that_are_no_yaml_or_hold_what_no_setting_is_are_told_with_the_place() {
-    let (_guard, folder) = scratch();
+fn invalid_config_files_are_reported_with_the_location() {
+    let (_guard, dir) = scratch();
     for (text, expected) in [
         ("name: 'a\n", "q.yaml is no valid YAML: "),
         ("{", "q.yaml is no valid YAML: "),
@@ -161,35 +161,35 @@ fn files_that_are_no_yaml_or_hold_what_no_setting_is_are_told_with_the_place() {
         ("initial-cluster-state: old\n", "must be one of: new, existing"),
         ("feature-gates: {NoSuchGate: true}\n", "unrecognized feature gate: NoSuchGate"),
     ] {
-        let file = folder.join("q.yaml");
+        let file = dir.join("q.yaml");
         std::fs::write(&file, text).expect("written");
         let error = error_of(&quorate(&["server", "--config-file", &file.display().to_string()], &[]), 1);
         assert!(error.contains(expected), "{text:?}: {error}");
     }
-    let file = folder.join("bytes.yaml");
+    let file = dir.join("bytes.yaml");
     std::fs::write(&file, b"name: \xff\xfe\n").expect("written");
     let error = error_of(&quorate(&["server", "--config-file", &file.display().to_string()], &[]), 1);
     assert!(error.contains("cannot read the configuration file"), "{error}");
 }
 
 #[test]
-fn two_members_of_one_name_are_refused_before_anything_is_opened() {
-    let own = "--initial-advertise-peer-urls=http://127.0.0.1:1";
+fn inconsistent_initial_cluster_is_rejected_before_anything_is_opened() {
+    let advertise = "--initial-advertise-peer-urls=http://127.0.0.1:1";
     let listen = "--listen-peer-urls=http://127.0.0.1:1";
-    for (founders, state, expected) in [
-        // As in etcd, a name that stands there twice is one member with two URLs.
+    for (initial_cluster, state, expected) in [
+        // As in etcd, a name that appears twice denotes one member with two URLs.
         ("a=http://127.0.0.1:1,a=http://127.0.0.1:2", "new", "they have to be the same"),
         ("a=http://127.0.0.1:1,a=http://127.0.0.1:2", "existing", "they have to be the same"),
         ("a=http://127.0.0.1:1,b=http://127.0.0.1:1", "new", "is given twice"),
         ("b=http://127.0.0.1:1,c=http://127.0.0.1:2", "new", "there is no member named \"a\""),
     ] {
-        let (_guard, folder) = scratch();
-        let data_dir = format!("--data-dir={}", folder.join("data").display());
-        let founders = format!("--initial-cluster={founders}");
+        let (_guard, dir) = scratch();
+        let data_dir = format!("--data-dir={}", dir.join("data").display());
+        let initial_cluster = format!("--initial-cluster={initial_cluster}");
         let state = format!("--initial-cluster-state={state}");
         let error =
-            error_of(&quorate(&["server", "--name=a", &data_dir, own, listen, &founders, &state], &[]), 1);
-        assert!(error.contains(expected), "{founders}: {error}");
-        assert!(!folder.join("data").exists(), "{founders} left a folder");
+            error_of(&quorate(&["server", "--name=a", &data_dir, advertise, listen, &initial_cluster, &state], &[]), 1);
+        assert!(error.contains(expected), "{initial_cluster}: {error}");
+        assert!(!dir.join("data").exists(), "{initial_cluster} created a data directory");
     }
 }

@@ -1,4 +1,5 @@
-//! The console's port in each mode: what it hands on, and to whom it does not. Its pages are tried by `cargo xtask console`.
+//! Tests of the console port in each mode: which requests it forwards, and which clients it rejects.
+//! `cargo xtask console` tests the pages themselves.
 
 use std::io::{Read as _, Write as _};
 use std::path::Path;
@@ -11,35 +12,36 @@ use super::{binary, curl, quorate, scratch};
 
 const RANGE: &str = "api/etcd3/v3/kv/range";
 
-struct Console {
+struct ConsoleUnderTest {
     _process: Process,
     url: String,
-    /// Arguments of curl for every call.
-    shown: String,
+    /// The curl arguments added to every request.
+    tls_args: String,
 }
 
-impl Console {
-    /// Runs a command line with variables before it, in which `PORT1` to `PORT3` are free ports, until it has a leader.
-    fn start(folder: &Path, line: &str, shown: &str) -> Self {
+impl ConsoleUnderTest {
+    /// Runs a command line, which may start with variable assignments, and waits for a leader. `PORT1` to
+    /// `PORT3` are replaced by free ports.
+    fn start(dir: &Path, line: &str, tls_args: &str) -> Self {
         let port = free_ports(4);
         let line = (1..4)
-            .fold(line.to_owned(), |line, at| line.replace(&format!("PORT{at}"), &(port + at).to_string()));
+            .fold(line.to_owned(), |line, offset| line.replace(&format!("PORT{offset}"), &(port + offset).to_string()));
         let variables: Vec<_> = line.split(' ').map_while(|word| word.split_once('=')).collect();
         let mut command = Command::new(binary());
         command.args(line.split(' ').skip(variables.len())).args(["--console", &port.to_string()]);
-        command.current_dir(folder).env_clear().envs(variables);
-        let mut process = Process::start(&mut command, &folder.join(format!("{port}.log"))).expect("started");
-        let url = format!("http{}://127.0.0.1:{port}/", if shown.is_empty() { "" } else { "s" });
-        let is_led = || {
+        command.current_dir(dir).env_clear().envs(variables);
+        let mut process = Process::start(&mut command, &dir.join(format!("{port}.log"))).expect("started");
+        let url = format!("http{}://127.0.0.1:{port}/", if tls_args.is_empty() { "" } else { "s" });
+        let has_leader = || {
             assert!(process.is_running(), "{}", process.output());
-            ask(&url, "api/about", shown).1.contains("\"hasLeader\":true")
+            console_request(&url, "api/about", tls_args).1.contains("\"hasLeader\":true")
         };
-        wait_until("a leader", is_led).expect("in time");
-        Self { _process: process, url, shown: shown.to_owned() }
+        wait_until("a leader", has_leader).expect("the wait does not time out");
+        Self { _process: process, url, tls_args: tls_args.to_owned() }
     }
 
     fn call(&self, path: &str, arguments: &str) -> (u16, String) {
-        ask(&self.url, path, &format!("{} {arguments}", self.shown))
+        console_request(&self.url, path, &format!("{} {arguments}", self.tls_args))
     }
 
     fn json(&self, path: &str, arguments: &str) -> Value {
@@ -48,7 +50,7 @@ impl Console {
         serde_json::from_str(&body).expect("JSON")
     }
 
-    /// `root` may do everything, `ann` may read the key `a`.
+    /// Enables authentication with two users: `root` has full access, and `ann` may read the key `a`.
     fn enable_users(&self) {
         for (call, body) in [
             ("user/add", r#"{"name":"root","password":"r"}"#),
@@ -63,44 +65,44 @@ impl Console {
         }
     }
 
-    /// The statuses of a look at the cluster, at `a`, at `b`, and of a put of `a`.
-    fn allows(&self, who: &str) -> [u16; 4] {
+    /// Returns the HTTP statuses of reading the cluster status, reading `a`, reading `b`, and writing `a`.
+    fn access_statuses(&self, credentials: &str) -> [u16; 4] {
         let (a, b) = (r#"-d {"key":"YQ=="}"#, r#"-d {"key":"Yg=="}"#);
         [("api/cluster", ""), (RANGE, a), (RANGE, b), ("api/etcd3/v3/kv/put", a)]
-            .map(|(path, body)| self.call(path, &format!("{who} {body}")).0)
+            .map(|(path, body)| self.call(path, &format!("{credentials} {body}")).0)
     }
 }
 
-/// As the console's own pages do.
-fn ask(url: &str, path: &str, arguments: &str) -> (u16, String) {
+/// Sends a request with the header that the console's own pages send.
+fn console_request(url: &str, path: &str, arguments: &str) -> (u16, String) {
     let line = format!("-H Quorate-Console:1 {arguments} {url}{path}");
     curl(&line.split_whitespace().collect::<Vec<_>>())
 }
 
-fn server(scheme: &str, more: &str) -> String {
+fn server(scheme: &str, extra: &str) -> String {
     format!(
         "server --listen-client-urls={scheme}://127.0.0.1:PORT1 --advertise-client-urls={scheme}://127.0.0.1:PORT1 \
-         --listen-peer-urls=http://127.0.0.1:PORT2 --initial-advertise-peer-urls=http://127.0.0.1:PORT2 --bcrypt-cost=4 {more}"
+         --listen-peer-urls=http://127.0.0.1:PORT2 --initial-advertise-peer-urls=http://127.0.0.1:PORT2 --bcrypt-cost=4 {extra}"
     )
 }
 
 #[test]
-fn other_sites_get_nothing_and_users_what_they_may() {
-    let (_guard, folder) = scratch();
-    let console = Console::start(&folder, &server("http", "--enable-grpc-gateway=false"), "");
+fn cross_site_requests_are_rejected_and_user_permissions_apply() {
+    let (_guard, dir) = scratch();
+    let console = ConsoleUnderTest::start(&dir, &server("http", "--enable-grpc-gateway=false"), "");
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../api/console/src/page");
-    for below in ["", "vendor/"] {
+    for subdir in ["", "vendor/"] {
         for file in
-            std::fs::read_dir(page.join(below)).expect("there").flatten().filter(|file| file.path().is_file())
+            std::fs::read_dir(page.join(subdir)).expect("there").flatten().filter(|file| file.path().is_file())
         {
             let (status, head) =
-                curl(&["-I", &format!("{}{below}{}", console.url, file.file_name().display())]);
+                curl(&["-I", &format!("{}{subdir}{}", console.url, file.file_name().display())]);
             assert!(status == 200 && head.contains("script-src 'self';"), "{file:?}: {head}");
         }
     }
-    assert_eq!(console.allows("-H Host:localhost:1"), [200; 4]);
-    assert_eq!(console.allows("-H Host:localhost.evil.example"), [421; 4]);
-    assert_eq!(console.allows("-H Sec-Fetch-Site:same-site"), [403; 4]);
+    assert_eq!(console.access_statuses("-H Host:localhost:1"), [200; 4]);
+    assert_eq!(console.access_statuses("-H Host:localhost.evil.example"), [421; 4]);
+    assert_eq!(console.access_statuses("-H Sec-Fetch-Site:same-site"), [403; 4]);
     for method in ["GET", "POST", "OPTIONS"] {
         let (status, all) =
             curl(&["-iX", method, "-HOrigin:http://evil.example", &format!("{}{RANGE}", console.url)]);
@@ -117,110 +119,111 @@ fn other_sites_get_nothing_and_users_what_they_may() {
         assert_eq!(console.call(path, "--path-as-is").0, 404, "{path}");
     }
     console.enable_users();
-    assert_eq!(console.allows(""), [400; 4]);
-    assert_eq!(console.allows("-H Content-Type:application/grpc"), [400; 4]);
-    assert_eq!(console.allows("-H Authorization:made.up"), [401; 4]);
-    let given = console.json("api/etcd3/v3/auth/authenticate", r#"-d {"name":"ann","password":"a"}"#);
-    let token = given["token"].as_str().expect("a token");
-    assert_eq!(console.allows(&format!("-H Authorization:{token}")), [200, 200, 403, 403]);
+    assert_eq!(console.access_statuses(""), [400; 4]);
+    assert_eq!(console.access_statuses("-H Content-Type:application/grpc"), [400; 4]);
+    assert_eq!(console.access_statuses("-H Authorization:made.up"), [401; 4]);
+    let authenticated = console.json("api/etcd3/v3/auth/authenticate", r#"-d {"name":"ann","password":"a"}"#);
+    let token = authenticated["token"].as_str().expect("the response has a token");
+    assert_eq!(console.access_statuses(&format!("-H Authorization:{token}")), [200, 200, 403, 403]);
 }
 
 #[test]
-fn it_demands_the_certificates_that_the_client_port_does() {
-    let (_guard, folder) = scratch();
-    let ca = Ca::new(&folder, "ca");
-    let (cert, key) = ca.sign(&folder, "ann");
+fn console_requires_the_same_certificates_as_the_client_port() {
+    let (_guard, dir) = scratch();
+    let ca = Ca::new(&dir, "ca");
+    let (cert, key) = ca.sign(&dir, "ann");
     let (ca, cert, key) = (ca.file.display(), cert.display(), key.display());
     let line = server(
         "https",
         &format!("--cert-file={cert} --key-file={key} --trusted-ca-file={ca} --client-cert-auth"),
     );
-    let console = Console::start(&folder, &line, &format!("--cacert {ca} --cert {cert} --key {key}"));
-    assert_eq!(ask(&console.url, "", &format!("--cacert {ca}")).0, 0);
-    assert_eq!(ask(&console.url.replace("https", "http"), "", "").0, 400);
+    let console = ConsoleUnderTest::start(&dir, &line, &format!("--cacert {ca} --cert {cert} --key {key}"));
+    assert_eq!(console_request(&console.url, "", &format!("--cacert {ca}")).0, 0);
+    assert_eq!(console_request(&console.url.replace("https", "http"), "", "").0, 400);
     console.enable_users();
-    assert_eq!(console.allows(""), [200, 200, 403, 403]);
+    assert_eq!(console.access_statuses(""), [200, 200, 403, 403]);
 }
 
 #[test]
-fn it_is_not_listened_on_where_clients_are_not() {
-    for (address, said) in
+fn console_cannot_be_exposed_more_widely_than_the_client_port() {
+    for (address, expected) in
         [("0.0.0.0:1", "can't reach the port for clients"), ("http://x", "neither PORT nor")]
     {
         let output = quorate(&["server", "--console", address], &[]);
         assert!(
-            !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(said),
+            !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(expected),
             "{output:?}"
         );
     }
 }
 
 #[test]
-fn streams_are_behind_their_users_and_are_no_pages() {
-    let (_guard, folder) = scratch();
-    let ca = Ca::new(&folder, "ca");
-    let (cert, key) = ca.sign(&folder, "node");
+fn streams_require_authentication_and_are_not_rendered_as_pages() {
+    let (_guard, dir) = scratch();
+    let ca = Ca::new(&dir, "ca");
+    let (cert, key) = ca.sign(&dir, "node");
     let (ca, cert, key) = (ca.file.display(), cert.display(), key.display());
     let line = format!(
         "eventstore --mem-db --node-port PORT1 --replication-port PORT2 --certificate-file {cert} \
          --certificate-private-key-file {key} --trusted-root-certificates-path {ca}"
     );
-    let console = Console::start(&folder, &line, &format!("--cacert {ca}"));
+    let console = ConsoleUnderTest::start(&dir, &line, &format!("--cacert {ca}"));
     wait_until("accounts", || console.call("api/cluster", "-u ops:changeit").0 == 200).expect("made");
     let event = "-H Content-Type:application/xml -H ES-EventType:T -d <script/>";
     assert_eq!(console.call("api/eventstore/streams/s", &format!("-u admin:changeit {event}")).0, 201);
     let (status, all) = console.call("api/eventstore/streams/s/0?format=xml", "-i -u admin:changeit");
     assert!(status == 200 && all.contains("application/octet-stream") && all.contains("no-store"), "{all}");
-    for (path, who) in
+    for (path, credentials) in
         [("cluster", ""), ("eventstore/streams/s", ""), ("eventstore/streams/$all", "-u ops:changeit")]
     {
-        assert_eq!(console.call(&format!("api/{path}"), who).0, 401, "{path}");
+        assert_eq!(console.call(&format!("api/{path}"), credentials).0, 401, "{path}");
     }
     assert_eq!(console.call(RANGE, "-d {}").0, 404);
 }
 
 #[test]
-fn the_token_of_balsa_has_no_way_around_it() {
-    let (_guard, folder) = scratch();
+fn console_cannot_bypass_the_balsa_token() {
+    let (_guard, dir) = scratch();
     let line =
         "HTTP_SERVER_PORT=PORT1 RAFT_SERVER_PORT=PORT2 RAFT_NODE_ID=n RAFT_VOLUME_DIR=n HTTP_TOKEN=t balsa";
-    let console = Console::start(&folder, line, "");
-    assert_eq!(console.allows(""), [401, 404, 404, 404]);
-    assert_eq!(console.allows("-H Content-Type:application/x-www-form-urlencoded")[0], 401);
-    assert_eq!(console.allows("--oauth2-bearer t"), [200, 404, 404, 404]);
+    let console = ConsoleUnderTest::start(&dir, line, "");
+    assert_eq!(console.access_statuses(""), [401, 404, 404, 404]);
+    assert_eq!(console.access_statuses("-H Content-Type:application/x-www-form-urlencoded")[0], 401);
+    assert_eq!(console.access_statuses("--oauth2-bearer t"), [200, 404, 404, 404]);
     assert_eq!(console.call("api/balsa/keys", "").0, 401);
 }
 
 #[test]
-fn a_follower_tells_of_the_others_also_when_they_are_gone() {
-    let (_guard, folder) = scratch();
+fn follower_reports_other_members_and_notices_when_they_stop() {
+    let (_guard, dir) = scratch();
     let line = |name| {
         format!("etcd2 -name {name} -data-dir {name} -addr 127.0.0.1:PORT1 -peer-addr 127.0.0.1:PORT2")
     };
-    let first = Console::start(&folder, &line("a"), "");
-    let told = first.json("api/cluster", "")["cluster"]["members"][0].take();
-    let [id, peer] = [&told["id"], &told["peerUrls"][0]].map(|text| text.as_str().expect("a text"));
+    let first = ConsoleUnderTest::start(&dir, &line("a"), "");
+    let member = first.json("api/cluster", "")["cluster"]["members"][0].take();
+    let [id, peer] = [&member["id"], &member["peerUrls"][0]].map(|text| text.as_str().expect("the value is a string"));
     let second =
-        Console::start(&folder, &format!("{} -peers {}", line("b"), peer.trim_start_matches("http://")), "");
+        ConsoleUnderTest::start(&dir, &format!("{} -peers {}", line("b"), peer.trim_start_matches("http://")), "");
     let data_of_first =
         || second.json("api/cluster", "")["samples"].as_array()?.last()?["members"][id]["data"].as_u64();
-    wait_until("word of the first", || data_of_first() > Some(0)).expect("in time");
+    wait_until("a sample from the first member arrives", || data_of_first() > Some(0)).expect("the wait does not time out");
     let put = || second.call("api/etcd2/v2/keys/k", "-XPUT -d value=v").0;
-    wait_until("a write that is not redirected", || matches!(put(), 200 | 201)).expect("in time");
-    let own = second.json("api/cluster", "")["cluster"]["own"].take();
-    let own = u64::from_str_radix(own.as_str().expect("an id"), 16).expect("digits");
-    assert!(asks_without_pass(peer, own).contains("has not connected as a member"));
+    wait_until("a write that is not redirected", || matches!(put(), 200 | 201)).expect("the wait does not time out");
+    let local_id = second.json("api/cluster", "")["cluster"]["own"].take();
+    let local_id = u64::from_str_radix(local_id.as_str().expect("an ID is present"), 16).expect("digits");
+    assert!(unauthenticated_status_query(peer, local_id).contains("has not connected as a member"));
     drop(first);
-    wait_until("no word of the first", || data_of_first().is_none()).expect("in time");
+    wait_until("samples from the first member stop", || data_of_first().is_none()).expect("the wait does not time out");
 }
 
-/// What a stranger is told who asks a peer port how its member is, in the name of another one.
-fn asks_without_pass(peer: &str, member: u64) -> String {
-    let question = [&b"\x12\0IOJQ\x01\x06"[..], &member.to_le_bytes(), &[0; 16]].concat();
-    let head = [question.len() as u32 + 4, crc32c::crc32c(&question)].map(u32::to_le_bytes);
+/// Returns the response to an unauthenticated status query that is sent to a peer port in the name of another
+/// member.
+fn unauthenticated_status_query(peer: &str, member: u64) -> String {
+    let query = [&b"\x12\0IOJQ\x01\x06"[..], &member.to_le_bytes(), &[0; 16]].concat();
+    let head = [query.len() as u32 + 4, crc32c::crc32c(&query)].map(u32::to_le_bytes);
     let mut stream = std::net::TcpStream::connect(peer.trim_start_matches("http://")).expect("connected");
-    stream.write_all(&[head.concat(), question].concat()).expect("sent");
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).expect("answered");
-    String::from_utf8_lossy(&answer).into_owned()
+    stream.write_all(&[head.concat(), query].concat()).expect("sent");
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).expect("answered");
+    String::from_utf8_lossy(&response).into_owned()
 }

@@ -1,4 +1,4 @@
-//! `quorate doctor`, on this machine and against real members.
+//! Tests of `quorate doctor`, on this host and against real members.
 
 use std::time::{Duration, SystemTime};
 
@@ -8,36 +8,36 @@ use serde_json::Value;
 
 use super::{binary, quorate, scratch};
 
-/// The exit status, and each finding as "severity topic".
+/// Runs `quorate doctor`, and returns the exit status and each finding as "severity topic".
 fn doctor(arguments: &[&str]) -> (Option<i32>, Vec<String>) {
     let output = quorate(&[&["doctor", "--json"], arguments].concat(), &[]);
     let findings: Vec<Value> =
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
-    let told = |finding: &Value| format!("{} {}", finding["severity"], finding["topic"]).replace('"', "");
-    (output.status.code(), findings.iter().map(told).collect())
+    let summarize = |finding: &Value| format!("{} {}", finding["severity"], finding["topic"]).replace('"', "");
+    (output.status.code(), findings.iter().map(summarize).collect())
 }
 
-fn count(findings: &[String], wanted: &str) -> usize {
-    findings.iter().filter(|finding| *finding == wanted).count()
+fn count(findings: &[String], expected: &str) -> usize {
+    findings.iter().filter(|finding| *finding == expected).count()
 }
 
 #[test]
 fn a_busy_port_an_expired_certificate_and_an_old_backup_are_found() {
-    let ((_guard, folder), (_other, backups)) = (scratch(), scratch());
-    let ca = Ca::new(&folder, "ca");
-    let (expired, _) = ca.sign_expired(&folder, "old");
-    let busy = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let ((_guard, dir), (_other, backups)) = (scratch(), scratch());
+    let ca = Ca::new(&dir, "ca");
+    let (expired, _) = ca.sign_expired(&dir, "old");
+    let busy = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is available");
     for (name, content) in [("old", BACKUP_MAGIC), ("new.part", BACKUP_MAGIC), ("notes", b"whatever")] {
-        std::fs::write(backups.join(name), content).expect("a file");
+        std::fs::write(backups.join(name), content).expect("the file is accessible");
     }
-    let old = std::fs::File::open(backups.join("old")).expect("a file");
-    old.set_modified(SystemTime::now() - Duration::from_secs(200_000)).expect("its time");
+    let old = std::fs::File::open(backups.join("old")).expect("the file is accessible");
+    old.set_modified(SystemTime::now() - Duration::from_secs(200_000)).expect("set the modification time");
     let data_dir = format!("--data-dir={}", backups.display());
     assert_eq!(doctor(&["machine", &data_dir]).0, Some(0));
     let (status, findings) = doctor(&[
         "machine",
         &data_dir,
-        &format!("--listen={}", busy.local_addr().expect("an address")),
+        &format!("--listen={}", busy.local_addr().expect("the listener has an address")),
         &format!("--certificates={},{}", ca.file.display(), expired.display()),
         &format!("--backups={}", backups.display()),
     ]);
@@ -46,21 +46,21 @@ fn a_busy_port_an_expired_certificate_and_an_old_backup_are_found() {
         findings[findings.len() - 4..],
         ["problem port", "ok certificate", "problem certificate", "warning backup"]
     );
-    assert_eq!(std::fs::read_dir(&backups).expect("a folder").count(), 3, "nothing is left behind");
+    assert_eq!(std::fs::read_dir(&backups).expect("the directory is accessible").count(), 3, "nothing is left behind");
 }
 
 #[test]
-fn members_that_die_are_found_and_then_the_lost_majority() {
-    let (_guard, folder) = scratch();
-    let mut cluster = Cluster::start(binary(), &folder, 3).expect("members");
-    let leader = cluster.leader().expect("a leader");
+fn dead_members_and_lost_quorum_are_reported() {
+    let (_guard, dir) = scratch();
+    let mut cluster = Cluster::start(binary(), &dir, 3).expect("members");
+    let leader = cluster.leader().expect("a leader is elected");
     let endpoint = format!("--endpoints={}", cluster.members[leader].client);
     for (dead, quorum) in [(1, "ok quorum"), (2, "problem quorum")] {
         cluster.members[(leader + dead) % 3].kill();
         let (status, findings) = doctor(&["cluster", &endpoint]);
         let counts = [quorum, "warning hosts", "ok versions", "problem member", "ok clock", "problem port"];
         assert_eq!(
-            counts.map(|wanted| count(&findings, wanted)),
+            counts.map(|expected| count(&findings, expected)),
             [1, 1, 1, dead, 3 - dead, 0],
             "{findings:?}"
         );
@@ -69,8 +69,8 @@ fn members_that_die_are_found_and_then_the_lost_majority() {
 }
 
 #[test]
-fn nodes_for_events_are_examined_by_their_gossip_and_metrics() {
-    let ((_guard, folder), base) = (scratch(), free_ports(6));
+fn eventstore_nodes_are_checked_through_gossip_and_metrics() {
+    let ((_guard, dir), base) = (scratch(), free_ports(6));
     let mut nodes = Vec::from([base, base + 2, base + 4].map(|port| {
         let seeds = format!("127.0.0.1:{base},127.0.0.1:{},127.0.0.1:{}", base + 2, base + 4);
         let line = format!(
@@ -78,16 +78,16 @@ fn nodes_for_events_are_examined_by_their_gossip_and_metrics() {
             port + 1
         );
         let mut command = std::process::Command::new(binary());
-        Process::start(command.args(line.split(' ')).env_clear(), &folder.join(port.to_string())).expect("started")
+        Process::start(command.args(line.split(' ')).env_clear(), &dir.join(port.to_string())).expect("started")
     }));
-    nodes.iter_mut().for_each(|node| node.wait_for_output("ready to serve").expect("in time"));
+    nodes.iter_mut().for_each(|node| node.wait_for_output("ready to serve").expect("the wait does not time out"));
     let endpoint = format!("--endpoints=127.0.0.1:{base}");
     let examine = || doctor(&["cluster", &endpoint, "--user=ops:changeit", "--command-timeout=60s"]).1;
-    wait_until("all are well", || count(&examine(), "ok member") == 3).expect("in time");
+    wait_until("all nodes are healthy", || count(&examine(), "ok member") == 3).expect("the wait does not time out");
     for (dead, quorum) in [(1, "ok quorum"), (2, "problem quorum")] {
         nodes.pop();
-        let is_told =
+        let is_reported =
             |findings: Vec<String>| findings[0] == quorum && count(&findings, "problem member") == dead;
-        wait_until(quorum, || is_told(examine())).expect("in time");
+        wait_until(quorum, || is_reported(examine())).expect("the wait does not time out");
     }
 }

@@ -18,7 +18,7 @@ const OTHER_VERSIONS: [(u32, &str); 2] = [(1, "unreleased build"), (99, "newer v
 fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     let mut tree = BTreeMap::new();
     for entry in std::fs::read_dir(dir).expect("a directory") {
-        let path = entry.expect("an entry").path();
+        let path = entry.expect("read the directory entry").path();
         if path.is_dir() {
             tree.extend(read_tree(&path));
         }
@@ -33,7 +33,7 @@ fn create_data_and_backup(dir: &Path) {
     let mut command = Command::new(binary());
     command.args(["dev", &format!("--port-base={port}"), "--data-dir"]).arg(dir.join("data"));
     let mut cluster = Process::start(&mut command, &dir.join("log")).expect("started");
-    cluster.wait_for_output("colonies.env").expect("it serves");
+    cluster.wait_for_output("colonies.env").expect("the cluster starts serving");
     let backup = dir.join("backup").display().to_string();
     let output = quorate(&["backup", &backup, "--from", &format!("http://127.0.0.1:{port}")], &[]);
     assert!(output.status.success(), "{output:?}");

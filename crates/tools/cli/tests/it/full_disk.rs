@@ -1,7 +1,8 @@
-//! Three members, each on a small disk of its own: filled up, killed while full, started again, emptied.
+//! Runs three members on small disks: fills the disks, kills the members while they are full, restarts them,
+//! and frees the space.
 //!
-//! The disks are file systems in memory. They need a mount namespace of our own, in which the test starts itself again; with
-//! it they go, whatever becomes of the test.
+//! The disks are tmpfs mounts. They need a private mount namespace, so the test re-executes itself in one.
+//! The mounts disappear with the namespace however the test ends.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -14,86 +15,86 @@ use quorate_interop::{Cluster, Home};
 
 use super::{binary, scratch};
 
-/// Names the folder in which the test that was started again works.
-const INSIDE: &str = "QUORATE_TEST_SMALL_DISKS";
+/// The variable that marks the re-executed test and names its working directory.
+const INNER_DIR_VARIABLE: &str = "QUORATE_TEST_SMALL_DISKS";
 const TEST: &str = "full_disk::members_that_were_killed_with_full_disks_are_emptied_and_take_puts_again";
 const DISK: &str = "size=192m";
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const LARGE_BYTES: usize = 1 << 20;
 
-/// A command in a mount namespace of its own, where that is allowed.
+/// Returns a command that runs in a new mount namespace, or `None` if that is not permitted.
 fn unshared() -> Option<Command> {
-    let ways: [&[&str]; 2] = [&["--mount"], &["--mount", "--map-root-user"]];
-    let allowed = |way: &&&[&str]| {
-        let trial =
-            Command::new("unshare").args(**way).args(["mount", "-t", "tmpfs", "none", "/mnt"]).output();
-        trial.is_ok_and(|output| output.status.success())
+    let flag_sets: [&[&str]; 2] = [&["--mount"], &["--mount", "--map-root-user"]];
+    let allowed = |flags: &&&[&str]| {
+        let probe =
+            Command::new("unshare").args(**flags).args(["mount", "-t", "tmpfs", "none", "/mnt"]).output();
+        probe.is_ok_and(|output| output.status.success())
     };
-    ways.iter().find(allowed).map(|way| {
+    flag_sets.iter().find(allowed).map(|flags| {
         let mut command = Command::new("unshare");
-        command.args(*way);
+        command.args(*flags);
         command
     })
 }
 
 #[test]
 fn members_that_were_killed_with_full_disks_are_emptied_and_take_puts_again() {
-    if let Some(folder) = std::env::var_os(INSIDE) {
-        on_small_disks(Path::new(&folder));
+    if let Some(dir) = std::env::var_os(INNER_DIR_VARIABLE) {
+        on_small_disks(Path::new(&dir));
         return;
     }
     let Some(mut command) = unshared() else {
-        let why = "skipped: full disks need 'unshare --mount' and 'mount', as root or with user namespaces";
-        // Past what the test runner captures.
-        writeln!(std::io::stderr(), "{why}").expect("said");
+        let message = "skipped: full disks need 'unshare --mount' and 'mount', as root or with user namespaces";
+        // Write to stderr directly, to bypass the test runner's output capture.
+        writeln!(std::io::stderr(), "{message}").expect("write to stderr");
         return;
     };
-    let (_guard, folder) = scratch();
-    let itself = std::env::current_exe().expect("a path");
-    let output = command.arg(itself).args(["--exact", TEST, "--nocapture"]).env(INSIDE, &folder).output();
-    let output = output.expect("it runs");
-    let told = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && told.contains("1 passed"), "{told}{output:?}");
+    let (_guard, dir) = scratch();
+    let test_binary = std::env::current_exe().expect("the test binary has a path");
+    let output = command.arg(test_binary).args(["--exact", TEST, "--nocapture"]).env(INNER_DIR_VARIABLE, &dir).output();
+    let output = output.expect("the command runs");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}{output:?}");
 }
 
-fn disk(folder: &Path, name: &str) -> PathBuf {
-    let at = folder.join(name);
-    std::fs::create_dir(&at).expect("a folder");
-    let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", DISK, "none"]).arg(&at).output();
+fn disk(dir: &Path, name: &str) -> PathBuf {
+    let mount_point = dir.join(name);
+    std::fs::create_dir(&mount_point).expect("the directory is accessible");
+    let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", DISK, "none"]).arg(&mount_point).output();
     let mounted = mounted.expect("mount runs");
     assert!(mounted.status.success(), "{mounted:?}");
-    at
+    mount_point
 }
 
-fn on_small_disks(folder: &Path) {
-    let homes = ["disk1", "disk2", "disk3"].map(|name| Home::on_free_ports(disk(folder, name).join("data")));
-    let mut cluster = Cluster::plan_at(binary(), folder, &homes, &[]).expect("a plan");
-    cluster.start_all().expect("three members");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let kept = runtime.block_on(fill(&client(&cluster.endpoints()), 0));
+fn on_small_disks(dir: &Path) {
+    let homes = ["disk1", "disk2", "disk3"].map(|name| Home::on_free_ports(disk(dir, name).join("data")));
+    let mut cluster = Cluster::plan_at(binary(), dir, &homes, &[]).expect("plan the cluster");
+    cluster.start_all().expect("the three members start");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime");
+    let written = runtime.block_on(fill(&client(&cluster.endpoints()), 0));
     cluster.members.iter_mut().for_each(quorate_interop::Member::kill);
-    cluster.start_all().expect("a full disk keeps no member from starting");
+    cluster.start_all().expect("a full disk does not prevent startup");
     runtime.block_on(async {
         let all = client(&cluster.endpoints());
-        // What a start writes out lets the log go, which may be some space.
-        let kept = fill(&all, kept).await;
+        // The checkpoint written at startup releases WAL segments, which may free some space.
+        let written = fill(&all, written).await;
         let deleted = eventually("a delete", async || all.delete(Keys::prefix("large/")).await).await;
-        let revision = deleted.header.expect("a header").revision;
+        let revision = deleted.header.expect("the response has a header").revision;
         eventually("a compaction", async || all.compact(revision, false).await).await;
-        eventually("puts are taken again", async || all.put("late", "").await).await;
+        eventually("puts are accepted again", async || all.put("late", "").await).await;
         for member in &cluster.members {
-            let one = client(&member.client);
-            for number in 0..kept {
-                let value = one.get(format!("small/{number}")).await.expect("it serves");
+            let member_client = client(&member.client);
+            for number in 0..written {
+                let value = member_client.get(format!("small/{number}")).await.expect("the read succeeds");
                 let value = value.unwrap_or_else(|| panic!("{} lost small/{number}", member.name)).value;
                 assert_eq!(value, number.to_string().as_bytes());
             }
         }
     });
-    cluster.terminate().expect("all stop");
+    cluster.terminate().expect("all members stop cleanly");
 }
 
-/// Puts until there is no space, numbered from `first` on; the number that was refused.
+/// Writes keys numbered from `first` until the disk is full, and returns the number that was rejected.
 async fn fill(client: &Client, first: usize) -> usize {
     let large = vec![b'x'; LARGE_BYTES];
     for number in first.. {
@@ -101,24 +102,25 @@ async fn fill(client: &Client, first: usize) -> usize {
         if is_full(&small) {
             return number;
         }
-        small.expect("a put");
+        small.expect("the put succeeds");
         let put = client.put(format!("large/{number}"), &large).await.map(drop);
         assert!(put.is_ok() || is_full(&put), "{put:?}");
     }
-    unreachable!("the disks are small")
+    unreachable!("the disks fill up first")
 }
 
-fn is_full(answer: &Result<(), Error>) -> bool {
-    answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::NoSpace)
+fn is_full(result: &Result<(), Error>) -> bool {
+    result.as_ref().is_err_and(|error| error.kind() == ErrorKind::NoSpace)
 }
 
-/// Asks again, as long as the answer is that there is no leader, or no space.
-async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, Error>) -> T {
-    let begun = Instant::now();
+/// Retries `request` until it succeeds or the timeout expires. Until then it may fail for lack of a leader or
+/// of space.
+async fn eventually<T>(description: &str, mut request: impl AsyncFnMut() -> Result<T, Error>) -> T {
+    let started = Instant::now();
     loop {
-        match ask().await {
-            Ok(answer) => return answer,
-            Err(error) => assert!(begun.elapsed() < PATIENCE, "{what}: {error}"),
+        match request().await {
+            Ok(result) => return result,
+            Err(error) => assert!(started.elapsed() < TIMEOUT, "{description}: {error}"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -126,5 +128,5 @@ async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, Error
 
 fn client(endpoints: &str) -> Client {
     let endpoints = endpoints.split(',').map(|endpoint| format!("http://{endpoint}"));
-    Client::builder(endpoints).request_timeout(PATIENCE).build().expect("a client")
+    Client::builder(endpoints).request_timeout(TIMEOUT).build().expect("create a client")
 }

@@ -1,4 +1,5 @@
-//! A majority of real members loses its data folders: it is said, nothing empty is served for long, and there is a way on.
+//! Tests in which a majority of real members lose their data directories. The loss must be reported, an empty
+//! store must not be served for long, and recovery must be possible.
 
 use std::time::Duration;
 
@@ -15,96 +16,96 @@ fn ctl(endpoint: &str, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
-fn lose_folder(member: &mut Member) {
+fn lose_data_dir(member: &mut Member) {
     member.kill();
     std::fs::remove_dir_all(&member.data_dir).expect("removed");
 }
 
-/// The process ends by itself, and says why; returns all that it said.
-fn ends_saying(member: &mut Member, why: &str) -> String {
+/// Asserts that the process exits with an error whose output contains `reason`, and returns the output.
+fn assert_exits_with(member: &mut Member, reason: &str) -> String {
     let process = member.process();
-    let status = process.wait(WAIT_MAX).expect("it ends");
-    let said = process.output();
-    assert!(!status.success() && said.contains(why), "{status}: {said}");
+    let status = process.wait(WAIT_MAX).expect("the process exits");
+    let logged = process.output();
+    assert!(!status.success() && logged.contains(reason), "{status}: {logged}");
     member.kill();
-    said
+    logged
 }
 
 #[test]
-fn two_founders_without_their_disks_give_way_to_the_one_that_has_the_data_which_goes_on_alone() {
-    let (_guard, folder) = scratch();
-    let mut cluster = Cluster::start(binary(), &folder, 3).expect("members");
+fn two_wiped_initial_members_exit_and_the_member_with_data_recovers() {
+    let (_guard, dir) = scratch();
+    let mut cluster = Cluster::start(binary(), &dir, 3).expect("members");
     ctl(&cluster.endpoints(), &["put", "key", "value"]);
     for member in &cluster.members {
-        // A linearizable read: the member has it.
+        // A linearizable read guarantees that this member has the key.
         assert!(ctl(&member.client, &["get", "key"]).contains("value"));
     }
     cluster.members[2].kill();
-    lose_folder(&mut cluster.members[0]);
-    lose_folder(&mut cluster.members[1]);
-    // Nobody is there who could tell the two.
+    lose_data_dir(&mut cluster.members[0]);
+    lose_data_dir(&mut cluster.members[1]);
+    // No running member can tell these two that they have lost their data.
     for member in &mut cluster.members[..2] {
         member.start().expect("started");
     }
     for member in &mut cluster.members[..2] {
-        member.wait_ready().expect("the two found a cluster");
+        member.wait_ready().expect("the two members bootstrap a cluster");
     }
     cluster.members[2].start().expect("started");
     for member in &mut cluster.members[..2] {
-        ends_saying(member, "lost its data folder");
+        assert_exits_with(member, "lost its data folder");
     }
-    let survivor = &cluster.members[2];
-    wait_until("the survivor says it", || survivor.logged().contains("a majority of the members lost"))
-        .expect("it is said");
-    // Now that it is there, they do not get as far as serving.
+    let remaining = &cluster.members[2];
+    wait_until("the remaining member reports the loss", || remaining.logged().contains("a majority of the members lost"))
+        .expect("the message is logged");
+    // With the remaining member running, the two exit before they serve any request.
     for member in &mut cluster.members[..2] {
         member.start().expect("started");
     }
     for member in &mut cluster.members[..2] {
-        let said = ends_saying(member, "lost its data folder");
-        assert!(!said.contains("ready to serve"), "{said}");
+        let logged = assert_exits_with(member, "lost its data folder");
+        assert!(!logged.contains("ready to serve"), "{logged}");
     }
 
-    let [first, _, survivor] = &mut cluster.members[..] else { unreachable!("three members") };
-    survivor.kill();
-    survivor.start_with(&["--force-new-cluster"]).expect("started");
-    survivor.wait_ready().expect("it serves alone");
-    assert!(ctl(&survivor.client, &["get", "key"]).contains("value"));
-    assert_eq!(ctl(&survivor.client, &["member", "list"]).lines().count(), 1);
-    // It stays so without the flag, and takes members in again.
-    survivor.kill();
-    survivor.start().expect("started");
-    survivor.wait_ready().expect("it serves alone");
+    let [first, _, remaining] = &mut cluster.members[..] else { unreachable!("the cluster has three members") };
+    remaining.kill();
+    remaining.start_with(&["--force-new-cluster"]).expect("started");
+    remaining.wait_ready().expect("the member serves as a single-member cluster");
+    assert!(ctl(&remaining.client, &["get", "key"]).contains("value"));
+    assert_eq!(ctl(&remaining.client, &["member", "list"]).lines().count(), 1);
+    // The member remains a single-member cluster without the flag, and accepts new members.
+    remaining.kill();
+    remaining.start().expect("started");
+    remaining.wait_ready().expect("the member serves as a single-member cluster");
     let peer = format!("http://{}", first.peer);
-    ctl(&survivor.client, &["member", "add", "m1", &format!("--peer-urls={peer}")]);
+    ctl(&remaining.client, &["member", "add", "m1", &format!("--peer-urls={peer}")]);
     std::fs::remove_dir_all(&first.data_dir).expect("removed");
-    let members = format!("m1={peer},m3=http://{}", survivor.peer);
+    let members = format!("m1={peer},m3=http://{}", remaining.peer);
     first
         .start_with(&["--initial-cluster-state", "existing", "--initial-cluster", &members])
         .expect("started");
-    first.wait_ready().expect("it joins");
+    first.wait_ready().expect("the new member joins");
     assert!(ctl(&first.client, &["get", "key"]).contains("value"));
 }
 
 #[test]
-fn members_that_come_back_after_another_went_on_alone_end_and_change_nothing() {
-    let (_guard, folder) = scratch();
-    let mut cluster = Cluster::start(binary(), &folder, 3).expect("members");
+fn members_returning_after_force_new_cluster_exit_without_effect() {
+    let (_guard, dir) = scratch();
+    let mut cluster = Cluster::start(binary(), &dir, 3).expect("members");
     ctl(&cluster.endpoints(), &["put", "key", "old"]);
     assert!(ctl(&cluster.members[2].client, &["get", "key"]).contains("old"));
     for member in &mut cluster.members {
         member.kill();
     }
-    let alone = &mut cluster.members[2];
-    alone.start_with(&["--force-new-cluster"]).expect("started");
-    alone.wait_ready().expect("it serves alone");
-    ctl(&alone.client, &["put", "key", "new"]);
+    let recovered = &mut cluster.members[2];
+    recovered.start_with(&["--force-new-cluster"]).expect("started");
+    recovered.wait_ready().expect("the member serves as a single-member cluster");
+    ctl(&recovered.client, &["put", "key", "new"]);
     for member in &mut cluster.members[..2] {
         member.start().expect("started");
     }
     for member in &mut cluster.members[..2] {
         let process = member.process();
-        process.wait(WAIT_MAX).expect("it ends");
+        process.wait(WAIT_MAX).expect("the process exits");
         assert!(process.output().contains("removed"), "{}", process.output());
     }
     assert!(ctl(&cluster.members[2].client, &["get", "key"]).contains("new"));
@@ -112,49 +113,50 @@ fn members_that_come_back_after_another_went_on_alone_end_and_change_nothing() {
 }
 
 #[test]
-fn a_member_that_is_behind_does_not_remove_a_majority_that_runs() {
-    let (_guard, folder) = scratch();
-    let mut cluster = Cluster::start(binary(), &folder, 3).expect("members");
-    let [first, second, stale] = &mut cluster.members[..] else { unreachable!("three members") };
+fn force_new_cluster_on_a_stale_member_does_not_remove_a_running_majority() {
+    let (_guard, dir) = scratch();
+    let mut cluster = Cluster::start(binary(), &dir, 3).expect("members");
+    let [first, second, stale] = &mut cluster.members[..] else { unreachable!("the cluster has three members") };
     stale.kill();
     second.wait_healthy().expect("the two have a leader");
     ctl(&first.client, &["put", "key", "value"]);
     stale.start_with(&["--force-new-cluster"]).expect("started");
-    ends_saying(stale, "would remove a majority that runs");
+    assert_exits_with(stale, "would remove a majority that is still running");
     stale.start().expect("started");
-    stale.wait_healthy().expect("it serves");
+    stale.wait_healthy().expect("the server starts serving");
     assert!(ctl(&stale.client, &["get", "key"]).contains("value"));
     assert_eq!(ctl(&first.client, &["member", "list"]).lines().count(), 3);
 }
 
 #[test]
-fn there_is_no_new_cluster_without_data() {
-    let (_guard, folder) = scratch();
-    let mut cluster = Cluster::plan(binary(), &folder, 1, &["--force-new-cluster"]).expect("a plan");
+fn force_new_cluster_requires_data() {
+    let (_guard, dir) = scratch();
+    let mut cluster = Cluster::plan(binary(), &dir, 1, &["--force-new-cluster"]).expect("plan the cluster");
     cluster.members[0].start().expect("started");
-    ends_saying(&mut cluster.members[0], "this data folder has none");
+    assert_exits_with(&mut cluster.members[0], "this data directory has none");
 }
 
-/// What a member says while it can't go on names the command that helps, and the command does.
+/// When a member cannot make progress, its log names the command that fixes the problem, and that command
+/// works.
 #[test]
-fn a_member_that_moved_or_was_removed_says_what_to_do() {
-    let (_guard, folder) = scratch();
-    let mut cluster = Cluster::start(binary(), &folder, 3).expect("members");
-    let [first, _, last] = &mut cluster.members[..] else { panic!("three members") };
+fn moved_or_removed_member_logs_the_remedy() {
+    let (_guard, dir) = scratch();
+    let mut cluster = Cluster::start(binary(), &dir, 3).expect("members");
+    let [first, _, last] = &mut cluster.members[..] else { panic!("the cluster has three members") };
     last.kill();
     let moved = format!("http://127.0.0.1:{}", free_port());
     let others = format!("m3={moved},m1={}", first.peer_url());
     let flags =
         ["--listen-peer-urls", &moved, "--initial-advertise-peer-urls", &moved, "--initial-cluster", &others];
     let process = last.start_with(&flags).expect("started");
-    process.wait_for_output("'member update ").expect("it is said");
-    let said = process.output();
-    let id = said.split("'member update ").nth(1).and_then(|rest| rest.split(' ').next()).expect("an id");
+    process.wait_for_output("'member update ").expect("the message is logged");
+    let logged = process.output();
+    let id = logged.split("'member update ").nth(1).and_then(|rest| rest.split(' ').next()).expect("an ID is present");
     ctl(&first.client, &["member", "update", id, "--peer-urls", &moved]);
-    last.wait_healthy().expect("it serves");
+    last.wait_healthy().expect("the server starts serving");
     ctl(&first.client, &["member", "remove", id]);
     let process = last.process();
-    process.wait(WAIT_MAX).expect("it ends");
+    process.wait(WAIT_MAX).expect("the process exits");
     assert!(process.output().contains("--initial-cluster-state=existing"), "{}", process.output());
     last.kill();
     cluster.terminate().expect("the others stop");

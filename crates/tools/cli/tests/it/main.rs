@@ -1,4 +1,4 @@
-//! The binary from outside: real processes, started, stopped, misused.
+//! End-to-end tests that start, stop and misuse real `quorate` processes.
 
 mod backup;
 mod bad_input;
@@ -7,7 +7,7 @@ mod colonies;
 mod command_line;
 mod console;
 mod ctl;
-mod damaged_disk;
+mod corrupt_disk;
 mod doctor;
 mod etcd2;
 mod format_versions;
@@ -25,12 +25,12 @@ mod wall_clock;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// The binary under test.
+/// Returns the path of the binary under test.
 fn binary() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_quorate"))
 }
 
-/// Runs `quorate` to its end.
+/// Runs `quorate` to completion.
 fn quorate(arguments: &[&str], variables: &[(&str, &str)]) -> Output {
     Command::new(binary())
         .args(arguments)
@@ -40,20 +40,20 @@ fn quorate(arguments: &[&str], variables: &[(&str, &str)]) -> Output {
         .expect("the binary runs")
 }
 
-/// What curl was answered: the status, 0 where there was no answer, and the body or curl's own words.
+/// Runs curl, and returns the HTTP status (0 if there was no response) and the body or curl's error message.
 fn curl(arguments: &[&str]) -> (u16, String) {
     let mut command = Command::new("curl");
     command.args(["-s", "-S", "--max-time", "30", "-w", "\n%{http_code}"]).args(arguments);
-    let output = command.output().expect("curl is there");
-    let told = String::from_utf8_lossy(&output.stdout).into_owned();
-    let (body, status) = told.rsplit_once('\n').unwrap_or(("", "0"));
-    let why = String::from_utf8_lossy(&output.stderr);
-    (status.parse().unwrap_or_default(), format!("{body}{why}"))
+    let output = command.output().expect("curl is installed");
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let (body, status) = stdout.rsplit_once('\n').unwrap_or(("", "0"));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    (status.parse().unwrap_or_default(), format!("{body}{stderr}"))
 }
 
-/// A folder under the target folder, removed with the guard.
+/// Creates a temporary directory under the target directory. It is removed when the guard is dropped.
 fn scratch() -> (tempfile::TempDir, PathBuf) {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
-    let path = folder.path().to_owned();
-    (folder, path)
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("create a temporary directory");
+    let path = dir.path().to_owned();
+    (dir, path)
 }

@@ -1,4 +1,5 @@
-//! Clients by the thousand, file descriptors that run out, large writes without end: what a member does at its bounds.
+//! Tests of a member at its limits: thousands of clients, exhausted file descriptors, and sustained large
+//! writes.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -13,31 +14,32 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{binary, scratch};
 
-/// How a client of HTTP/2 begins: the preface, and settings without any.
+/// The HTTP/2 client preface followed by an empty SETTINGS frame.
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const SETTINGS: u8 = 4;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A connection that says what it speaks and is answered, and nothing more; `None` where it is closed instead.
-fn idle(addr: &str) -> Option<TcpStream> {
-    settled(begun(addr)?)
+/// Opens an HTTP/2 connection that completes the handshake and stays idle. Returns `None` if the member
+/// closes it.
+fn open_idle(addr: &str) -> Option<TcpStream> {
+    await_settings(send_preface(addr)?)
 }
 
-/// A connection that says what it speaks.
-fn begun(addr: &str) -> Option<TcpStream> {
-    let mut stream = TcpStream::connect(addr).expect("the port takes connections");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+/// Opens a connection and sends the HTTP/2 preface.
+fn send_preface(addr: &str) -> Option<TcpStream> {
+    let mut stream = TcpStream::connect(addr).expect("the port accepts connections");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("set the read timeout");
     stream.write_all(HTTP2).ok()?;
     Some(stream)
 }
 
-/// The connection, once it is answered.
-fn settled(mut stream: TcpStream) -> Option<TcpStream> {
+/// Waits for the member's SETTINGS frame. Returns `None` if the member closes the connection.
+fn await_settings(mut stream: TcpStream) -> Option<TcpStream> {
     let mut head = [0; 9];
     match stream.read_exact(&mut head) {
         Ok(()) => assert_eq!(head[3], SETTINGS, "{head:?}"),
         Err(error) => {
-            assert_ne!(error.kind(), ErrorKind::WouldBlock, "neither answered nor closed");
+            assert_ne!(error.kind(), ErrorKind::WouldBlock, "the member neither responded nor closed the connection");
             return None;
         }
     }
@@ -45,196 +47,198 @@ fn settled(mut stream: TcpStream) -> Option<TcpStream> {
 }
 
 fn is_open(stream: &TcpStream) -> bool {
-    stream.set_nonblocking(true).expect("a socket");
+    stream.set_nonblocking(true).expect("make the socket non-blocking");
     match stream.peek(&mut [0; 1]) {
         Ok(bytes) => bytes > 0,
         Err(error) => error.kind() == ErrorKind::WouldBlock,
     }
 }
 
-fn serves(member: &Member) -> bool {
+fn is_healthy(member: &Member) -> bool {
     matches!(http_get(&member.client, "/health"), Ok((200, _)))
 }
 
 fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
+    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime")
 }
 
 fn client(member: &Member) -> Client {
     Client::builder([format!("http://{}", member.client)])
-        .request_timeout(PATIENCE)
+        .request_timeout(TIMEOUT)
         .build()
-        .expect("a client")
+        .expect("create a client")
 }
 
-/// File descriptors of a process.
+/// Returns the number of open file descriptors of the member's process.
 fn open_files(member: &Member) -> usize {
-    let pid = member.pid().expect("it runs");
-    std::fs::read_dir(format!("/proc/{pid}/fd")).expect("a process").count()
+    let pid = member.pid().expect("the member is running");
+    std::fs::read_dir(format!("/proc/{pid}/fd")).expect("the process exists").count()
 }
 
 #[test]
-fn a_low_limit_on_open_files_bounds_clients_and_neither_other_members_nor_disks() {
+fn low_open_file_limit_restricts_clients_but_not_peers_or_storage() {
     const OPEN_FILES_MAX: usize = 160;
-    let (_guard, folder) = scratch();
+    let (_guard, dir) = scratch();
     let limited = ["sh", "-c", &format!("ulimit -n {OPEN_FILES_MAX}; exec \"$0\" \"$@\"")].map(str::to_owned);
     let homes: Vec<Home> = (0..3)
         .map(|number| {
-            let home = Home::on_free_ports(folder.join(format!("data{number}")));
+            let home = Home::on_free_ports(dir.join(format!("data{number}")));
             Home { launcher: limited.to_vec(), ..home }
         })
         .collect();
-    let mut cluster = Cluster::plan_at(binary(), &folder, &homes, &[]).expect("a plan");
-    cluster.start_all().expect("three members");
+    let mut cluster = Cluster::plan_at(binary(), &dir, &homes, &[]).expect("plan the cluster");
+    cluster.start_all().expect("the three members start");
     let runtime = runtime();
-    let (kept, other) = (client(&cluster.members[0]), client(&cluster.members[1]));
+    let (existing_client, other) = (client(&cluster.members[0]), client(&cluster.members[1]));
     let mut watch = runtime
         .block_on(async {
-            kept.put("earlier", "1").await?;
-            kept.watch("through another", WatchOptions::new()).await
+            existing_client.put("earlier", "1").await?;
+            existing_client.watch("through another", WatchOptions::new()).await
         })
-        .expect("it serves");
+        .expect("the server starts serving");
 
     let full = &cluster.members[0];
-    let connections: Vec<TcpStream> = (0..OPEN_FILES_MAX).filter_map(|_| idle(&full.client)).collect();
+    let connections: Vec<TcpStream> = (0..OPEN_FILES_MAX).filter_map(|_| open_idle(&full.client)).collect();
     assert!(!connections.is_empty() && connections.len() <= OPEN_FILES_MAX / 2, "{}", connections.len());
-    assert!(!serves(full), "one more is closed");
+    assert!(!is_healthy(full), "an additional connection is closed");
     assert!(full.logged().contains("as many as allowed are open"), "{}", full.logged());
 
     runtime
         .block_on(async {
             other.put("through another", "2").await?;
-            watch.next().await.expect("it goes on")?;
-            kept.put("through the full one", "3").await
+            watch.next().await.expect("the watch continues")?;
+            existing_client.put("through the full one", "3").await
         })
-        .expect("clients that were there before are served");
+        .expect("existing clients are still served");
 
-    // One member comes back, another one goes: the full one is needed for a majority, and reaches who came back.
+    // Restart one member and kill another. The member at its limit is then needed for a quorum, and must
+    // connect to the restarted one.
     cluster.members[2].kill();
     cluster.members[2].start().expect("started");
     cluster.members[2].wait_ready().expect("ready");
     cluster.members[2].wait_healthy().expect("healthy");
     cluster.members[1].kill();
-    wait_until("the full one writes with who came back", || {
-        runtime.block_on(kept.put("of two", "4")).is_ok()
+    wait_until("the member at its limit commits a write with the restarted member", || {
+        runtime.block_on(existing_client.put("of two", "4")).is_ok()
     })
-    .expect("a majority");
-    assert!(connections.iter().all(is_open), "those that were taken stay");
+    .expect("a quorum is available");
+    assert!(connections.iter().all(is_open), "accepted connections stay open");
 
     drop(connections);
-    wait_until("new clients are served again", || serves(&cluster.members[0])).expect("it recovers");
+    wait_until("new clients are served again", || is_healthy(&cluster.members[0])).expect("the member recovers");
     cluster.members[1].start().expect("started");
     cluster.members[1].wait_ready().expect("ready");
-    cluster.terminate().expect("a clean end");
+    cluster.terminate().expect("shutdown is clean");
 }
 
 #[test]
-fn a_limit_on_open_files_that_is_too_low_to_start_ends_the_start_with_the_reason() {
-    let (_guard, folder) = scratch();
+fn too_low_open_file_limit_fails_startup_with_the_reason() {
+    let (_guard, dir) = scratch();
     let (client, peer) =
         (format!("http://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));
-    let data_dir = folder.join("data");
+    let data_dir = dir.join("data");
     let output = Command::new("sh")
         .args(["-c", "ulimit -n 16; exec \"$0\" \"$@\""])
         .arg(binary())
-        .args(["server", "--name", "m1", "--data-dir", data_dir.to_str().expect("a path in UTF-8")])
+        .args(["server", "--name", "m1", "--data-dir", data_dir.to_str().expect("the path is valid UTF-8")])
         .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
         .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
         .args(["--initial-cluster", &format!("m1={peer}")])
         .output()
-        .expect("it runs");
+        .expect("the command runs");
     assert_eq!(output.status.code(), Some(1), "{output:?}");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("the member stops") && said.contains("Too many open files"), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr.contains("the member is stopping") && stderr.contains("Too many open files"), "{stderr}");
 }
 
-/// Lets this process open as many files as it may; how many that are.
+/// Raises this process's open file limit to the hard limit, and returns it.
 fn raise_open_files() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    setrlimit(Resource::Nofile, raised).expect("up to the hard limit");
+    setrlimit(Resource::Nofile, raised).expect("raise the limit to the hard limit");
     limit.maximum.unwrap_or(u64::MAX)
 }
 
 #[test]
-fn thousands_of_idle_connections_and_watches_are_carried_and_cleared_away() {
+fn thousands_of_idle_connections_and_watches_are_served_and_released() {
     const THREADS: usize = 8;
     const WATCHES: usize = 1500;
-    /// Of a member, for each connection and watch.
+    /// The member's memory budget per connection or watch.
     const KIB_EACH_MAX: u64 = 48;
-    // A system that allows fewer open files gets fewer connections, never fewer than hundreds.
+    // A host with a lower open file limit gets fewer connections, but still hundreds.
     let connections_max = usize::try_from(raise_open_files() / 4).unwrap_or(usize::MAX).min(5000);
-    let (_guard, folder) = scratch();
-    let mut cluster = Cluster::start(binary(), &folder, 1).expect("a member");
+    let (_guard, dir) = scratch();
+    let mut cluster = Cluster::start(binary(), &dir, 1).expect("the member starts");
     let runtime = runtime();
     let client = client(&cluster.members[0]);
-    runtime.block_on(client.put("key", "0")).expect("it serves");
+    runtime.block_on(client.put("key", "0")).expect("the server starts serving");
     let files_before = open_files(&cluster.members[0]);
-    let memory_before = cluster.members[0].process().memory_kib().expect("a size");
+    let memory_before = cluster.members[0].process().memory_kib().expect("read the memory usage");
 
     let addr = cluster.members[0].client.clone();
-    // All of a thread's are there before the first is looked after: more than the system's queue of the port holds.
+    // Each thread opens all its connections before reading any response, which exceeds the port's listen
+    // backlog.
     let burst = || {
-        let begun: Option<Vec<_>> = (0..connections_max / THREADS).map(|_| begun(&addr)).collect();
-        begun?.into_iter().map(settled).collect::<Option<Vec<_>>>()
+        let opened: Option<Vec<_>> = (0..connections_max / THREADS).map(|_| send_preface(&addr)).collect();
+        opened?.into_iter().map(await_settings).collect::<Option<Vec<_>>>()
     };
     let connections: Vec<TcpStream> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(burst)).collect();
-        let each = threads.into_iter().map(|thread| thread.join().expect("it ends"));
-        each.collect::<Option<Vec<_>>>().expect("none is closed").into_iter().flatten().collect()
+        let each = threads.into_iter().map(|thread| thread.join().expect("the thread does not panic"));
+        each.collect::<Option<Vec<_>>>().expect("no connection is closed").into_iter().flatten().collect()
     });
     let mut watches = runtime.block_on(async {
         let mut watches = Vec::new();
         for number in 0..WATCHES {
             watches
-                .push(client.watch(format!("watched/{number}"), WatchOptions::new()).await.expect("a watch"));
+                .push(client.watch(format!("watched/{number}"), WatchOptions::new()).await.expect("the watch is created"));
         }
         watches
     });
     runtime.block_on(async {
         for number in (0..WATCHES).step_by(97) {
             let key = format!("watched/{number}");
-            client.put(&key, "1").await.expect("it serves");
-            let told = watches[number].next().await.expect("it goes on").expect("an event");
+            client.put(&key, "1").await.expect("the server starts serving");
+            let response = watches[number].next().await.expect("the watch continues").expect("an event arrives");
             assert_eq!(
-                told.events.iter().map(|event| &event.kv.key[..]).collect::<Vec<_>>(),
+                response.events.iter().map(|event| &event.kv.key[..]).collect::<Vec<_>>(),
                 [key.as_bytes()]
             );
         }
     });
-    let memory = cluster.members[0].process().memory_kib().expect("a size");
-    let bound = memory_before + (connections.len() + WATCHES) as u64 * KIB_EACH_MAX;
-    assert!(memory <= bound, "{memory_before} KiB became {memory} with {} connections", connections.len());
-    assert!(connections.iter().all(is_open), "each is still there");
+    let memory = cluster.members[0].process().memory_kib().expect("read the memory usage");
+    let limit = memory_before + (connections.len() + WATCHES) as u64 * KIB_EACH_MAX;
+    assert!(memory <= limit, "memory grew from {memory_before} KiB to {memory} KiB with {} connections", connections.len());
+    assert!(connections.iter().all(is_open), "all connections are still open");
 
     drop((connections, watches));
-    wait_until("what they took is free again", || open_files(&cluster.members[0]) <= files_before + 8)
+    wait_until("the file descriptors are released", || open_files(&cluster.members[0]) <= files_before + 8)
         .expect("nothing stays open");
-    runtime.block_on(client.put("key", "2")).expect("it serves");
-    cluster.terminate().expect("a clean end");
+    runtime.block_on(client.put("key", "2")).expect("the server starts serving");
+    cluster.terminate().expect("shutdown is clean");
 }
 
 #[test]
-fn large_writes_without_end_hold_up_neither_small_ones_nor_memory() {
+fn sustained_large_writes_neither_starve_small_ones_nor_exhaust_memory() {
     const WRITERS: usize = 4;
     const WRITES_EACH: usize = 80;
     const VALUE_BYTES: usize = 512 << 10;
-    /// What large writes may get done while one small write and read do.
+    /// The maximum volume of large writes that may complete during one small write and read.
     const LARGE_BYTES_BETWEEN_MAX: u64 = 64 << 20;
-    /// Beyond what the member had before: two fronts, the log that is kept, what is in flight, and caches.
+    /// The allowed memory growth: two memtables, the retained log, requests in flight, and caches.
     const MEMORY_KIB_MAX: u64 = 192 << 10;
-    let (_guard, folder) = scratch();
-    let mut cluster = Cluster::start(binary(), &folder, 1).expect("a member");
+    let (_guard, dir) = scratch();
+    let mut cluster = Cluster::start(binary(), &dir, 1).expect("the member starts");
     let member = &mut cluster.members[0];
-    let memory_before = member.process().memory_kib().expect("a size");
+    let memory_before = member.process().memory_kib().expect("read the memory usage");
     let checkpoints = |member: &Member| {
-        member.metric("etcd_disk_backend_commit_duration_seconds_count").expect("a counter")
+        member.metric("etcd_disk_backend_commit_duration_seconds_count").expect("the metric exists")
     };
     let checkpoints_before = checkpoints(member);
 
     let written = AtomicU64::new(0);
-    let is_over = AtomicBool::new(false);
-    let (mut most_between, mut memory_most, mut rounds) = (0, 0, 0u64);
+    let is_finished = AtomicBool::new(false);
+    let (mut max_bytes_between, mut peak_memory, mut rounds) = (0, 0, 0u64);
     std::thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
@@ -244,7 +248,7 @@ fn large_writes_without_end_hold_up_neither_small_ones_nor_memory() {
                     runtime().block_on(async {
                         for number in 0..WRITES_EACH {
                             let key = format!("large/{writer}/{}", number % 8);
-                            // A member that can't keep up says so, and is asked again.
+                            // An overloaded member applies backpressure, so retry.
                             while let Err(error) = client.put(&key, &value).await {
                                 assert!(error.to_string().contains("too many requests"), "{error}");
                                 tokio::time::sleep(Duration::from_millis(20)).await;
@@ -255,14 +259,14 @@ fn large_writes_without_end_hold_up_neither_small_ones_nor_memory() {
                 })
             })
             .collect();
-        let is_over = &is_over;
+        let is_finished = &is_finished;
         scope.spawn(move || {
             let ended: Vec<_> = writers.into_iter().map(std::thread::ScopedJoinHandle::join).collect();
-            is_over.store(true, Ordering::Release);
+            is_finished.store(true, Ordering::Release);
             assert!(ended.iter().all(Result::is_ok), "a writer failed");
         });
         let (client, runtime) = (client(member), runtime());
-        while !is_over.load(Ordering::Acquire) {
+        while !is_finished.load(Ordering::Acquire) {
             let before = written.load(Ordering::Relaxed);
             let value = rounds.to_string();
             let read = runtime.block_on(async {
@@ -270,21 +274,21 @@ fn large_writes_without_end_hold_up_neither_small_ones_nor_memory() {
                     assert!(error.to_string().contains("too many requests"), "{error}");
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
-                client.get("small").await.expect("reads go on")
+                client.get("small").await.expect("reads continue")
             });
-            assert_eq!(read.expect("it is there").value, value.as_bytes());
-            most_between = most_between.max(written.load(Ordering::Relaxed) - before);
-            memory_most = memory_most.max(member.process().memory_kib().expect("a size"));
+            assert_eq!(read.expect("it exists").value, value.as_bytes());
+            max_bytes_between = max_bytes_between.max(written.load(Ordering::Relaxed) - before);
+            peak_memory = peak_memory.max(member.process().memory_kib().expect("read the memory usage"));
             rounds += 1;
         }
     });
-    let made = checkpoints(member) - checkpoints_before;
+    let checkpoint_count = checkpoints(member) - checkpoints_before;
     eprintln!(
-        "{rounds} small writes and reads, {made} checkpoints, at most {most_between} bytes between two, {memory_before} KiB \
-         became {memory_most}"
+        "{rounds} small writes and reads, {checkpoint_count} checkpoints, at most {max_bytes_between} \
+         bytes between two, memory grew from {memory_before} KiB to {peak_memory} KiB"
     );
-    assert!(made >= 3.0, "checkpoints came between: {made}");
-    assert!(most_between <= LARGE_BYTES_BETWEEN_MAX, "{most_between} bytes while one small write waited");
-    assert!(memory_most <= memory_before + MEMORY_KIB_MAX, "{memory_before} KiB became {memory_most}");
-    cluster.terminate().expect("a clean end");
+    assert!(checkpoint_count >= 3.0, "too few checkpoints during the test: {checkpoint_count}");
+    assert!(max_bytes_between <= LARGE_BYTES_BETWEEN_MAX, "{max_bytes_between} bytes while one small write waited");
+    assert!(peak_memory <= memory_before + MEMORY_KIB_MAX, "memory grew from {memory_before} KiB to {peak_memory} KiB");
+    cluster.terminate().expect("shutdown is clean");
 }

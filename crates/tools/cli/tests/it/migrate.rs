@@ -1,7 +1,8 @@
-//! `quorate migrate` from outside: a folder of etcd 0.4 goes on as a machine of ours; what is refused, and how.
+//! End-to-end tests of `quorate migrate`: an etcd 0.4 data directory continues as a Quorate member, and
+//! invalid input is rejected.
 
 #[path = "../../../migrate/tests/it/written.rs"]
-#[allow(dead_code, reason = "the readers' own tests write more than these")]
+#[allow(dead_code, reason = "only the migrate crate's own tests use all of these writers")]
 mod written;
 
 use std::path::Path;
@@ -13,8 +14,8 @@ use super::{binary, quorate, scratch};
 
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
-/// A machine of etcd 0.4, stopped after these commands.
-fn write_etcd04(folder: &Path) {
+/// Writes the data directory of an etcd 0.4 machine that stopped after a fixed series of commands.
+fn write_etcd04(dir: &Path) {
     let set = |key: &str, value: &str, expires: &str| {
         (
             "etcd:set",
@@ -32,64 +33,64 @@ fn write_etcd04(folder: &Path) {
         set("/foo", "baz", NEVER),
     ];
     let log = commands.iter().zip(1..).map(|((name, json), index)| goraft_entry(index, 1, name, json));
-    std::fs::create_dir_all(folder).expect("made");
-    std::fs::write(folder.join("log"), log.collect::<Vec<_>>().concat()).expect("written");
-    std::fs::write(folder.join("conf"), "{\"commitIndex\":2,\"peers\":[]}").expect("written");
+    std::fs::create_dir_all(dir).expect("made");
+    std::fs::write(dir.join("log"), log.collect::<Vec<_>>().concat()).expect("written");
+    std::fs::write(dir.join("conf"), "{\"commitIndex\":2,\"peers\":[]}").expect("written");
 }
 
-/// What the command says, and whether it succeeded.
-fn migrate(from: &Path, to: &Path, more: &[&str]) -> (bool, String) {
+/// Runs `quorate migrate`, and returns whether it succeeded and its output.
+fn migrate(from: &Path, to: &Path, extra: &[&str]) -> (bool, String) {
     let (from, to) = (from.display().to_string(), to.display().to_string());
-    let arguments = [&["migrate", "--from", &from, "--data-dir", &to], more].concat();
+    let arguments = [&["migrate", "--from", &from, "--data-dir", &to], extra].concat();
     let output = quorate(&arguments, &[]);
-    let said = [output.stdout, output.stderr].concat();
-    (output.status.success(), String::from_utf8_lossy(&said).into_owned())
+    let printed = [output.stdout, output.stderr].concat();
+    (output.status.success(), String::from_utf8_lossy(&printed).into_owned())
 }
 
 #[test]
-fn a_machine_of_etcd_0_4_goes_on_with_its_keys_indexes_and_ttls_and_others_join_it() {
-    let (_guard, folder) = scratch();
-    let from = folder.join("etcd");
+fn migrated_etcd04_machine_keeps_keys_indexes_and_ttls_and_accepts_joins() {
+    let (_guard, dir) = scratch();
+    let from = dir.join("etcd");
     write_etcd04(&from);
-    let mut first = Machine::new(binary(), &folder, "machine1");
-    let (done, said) = migrate(&from, &first.folder, &["--name", "machine1"]);
-    assert!(done && said.contains("5 nodes") && said.contains("index 5"), "{said}");
-    assert!(said.contains("quorate etcd2 -data-dir"), "it says how to go on: {said}");
+    let mut first = Machine::new(binary(), &dir, "machine1");
+    let (succeeded, printed) = migrate(&from, &first.folder, &["--name", "machine1"]);
+    assert!(succeeded && printed.contains("5 nodes") && printed.contains("index 5"), "{printed}");
+    assert!(printed.contains("quorate etcd2 -data-dir"), "the output shows how to start the member: {printed}");
     first.run(&[]).expect("ready");
-    let (status, body) = first.get("/v2/keys/foo").expect("an answer");
+    let (status, body) = first.get("/v2/keys/foo").expect("a response arrives");
     assert_eq!(status, 200);
     assert!(body.contains("\"value\":\"baz\",\"modifiedIndex\":5,\"createdIndex\":5"), "{body}");
-    let (_, body) = first.get("/v2/keys/ends").expect("an answer");
+    let (_, body) = first.get("/v2/keys/ends").expect("a response arrives");
     assert!(body.contains("\"expiration\":\"2100-01-01T00:00:00Z\""), "{body}");
-    let (status, body) = first.get("/v2/keys/foo?wait=true&waitIndex=2").expect("an answer");
-    assert_eq!(status, 400, "history starts anew: {body}");
+    let (status, body) = first.get("/v2/keys/foo?wait=true&waitIndex=2").expect("a response arrives");
+    assert_eq!(status, 400, "the event history starts at the migration: {body}");
     assert!(body.contains("\"errorCode\":401"), "{body}");
-    wait_until("it is listed", || first.get("/v2/keys/_etcd/machines/machine1").is_ok_and(|(s, _)| s == 200))
+    wait_until("the machine is listed", || first.get("/v2/keys/_etcd/machines/machine1").is_ok_and(|(s, _)| s == 200))
         .expect("listed");
-    let (status, body) = first.put("/foo", "after").expect("an answer");
+    let (status, body) = first.put("/foo", "after").expect("a response arrives");
     assert_eq!(status, 200);
     assert!(body.contains("\"modifiedIndex\":7") && body.contains("\"prevNode\""), "{body}");
-    let mut second = Machine::new(binary(), &folder, "machine2");
+    let mut second = Machine::new(binary(), &dir, "machine2");
     let peer = first.peer.clone();
     second.run(&["-peers", &peer]).expect("ready");
-    wait_until("the second machine has all", || second.holds("/dir/file", "in it")).expect("replicated");
-    // The etcd's own folder is as it was, and a second run is refused.
-    let (done, said) = migrate(&from, &first.folder, &["--name", "machine1"]);
-    assert!(!done && said.contains("holds something already"), "{said}");
-    let (done, said) = migrate(&from, &folder.join("again"), &["--dry-run"]);
-    assert!(done && said.contains("the log ends at entry 6 of term 1"), "{said}");
-    assert!(!folder.join("again").exists());
+    wait_until("the second machine has the data", || second.holds("/dir/file", "in it")).expect("replicated");
+    // The etcd directory is unchanged, and a second migration to the same target is rejected.
+    let (succeeded, printed) = migrate(&from, &first.folder, &["--name", "machine1"]);
+    assert!(!succeeded && printed.contains("holds something already"), "{printed}");
+    let (succeeded, printed) = migrate(&from, &dir.join("again"), &["--dry-run"]);
+    assert!(succeeded && printed.contains("the log ends at entry 6 of term 1"), "{printed}");
+    assert!(!dir.join("again").exists());
 }
 
 #[test]
-fn a_tree_becomes_keys_of_v3() {
-    let (_guard, folder) = scratch();
-    let from = folder.join("etcd");
+fn tree_is_imported_as_v3_keys() {
+    let (_guard, dir) = scratch();
+    let from = dir.join("etcd");
     write_etcd04(&from);
-    let to = folder.join("moved");
-    let (done, said) =
+    let to = dir.join("moved");
+    let (succeeded, printed) =
         migrate(&from, &to, &["--to", "both", "--prefix", "v2", "--for", "server", "--name", "m1"]);
-    assert!(done && said.contains("3 keys of v3"), "{said}");
+    assert!(succeeded && printed.contains("3 v3 keys"), "{printed}");
     let mut command = std::process::Command::new(binary());
     let (client, peer) = (quorate_interop::free_port(), quorate_interop::free_port());
     let client = format!("127.0.0.1:{client}");
@@ -97,52 +98,53 @@ fn a_tree_becomes_keys_of_v3() {
     command.arg(format!("--listen-client-urls=http://{client}"));
     command.arg(format!("--advertise-client-urls=http://{client}"));
     command.arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"));
-    let mut process = quorate_interop::Process::start(&mut command, &folder.join("log")).expect("started");
+    let mut process = quorate_interop::Process::start(&mut command, &dir.join("log")).expect("started");
     process.wait_for_output("ready to serve client requests").expect("ready");
     let ctl = |arguments: &[&str]| {
         let output = quorate(&[&["ctl", "--endpoints", &client], arguments].concat(), &[]);
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     assert_eq!(ctl(&["get", "v2/", "--prefix"]), "v2/dir/file\nin it\nv2/ends\nlate\nv2/foo\nbaz\n");
-    assert!(ctl(&["lease", "list"]).contains("found 1 lease"), "what ends has a lease");
-    let (status, body) = http_send(&client, "PUT", "/v2/keys/new", "value=x").expect("an answer");
+    assert!(ctl(&["lease", "list"]).contains("found 1 lease"), "a key with a TTL has a lease");
+    let (status, body) = http_send(&client, "PUT", "/v2/keys/new", "value=x").expect("a response arrives");
     assert_eq!(status, 201);
-    assert!(body.contains("\"modifiedIndex\":6"), "the tree is there, too: {body}");
+    assert!(body.contains("\"modifiedIndex\":6"), "the v2 tree was imported too: {body}");
     process.signal("TERM").expect("sent");
-    process.wait(WAIT_MAX).expect("a stop in bounded time");
+    process.wait(WAIT_MAX).expect("the member stops within the timeout");
 }
 
 #[test]
-fn what_can_not_be_moved_is_told_and_leaves_no_folder() {
-    let (_guard, folder) = scratch();
-    let (from, to) = (folder.join("etcd"), folder.join("to/be/made"));
+fn failed_migration_reports_the_reason_and_creates_no_dir() {
+    let (_guard, dir) = scratch();
+    let (from, to) = (dir.join("etcd"), dir.join("to/be/made"));
     std::fs::create_dir(&from).expect("made");
-    let (done, said) = migrate(&from, &to, &[]);
-    assert!(!done && said.contains("holds no data of an etcd"), "{said}");
+    let (succeeded, printed) = migrate(&from, &to, &[]);
+    assert!(!succeeded && printed.contains("contains no etcd data"), "{printed}");
     write_etcd04(&from);
     let log = from.join("log");
-    let whole = std::fs::read(&log).expect("read");
-    let mut damaged = whole.clone();
-    damaged[20] ^= 0xff;
-    std::fs::write(&log, &damaged).expect("written");
-    let (done, said) = migrate(&from, &to, &["--name", "m"]);
-    assert!(!done && said.contains(&format!("{} is damaged at byte", log.display())), "{said}");
-    std::fs::write(&log, &whole).expect("written");
+    let intact = std::fs::read(&log).expect("read");
+    let mut corrupt = intact.clone();
+    corrupt[20] ^= 0xff;
+    std::fs::write(&log, &corrupt).expect("written");
+    let (succeeded, printed) = migrate(&from, &to, &["--name", "m"]);
+    assert!(!succeeded && printed.contains(&format!("{} is corrupt at byte", log.display())), "{printed}");
+    std::fs::write(&log, &intact).expect("written");
     for (flags, expected) in [
         (&["--name", "a/b"][..], "the name \"a/b\" is not possible"),
         (&["--name", "m", "--peer-url", "h:1"], "the peer URL \"h:1\" is not usable"),
     ] {
-        let (done, said) = migrate(&from, &to, flags);
-        assert!(!done && said.contains(expected), "{said}");
+        let (succeeded, printed) = migrate(&from, &to, flags);
+        assert!(!succeeded && printed.contains(expected), "{printed}");
     }
-    // What an earlier migration left when it was stopped is made anew; what anybody else left is not touched.
-    let beside = folder.join("to/be/made.migrating");
-    std::fs::create_dir_all(&beside).expect("made");
-    std::fs::write(beside.join("precious"), "x").expect("written");
-    let (done, said) = migrate(&from, &to, &["--name", "m"]);
-    assert!(!done && said.contains("no migration left it there"), "{said}");
-    std::fs::write(beside.join("migrating"), "").expect("written");
-    let (done, said) = migrate(&from, &to, &["--name", "m"]);
-    assert!(done, "{said}");
-    assert!(to.join("protocol").is_file() && !beside.exists() && !to.join("precious").exists());
+    // A staging directory left by an interrupted migration is replaced; one created by anything else is not
+    // touched.
+    let staging = dir.join("to/be/made.migrating");
+    std::fs::create_dir_all(&staging).expect("made");
+    std::fs::write(staging.join("precious"), "x").expect("written");
+    let (succeeded, printed) = migrate(&from, &to, &["--name", "m"]);
+    assert!(!succeeded && printed.contains("no migration left it there"), "{printed}");
+    std::fs::write(staging.join("migrating"), "").expect("written");
+    let (succeeded, printed) = migrate(&from, &to, &["--name", "m"]);
+    assert!(succeeded, "{printed}");
+    assert!(to.join("protocol").is_file() && !staging.exists() && !to.join("precious").exists());
 }

@@ -1,7 +1,8 @@
-//! A member whose wall clock jumps: nothing that has a time to live ends early, or not at all, and the cluster goes on.
+//! Tests a member whose wall clock jumps: leases and TTLs must expire neither early nor late, and the cluster
+//! must stay available.
 //!
-//! A small library that each member has loaded before itself moves its wall clock, and no other, by as many seconds as a file
-//! says. It is made by the C compiler that builds the rest.
+//! Each member preloads a small library that shifts only its wall clock, by the number of seconds stored in a
+//! file. The library is built with the C compiler that the rest of the build needs anyway.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -36,9 +37,9 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 "#;
 const HOUR: i64 = 3600;
 const TTL: Duration = Duration::from_secs(6);
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A wall clock that can be moved.
+/// An adjustable wall clock for one member.
 struct WallClock {
     file: PathBuf,
     variables: [(String, String); 2],
@@ -53,80 +54,80 @@ impl WallClock {
         clock
     }
 
-    /// Moves it: it is that many seconds ahead of the machine's.
+    /// Sets the clock `seconds` ahead of the host's clock.
     fn set(&self, seconds: i64) {
-        // In place: whoever has it mapped sees it at once.
-        let mut file = std::fs::OpenOptions::new().write(true).open(&self.file).expect("it is there");
+        // Overwrite in place, so that processes that have mapped the file see the change immediately.
+        let mut file = std::fs::OpenOptions::new().write(true).open(&self.file).expect("it exists");
         std::io::Write::write_all(&mut file, &seconds.to_ne_bytes()).expect("written");
-        let seen =
+        let observed =
             Command::new("date").arg("+%s").envs(self.variables.iter().cloned()).output().expect("date");
-        let seen: i64 = String::from_utf8_lossy(&seen.stdout).trim().parse().expect("seconds");
-        let really = std::time::SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_secs() as i64;
-        assert!((seen - really - seconds).abs() < HOUR / 2, "a process sees {seen}, it is {really}");
+        let observed: i64 = String::from_utf8_lossy(&observed.stdout).trim().parse().expect("seconds");
+        let actual = std::time::SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_secs() as i64;
+        assert!((observed - actual - seconds).abs() < HOUR / 2, "a child process sees the time {observed}, but the real time is {actual}");
     }
 }
 
-fn library(folder: &Path) -> PathBuf {
-    let (source, library) = (folder.join("clock.c"), folder.join("clock.so"));
+fn library(dir: &Path) -> PathBuf {
+    let (source, library) = (dir.join("clock.c"), dir.join("clock.so"));
     std::fs::write(&source, SOURCE).expect("written");
-    let made = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).output();
-    let made = made.expect("a C compiler");
-    assert!(made.status.success(), "{made:?}");
+    let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).output();
+    let compiled = compiled.expect("a C compiler is installed");
+    assert!(compiled.status.success(), "{compiled:?}");
     library
 }
 
-/// Whether they are there still: the key with a lease, and that of the tree.
-async fn there(client: &Client, leader: &str) -> [bool; 2] {
-    let leased = client.get("leased").await.expect("it serves").is_some();
-    let (status, body) = http_get(leader, "/v2/keys/timed?quorum=true").expect("an answer");
+/// Returns whether the leased v3 key and the v2 key with a TTL still exist.
+async fn keys_exist(client: &Client, leader: &str) -> [bool; 2] {
+    let leased = client.get("leased").await.expect("the server starts serving").is_some();
+    let (status, body) = http_get(leader, "/v2/keys/timed?quorum=true").expect("a response arrives");
     assert!(status == 200 || status == 404, "{status} {body}");
     [leased, status == 200]
 }
 
 #[test]
-fn nothing_ends_early_or_late_where_the_leaders_wall_clock_jumps_by_an_hour_and_back() {
-    let (_guard, folder) = scratch();
-    let library = library(&folder);
-    let mut cluster = Cluster::plan(binary(), &folder, 3, &["--enable-v2"]).expect("a plan");
+fn ttls_are_unaffected_by_jumps_of_the_leaders_wall_clock() {
+    let (_guard, dir) = scratch();
+    let library = library(&dir);
+    let mut cluster = Cluster::plan(binary(), &dir, 3, &["--enable-v2"]).expect("plan the cluster");
     let mut clocks = Vec::new();
     for member in &mut cluster.members {
-        let clock = WallClock::new(&library, folder.join(format!("{}.clock", member.name)));
+        let clock = WallClock::new(&library, dir.join(format!("{}.clock", member.name)));
         member.environment.extend(clock.variables.iter().cloned());
         clocks.push(clock);
     }
-    cluster.start_all().expect("three members");
-    let moved = cluster.leader().expect("a leader");
-    let leader = cluster.members[moved].client.clone();
-    let client = Client::builder([format!("http://{leader}")]).request_timeout(PATIENCE).build();
-    let client = client.expect("a client");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    cluster.start_all().expect("the three members start");
+    let leader_index = cluster.leader().expect("a leader is elected");
+    let leader = cluster.members[leader_index].client.clone();
+    let client = Client::builder([format!("http://{leader}")]).request_timeout(TIMEOUT).build();
+    let client = client.expect("create a client");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime");
     runtime.block_on(async {
-        // Once in each direction from the machine's time: ahead and back, then behind and back.
+        // Jump once in each direction: forward and back, then backward and back.
         for jump in [HOUR, -HOUR] {
-            let begun = Instant::now();
-            let lease = client.lease_grant(TTL.as_secs() as i64).await.expect("a lease").id;
-            client.put_with("leased", "", PutOptions::new().lease(lease)).await.expect("a put");
+            let started = Instant::now();
+            let lease = client.lease_grant(TTL.as_secs() as i64).await.expect("a lease exists").id;
+            client.put_with("leased", "", PutOptions::new().lease(lease)).await.expect("the put succeeds");
             let form = format!("value=v&ttl={}", TTL.as_secs());
-            let (status, body) = http_send(&leader, "PUT", "/v2/keys/timed", &form).expect("an answer");
+            let (status, body) = http_send(&leader, "PUT", "/v2/keys/timed", &form).expect("a response arrives");
             assert!(status == 200 || status == 201, "{status} {body}");
             let mut jumps = [(TTL / 6, jump), (TTL / 3, 0)].into_iter().peekable();
             let mut puts = 0;
             loop {
-                if let Some((_, seconds)) = jumps.next_if(|(after, _)| begun.elapsed() >= *after) {
-                    clocks[moved].set(seconds);
+                if let Some((_, seconds)) = jumps.next_if(|(after, _)| started.elapsed() >= *after) {
+                    clocks[leader_index].set(seconds);
                 }
-                client.put("counted", puts.to_string()).await.expect("the cluster goes on");
+                client.put("counted", puts.to_string()).await.expect("the cluster stays available");
                 puts += 1;
-                let there = there(&client, &leader).await;
-                let elapsed = begun.elapsed();
-                assert!(elapsed >= TTL || there == [true; 2], "{jump}: {there:?} after {elapsed:?}");
-                if there == [false; 2] {
+                let keys_exist = keys_exist(&client, &leader).await;
+                let elapsed = started.elapsed();
+                assert!(elapsed >= TTL || keys_exist == [true; 2], "{jump}: {keys_exist:?} after {elapsed:?}");
+                if keys_exist == [false; 2] {
                     break;
                 }
-                assert!(elapsed < PATIENCE, "{jump}: {there:?} after {elapsed:?}");
+                assert!(elapsed < TIMEOUT, "{jump}: {keys_exist:?} after {elapsed:?}");
             }
-            assert!(jumps.peek().is_none(), "both jumps came while they lived");
+            assert!(jumps.peek().is_none(), "both jumps happened before the keys expired");
         }
     });
-    cluster.terminate().expect("all stop");
+    cluster.terminate().expect("all members stop cleanly");
 }
