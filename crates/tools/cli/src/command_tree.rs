@@ -98,7 +98,7 @@ fn tree() -> Command {
             Command::new("balsa")
                 .about("Run one node of a balsa cluster; configured by environment variables")
                 .after_help(balsa::USAGE),
-            named(colonies::Colonies::command(), "colonies"),
+            named(colonies::ColoniesArgs::command(), "colonies"),
             Command::new("eventstore")
                 .about("Run one node for Event Store and KurrentDB clients")
                 .after_help(quorate_api_eventstore::settings::page()),

@@ -1,4 +1,4 @@
-//! Blueprints: what somebody wants to be there, and what is.
+//! `colonies blueprint`: manages blueprints, which describe a desired state that executors reconcile.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use tracing::info;
 
 use super::executor::APPROVED;
 
-/// What somebody wants to be there, looked after by executors.
+/// Manage blueprints: desired state that executors reconcile.
 #[derive(Debug, Args)]
-pub struct Blueprint {
+pub struct BlueprintArgs {
     #[command(flatten)]
-    at: At,
-    /// Whose key signs; a member's, or the colony's for definitions.
+    server_args: At,
+    /// Private key to sign with: a colony member's key, or the colony's key for definitions.
     #[arg(long, global = true)]
     prvkey: Option<String>,
     #[command(subcommand)]
@@ -25,114 +25,114 @@ pub struct Blueprint {
 }
 
 #[derive(Debug, Args)]
-struct Named {
-    /// Its name.
+struct NameArg {
+    /// Name of the blueprint or definition.
     #[arg(long)]
     name: String,
 }
 
 #[derive(Debug, Args)]
-struct Spec {
-    /// A file with JSON.
+struct SpecFileArg {
+    /// Path to a JSON file.
     #[arg(long)]
     spec: PathBuf,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Kinds of blueprints, and who looks after them.
+    /// Manage blueprint definitions, which declare the kinds of blueprints and their reconcilers.
     #[command(subcommand)]
-    Definition(Definition),
+    Definition(DefinitionCommand),
     /// Add a blueprint.
-    Add(Spec),
-    /// All blueprints, or those of a kind.
+    Add(SpecFileArg),
+    /// List blueprints.
     Ls {
-        /// Only those of this kind.
+        /// List only blueprints of this kind.
         #[arg(long, default_value = "")]
         kind: String,
     },
-    /// One blueprint.
-    Get(Named),
+    /// Show a blueprint.
+    Get(NameArg),
     /// Replace a blueprint.
-    Update(Spec),
+    Update(SpecFileArg),
     /// Set one field of a blueprint's specification.
     Set {
         #[command(flatten)]
-        one: Named,
-        /// Names of fields within each other, with dots between them.
+        item: NameArg,
+        /// Dot-separated path of the field.
         #[arg(long)]
         key: String,
-        /// JSON, or a text.
+        /// New value, as JSON or as a plain string.
         #[arg(long)]
         value: String,
     },
     /// Remove a blueprint.
-    Remove(Named),
-    /// Have it looked after now.
+    Remove(NameArg),
+    /// Trigger a reconciliation.
     Reconcile {
         #[command(flatten)]
-        one: Named,
-        /// As a new generation, so that everything is made anew.
+        item: NameArg,
+        /// Start a new generation, so that everything is recreated.
         #[arg(short, long)]
         force: bool,
     },
-    /// What it was before.
+    /// Show the change history of a blueprint.
     History {
         #[command(flatten)]
-        one: Named,
-        /// So many changes at most.
+        item: NameArg,
+        /// Maximum number of changes.
         #[arg(short, long, default_value_t = 20)]
         limit: i64,
-        /// All of this generation.
+        /// Show the full record of this generation.
         #[arg(short, long)]
         generation: Option<i64>,
     },
-    /// What the executors wrote down that look after it.
+    /// Show the logs of the executors that reconcile a blueprint.
     Log {
         #[command(flatten)]
-        one: Named,
-        /// So many at most.
+        item: NameArg,
+        /// Maximum number of log lines.
         #[arg(short, long, default_value_t = 100)]
         count: usize,
-        /// Go on until stopped.
+        /// Follow the log until interrupted.
         #[arg(short, long)]
         follow: bool,
     },
-    /// Say what keeps blueprints from being looked after.
+    /// Diagnose problems that prevent reconciliation.
     Doctor {
-        /// This one alone.
+        /// Check only this blueprint.
         #[arg(long)]
         name: Option<String>,
-        /// Plan the regular look where it is missing.
+        /// Create the periodic reconciliation cron if it is missing.
         #[arg(long)]
         fix: bool,
     },
 }
 
 #[derive(Debug, Subcommand)]
-enum Definition {
+enum DefinitionCommand {
     /// Add a definition.
-    Add(Spec),
-    /// All definitions.
+    Add(SpecFileArg),
+    /// List definitions.
     Ls,
-    /// One definition.
-    Get(Named),
-    /// Remove a definition that no blueprint needs.
-    Remove(Named),
+    /// Show a definition.
+    Get(NameArg),
+    /// Remove a definition that no blueprint uses.
+    Remove(NameArg),
 }
 
-impl Blueprint {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let (session, colony) = (Session::new(&self.at, ways)?, colony(None)?);
-        let given = self.prvkey.as_deref();
+impl BlueprintArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+        let (session, colony) = (Session::new(&self.server_args, options)?, colony(None)?);
+        let key_arg = self.prvkey.as_deref();
         if let Command::Definition(definition) = self.command {
-            return definition.run(&session, given, &colony).await;
+            return definition.run(&session, key_arg, &colony).await;
         }
-        let key = session.key(given, Signer::Member)?;
+        let key = session.key(key_arg, Signer::Member)?;
         let named = |name: &str| json!({ "namespace": colony, "name": name });
         match self.command {
-            Command::Definition(_) => unreachable!("taken before"),
-            Command::Add(Spec { spec }) => {
+            Command::Definition(_) => unreachable!("definition commands are handled above"),
+            Command::Add(SpecFileArg { spec }) => {
                 let message = json!({ "blueprint": in_colony(read_json(&spec)?, &colony) });
                 let added: Value = session.make("addblueprintmsg", &key, message).await?;
                 info!(Name = added["metadata"]["name"].as_str().unwrap_or_default(), "Blueprint added");
@@ -141,92 +141,92 @@ impl Blueprint {
             Command::Ls { kind } => {
                 let message = json!({ "namespace": colony, "kind": kind });
                 let all: Vec<Value> = session.ask("getblueprintsmsg", &key, message).await?;
-                session.rows(&all, &["NAME", "KIND", "LOCATION", "GENERATION"], |one| {
+                session.rows(&all, &["NAME", "KIND", "LOCATION", "GENERATION"], |item| {
                     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-                    let metadata = &one["metadata"];
+                    let metadata = &item["metadata"];
                     vec![
                         text(&metadata["name"]),
-                        text(&one["kind"]),
+                        text(&item["kind"]),
                         text(&metadata["locationname"]),
                         metadata["generation"].to_string(),
                     ]
                 })
             }
-            Command::Get(one) => session.one(&get(&session, &key, named(&one.name)).await?),
-            Command::Update(Spec { spec }) => {
+            Command::Get(item) => session.one(&get(&session, &key, named(&item.name)).await?),
+            Command::Update(SpecFileArg { spec }) => {
                 let blueprint = in_colony(read_json(&spec)?, &colony);
                 session.tell("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
                 info!("Blueprint updated");
                 Ok(())
             }
-            Command::Set { one, key: field, value } => {
-                let mut blueprint = get(&session, &key, named(&one.name)).await?;
+            Command::Set { item, key: field, value } => {
+                let mut blueprint = get(&session, &key, named(&item.name)).await?;
                 let path = format!("/spec/{}", field.replace('.', "/"));
-                let value = in_place_of(blueprint.pointer(&path), value);
+                let value = parse_replacement(blueprint.pointer(&path), value);
                 match blueprint.pointer_mut(&path) {
-                    Some(place) => *place = value,
+                    Some(slot) => *slot = value,
                     None => {
-                        let (above, last) = path.rsplit_once('/').expect("it has slashes");
-                        let above = blueprint.pointer_mut(above).and_then(Value::as_object_mut);
-                        above
-                            .with_context(|| format!("there is nothing to put {field} into"))?
+                        let (parent, last) = path.rsplit_once('/').expect("the path starts with /spec/");
+                        let parent = blueprint.pointer_mut(parent).and_then(Value::as_object_mut);
+                        parent
+                            .with_context(|| format!("cannot set {field}: its parent object does not exist"))?
                             .insert(last.to_owned(), value);
                     }
                 }
                 session.tell("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
-                info!(Name = one.name, "Blueprint updated");
+                info!(Name = item.name, "Blueprint updated");
                 Ok(())
             }
-            Command::Remove(one) => {
-                session.tell("removeblueprintmsg", &key, named(&one.name)).await?;
-                info!(Name = one.name, "Blueprint removed");
+            Command::Remove(item) => {
+                session.tell("removeblueprintmsg", &key, named(&item.name)).await?;
+                info!(Name = item.name, "Blueprint removed");
                 Ok(())
             }
-            Command::Reconcile { one, force } => {
-                let mut message = named(&one.name);
+            Command::Reconcile { item, force } => {
+                let mut message = named(&item.name);
                 message["force"] = force.into();
                 let process: objects::Process = session.make("reconcileblueprintmsg", &key, message).await?;
                 info!(ProcessId = process.processid, "Reconciliation submitted");
                 Ok(())
             }
-            Command::History { one, limit, generation } => {
-                let blueprint = get(&session, &key, named(&one.name)).await?;
+            Command::History { item, limit, generation } => {
+                let blueprint = get(&session, &key, named(&item.name)).await?;
                 let message = json!({ "blueprintid": blueprint["blueprintid"], "limit": limit });
                 let all: Vec<objects::BlueprintHistory> =
                     session.ask("getblueprinthistorymsg", &key, message).await?;
                 if let Some(generation) = generation {
-                    let found = all.iter().find(|change| change.generation == generation);
+                    let matching = all.iter().find(|change| change.generation == generation);
                     return session
-                        .one(found.ok_or_else(|| anyhow::anyhow!("no such generation within --limit"))?);
+                        .one(matching.ok_or_else(|| anyhow::anyhow!("no such generation within --limit"))?);
                 }
-                session.rows(&all, &["GENERATION", "CHANGE", "TIME", "BY"], |one| {
+                session.rows(&all, &["GENERATION", "CHANGE", "TIME", "BY"], |item| {
                     vec![
-                        one.generation.to_string(),
-                        one.changetype.clone(),
-                        one.timestamp.clone(),
-                        one.changedby.clone(),
+                        item.generation.to_string(),
+                        item.changetype.clone(),
+                        item.timestamp.clone(),
+                        item.changedby.clone(),
                     ]
                 })
             }
-            Command::Log { one, count, follow } => {
-                let blueprint = get(&session, &key, named(&one.name)).await?;
-                let look = Look::new(&session, &key, &colony).await?;
-                look.logs(&blueprint, count, follow).await
+            Command::Log { item, count, follow } => {
+                let blueprint = get(&session, &key, named(&item.name)).await?;
+                let inspector = ReconcilerInspector::new(&session, &key, &colony).await?;
+                inspector.logs(&blueprint, count, follow).await
             }
             Command::Doctor { name, fix } => {
-                let look = Look::new(&session, &key, &colony).await?;
+                let inspector = ReconcilerInspector::new(&session, &key, &colony).await?;
                 let message = json!({ "namespace": colony, "kind": "" });
                 let mut all: Vec<Value> = session.ask("getblueprintsmsg", &key, message).await?;
-                all.retain(|one| name.as_ref().is_none_or(|name| one["metadata"]["name"] == name.as_str()));
-                anyhow::ensure!(!all.is_empty(), "there is no such blueprint");
-                look.doctor(&all, fix).await
+                all.retain(|item| name.as_ref().is_none_or(|name| item["metadata"]["name"] == name.as_str()));
+                anyhow::ensure!(!all.is_empty(), "no matching blueprint exists");
+                inspector.doctor(&all, fix).await
             }
         }
     }
 }
 
-/// What is there for blueprints: their kinds, executors and crons.
-struct Look<'a> {
+/// The definitions, executors and crons of a colony, which determine how its blueprints are reconciled.
+struct ReconcilerInspector<'a> {
     session: &'a Session,
     key: &'a PrivateKey,
     colony: &'a str,
@@ -235,12 +235,12 @@ struct Look<'a> {
     crons: Vec<objects::Cron>,
 }
 
-/// Between two looks at logs.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// What a server gives in one answer at most.
+/// The interval at which logs are polled.
+const LOG_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum number of crons that a server returns in one response.
 const CRONS_MAX: i64 = 100;
 
-impl<'a> Look<'a> {
+impl<'a> ReconcilerInspector<'a> {
     async fn new(session: &'a Session, key: &'a PrivateKey, colony: &'a str) -> anyhow::Result<Self> {
         let in_colony = || json!({ "colonyname": colony });
         let crons = json!({ "colonyname": colony, "count": CRONS_MAX });
@@ -254,18 +254,18 @@ impl<'a> Look<'a> {
         })
     }
 
-    /// The type of executors that look after a blueprint.
+    /// Returns the type of the executors that reconcile `blueprint`.
     fn executor_type(&self, blueprint: &Value) -> Option<&str> {
-        let is_its = |one: &&Value| one["spec"]["names"]["kind"] == blueprint["kind"];
-        self.definitions.iter().find(is_its)?["spec"]["handler"]["executorType"].as_str()
+        let matches_kind = |item: &&Value| item["spec"]["names"]["kind"] == blueprint["kind"];
+        self.definitions.iter().find(matches_kind)?["spec"]["handler"]["executorType"].as_str()
     }
 
     fn executors_of<'b>(&'b self, kind: &'b str) -> impl Iterator<Item = &'b objects::Executor> {
-        self.executors.iter().filter(move |one| one.executortype == kind && one.state == APPROVED)
+        self.executors.iter().filter(move |item| item.executortype == kind && item.state == APPROVED)
     }
 
     async fn logs(&self, blueprint: &Value, count: usize, follow: bool) -> anyhow::Result<()> {
-        let kind = self.executor_type(blueprint).context("no definition has this kind of blueprints")?;
+        let kind = self.executor_type(blueprint).context("no definition exists for this blueprint's kind")?;
         let (mut since, mut latest) = (0, true);
         loop {
             let mut logs: Vec<objects::Log> = Vec::new();
@@ -295,103 +295,105 @@ impl<'a> Look<'a> {
             if !follow {
                 return Ok(());
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(LOG_POLL_INTERVAL).await;
         }
     }
 
     async fn doctor(&self, blueprints: &[Value], fix: bool) -> anyhow::Result<()> {
-        let (mut found, mut wrong) = (Vec::new(), 0);
+        let (mut findings, mut problem_count) = (Vec::new(), 0);
         for blueprint in blueprints {
             let name = blueprint["metadata"]["name"].as_str().unwrap_or_default().to_owned();
             for (check, result) in self.checks(blueprint) {
-                let told = match result {
-                    Ok(()) => "fine".to_owned(),
-                    Err(Ill::Unplanned) if fix => {
-                        // An update plans what is missing.
+                let description = match result {
+                    Ok(()) => "ok".to_owned(),
+                    Err(ReconcileProblem::NoCron) if fix => {
+                        // Updating a blueprint makes the server create its missing cron.
                         let message = json!({ "blueprint": blueprint });
                         self.session.tell("updateblueprintmsg", self.key, message).await?;
-                        "was missing, and is planned now".to_owned()
+                        "was missing, and has been created".to_owned()
                     }
-                    Err(ill) => {
-                        wrong += 1;
-                        ill.to_string()
+                    Err(problem) => {
+                        problem_count += 1;
+                        problem.to_string()
                     }
                 };
-                found.push(Finding { blueprint: name.clone(), check, result: told });
+                findings.push(BlueprintCheck { blueprint: name.clone(), check, result: description });
             }
         }
-        self.session.rows(&found, &["BLUEPRINT", "CHECK", "RESULT"], |one| {
-            vec![one.blueprint.clone(), one.check.to_owned(), one.result.clone()]
+        self.session.rows(&findings, &["BLUEPRINT", "CHECK", "RESULT"], |item| {
+            vec![item.blueprint.clone(), item.check.to_owned(), item.result.clone()]
         })?;
-        anyhow::ensure!(wrong == 0, "{wrong} things keep blueprints from being looked after");
+        anyhow::ensure!(problem_count == 0, "{problem_count} problems prevent blueprints from being reconciled");
         Ok(())
     }
 
-    fn checks(&self, blueprint: &Value) -> Vec<(&'static str, Result<(), Ill>)> {
+    fn checks(&self, blueprint: &Value) -> Vec<(&'static str, Result<(), ReconcileProblem>)> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (kind, location) = (text(&blueprint["kind"]), text(&blueprint["metadata"]["locationname"]));
         let Some(executor_type) = self.executor_type(blueprint) else {
-            return vec![("definition", Err(Ill::Undefined(kind)))];
+            return vec![("definition", Err(ReconcileProblem::NoDefinition(kind)))];
         };
-        let is_near = |one: &objects::Executor| {
-            location.is_empty() || one.locationname.to_lowercase() == location.to_lowercase()
+        let matches_location = |item: &objects::Executor| {
+            location.is_empty() || item.locationname.to_lowercase() == location.to_lowercase()
         };
-        let has_executor = self.executors_of(executor_type).any(is_near);
+        let has_executor = self.executors_of(executor_type).any(matches_location);
         let cron = if location.is_empty() {
             format!("reconcile-{kind}")
         } else {
             format!("reconcile-{kind}-{location}")
         };
-        let has_cron = self.crons.iter().any(|one| one.name == cron);
+        let has_cron = self.crons.iter().any(|item| item.name == cron);
         vec![
             ("definition", Ok(())),
-            ("executor", if has_executor { Ok(()) } else { Err(Ill::Unattended(executor_type.to_owned())) }),
-            ("regular look", if has_cron { Ok(()) } else { Err(Ill::Unplanned) }),
+            ("executor", if has_executor { Ok(()) } else { Err(ReconcileProblem::NoExecutor(executor_type.to_owned())) }),
+            ("reconciliation cron", if has_cron { Ok(()) } else { Err(ReconcileProblem::NoCron) }),
         ]
     }
 }
 
+/// The result of one `doctor` check on one blueprint.
 #[derive(serde::Serialize)]
-struct Finding {
+struct BlueprintCheck {
     blueprint: String,
     check: &'static str,
     result: String,
 }
 
-/// What keeps a blueprint from being looked after.
+/// A problem that prevents a blueprint from being reconciled.
 #[derive(Debug, thiserror::Error)]
-enum Ill {
-    #[error("no definition has the kind {0}: add one with 'colonies blueprint definition add'")]
-    Undefined(String),
-    #[error("no approved executor of the type {0} is there for it")]
-    Unattended(String),
-    #[error("no cron has it looked after: --fix plans one")]
-    Unplanned,
+enum ReconcileProblem {
+    #[error("no definition exists for the kind {0}: add one with 'colonies blueprint definition add'")]
+    NoDefinition(String),
+    #[error("no approved executor of type {0} is available for this blueprint")]
+    NoExecutor(String),
+    #[error("no cron reconciles this blueprint: use --fix to create one")]
+    NoCron,
 }
 
 async fn get(session: &Session, key: &PrivateKey, message: Value) -> anyhow::Result<Value> {
     session.ask("getblueprintmsg", key, message).await
 }
 
-/// JSON where `given` is some, or else a text. A text stays one: 1.20 is no number where the version 1.10 stood.
-fn in_place_of(old: Option<&Value>, given: String) -> Value {
+/// Parses `input` as JSON, falling back to a string. A string field remains a string, so that replacing the
+/// version "1.10" with 1.20 does not produce a number.
+fn parse_replacement(old: Option<&Value>, input: String) -> Value {
     let fits = |new: &Value| new.is_string() || !old.is_some_and(Value::is_string);
-    serde_json::from_str(&given).ok().filter(fits).unwrap_or(Value::String(given))
+    serde_json::from_str(&input).ok().filter(fits).unwrap_or(Value::String(input))
 }
 
-/// Files need not say in which colony they are used.
-fn in_colony(mut thing: Value, colony: &str) -> Value {
-    if thing["metadata"]["colonyname"].as_str().unwrap_or_default().is_empty() {
-        thing["metadata"]["colonyname"] = colony.into();
+/// Fills in the colony name if `object` has none, so that spec files can omit it.
+fn in_colony(mut object: Value, colony: &str) -> Value {
+    if object["metadata"]["colonyname"].as_str().unwrap_or_default().is_empty() {
+        object["metadata"]["colonyname"] = colony.into();
     }
-    thing
+    object
 }
 
-impl Definition {
-    async fn run(self, session: &Session, given: Option<&str>, colony: &str) -> anyhow::Result<()> {
-        let key = session.key(given, Signer::Colony)?;
+impl DefinitionCommand {
+    async fn run(self, session: &Session, key_arg: Option<&str>, colony: &str) -> anyhow::Result<()> {
+        let key = session.key(key_arg, Signer::Colony)?;
         match self {
-            Self::Add(Spec { spec }) => {
+            Self::Add(SpecFileArg { spec }) => {
                 let message = json!({ "blueprintdefinition": in_colony(read_json(&spec)?, colony) });
                 session.make::<Value>("addblueprintdefinitionmsg", &key, message).await?;
                 info!("Blueprint definition added");
@@ -400,25 +402,25 @@ impl Definition {
             Self::Ls => {
                 let message = json!({ "colonyname": colony });
                 let all: Vec<Value> = session.ask("getblueprintdefinitionsmsg", &key, message).await?;
-                session.rows(&all, &["NAME", "KIND", "EXECUTOR TYPE", "FUNCTION"], |one| {
+                session.rows(&all, &["NAME", "KIND", "EXECUTOR TYPE", "FUNCTION"], |item| {
                     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-                    let handler = &one["spec"]["handler"];
+                    let handler = &item["spec"]["handler"];
                     vec![
-                        text(&one["metadata"]["name"]),
-                        text(&one["spec"]["names"]["kind"]),
+                        text(&item["metadata"]["name"]),
+                        text(&item["spec"]["names"]["kind"]),
                         text(&handler["executorType"]),
                         text(&handler["functionName"]),
                     ]
                 })
             }
-            Self::Get(one) => {
-                let message = json!({ "colonyname": colony, "name": one.name });
+            Self::Get(item) => {
+                let message = json!({ "colonyname": colony, "name": item.name });
                 session.one(&session.ask::<Value>("getblueprintdefinitionmsg", &key, message).await?)
             }
-            Self::Remove(one) => {
-                let message = json!({ "namespace": colony, "name": one.name });
+            Self::Remove(item) => {
+                let message = json!({ "namespace": colony, "name": item.name });
                 session.tell("removeblueprintdefinitionmsg", &key, message).await?;
-                info!(Name = one.name, "Blueprint definition removed");
+                info!(Name = item.name, "Blueprint definition removed");
                 Ok(())
             }
         }
@@ -430,8 +432,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_field_that_is_a_text_stays_one() {
-        let set = |old: Option<Value>, given: &str| in_place_of(old.as_ref(), given.to_owned());
+    fn string_field_remains_a_string() {
+        let set = |old: Option<Value>, input: &str| parse_replacement(old.as_ref(), input.to_owned());
         assert_eq!(set(Some(json!("1.10")), "1.20"), json!("1.20"));
         assert_eq!(set(Some(json!("1.10")), "\"1.20\""), json!("1.20"));
         assert_eq!(set(Some(json!(1)), "2"), json!(2));

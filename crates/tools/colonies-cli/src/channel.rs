@@ -1,4 +1,4 @@
-//! `colonies channel`: what the one who submitted a process and its executor say to each other.
+//! `colonies channel`: messages between the submitter of a process and its executor.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -7,12 +7,12 @@ use quorate_colonies_client::session::{At, Session, Signer, Ways};
 use quorate_colonies_wire::objects::MsgEntry;
 use serde_json::json;
 
-/// Channels of processes, for who submitted one and who runs it.
+/// Exchange messages between the submitter of a process and its executor.
 #[derive(Debug, Args)]
-pub struct Channel {
+pub struct ChannelArgs {
     #[command(flatten)]
-    at: At,
-    /// The key that signs, in place of that of the environment.
+    server_args: At,
+    /// Private key to sign with; overrides the environment.
     #[arg(long, global = true)]
     prvkey: Option<String>,
     #[command(subcommand)]
@@ -20,56 +20,56 @@ pub struct Channel {
 }
 
 #[derive(Debug, Args)]
-struct Which {
-    /// Id of the process.
+struct ChannelSelector {
+    /// Process ID.
     #[arg(short, long)]
     processid: String,
-    /// One of the "channels" of its specification.
+    /// Channel name, one of the "channels" in the process specification.
     #[arg(short, long)]
     name: String,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Say something.
+    /// Append a message.
     Append {
         #[command(flatten)]
-        which: Which,
-        /// What is said.
+        selector: ChannelSelector,
+        /// Message text.
         #[arg(short, long)]
         msg: String,
-        /// The sender's own count.
+        /// The sender's sequence number.
         #[arg(long, default_value_t = 1)]
         sequence: i64,
     },
-    /// What was said, 1,000 entries at most.
+    /// Read up to 1,000 messages.
     Read {
         #[command(flatten)]
-        which: Which,
-        /// Leave out so many at the beginning.
+        selector: ChannelSelector,
+        /// Number of messages to skip.
         #[arg(long, default_value_t = 0)]
         after: u32,
     },
 }
 
-impl Channel {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.at, ways)?;
+impl ChannelArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+        let session = Session::new(&self.server_args, options)?;
         let key = session.key(self.prvkey.as_deref(), Signer::Member)?;
         match self.command {
-            Command::Append { which: Which { processid, name }, msg, sequence } => {
+            Command::Append { selector: ChannelSelector { processid, name }, msg, sequence } => {
                 let payload = STANDARD.encode(msg);
                 let message =
                     json!({ "processid": processid, "name": name, "sequence": sequence, "payload": payload });
                 session.tell("channelappendmsg", &key, message).await
             }
-            Command::Read { which: Which { processid, name }, after } => {
+            Command::Read { selector: ChannelSelector { processid, name }, after } => {
                 let message = json!({ "processid": processid, "name": name, "afterseq": after });
                 let entries: Vec<MsgEntry> = session.ask("channelreadmsg", &key, message).await?;
                 session.rows(&entries, &["TIME", "SENDER", "SEQUENCE", "MESSAGE"], |entry| {
-                    let said = STANDARD.decode(&entry.payload).unwrap_or_default();
-                    let said = String::from_utf8_lossy(&said).into_owned();
-                    vec![entry.timestamp.clone(), entry.senderid.clone(), entry.sequence.to_string(), said]
+                    let text = STANDARD.decode(&entry.payload).unwrap_or_default();
+                    let text = String::from_utf8_lossy(&text).into_owned();
+                    vec![entry.timestamp.clone(), entry.senderid.clone(), entry.sequence.to_string(), text]
                 })
             }
         }

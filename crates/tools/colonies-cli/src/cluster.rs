@@ -1,37 +1,37 @@
-//! `colonies cluster info`: who is in the cluster, where, who leads, and how far behind each is.
+//! `colonies cluster info`: lists the servers, their addresses, the leader, and each server's apply lag.
 
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use quorate_colonies_client::client::{Address, PROBE_TIMEOUT};
 use quorate_colonies_client::session::{At, Session, Signer, Ways};
-use quorate_colonies_wire::objects::{Cluster as Seen, Node};
+use quorate_colonies_wire::objects::{Cluster as ClusterView, Node};
 use serde::Serialize;
 use serde_json::json;
 use tracing::info;
 
-/// Look at the servers as a cluster.
+/// Show the state of the server cluster.
 #[derive(Debug, Args)]
-pub struct Cluster {
+pub struct ClusterArgs {
     #[command(flatten)]
-    at: At,
+    server_args: At,
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// All servers, and who leads.
+    /// List the servers and show the leader.
     Info {
-        /// The key of the servers' owner, in place of COLONIES_SERVER_PRVKEY.
+        /// The server owner's private key; overrides COLONIES_SERVER_PRVKEY.
         #[arg(long)]
         serverprvkey: Option<String>,
     },
 }
 
-impl Cluster {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
+impl ClusterArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
         let Command::Info { serverprvkey } = self.command;
-        let session = Session::new(&self.at, ways)?;
+        let session = Session::new(&self.server_args, options)?;
         let server = &session.client.servers[0];
         info!(
             Insecure = session.client.tls.is_none(),
@@ -40,36 +40,36 @@ impl Cluster {
             "Starting a Colonies client"
         );
         let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
-        let seen: Seen = session.ask("getclustermsg", &key, json!({})).await?;
-        // Each server knows best how far it is.
-        let ask = |place: usize| {
-            let (client, key, node) = (session.client.clone(), key.clone(), seen.nodes[place].clone());
+        let cluster: ClusterView = session.ask("getclustermsg", &key, json!({})).await?;
+        // Query each server directly, because only it knows its current applied index.
+        let query_node = |index: usize| {
+            let (client, key, node) = (session.client.clone(), key.clone(), cluster.nodes[index].clone());
             async move {
-                let at = Address { host: node.host, port: node.apiport };
-                let asked = json!({});
-                let own = tokio::time::timeout(
+                let server_args = Address { host: node.host, port: node.apiport };
+                let message = json!({});
+                let view = tokio::time::timeout(
                     PROBE_TIMEOUT,
-                    client.call_at(&at, "getclustermsg", Some(&key), &asked),
+                    client.call_at(&server_args, "getclustermsg", Some(&key), &message),
                 );
-                serde_json::from_value::<Seen>(own.await.ok()?.ok()?).ok()
+                serde_json::from_value::<ClusterView>(view.await.ok()?.ok()?).ok()
             }
         };
-        let answers: Vec<Option<Seen>> = join_all((0..seen.nodes.len()).map(ask)).await;
-        let most = answers.iter().flatten().map(|own| own.applied).max().unwrap_or(0);
-        let row = |(node, own): (&Node, &Option<Seen>)| Row {
+        let views: Vec<Option<ClusterView>> = join_all((0..cluster.nodes.len()).map(query_node)).await;
+        let max_applied = views.iter().flatten().map(|view| view.applied).max().unwrap_or(0);
+        let row = |(node, view): (&Node, &Option<ClusterView>)| ServerRow {
             name: node.name.clone(),
             host: node.host.clone(),
             apiport: node.apiport,
             etcdclientport: node.port,
             etcdpeerport: node.peerport,
             relayport: node.relayport,
-            leader: !seen.leader.name.is_empty() && seen.leader.name == node.name,
-            serving: own.as_ref().is_some_and(|own| !own.leader.name.is_empty()),
-            lag: own.as_ref().map(|own| most - own.applied),
+            leader: !cluster.leader.name.is_empty() && cluster.leader.name == node.name,
+            serving: view.as_ref().is_some_and(|view| !view.leader.name.is_empty()),
+            lag: view.as_ref().map(|view| max_applied - view.applied),
         };
-        let mut rows: Vec<Row> = seen.nodes.iter().zip(&answers).map(row).collect();
-        rows.sort_by(|one, other| one.name.cmp(&other.name));
-        let heads = [
+        let mut rows: Vec<ServerRow> = cluster.nodes.iter().zip(&views).map(row).collect();
+        rows.sort_by(|left, right| left.name.cmp(&right.name));
+        let headers = [
             "NAME",
             "HOST",
             "APIPORT",
@@ -80,7 +80,7 @@ impl Cluster {
             "STATE",
             "LAG",
         ];
-        session.rows(&rows, &heads, |row| {
+        session.rows(&rows, &headers, |row| {
             vec![
                 row.name.clone(),
                 row.host.clone(),
@@ -90,10 +90,10 @@ impl Cluster {
                 row.relayport.to_string(),
                 if row.leader { "True" } else { "False" }.to_owned(),
                 match row {
-                    Row { serving: true, .. } => "serving",
-                    Row { lag: Some(_), .. } => "no leader",
-                    Row { apiport: 0, .. } => "port unknown",
-                    _ => "no answer",
+                    ServerRow { serving: true, .. } => "serving",
+                    ServerRow { lag: Some(_), .. } => "no leader",
+                    ServerRow { apiport: 0, .. } => "port unknown",
+                    _ => "unreachable",
                 }
                 .to_owned(),
                 row.lag.map(|lag| lag.to_string()).unwrap_or_default(),
@@ -102,9 +102,9 @@ impl Cluster {
     }
 }
 
-/// One server, as it is shown.
+/// One server in the output.
 #[derive(Serialize)]
-struct Row {
+struct ServerRow {
     name: String,
     host: String,
     apiport: u16,
@@ -113,6 +113,6 @@ struct Row {
     relayport: u16,
     leader: bool,
     serving: bool,
-    /// Entries of the log that it has yet to apply.
+    /// The number of log entries that the server has yet to apply.
     lag: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! Colonies, and their users and locations.
+//! The `colony`, `user` and `location` commands.
 
 use clap::{Args, Subcommand};
 use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, variable};
@@ -6,73 +6,73 @@ use quorate_colonies_wire::objects;
 use serde_json::{Value, json};
 use tracing::info;
 
-/// Add colonies, and look at them.
+/// Manage colonies.
 #[derive(Debug, Args)]
-pub struct Colony {
+pub struct ColonyArgs {
     #[command(flatten)]
-    at: At,
+    server_args: At,
     #[command(subcommand)]
     command: ColonyCommand,
 }
 
 #[derive(Debug, Subcommand)]
 enum ColonyCommand {
-    /// Add a colony; the id is that of its owner's key.
+    /// Add a colony; its ID is the ID of its owner's key.
     Add {
-        /// Its name.
+        /// Colony name.
         #[arg(long)]
         name: String,
-        /// Id of the colony's key.
+        /// ID of the colony's key.
         #[arg(long)]
         colonyid: Option<String>,
-        /// The key of the servers' owner, in place of COLONIES_SERVER_PRVKEY.
+        /// The server owner's private key; overrides COLONIES_SERVER_PRVKEY.
         #[arg(long)]
         serverprvkey: Option<String>,
     },
-    /// Remove a colony with all that it has.
+    /// Remove a colony and all its data.
     Remove {
-        /// Its name.
+        /// Colony name.
         #[arg(long)]
         name: String,
-        /// The key of the servers' owner, in place of COLONIES_SERVER_PRVKEY.
+        /// The server owner's private key; overrides COLONIES_SERVER_PRVKEY.
         #[arg(long)]
         serverprvkey: Option<String>,
     },
-    /// All colonies.
+    /// List colonies.
     Ls {
-        /// The key of the servers' owner, in place of COLONIES_SERVER_PRVKEY.
+        /// The server owner's private key; overrides COLONIES_SERVER_PRVKEY.
         #[arg(long)]
         serverprvkey: Option<String>,
     },
-    /// How much a colony has.
+    /// Show statistics for a colony.
     Stats,
-    /// Exit with 0 if a colony exists, and this key belongs to it.
+    /// Exit with status 0 if the colony exists and the key is a member of it.
     Check {
-        /// Its name.
+        /// Colony name.
         #[arg(long)]
         name: Option<String>,
-        /// The key that signs, in place of that of the environment.
+        /// Private key to sign with; overrides the environment.
         #[arg(long)]
         prvkey: Option<String>,
     },
-    /// Give a colony another owner's id.
+    /// Change the owner ID of a colony.
     Chid {
-        /// Id of the colony's key.
+        /// ID of the colony's new key.
         #[arg(long)]
         colonyid: String,
     },
 }
 
-impl Colony {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.at, ways)?;
+impl ColonyArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+        let session = Session::new(&self.server_args, options)?;
         match self.command {
             ColonyCommand::Add { name, colonyid, serverprvkey } => {
                 let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
-                // Whoever has the colony's key need not look its id up.
+                // Without an explicit ID, derive it from the colony's private key.
                 let id = match colonyid.or_else(|| variable("COLONIES_COLONY_ID")) {
                     Some(id) => id,
-                    None => super::security::id_of(&session.key(None, Signer::Colony)?),
+                    None => super::security::key_id(&session.key(None, Signer::Colony)?),
                 };
                 let colony = json!({ "colonyid": id, "name": name });
                 session.make::<Value>("addcolonymsg", &key, json!({ "colony": colony })).await?;
@@ -88,8 +88,8 @@ impl Colony {
             ColonyCommand::Ls { serverprvkey } => {
                 let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
                 let colonies: Vec<objects::Colony> = session.ask("getcoloniesmsg", &key, json!({})).await?;
-                session.rows(&colonies, &["NAME", "COLONYID"], |one| {
-                    vec![one.name.clone(), one.colonyid.clone()]
+                session.rows(&colonies, &["NAME", "COLONYID"], |item| {
+                    vec![item.name.clone(), item.colonyid.clone()]
                 })
             }
             ColonyCommand::Stats => {
@@ -114,60 +114,60 @@ impl Colony {
     }
 }
 
-/// People who belong to a colony.
+/// Manage the users of a colony.
 #[derive(Debug, Args)]
-pub struct User {
+pub struct UserArgs {
     #[command(flatten)]
-    at: At,
+    server_args: At,
     #[command(subcommand)]
     command: UserCommand,
 }
 
 #[derive(Debug, Subcommand)]
 enum UserCommand {
-    /// Add a user; the id is that of the user's key.
+    /// Add a user; the user's ID is the ID of their key.
     Add {
-        /// Its name.
+        /// User name.
         #[arg(long)]
         name: String,
-        /// Id of the user's key.
+        /// ID of the user's key.
         #[arg(long)]
         userid: String,
-        /// The user's address.
+        /// Email address.
         #[arg(long, default_value = "")]
         email: String,
-        /// The user's number.
+        /// Phone number.
         #[arg(long, default_value = "")]
         phone: String,
-        /// The colony's key, in place of COLONIES_COLONY_PRVKEY.
+        /// The colony's private key; overrides COLONIES_COLONY_PRVKEY.
         #[arg(long)]
         colonyprvkey: Option<String>,
     },
-    /// All users.
+    /// List users.
     Ls,
-    /// One user.
+    /// Show a user.
     Get {
-        /// Its name.
+        /// User name.
         #[arg(long)]
         name: String,
     },
     /// Remove a user.
     Remove {
-        /// Its name.
+        /// User name.
         #[arg(long)]
         name: String,
     },
-    /// Sign with another key from now on.
+    /// Change the key that the user signs with.
     Chid {
-        /// Id of the user's key.
+        /// ID of the user's new key.
         #[arg(long)]
         userid: String,
     },
 }
 
-impl User {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let (session, colony) = (Session::new(&self.at, ways)?, colony(None)?);
+impl UserArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+        let (session, colony) = (Session::new(&self.server_args, options)?, colony(None)?);
         match self.command {
             UserCommand::Add { name, userid, email, phone, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
@@ -207,11 +207,11 @@ impl User {
     }
 }
 
-/// Places that executors and processes can be at.
+/// Manage the locations of executors and processes.
 #[derive(Debug, Args)]
-pub struct Location {
+pub struct LocationArgs {
     #[command(flatten)]
-    at: At,
+    server_args: At,
     #[command(subcommand)]
     command: LocationCommand,
 }
@@ -220,10 +220,10 @@ pub struct Location {
 enum LocationCommand {
     /// Add a location.
     Add {
-        /// Its name.
+        /// Location name.
         #[arg(long)]
         name: String,
-        /// A description.
+        /// Description of the location.
         #[arg(long, default_value = "")]
         desc: String,
         /// Longitude, in degrees.
@@ -232,32 +232,32 @@ enum LocationCommand {
         /// Latitude, in degrees.
         #[arg(long, default_value_t = 0.0, allow_negative_numbers = true)]
         lat: f64,
-        /// The colony's key, in place of COLONIES_COLONY_PRVKEY.
+        /// The colony's private key; overrides COLONIES_COLONY_PRVKEY.
         #[arg(long)]
         colonyprvkey: Option<String>,
     },
-    /// All locations.
+    /// List locations.
     Ls,
-    /// One location.
+    /// Show a location.
     Get {
-        /// Its name.
+        /// Location name.
         #[arg(long)]
         name: String,
     },
     /// Remove a location.
     Remove {
-        /// Its name.
+        /// Location name.
         #[arg(long)]
         name: String,
-        /// The colony's key, in place of COLONIES_COLONY_PRVKEY.
+        /// The colony's private key; overrides COLONIES_COLONY_PRVKEY.
         #[arg(long)]
         colonyprvkey: Option<String>,
     },
 }
 
-impl Location {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let (session, colony) = (Session::new(&self.at, ways)?, colony(None)?);
+impl LocationArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+        let (session, colony) = (Session::new(&self.server_args, options)?, colony(None)?);
         match self.command {
             LocationCommand::Add { name, desc, long, lat, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
@@ -270,8 +270,8 @@ impl Location {
                 let key = session.key(None, Signer::Member)?;
                 let all: Vec<objects::Location> =
                     session.ask("getlocationsmsg", &key, json!({ "colonyname": colony })).await?;
-                session.rows(&all, &["NAME", "DESCRIPTION", "LONG", "LAT"], |one| {
-                    vec![one.name.clone(), one.description.clone(), one.long.to_string(), one.lat.to_string()]
+                session.rows(&all, &["NAME", "DESCRIPTION", "LONG", "LAT"], |item| {
+                    vec![item.name.clone(), item.description.clone(), item.long.to_string(), item.lat.to_string()]
                 })
             }
             LocationCommand::Get { name } => {

@@ -1,4 +1,4 @@
-//! Crons: workflows that start by the clock.
+//! `colonies cron`: manages workflows that start on a schedule.
 
 use std::path::PathBuf;
 
@@ -11,11 +11,11 @@ use tracing::info;
 
 use super::workflow::read_workflow;
 
-/// Workflows that start by the clock.
+/// Manage workflows that start on a schedule.
 #[derive(Debug, Args)]
-pub struct Cron {
+pub struct CronArgs {
     #[command(flatten)]
-    at: At,
+    server_args: At,
     #[command(subcommand)]
     command: Command,
 }
@@ -24,54 +24,54 @@ pub struct Cron {
 enum Command {
     /// Add a cron.
     Add {
-        /// Its name.
+        /// Cron name.
         #[arg(long)]
         name: String,
-        /// A file with a list of specifications of functions.
+        /// Path to a file with a list of function specifications.
         #[arg(long)]
         spec: PathBuf,
-        /// Second, minute, hour, day of the month, month, day of the week.
+        /// Cron expression: second, minute, hour, day of the month, month, day of the week.
         #[arg(long)]
         cron: Option<String>,
-        /// Seconds between two runs.
+        /// Seconds between runs.
         #[arg(long, allow_negative_numbers = true)]
         interval: Option<i64>,
-        /// Some time within each interval.
+        /// Run at a random time within each interval.
         #[arg(long)]
         random: bool,
-        /// Wait until the workflow before has ended.
+        /// Wait until the previous workflow has finished.
         #[arg(long)]
         waitprevious: bool,
     },
-    /// All crons.
+    /// List crons.
     Ls {
-        /// So many at most.
+        /// Maximum number of crons.
         #[arg(long, default_value_t = 100)]
         count: i64,
     },
-    /// One cron.
-    Get(One),
-    /// Start its workflow now.
-    Run(One),
+    /// Show a cron.
+    Get(CronIdArg),
+    /// Start a cron's workflow immediately.
+    Run(CronIdArg),
     /// Remove a cron.
-    Remove(One),
+    Remove(CronIdArg),
 }
 
 #[derive(Debug, Args)]
-struct One {
-    /// Id of the cron.
+struct CronIdArg {
+    /// Cron ID.
     #[arg(long)]
     cronid: String,
 }
 
-impl Cron {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.at, ways)?;
+impl CronArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+        let session = Session::new(&self.server_args, options)?;
         let key = session.key(None, Signer::Member)?;
         match self.command {
             Command::Add { name, spec, cron, interval, random, waitprevious } => {
                 if cron.is_some() == interval.is_some_and(|interval| interval >= 0) {
-                    bail!("when? Give either --cron or --interval");
+                    bail!("specify exactly one of --cron and --interval");
                 }
                 let new = objects::Cron {
                     colonyname: colony(None)?,
@@ -90,26 +90,26 @@ impl Cron {
             Command::Ls { count } => {
                 let message = json!({ "colonyname": colony(None)?, "count": count });
                 let crons: Vec<objects::Cron> = session.ask("getcronsmsg", &key, message).await?;
-                session.rows(&crons, &["NAME", "WHEN", "NEXT RUN", "LAST RUN", "CRONID"], |one| {
-                    let when = if one.interval > 0 {
-                        format!("every {} s", one.interval)
+                session.rows(&crons, &["NAME", "WHEN", "NEXT RUN", "LAST RUN", "CRONID"], |item| {
+                    let when = if item.interval > 0 {
+                        format!("every {} s", item.interval)
                     } else {
-                        one.cronexpression.clone()
+                        item.cronexpression.clone()
                     };
-                    vec![one.name.clone(), when, one.nextrun.clone(), one.lastrun.clone(), one.cronid.clone()]
+                    vec![item.name.clone(), when, item.nextrun.clone(), item.lastrun.clone(), item.cronid.clone()]
                 })
             }
-            Command::Get(one) => session.one(
-                &session.ask::<objects::Cron>("getcronmsg", &key, json!({ "cronid": one.cronid })).await?,
+            Command::Get(item) => session.one(
+                &session.ask::<objects::Cron>("getcronmsg", &key, json!({ "cronid": item.cronid })).await?,
             ),
-            Command::Run(one) => {
-                session.tell("runcronmsg", &key, json!({ "cronid": one.cronid })).await?;
-                info!(CronID = one.cronid, "Running cron");
+            Command::Run(item) => {
+                session.tell("runcronmsg", &key, json!({ "cronid": item.cronid })).await?;
+                info!(CronID = item.cronid, "Running cron");
                 Ok(())
             }
-            Command::Remove(one) => {
-                session.tell("removecronmsg", &key, json!({ "cronid": one.cronid })).await?;
-                info!(CronID = one.cronid, "Cron removed");
+            Command::Remove(item) => {
+                session.tell("removecronmsg", &key, json!({ "cronid": item.cronid })).await?;
+                info!(CronID = item.cronid, "Cron removed");
                 Ok(())
             }
         }

@@ -1,4 +1,4 @@
-//! Executors, and the functions that they run.
+//! The `executor` and `function` commands.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -13,147 +13,147 @@ use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use tracing::info;
 
-use super::process::{finished, follow};
-use super::security::id_of;
+use super::process::{wait_until_finished, follow};
+use super::security::key_id;
 
-/// States of executors: one that takes work, and one that is gone.
+/// Executor states: an approved executor may be assigned processes, and an unregistered one has been removed.
 pub(super) const APPROVED: i64 = 1;
 const UNREGISTERED: i64 = 3;
 
-/// Programs that take processes and run them.
+/// Manage executors, the programs that run processes.
 #[derive(Debug, Args)]
-pub struct Executor {
+pub struct ExecutorArgs {
     #[command(flatten)]
-    at: At,
+    server_args: At,
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Debug, Args)]
-struct New {
-    /// Name of the executor.
+struct NewExecutorArgs {
+    /// Executor name.
     #[arg(long)]
     name: Option<String>,
-    /// Which processes it takes.
+    /// Executor type, which determines the processes it is assigned.
     #[arg(long = "type")]
     kind: Option<String>,
-    /// A file with the whole executor as JSON.
+    /// Path to a JSON file that describes the executor.
     #[arg(long)]
     spec: Option<PathBuf>,
-    /// Let it take work at once.
+    /// Approve the executor immediately.
     #[arg(long)]
     approve: bool,
-    /// The colony's key, in place of COLONIES_COLONY_PRVKEY.
+    /// The colony's private key; overrides COLONIES_COLONY_PRVKEY.
     #[arg(long)]
     colonyprvkey: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Add an executor; the id is that of its key.
+    /// Add an executor; its ID is the ID of its key.
     Add {
         #[command(flatten)]
-        new: New,
-        /// Id of the executor's key.
+        new: NewExecutorArgs,
+        /// ID of the executor's key.
         #[arg(long)]
         executorid: Option<String>,
     },
-    /// Make a key, and add an executor that has it.
+    /// Generate a key, and add an executor with that key.
     Create {
         #[command(flatten)]
-        new: New,
-        /// File for the key.
+        new: NewExecutorArgs,
+        /// File to write the private key to.
         #[arg(long)]
         keypath: PathBuf,
-        /// File for the id.
+        /// File to write the ID to.
         #[arg(long)]
         idpath: PathBuf,
     },
-    /// All executors.
+    /// List executors.
     Ls {
-        /// Those that are gone, too.
+        /// Include unregistered executors.
         #[arg(long)]
         all: bool,
-        /// All fields of each.
+        /// Show all fields of each executor.
         #[arg(long)]
         full: bool,
-        /// Only those of this type.
+        /// List only executors of this type.
         #[arg(long = "type")]
         kind: Option<String>,
-        /// Only those at this location.
+        /// List only executors at this location.
         #[arg(long)]
         location: Option<String>,
-        /// Part of the name.
+        /// List only executors whose name contains this text.
         #[arg(short, long)]
         filter: Option<String>,
     },
-    /// One executor.
+    /// Show an executor.
     Get {
-        /// Name of the executor.
+        /// Executor name.
         #[arg(long)]
         name: String,
     },
-    /// Let an executor take work.
+    /// Approve an executor, so that it can be assigned processes.
     Approve {
-        /// Name of the executor.
+        /// Executor name.
         #[arg(long)]
         name: String,
-        /// The colony's key, in place of COLONIES_COLONY_PRVKEY.
+        /// The colony's private key; overrides COLONIES_COLONY_PRVKEY.
         #[arg(long)]
         colonyprvkey: Option<String>,
     },
-    /// Let an executor take no work.
+    /// Reject an executor, so that it is not assigned processes.
     Reject {
-        /// Name of the executor.
+        /// Executor name.
         #[arg(long)]
         name: String,
-        /// The colony's key, in place of COLONIES_COLONY_PRVKEY.
+        /// The colony's private key; overrides COLONIES_COLONY_PRVKEY.
         #[arg(long)]
         colonyprvkey: Option<String>,
     },
-    /// Remove an executor; what it runs waits again.
+    /// Remove an executor; its running processes return to the queue.
     Remove {
-        /// Name of the executor.
+        /// Executor name.
         #[arg(long)]
         name: String,
-        /// The colony's key, in place of COLONIES_COLONY_PRVKEY.
+        /// The colony's private key; overrides COLONIES_COLONY_PRVKEY.
         #[arg(long)]
         colonyprvkey: Option<String>,
     },
-    /// Sign with another key from now on.
+    /// Change the key that the executor signs with.
     Chid {
-        /// Id of the executor's key.
+        /// ID of the executor's new key.
         #[arg(long)]
         executorid: String,
     },
 }
 
-impl New {
-    /// `is_added` is called as soon as the executor is there.
+impl NewExecutorArgs {
+    /// Adds the executor. `on_added` is called as soon as the executor exists, before it is approved.
     async fn add(
         self,
         session: &Session,
         id: String,
-        is_added: impl FnOnce() -> anyhow::Result<()>,
+        on_added: impl FnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let key = session.key(self.colonyprvkey.as_deref(), Signer::Colony)?;
         let mut executor: objects::Executor = match &self.spec {
             Some(spec) => serde_json::from_value(normalize_json(read_json(spec)?, &[]))?,
             None => objects::Executor::default(),
         };
-        let chosen = |flag: Option<String>, of_file: String, name: &str| {
-            let given = flag.or(Some(of_file)).filter(|text| !text.is_empty()).or_else(|| variable(name));
-            given.context("an executor needs --name and --type, or a --spec that has both")
+        let resolve = |flag: Option<String>, from_file: String, name: &str| {
+            let value = flag.or(Some(from_file)).filter(|text| !text.is_empty()).or_else(|| variable(name));
+            value.context("an executor needs --name and --type, or a --spec that has both")
         };
-        executor.executorname = chosen(self.name, executor.executorname, "COLONIES_EXECUTOR_NAME")?;
-        executor.executortype = chosen(self.kind, executor.executortype, "COLONIES_EXECUTOR_TYPE")?;
+        executor.executorname = resolve(self.name, executor.executorname, "COLONIES_EXECUTOR_NAME")?;
+        executor.executortype = resolve(self.kind, executor.executortype, "COLONIES_EXECUTOR_TYPE")?;
         executor.executorid = id;
         executor.colonyname = colony(None)?;
         let mut added: objects::Executor =
             session.ask("addexecutormsg", &key, json!({ "executor": executor })).await?;
-        is_added()?;
+        on_added()?;
         if self.approve {
-            judge(session, &key, "approveexecutormsg", &added.executorname).await?;
+            send_executor_request(session, &key, "approveexecutormsg", &added.executorname).await?;
             added.state = APPROVED;
         }
         info!(ExecutorName = added.executorname, ExecutorID = added.executorid, "Executor added");
@@ -161,60 +161,61 @@ impl New {
     }
 }
 
-fn state_of(executor: &objects::Executor) -> String {
+fn state_name(executor: &objects::Executor) -> String {
     let names = ["Pending", "Approved", "Rejected", "Unregistered"];
-    let name = usize::try_from(executor.state).ok().and_then(|place| names.get(place));
+    let name = usize::try_from(executor.state).ok().and_then(|index| names.get(index));
     name.map_or_else(|| executor.state.to_string(), |&name| name.to_owned())
 }
 
-async fn judge(session: &Session, key: &PrivateKey, kind: &str, name: &str) -> anyhow::Result<()> {
+async fn send_executor_request(session: &Session, key: &PrivateKey, kind: &str, name: &str) -> anyhow::Result<()> {
     session.tell(kind, key, json!({ "colonyname": colony(None)?, "executorname": name })).await
 }
 
-impl Executor {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.at, ways)?;
-        let told = |kind: &str, name: &str| info!(ExecutorName = name, "Executor {kind}");
+impl ExecutorArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+        let session = Session::new(&self.server_args, options)?;
+        let log_done = |kind: &str, name: &str| info!(ExecutorName = name, "Executor {kind}");
         match self.command {
             Command::Add { new, executorid } => {
                 let id = match executorid.or_else(|| variable("COLONIES_EXECUTOR_ID")) {
                     Some(id) => id,
-                    None => id_of(&session.key(None, Signer::Member)?),
+                    None => key_id(&session.key(None, Signer::Member)?),
                 };
                 new.add(&session, id, || Ok(())).await
             }
             Command::Create { new, keypath, idpath } => {
                 let key = PrivateKey::generate()?;
-                // What is in those files may be the key of an executor of this name: it goes only once the new one is added.
-                let draft = drafted(&keypath, &key.reveal())?;
-                let keep = || {
-                    draft.persist(&keypath).with_context(|| format!("cannot write {}", keypath.display()))?;
-                    std::fs::write(&idpath, id_of(&key))
+                // The files may hold the key of an existing executor with this name, so they are replaced
+                // only after the new executor has been added.
+                let temp_file = write_temp_file(&keypath, &key.reveal())?;
+                let save_key = || {
+                    temp_file.persist(&keypath).with_context(|| format!("cannot write {}", keypath.display()))?;
+                    std::fs::write(&idpath, key_id(&key))
                         .with_context(|| format!("cannot write {}", idpath.display()))
                 };
-                new.add(&session, id_of(&key), keep).await
+                new.add(&session, key_id(&key), save_key).await
             }
             Command::Ls { all, full, kind, location, filter } => {
                 let key = session.key(None, Signer::Member)?;
                 let message = json!({ "colonyname": colony(None)? });
                 let mut executors: Vec<objects::Executor> =
                     session.ask("getexecutorsmsg", &key, message).await?;
-                executors.retain(|one| {
-                    (all || one.state != UNREGISTERED)
-                        && kind.as_ref().is_none_or(|kind| *kind == one.executortype)
-                        && location.as_ref().is_none_or(|location| *location == one.locationname)
-                        && filter.as_ref().is_none_or(|filter| one.executorname.contains(filter))
+                executors.retain(|item| {
+                    (all || item.state != UNREGISTERED)
+                        && kind.as_ref().is_none_or(|kind| *kind == item.executortype)
+                        && location.as_ref().is_none_or(|location| *location == item.locationname)
+                        && filter.as_ref().is_none_or(|filter| item.executorname.contains(filter))
                 });
                 if full && !session.json {
-                    return executors.iter().try_for_each(|one| session.one_in_state(one, state_of(one)));
+                    return executors.iter().try_for_each(|item| session.one_in_state(item, state_name(item)));
                 }
-                session.rows(&executors, &["NAME", "TYPE", "LOCATION", "STATE", "LAST HEARD FROM"], |one| {
+                session.rows(&executors, &["NAME", "TYPE", "LOCATION", "STATE", "LAST HEARD FROM"], |item| {
                     vec![
-                        one.executorname.clone(),
-                        one.executortype.clone(),
-                        one.locationname.clone(),
-                        state_of(one),
-                        one.lastheardfromtime.clone(),
+                        item.executorname.clone(),
+                        item.executortype.clone(),
+                        item.locationname.clone(),
+                        state_name(item),
+                        item.lastheardfromtime.clone(),
                     ]
                 })
             }
@@ -222,24 +223,24 @@ impl Executor {
                 let key = session.key(None, Signer::Member)?;
                 let message = json!({ "colonyname": colony(None)?, "executorname": name });
                 let executor = session.ask("getexecutormsg", &key, message).await?;
-                session.one_in_state(&executor, state_of(&executor))
+                session.one_in_state(&executor, state_name(&executor))
             }
             Command::Approve { name, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
-                judge(&session, &key, "approveexecutormsg", &name).await?;
-                told("approved", &name);
+                send_executor_request(&session, &key, "approveexecutormsg", &name).await?;
+                log_done("approved", &name);
                 Ok(())
             }
             Command::Reject { name, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
-                judge(&session, &key, "rejectexecutormsg", &name).await?;
-                told("rejected", &name);
+                send_executor_request(&session, &key, "rejectexecutormsg", &name).await?;
+                log_done("rejected", &name);
                 Ok(())
             }
             Command::Remove { name, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
-                judge(&session, &key, "removeexecutormsg", &name).await?;
-                told("removed", &name);
+                send_executor_request(&session, &key, "removeexecutormsg", &name).await?;
+                log_done("removed", &name);
                 Ok(())
             }
             Command::Chid { executorid } => {
@@ -253,44 +254,45 @@ impl Executor {
     }
 }
 
-/// A file beside `path`, for its owner alone, that takes its place once it is kept.
-fn drafted(path: &Path, text: &str) -> anyhow::Result<NamedTempFile> {
-    let draft = || {
+/// Writes `text` to a temporary file next to `path`, readable only by its owner. Persisting the file replaces
+/// `path`.
+fn write_temp_file(path: &Path, text: &str) -> anyhow::Result<NamedTempFile> {
+    let temp_file = || {
         let mut file = NamedTempFile::new_in(std::path::absolute(path)?.parent().unwrap_or(path))?;
         file.write_all(text.as_bytes())?;
         file.as_file().sync_all().map(|()| file)
     };
-    draft().with_context(|| format!("cannot write {}", path.display()))
+    temp_file().with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Functions: run them, and say which an executor has.
+/// Run functions, and manage the functions that executors provide.
 #[derive(Debug, Args)]
-pub struct Function {
+pub struct FunctionArgs {
     #[command(flatten)]
-    at: At,
+    server_args: At,
     #[command(subcommand)]
     command: FunctionCommand,
 }
 
-/// What to do once a process is submitted.
+/// Options for submitting a process and waiting for it.
 #[derive(Debug, Args)]
-struct Then {
-    /// Wait for its end.
+struct SubmitOptions {
+    /// Wait for the process to finish.
     #[arg(long)]
     wait: bool,
-    /// Print its output; waits for it.
+    /// Wait for the process to finish, and print its output.
     #[arg(long)]
     out: bool,
-    /// Print its logs until it ends.
+    /// Print the logs of the process until it finishes.
     #[arg(long)]
     follow: bool,
-    /// Make the snapshots that the specification mounts, of their labels as they are now.
+    /// Create the snapshots that the specification mounts from the current contents of their labels.
     #[arg(long)]
     snapshot: bool,
-    /// A label, by which lists of processes find it.
+    /// Label by which process lists can be filtered.
     #[arg(long)]
     label: Option<String>,
-    /// The key that signs, in place of that of the environment.
+    /// Private key to sign with; overrides the environment.
     #[arg(long)]
     prvkey: Option<String>,
 }
@@ -299,93 +301,94 @@ struct Then {
 enum FunctionCommand {
     /// Run a function.
     Exec {
-        /// Name of the function.
+        /// Function name.
         #[arg(long)]
         func: String,
-        /// Its arguments, separated by commas.
+        /// Comma-separated arguments.
         #[arg(long, value_delimiter = ',')]
         args: Vec<String>,
-        /// NAME:VALUE, separated by commas.
+        /// Comma-separated keyword arguments, as NAME:VALUE.
         #[arg(long, value_delimiter = ',')]
         kwargs: Vec<String>,
-        /// NAME=VALUE, separated by commas.
+        /// Comma-separated environment variables, as NAME=VALUE.
         #[arg(long, value_delimiter = ',')]
         env: Vec<String>,
-        /// Type of the executors that may run it.
+        /// Type of the executors that may run the function.
         #[arg(long)]
         targettype: Option<String>,
-        /// Name of the one executor that may.
+        /// Name of the only executor that may run the function.
         #[arg(long)]
         targetname: Option<String>,
-        /// Or its id.
+        /// ID of the only executor that may run the function.
         #[arg(long, conflicts_with = "targetname")]
         targetid: Option<String>,
-        /// Seconds that it may wait for an executor; -1: any.
+        /// Maximum time to wait for an executor, in seconds; -1 means unlimited.
         #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
         maxwaittime: i64,
-        /// Seconds that it may run; -1: any.
+        /// Maximum run time in seconds; -1 means unlimited.
         #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
         maxexectime: i64,
-        /// How often it is given out again once that time is over; -1: any number of times.
+        /// Maximum number of reassignments after the run time is exceeded; -1 means unlimited.
         #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
         maxretries: i64,
         #[command(flatten)]
-        then: Then,
+        submit_options: SubmitOptions,
     },
-    /// Run what a file with a specification says.
+    /// Submit a function specification from a file.
     Submit {
-        /// A file with the specification as JSON.
+        /// Path to a JSON file with the specification.
         #[arg(long)]
         spec: PathBuf,
         #[command(flatten)]
-        then: Then,
+        submit_options: SubmitOptions,
     },
-    /// Say that an executor has a function.
+    /// Register a function for an executor.
     Register {
-        /// The executor.
+        /// Executor name.
         #[arg(long)]
         name: Option<String>,
-        /// Name of the function.
+        /// Function name.
         #[arg(long)]
         func: String,
-        /// The key that signs, in place of that of the environment.
+        /// Private key to sign with; overrides the environment.
         #[arg(long)]
         prvkey: Option<String>,
     },
-    /// Say that an executor has it no more.
+    /// Remove a registered function.
     Remove {
-        /// Id of the function, as 'function ls' shows it.
+        /// Function ID, as shown by 'function ls'.
         #[arg(long)]
         functionid: String,
     },
-    /// All functions of all executors.
+    /// List the functions of all executors.
     Ls,
 }
 
-/// `name` and value of each.
-fn pairs(all: &[String], between: char, flag: &str) -> anyhow::Result<BTreeMap<String, String>> {
-    let pair = |text: &String| match text.split_once(between) {
+/// Splits each item into a name and a value at `separator`.
+fn parse_pairs(all: &[String], separator: char, flag: &str) -> anyhow::Result<BTreeMap<String, String>> {
+    let pair = |text: &String| match text.split_once(separator) {
         Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
-        None => bail!("--{flag}: {text:?} is no NAME{between}VALUE"),
+        None => bail!("--{flag}: {text:?} does not have the form NAME{separator}VALUE"),
     };
     all.iter().map(pair).collect()
 }
 
-/// Processes name their executors. Scripts give `--targetid` such a name, too: what is no id is taken for one.
-async fn name_of(session: &Session, then: &Then, id: String) -> anyhow::Result<String> {
+/// Resolves an executor ID to its name, because specifications refer to executors by name. Scripts also pass
+/// names to `--targetid`, so anything that is not an ID is returned unchanged.
+async fn resolve_executor_name(session: &Session, submit_options: &SubmitOptions, id: String) -> anyhow::Result<String> {
     if hex::decode_to_slice(&id, &mut [0; 32]).is_err() {
         return Ok(id);
     }
-    let key = session.key(then.prvkey.as_deref(), Signer::Member)?;
+    let key = session.key(submit_options.prvkey.as_deref(), Signer::Member)?;
     let message = json!({ "colonyname": colony(None)?, "executorid": id });
     let executor: objects::Executor =
         session.ask("getexecutorbyidmsg", &key, message).await.context("--targetid")?;
     Ok(executor.executorname)
 }
 
-impl Function {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.at, ways)?;
+impl FunctionArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+        let session = Session::new(&self.server_args, options)?;
         match self.command {
             FunctionCommand::Exec {
                 func,
@@ -398,37 +401,37 @@ impl Function {
                 maxwaittime,
                 maxexectime,
                 maxretries,
-                then,
+                submit_options,
             } => {
                 let targettype = targettype.or_else(|| variable("COLONIES_EXECUTOR_TYPE"));
                 let mut spec = FunctionSpec {
                     funcname: func,
                     args: args.into_iter().map(Value::String).collect(),
-                    env: pairs(&env, '=', "env")?,
+                    env: parse_pairs(&env, '=', "env")?,
                     maxwaittime,
                     maxexectime,
                     maxretries,
                     ..FunctionSpec::default()
                 };
-                for (name, value) in pairs(&kwargs, ':', "kwargs")? {
+                for (name, value) in parse_pairs(&kwargs, ':', "kwargs")? {
                     spec.kwargs.insert(name, value.into());
                 }
-                spec.conditions.executortype = targettype.context("which executors? Give --targettype")?;
+                spec.conditions.executortype = targettype.context("no executor type specified; set --targettype")?;
                 spec.conditions.executornames = match targetid {
-                    Some(id) => vec![name_of(&session, &then, id).await?],
+                    Some(id) => vec![resolve_executor_name(&session, &submit_options, id).await?],
                     None => targetname.into_iter().collect(),
                 };
-                submit(&session, spec, then).await
+                submit(&session, spec, submit_options).await
             }
-            FunctionCommand::Submit { spec, then } => {
+            FunctionCommand::Submit { spec, submit_options } => {
                 let spec: FunctionSpec = serde_json::from_value(normalize_json(read_json(&spec)?, &[]))
-                    .with_context(|| format!("{} is no specification of a function", spec.display()))?;
-                submit(&session, spec, then).await
+                    .with_context(|| format!("{} is not a valid function specification", spec.display()))?;
+                submit(&session, spec, submit_options).await
             }
             FunctionCommand::Register { name, func, prvkey } => {
                 let key = session.key(prvkey.as_deref(), Signer::Member)?;
                 let name = name.or_else(|| variable("COLONIES_EXECUTOR_NAME"));
-                let name = name.context("which executor? Give --name")?;
+                let name = name.context("no executor specified; set --name")?;
                 let function = json!({ "executorname": name, "colonyname": colony(None)?, "funcname": func });
                 let added: objects::Function =
                     session.make("addfunctionmsg", &key, json!({ "fun": function })).await?;
@@ -445,16 +448,16 @@ impl Function {
                 let key = session.key(None, Signer::Member)?;
                 let message = json!({ "colonyname": colony(None)? });
                 let functions: Vec<objects::Function> = session.ask("getfunctionsmsg", &key, message).await?;
-                let heads = ["FUNCTION", "EXECUTOR", "TYPE", "CALLS", "AVG WAIT", "AVG RUN", "FUNCTIONID"];
-                session.rows(&functions, &heads, |one| {
+                let headers = ["FUNCTION", "EXECUTOR", "TYPE", "CALLS", "AVG WAIT", "AVG RUN", "FUNCTIONID"];
+                session.rows(&functions, &headers, |item| {
                     vec![
-                        one.funcname.clone(),
-                        one.executorname.clone(),
-                        one.executortype.clone(),
-                        one.counter.to_string(),
-                        format!("{:.3} s", one.avgwaittime),
-                        format!("{:.3} s", one.avgexectime),
-                        one.functionid.clone(),
+                        item.funcname.clone(),
+                        item.executorname.clone(),
+                        item.executortype.clone(),
+                        item.counter.to_string(),
+                        format!("{:.3} s", item.avgwaittime),
+                        format!("{:.3} s", item.avgexectime),
+                        item.functionid.clone(),
                     ]
                 })
             }
@@ -462,27 +465,27 @@ impl Function {
     }
 }
 
-async fn submit(session: &Session, mut spec: FunctionSpec, then: Then) -> anyhow::Result<()> {
-    let key = session.key(then.prvkey.as_deref(), Signer::Member)?;
+async fn submit(session: &Session, mut spec: FunctionSpec, submit_options: SubmitOptions) -> anyhow::Result<()> {
+    let key = session.key(submit_options.prvkey.as_deref(), Signer::Member)?;
     if spec.conditions.colonyname.is_empty() {
         spec.conditions.colonyname = colony(None)?;
     }
-    if let Some(label) = then.label {
+    if let Some(label) = submit_options.label {
         spec.label = label;
     }
-    for mount in spec.fs.snapshots.iter_mut().filter(|_| then.snapshot) {
-        let name = id_of(&PrivateKey::generate()?);
+    for mount in spec.fs.snapshots.iter_mut().filter(|_| submit_options.snapshot) {
+        let name = key_id(&PrivateKey::generate()?);
         let message = json!({ "colonyname": spec.conditions.colonyname, "label": mount.label, "name": name });
         mount.snapshotid =
             session.ask::<objects::Snapshot>("createsnapshotmsg", &key, message).await?.snapshotid;
     }
     let process: objects::Process = session.ask("submitfuncspecmsg", &key, json!({ "spec": spec })).await?;
     info!(ProcessId = process.processid, "Process submitted");
-    if then.follow {
+    if submit_options.follow {
         follow(session, &key, &process.processid, 0).await?;
     }
-    if then.wait || then.out || then.follow {
-        return finished(session, &key, &process.processid, then.out).await;
+    if submit_options.wait || submit_options.out || submit_options.follow {
+        return wait_until_finished(session, &key, &process.processid, submit_options.out).await;
     }
     session.either(&process, "")
 }

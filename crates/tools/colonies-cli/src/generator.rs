@@ -1,4 +1,4 @@
-//! Generators: workflows that start once enough has been packed for them.
+//! `colonies generator`: manages workflows that start once enough arguments have been packed.
 
 use std::path::PathBuf;
 
@@ -10,12 +10,12 @@ use tracing::info;
 
 use super::workflow::read_workflow;
 
-/// Workflows that start once enough arguments have been packed for them.
+/// Manage generators, which start a workflow once enough arguments have been packed.
 #[derive(Debug, Args)]
-pub struct Generator {
+pub struct GeneratorArgs {
     #[command(flatten)]
-    at: At,
-    /// The key that signs, in place of that of the environment.
+    server_args: At,
+    /// Private key to sign with; overrides the environment.
     #[arg(long, global = true)]
     prvkey: Option<String>,
     #[command(subcommand)]
@@ -26,49 +26,49 @@ pub struct Generator {
 enum Command {
     /// Add a generator.
     Add {
-        /// Its name.
+        /// Generator name.
         #[arg(long)]
         name: String,
-        /// A file with a list of specifications of functions.
+        /// Path to a file with a list of function specifications.
         #[arg(long)]
         spec: PathBuf,
-        /// So many arguments start a workflow.
+        /// Number of packed arguments that starts a workflow.
         #[arg(long)]
         trigger: i64,
-        /// Or so many seconds after the first.
+        /// Also start a workflow this many seconds after the first argument was packed.
         #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
         timeout: i64,
     },
-    /// Give a generator an argument.
+    /// Add an argument to a generator.
     Pack {
         #[command(flatten)]
-        one: One,
-        /// One argument for the generator's workflow.
+        generator: GeneratorIdArg,
+        /// Argument for the generator's workflow.
         #[arg(long)]
         arg: String,
     },
-    /// All generators.
+    /// List generators.
     Ls {
-        /// So many at most.
+        /// Maximum number of generators.
         #[arg(long, default_value_t = 100)]
         count: i64,
     },
-    /// One generator.
-    Get(One),
+    /// Show a generator.
+    Get(GeneratorIdArg),
     /// Remove a generator.
-    Remove(One),
+    Remove(GeneratorIdArg),
 }
 
 #[derive(Debug, Args)]
-struct One {
-    /// Id of the generator.
+struct GeneratorIdArg {
+    /// Generator ID.
     #[arg(long)]
     generatorid: String,
 }
 
-impl Generator {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.at, ways)?;
+impl GeneratorArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+        let session = Session::new(&self.server_args, options)?;
         let key = session.key(self.prvkey.as_deref(), Signer::Member)?;
         match self.command {
             Command::Add { name, spec, trigger, timeout } => {
@@ -85,32 +85,32 @@ impl Generator {
                 info!(GeneratorID = added.generatorid, "Generator added");
                 Ok(())
             }
-            Command::Pack { one, arg } => {
-                let message = json!({ "generatorid": one.generatorid, "arg": arg });
+            Command::Pack { generator, arg } => {
+                let message = json!({ "generatorid": generator.generatorid, "arg": arg });
                 session.tell("packgeneratormsg", &key, message).await?;
-                info!(GeneratorID = one.generatorid, "Packing arg to generator");
+                info!(GeneratorID = generator.generatorid, "Packing arg to generator");
                 Ok(())
             }
             Command::Ls { count } => {
                 let message = json!({ "colonyname": colony(None)?, "count": count });
                 let all: Vec<objects::Generator> = session.ask("getgeneratorsmsg", &key, message).await?;
-                session.rows(&all, &["NAME", "TRIGGER", "PACKED", "LAST RUN", "GENERATORID"], |one| {
+                session.rows(&all, &["NAME", "TRIGGER", "PACKED", "LAST RUN", "GENERATORID"], |generator| {
                     vec![
-                        one.name.clone(),
-                        one.trigger.to_string(),
-                        one.queuesize.to_string(),
-                        one.lastrun.clone(),
-                        one.generatorid.clone(),
+                        generator.name.clone(),
+                        generator.trigger.to_string(),
+                        generator.queuesize.to_string(),
+                        generator.lastrun.clone(),
+                        generator.generatorid.clone(),
                     ]
                 })
             }
-            Command::Get(one) => {
-                let message = json!({ "generatorid": one.generatorid });
+            Command::Get(generator) => {
+                let message = json!({ "generatorid": generator.generatorid });
                 session.one(&session.ask::<objects::Generator>("getgeneratormsg", &key, message).await?)
             }
-            Command::Remove(one) => {
-                session.tell("removegeneratormsg", &key, json!({ "generatorid": one.generatorid })).await?;
-                info!(GeneratorID = one.generatorid, "Generator removed");
+            Command::Remove(generator) => {
+                session.tell("removegeneratormsg", &key, json!({ "generatorid": generator.generatorid })).await?;
+                info!(GeneratorID = generator.generatorid, "Generator removed");
                 Ok(())
             }
         }

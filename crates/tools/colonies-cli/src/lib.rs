@@ -1,7 +1,8 @@
-//! `quorate colonies`, and the binary called `colonies`: servers of Colonies, and everything that is asked of them.
+//! `quorate colonies`, also run when the binary is invoked as `colonies`: the Colonies server and client
+//! commands.
 //!
-//! Commands and flags are those that people and scripts know. What is told goes to standard error in lines as `INFO[0000] ...`,
-//! what is asked for to standard output, as tables or with `--json`.
+//! Commands and flags match the Colonies CLI. Status messages go to standard error in the form
+//! `INFO[0000] ...`. Requested data goes to standard output as tables, or as JSON with `--json`.
 
 #![forbid(unsafe_code)]
 
@@ -18,7 +19,7 @@ mod monitor;
 mod process;
 mod security;
 mod server;
-mod trial;
+mod demo;
 mod workflow;
 
 use std::process::ExitCode;
@@ -33,18 +34,19 @@ use quorate_command::version;
 use tracing::error;
 use tracing::level_filters::LevelFilter;
 
-pub use trial::Trial;
+pub use demo::DemoColony;
 
-/// Run servers of Colonies, and look after colonies, their executors and what these run.
+/// Run Colonies servers, and manage colonies, executors and processes.
 #[derive(Debug, Parser)]
 #[command(name = "colonies", bin_name = "colonies")]
 #[command(
-    after_help = "Who asks, and whom, comes from the environment where no flag says so: COLONIES_SERVER_HOST, COLONIES_SERVER_PORT, \
-    COLONIES_TLS, COLONIES_COLONY_NAME, COLONIES_PRVKEY, COLONIES_COLONY_PRVKEY, COLONIES_SERVER_PRVKEY."
+    after_help = "Unless flags override them, the server address and the credentials come from the environment: \
+         COLONIES_SERVER_HOST, COLONIES_SERVER_PORT, COLONIES_TLS, COLONIES_COLONY_NAME, COLONIES_PRVKEY, \
+         COLONIES_COLONY_PRVKEY, COLONIES_SERVER_PRVKEY."
 )]
-pub struct Colonies {
+pub struct ColoniesArgs {
     #[command(flatten)]
-    ways: Ways,
+    options: Ways,
     #[command(subcommand)]
     command: Command,
 }
@@ -52,40 +54,40 @@ pub struct Colonies {
 #[derive(Debug, Subcommand)]
 enum Command {
     #[command(subcommand)]
-    Server(Box<server::Server>),
-    Cluster(cluster::Cluster),
-    Colony(colony::Colony),
-    User(colony::User),
-    Location(colony::Location),
-    Executor(executor::Executor),
-    Function(Box<executor::Function>),
-    Process(process::Process),
-    Attribute(process::Attribute),
-    Log(log::Log),
-    Channel(channel::Channel),
-    Workflow(workflow::Workflow),
-    Cron(cron::Cron),
-    Generator(generator::Generator),
-    Fs(files::Fs),
-    Blueprint(blueprint::Blueprint),
-    Monitor(monitor::Monitor),
+    Server(Box<server::ServerCommand>),
+    Cluster(cluster::ClusterArgs),
+    Colony(colony::ColonyArgs),
+    User(colony::UserArgs),
+    Location(colony::LocationArgs),
+    Executor(executor::ExecutorArgs),
+    Function(Box<executor::FunctionArgs>),
+    Process(process::ProcessArgs),
+    Attribute(process::AttributeArgs),
+    Log(log::LogArgs),
+    Channel(channel::ChannelArgs),
+    Workflow(workflow::WorkflowArgs),
+    Cron(cron::CronArgs),
+    Generator(generator::GeneratorArgs),
+    Fs(files::FsArgs),
+    Blueprint(blueprint::BlueprintArgs),
+    Monitor(monitor::MonitorArgs),
     #[command(subcommand)]
-    Security(security::Security),
+    Security(security::SecurityCommand),
     #[command(subcommand)]
-    Database(security::Database),
-    /// What commands take from the environment.
+    Database(security::DatabaseCommand),
+    /// Show the settings that commands read from the environment.
     Config,
-    /// The version of this program.
+    /// Print the version.
     Version,
 }
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    let Colonies { ways, command } = match command_line::parse::<Colonies>("colonies", arguments) {
+    let ColoniesArgs { options, command } = match command_line::parse::<ColoniesArgs>("colonies", arguments) {
         Ok(colonies) => colonies,
         Err(status) => return status,
     };
-    let verbose = ways.verbose || session::variable("COLONIES_VERBOSE").as_deref() == Some("true");
+    let verbose = options.verbose || session::variable("COLONIES_VERBOSE").as_deref() == Some("true");
     let settings = logging::Settings {
         level: if verbose { LevelFilter::DEBUG } else { LevelFilter::INFO },
         format: Format::Elapsed,
@@ -96,7 +98,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
         eprintln!("colonies: {error}");
         return ExitCode::FAILURE;
     }
-    match run(command, &ways) {
+    match run(command, &options) {
         Ok(status) => status,
         Err(error) => {
             error!("{}", print::causes(&error));
@@ -105,42 +107,42 @@ pub fn main(arguments: &[String]) -> ExitCode {
     }
 }
 
-fn run(command: Command, ways: &Ways) -> anyhow::Result<ExitCode> {
+fn run(command: Command, options: &Ways) -> anyhow::Result<ExitCode> {
     if let Command::Server(server) = command {
         return match *server {
-            server::Server::Start(start) => start.run(ways),
-            other => own::runtime()?.block_on(other.run(ways)).map(|()| ExitCode::SUCCESS),
+            server::ServerCommand::Start(start) => start.run(options),
+            other => os_process::runtime()?.block_on(other.run(options)).map(|()| ExitCode::SUCCESS),
         };
     }
-    let done = own::runtime()?.block_on(async {
+    let result = os_process::runtime()?.block_on(async {
         match command {
-            Command::Server(_) => unreachable!("taken before"),
-            Command::Cluster(cluster) => cluster.run(ways).await,
-            Command::Colony(colony) => colony.run(ways).await,
-            Command::User(user) => user.run(ways).await,
-            Command::Location(location) => location.run(ways).await,
-            Command::Executor(executor) => executor.run(ways).await,
-            Command::Function(function) => function.run(ways).await,
-            Command::Process(process) => process.run(ways).await,
-            Command::Attribute(attribute) => attribute.run(ways).await,
-            Command::Log(log) => log.run(ways).await,
-            Command::Channel(channel) => channel.run(ways).await,
-            Command::Workflow(workflow) => workflow.run(ways).await,
-            Command::Cron(cron) => cron.run(ways).await,
-            Command::Generator(generator) => generator.run(ways).await,
-            Command::Fs(files) => files.run(ways).await,
-            Command::Blueprint(blueprint) => blueprint.run(ways).await,
-            Command::Monitor(monitor) => monitor.run(ways).await,
-            Command::Security(security) => security.run(ways),
+            Command::Server(_) => unreachable!("server commands are handled above"),
+            Command::Cluster(cluster) => cluster.run(options).await,
+            Command::Colony(colony) => colony.run(options).await,
+            Command::User(user) => user.run(options).await,
+            Command::Location(location) => location.run(options).await,
+            Command::Executor(executor) => executor.run(options).await,
+            Command::Function(function) => function.run(options).await,
+            Command::Process(process) => process.run(options).await,
+            Command::Attribute(attribute) => attribute.run(options).await,
+            Command::Log(log) => log.run(options).await,
+            Command::Channel(channel) => channel.run(options).await,
+            Command::Workflow(workflow) => workflow.run(options).await,
+            Command::Cron(cron) => cron.run(options).await,
+            Command::Generator(generator) => generator.run(options).await,
+            Command::Fs(files) => files.run(options).await,
+            Command::Blueprint(blueprint) => blueprint.run(options).await,
+            Command::Monitor(monitor) => monitor.run(options).await,
+            Command::Security(security) => security.run(options),
             Command::Database(database) => database.run(),
-            Command::Config => security::config(ways),
+            Command::Config => security::config(options),
             Command::Version => {
                 let version = serde_json::json!({ "version": env!("CARGO_PKG_VERSION") });
-                session::either(ways.json, &version, version::own() + "\n")
+                session::either(options.json, &version, version::own() + "\n")
             }
         }
     });
-    done.map(|()| ExitCode::SUCCESS)
+    result.map(|()| ExitCode::SUCCESS)
 }
 
 #[cfg(test)]
@@ -150,23 +152,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_definition_of_the_command_line_is_sound() {
-        Colonies::command().debug_assert();
+    fn clap_definition_is_valid() {
+        ColoniesArgs::command().debug_assert();
     }
 
     #[test]
-    fn help_says_what_each_option_is() {
-        let mut commands = vec![Colonies::command()];
+    fn every_option_has_help_text() {
+        let mut commands = vec![ColoniesArgs::command()];
         while let Some(command) = commands.pop() {
             for option in command.get_arguments().filter(|option| !option.is_hide_set()) {
-                assert!(option.get_help().is_some(), "{} of {}", option.get_id(), command.get_name());
+                assert!(option.get_help().is_some(), "option {} of {} has no help text", option.get_id(), command.get_name());
             }
             commands.extend(command.get_subcommands().cloned());
         }
     }
 
     #[test]
-    fn command_lines_as_people_have_them_are_understood() {
+    fn existing_colonies_command_lines_are_accepted() {
         for line in [
             "colonies server start --port 50080 --relayport 25100 --etcdname server1 --etcdhost localhost \
              --etcdclientport 23100 --etcdpeerport 24100 --initial-cluster \
@@ -182,7 +184,7 @@ mod tests {
             "colonies log get --processid 12 --follow",
             "colonies process psw --port -1",
         ] {
-            let parsed = Colonies::try_parse_from(line.split_whitespace());
+            let parsed = ColoniesArgs::try_parse_from(line.split_whitespace());
             assert!(parsed.is_ok(), "{line}: {}", parsed.expect_err("refused"));
         }
     }

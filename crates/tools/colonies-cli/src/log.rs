@@ -1,135 +1,135 @@
-//! `colonies log`: what executors write down.
+//! `colonies log`: reads and writes executor logs.
 
 use clap::{Args, Subcommand};
 use quorate_colonies_client::session::{At, Session, Signer, Ways, colony};
 use quorate_colonies_wire::objects;
 use serde_json::{Value, json};
 
-use super::process::{LOGS_MAX, LOOK_AGAIN, One, follow};
+use super::process::{LOGS_MAX, POLL_INTERVAL, ProcessIdArgs, follow};
 
-/// What executors write down.
+/// Read, write and search executor logs.
 #[derive(Debug, Args)]
-pub struct Log {
+pub struct LogArgs {
     #[command(flatten)]
-    at: At,
+    server_args: At,
     #[command(subcommand)]
     command: LogCommand,
 }
 
 #[derive(Debug, Subcommand)]
 enum LogCommand {
-    /// Write a line to the logs of a process that this key's executor runs.
+    /// Append a line to the log of a process that is assigned to this key's executor.
     Add {
         #[command(flatten)]
-        one: One,
-        /// What is said.
+        target: ProcessIdArgs,
+        /// Log message.
         #[arg(short, long)]
         msg: String,
     },
-    /// The logs of a process, or of an executor.
+    /// Show the logs of a process or an executor.
     Get {
-        /// Id of the process.
+        /// Process ID.
         #[arg(short, long, default_value = "")]
         processid: String,
-        /// Name of the executor.
+        /// Executor name.
         #[arg(short, long, default_value = "")]
         executorname: String,
-        /// Only what came after, in nanoseconds since 1970.
+        /// Show only entries after this time, in nanoseconds since the Unix epoch.
         #[arg(long, default_value_t = 0)]
         since: u64,
-        /// So many at most.
+        /// Maximum number of entries.
         #[arg(long, default_value_t = 100)]
         count: usize,
-        /// All of them, until the process ends; of an executor, until stopped.
+        /// Follow the log until the process finishes, or for an executor until interrupted.
         #[arg(long)]
         follow: bool,
-        /// The newest ones: as it is without --first or --since.
+        /// Show the newest entries; this is the default without --first or --since.
         #[arg(short, long, conflicts_with = "first")]
         latest: bool,
-        /// The oldest ones.
+        /// Show the oldest entries.
         #[arg(short, long)]
         first: bool,
     },
-    /// Logs of the whole colony that hold a text.
+    /// Search all logs of the colony for a text.
     Search {
-        /// What is looked for.
+        /// Text to search for.
         #[arg(short, long)]
         text: String,
-        /// So many days back.
+        /// Number of days to search back.
         #[arg(short, long, default_value_t = 1)]
         days: u32,
-        /// So many at most.
+        /// Maximum number of matches.
         #[arg(long, default_value_t = 20)]
         count: usize,
-        /// Show the logs around each.
+        /// Show the entries around each match.
         #[arg(long)]
         print: bool,
-        /// From so long before it.
+        /// Number of seconds of context before each match.
         #[arg(long, default_value_t = 1, requires = "print")]
         seconds: u32,
     },
 }
 
-impl Log {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.at, ways)?;
+impl LogArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+        let session = Session::new(&self.server_args, options)?;
         match self.command {
-            LogCommand::Add { one, msg } => {
-                one.tell(&session, "addlogmsg", json!({ "message": msg }), "has another log").await
+            LogCommand::Add { target, msg } => {
+                target.send(&session, "addlogmsg", json!({ "message": msg }), "log entry added").await
             }
             LogCommand::Get { processid, executorname, .. }
                 if processid.is_empty() && executorname.is_empty() =>
             {
-                anyhow::bail!("whose logs? Say --processid or --executorname")
+                anyhow::bail!("specify --processid or --executorname")
             }
             LogCommand::Get { processid, since, follow: true, .. } if !processid.is_empty() => {
                 follow(&session, &session.key(None, Signer::Member)?, &processid, since).await
             }
             LogCommand::Get { executorname, mut since, follow: true, .. } => loop {
                 let message = json!({ "executorname": executorname, "since": since, "count": LOGS_MAX });
-                let logs = ask(&session, "getlogsmsg", message).await?;
+                let logs = fetch_logs(&session, "getlogsmsg", message).await?;
                 session.logs(&logs, |log| log.message.clone())?;
                 since = logs.last().map_or(since, |log| log.timestamp);
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             },
             LogCommand::Get { processid, executorname, since, count, latest, first, .. } => {
                 let mut message = json!({ "processid": processid, "executorname": executorname, "since": since, "count": count });
                 message["latest"] = json!(latest || (!first && since == 0));
-                show(&session, &ask(&session, "getlogsmsg", message).await?)
+                print_logs(&session, &fetch_logs(&session, "getlogsmsg", message).await?)
             }
             LogCommand::Search { text, days, count, print, seconds } => {
-                let found =
-                    ask(&session, "searchlogsmsg", json!({ "text": text, "days": days, "count": count }))
+                let matches =
+                    fetch_logs(&session, "searchlogsmsg", json!({ "text": text, "days": days, "count": count }))
                         .await?;
                 if !print {
-                    return show(&session, &found);
+                    return print_logs(&session, &matches);
                 }
                 let mut around = Vec::new();
-                for log in found {
+                for log in matches {
                     let since = log.timestamp.saturating_sub(u64::from(seconds) * 1_000_000_000 + 1);
-                    let (of, which) = if log.processid.is_empty() {
+                    let (field, id) = if log.processid.is_empty() {
                         ("executorname", log.executorname)
                     } else {
                         ("processid", log.processid)
                     };
-                    let message = json!({ of: which, "since": since, "count": count });
-                    around.push(ask(&session, "getlogsmsg", message).await?);
+                    let message = json!({ field: id, "since": since, "count": count });
+                    around.push(fetch_logs(&session, "getlogsmsg", message).await?);
                 }
                 if session.json {
                     return session.one(&around);
                 }
-                around.iter().try_for_each(|logs| show(&session, logs))
+                around.iter().try_for_each(|logs| print_logs(&session, logs))
             }
         }
     }
 }
 
-async fn ask(session: &Session, kind: &str, mut message: Value) -> anyhow::Result<Vec<objects::Log>> {
+async fn fetch_logs(session: &Session, kind: &str, mut message: Value) -> anyhow::Result<Vec<objects::Log>> {
     message["colonyname"] = colony(None)?.into();
     session.ask(kind, &session.key(None, Signer::Member)?, message).await
 }
 
-fn show(session: &Session, logs: &[objects::Log]) -> anyhow::Result<()> {
+fn print_logs(session: &Session, logs: &[objects::Log]) -> anyhow::Result<()> {
     session.rows(logs, &["TIME", "EXECUTOR", "MESSAGE"], |log| {
         vec![quorate_colonies_wire::format_time(log.timestamp), log.executorname.clone(), log.message.clone()]
     })

@@ -1,4 +1,4 @@
-//! `colonies monitor`: what the servers have, for Prometheus.
+//! `colonies monitor`: a Prometheus exporter for server statistics.
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -27,49 +27,51 @@ use tracing::{info, warn};
 const PORT_DEFAULT: u16 = 21120;
 const INTERVAL_SECS_DEFAULT: u64 = 1;
 const CONNECTIONS_MAX: usize = 64;
-const HEADERS_WITHIN: Duration = Duration::from_secs(10);
-/// What every gauge says while no server can be reached.
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The value of every gauge while no server is reachable.
 const UNKNOWN: i64 = -1;
 
-/// Figures of all colonies, for Prometheus.
+/// Export statistics of all colonies to Prometheus.
 #[derive(Debug, Args)]
-pub struct Monitor {
+pub struct MonitorArgs {
     #[command(flatten)]
-    at: At,
+    server_args: At,
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Answer GET /metrics on COLONIES_MONITOR_PORT (21120). The servers are asked every COLONIES_MONITOR_INTERVAL seconds (1) at most.
+    /// Serve GET /metrics on COLONIES_MONITOR_PORT (default 21120). The servers are queried at most once per
+    /// COLONIES_MONITOR_INTERVAL seconds (default 1).
     Start {
-        /// The key of the servers' owner, in place of COLONIES_SERVER_PRVKEY.
+        /// The server owner's private key; overrides COLONIES_SERVER_PRVKEY.
         #[arg(long)]
         serverprvkey: Option<String>,
     },
 }
 
-struct Source {
+/// Fetches statistics from the servers, and caches them for one interval.
+struct StatisticsCache {
     session: Session,
     key: PrivateKey,
     interval: Duration,
-    /// What was heard last, and when.
+    /// The time and result of the last query.
     last: Mutex<Option<(Instant, Option<Statistics>)>>,
 }
 
-impl Monitor {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
+impl MonitorArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
         let Command::Start { serverprvkey } = self.command;
-        let session = Session::new(&self.at, ways)?;
+        let session = Session::new(&self.server_args, options)?;
         let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
-        let port: u16 = number("COLONIES_MONITOR_PORT", PORT_DEFAULT)?;
-        let interval = Duration::from_secs(number("COLONIES_MONITOR_INTERVAL", INTERVAL_SECS_DEFAULT)?);
+        let port: u16 = numeric_variable("COLONIES_MONITOR_PORT", PORT_DEFAULT)?;
+        let interval = Duration::from_secs(numeric_variable("COLONIES_MONITOR_INTERVAL", INTERVAL_SECS_DEFAULT)?);
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await;
         let listener =
-            listener.with_context(|| format!("COLONIES_MONITOR_PORT: can't listen on port {port}"))?;
+            listener.with_context(|| format!("COLONIES_MONITOR_PORT: cannot listen on port {port}"))?;
         info!(Port = port, "Monitoring: GET /metrics");
-        let source = Arc::new(Source { session, key, interval, last: Mutex::default() });
+        let source = Arc::new(StatisticsCache { session, key, interval, last: Mutex::default() });
         let mut signals = StopSignals::install()?;
         tokio::select! {
             () = serve(&listener, &source) => {}
@@ -79,96 +81,96 @@ impl Monitor {
     }
 }
 
-fn number<T: std::str::FromStr>(name: &str, default: T) -> anyhow::Result<T> {
+fn numeric_variable<T: std::str::FromStr>(name: &str, default: T) -> anyhow::Result<T> {
     let Some(text) = variable(name) else { return Ok(default) };
-    text.parse().ok().with_context(|| format!("{name}: {text:?} is no number that is possible here"))
+    text.parse().ok().with_context(|| format!("{name}: {text:?} is not a number in the valid range"))
 }
 
-async fn serve(listener: &TcpListener, source: &Arc<Source>) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+async fn serve(listener: &TcpListener, source: &Arc<StatisticsCache>) {
+    let permit = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let room = Arc::clone(&room).acquire_owned().await.expect("the semaphore is never closed");
+        let permit = Arc::clone(&permit).acquire_owned().await.expect("the semaphore is never closed");
         match listener.accept().await {
             Ok((stream, _)) => {
                 let source = Arc::clone(source);
                 tokio::spawn(async move {
-                    answer(stream, &source).await;
-                    drop(room);
+                    serve_connection(stream, &source).await;
+                    drop(permit);
                 });
             }
             Err(error) => {
-                warn!("no further connection: {error}");
+                warn!("cannot accept a connection: {error}");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
     }
 }
 
-async fn answer(stream: TcpStream, source: &Source) {
+async fn serve_connection(stream: TcpStream, source: &StatisticsCache) {
     let service = service_fn(|request: Request<Incoming>| async move {
         let (status, text) = match request.uri().path() {
-            "/metrics" => (StatusCode::OK, source.page().await),
-            _ => (StatusCode::NOT_FOUND, "the figures are at /metrics\n".to_owned()),
+            "/metrics" => (StatusCode::OK, source.render_metrics().await),
+            _ => (StatusCode::NOT_FOUND, "metrics are served at /metrics\n".to_owned()),
         };
         let response = Response::builder()
             .status(status)
             .header(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")
             .body(Full::new(Bytes::from(text)));
-        Ok::<_, Infallible>(response.expect("a plain answer"))
+        Ok::<_, Infallible>(response.expect("the status and header are valid"))
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEADERS_WITHIN);
-    // How it ended is of no interest.
+    http.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
+    // Connection errors are ignored.
     drop(http.serve_connection(TokioIo::new(stream), service).await);
 }
 
-impl Source {
-    async fn page(&self) -> String {
+impl StatisticsCache {
+    async fn render_metrics(&self) -> String {
         let mut last = self.last.lock().await;
-        let heard = match &*last {
-            Some((at, heard)) if at.elapsed() < self.interval => heard.clone(),
+        let statistics = match &*last {
+            Some((fetched_at, statistics)) if fetched_at.elapsed() < self.interval => statistics.clone(),
             _ => {
-                let heard = self.session.ask("getstatisticsmsg", &self.key, json!({})).await;
-                let heard = heard.inspect_err(|error| warn!("no server answers: {error:#}")).ok();
-                *last = Some((Instant::now(), heard.clone()));
-                heard
+                let statistics = self.session.ask("getstatisticsmsg", &self.key, json!({})).await;
+                let statistics = statistics.inspect_err(|error| warn!("cannot fetch statistics from any server: {error:#}")).ok();
+                *last = Some((Instant::now(), statistics.clone()));
+                statistics
             }
         };
-        page(heard.as_ref())
+        render_metrics(statistics.as_ref())
     }
 }
 
-fn page(heard: Option<&Statistics>) -> String {
-    let of = |figure: fn(&Statistics) -> u64| {
-        heard.map_or(UNKNOWN, |heard| i64::try_from(figure(heard)).unwrap_or(i64::MAX))
+fn render_metrics(statistics: Option<&Statistics>) -> String {
+    let value_of = |field: fn(&Statistics) -> u64| {
+        statistics.map_or(UNKNOWN, |statistics| i64::try_from(field(statistics)).unwrap_or(i64::MAX))
     };
     let gauges = [
-        ("colonies", "Colonies", of(|all| all.colonies)),
-        ("executors", "Executors, whatever their state", of(|all| all.executors)),
-        ("executors_active", "Executors that may take processes", of(|all| all.activeexecutors)),
-        ("processes_waiting", "Processes that wait", of(|all| all.waitingprocesses)),
-        ("processes_running", "Processes that run", of(|all| all.runningprocesses)),
-        ("processes_successful", "Processes that succeeded and are kept", of(|all| all.successfulprocesses)),
-        ("processes_failed", "Processes that failed and are kept", of(|all| all.failedprocesses)),
+        ("colonies", "Colonies", value_of(|stats| stats.colonies)),
+        ("executors", "Executors in any state", value_of(|stats| stats.executors)),
+        ("executors_active", "Executors that can be assigned processes", value_of(|stats| stats.activeexecutors)),
+        ("processes_waiting", "Waiting processes", value_of(|stats| stats.waitingprocesses)),
+        ("processes_running", "Running processes", value_of(|stats| stats.runningprocesses)),
+        ("processes_successful", "Retained successful processes", value_of(|stats| stats.successfulprocesses)),
+        ("processes_failed", "Retained failed processes", value_of(|stats| stats.failedprocesses)),
         (
             "processes_cancelled",
-            "Processes that were cancelled and are kept",
-            of(|all| all.cancelledprocesses),
+            "Retained cancelled processes",
+            value_of(|stats| stats.cancelledprocesses),
         ),
-        ("workflows_waiting", "Workflows that wait", of(|all| all.waitingworkflows)),
-        ("workflows_running", "Workflows that run", of(|all| all.runningworkflows)),
-        ("workflows_successful", "Workflows that succeeded and are kept", of(|all| all.successfulworkflows)),
-        ("workflows_failed", "Workflows that failed and are kept", of(|all| all.failedworkflows)),
+        ("workflows_waiting", "Waiting workflows", value_of(|stats| stats.waitingworkflows)),
+        ("workflows_running", "Running workflows", value_of(|stats| stats.runningworkflows)),
+        ("workflows_successful", "Retained successful workflows", value_of(|stats| stats.successfulworkflows)),
+        ("workflows_failed", "Retained failed workflows", value_of(|stats| stats.failedworkflows)),
         (
             "workflows_cancelled",
-            "Workflows that were cancelled and are kept",
-            of(|all| all.cancelledworkflows),
+            "Retained cancelled workflows",
+            value_of(|stats| stats.cancelledworkflows),
         ),
     ];
     let gauge = |(name, help, value): &(&str, &str, i64)| {
         format!(
-            "# HELP colonies_server_{name} {help}; {UNKNOWN}: no server answers.\n\
-             # TYPE colonies_server_{name} gauge\ncolonies_server_{name} {value}\n"
+            "# HELP colonies_server_{name} {help}; {UNKNOWN} if no server responds.\n# TYPE \
+             colonies_server_{name} gauge\ncolonies_server_{name} {value}\n"
         )
     };
     gauges.iter().map(gauge).collect()
@@ -179,12 +181,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gauges_tell_what_was_heard_or_that_nothing_was() {
-        let all = Statistics { waitingprocesses: 7, failedworkflows: 2, ..Statistics::default() };
-        let text = page(Some(&all));
+    fn gauges_report_statistics_or_unknown() {
+        let stats = Statistics { waitingprocesses: 7, failedworkflows: 2, ..Statistics::default() };
+        let text = render_metrics(Some(&stats));
         assert!(text.contains("\ncolonies_server_processes_waiting 7\n"), "{text}");
         assert!(text.contains("\ncolonies_server_workflows_failed 2\n"));
         assert!(text.contains("\ncolonies_server_executors 0\n"));
-        assert!(page(None).lines().filter(|line| !line.starts_with('#')).all(|line| line.ends_with(" -1")));
+        assert!(render_metrics(None).lines().filter(|line| !line.starts_with('#')).all(|line| line.ends_with(" -1")));
     }
 }

@@ -1,4 +1,4 @@
-//! Processes and their attributes.
+//! The `process` and `attribute` commands.
 
 use std::time::Duration;
 
@@ -10,170 +10,170 @@ use quorate_colonies_wire::objects::{self, state};
 use serde_json::{Value, json};
 use tracing::info;
 
-use super::security::id_of;
+use super::security::key_id;
 
-/// Between two looks at a process that is waited for.
-pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(250);
-/// So far back one's own processes are looked for: a hundred years.
-const EVER_SECS: u64 = 100 * 365 * 24 * 60 * 60;
-/// Logs in one answer.
+/// The interval at which a process is polled while waiting for it.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How far back to search for the caller's own processes: 100 years.
+const HISTORY_WINDOW_SECS: u64 = 100 * 365 * 24 * 60 * 60;
+/// The maximum number of log entries requested at a time.
 pub(super) const LOGS_MAX: usize = 500;
 
-/// What runs, waits, and has ended.
+/// Manage waiting, running and finished processes.
 #[derive(Debug, Args)]
-pub struct Process {
+pub struct ProcessArgs {
     #[command(flatten)]
-    at: At,
+    server_args: At,
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Debug, Args)]
-struct Which {
-    /// So many at most.
+struct ProcessFilter {
+    /// Maximum number of processes.
     #[arg(long, default_value_t = 20)]
     count: i64,
-    /// Print ids alone.
+    /// Print only the process IDs.
     #[arg(short, long)]
     ids: bool,
-    /// Only those for this type of executors.
+    /// List only processes for this executor type.
     #[arg(long, default_value = "")]
     executortype: String,
-    /// Only those with this label.
+    /// List only processes with this label.
     #[arg(long, default_value = "")]
     label: String,
-    /// Only those that the user or executor of this name submitted.
+    /// List only processes submitted by the user or executor with this name.
     #[arg(long, default_value = "")]
     initiator: String,
-    /// The key that signs, in place of that of the environment.
+    /// Private key to sign with; overrides the environment.
     #[arg(long)]
     prvkey: Option<String>,
 }
 
-/// A process that the caller runs.
+/// Selects a process that is assigned to the caller.
 #[derive(Debug, Args)]
-struct Own {
-    /// Not needed where this key's executor runs one alone.
+struct AssignedProcessArgs {
+    /// Process ID; optional if this key's executor runs exactly one process.
     #[arg(short, long)]
     processid: Option<String>,
-    /// The key that signs, in place of that of the environment.
+    /// Private key to sign with; overrides the environment.
     #[arg(long)]
     prvkey: Option<String>,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct One {
-    /// Id of the process.
+pub(super) struct ProcessIdArgs {
+    /// Process ID.
     #[arg(short, long)]
     processid: String,
-    /// The key that signs, in place of that of the environment.
+    /// Private key to sign with; overrides the environment.
     #[arg(long)]
     prvkey: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Those that wait, the next first.
-    Psw(Which),
-    /// Those that run.
-    Ps(Which),
-    /// Those that succeeded, the newest first.
-    Pss(Which),
-    /// Those that failed.
-    Psf(Which),
-    /// Those that were cancelled.
-    Psc(Which),
-    /// One process.
+    /// List waiting processes in queue order.
+    Psw(ProcessFilter),
+    /// List running processes.
+    Ps(ProcessFilter),
+    /// List successful processes, newest first.
+    Pss(ProcessFilter),
+    /// List failed processes.
+    Psf(ProcessFilter),
+    /// List cancelled processes.
+    Psc(ProcessFilter),
+    /// Show a process.
     Get {
         #[command(flatten)]
-        one: One,
-        /// Print its output alone.
+        target: ProcessIdArgs,
+        /// Print only the output of the process.
         #[arg(long)]
         out: bool,
     },
-    /// End a process before its time.
-    Cancel(One),
+    /// Cancel a process.
+    Cancel(ProcessIdArgs),
     /// Remove a process.
-    Remove(One),
-    /// Remove all processes, or those in a state.
+    Remove(ProcessIdArgs),
+    /// Remove all processes, or all processes in one state.
     Removeall {
-        /// Only those that wait.
+        /// Remove only waiting processes.
         #[arg(long)]
         waiting: bool,
-        /// Only those that succeeded.
+        /// Remove only successful processes.
         #[arg(long)]
         successful: bool,
-        /// Only those that failed.
+        /// Remove only failed processes.
         #[arg(long)]
         failed: bool,
-        /// Only those that were cancelled.
+        /// Remove only cancelled processes.
         #[arg(long)]
         cancelled: bool,
     },
-    /// Take a process, as an executor does.
+    /// Request a process assignment, as an executor does.
     Assign {
-        /// Seconds to wait for one.
+        /// Number of seconds to wait for a process.
         #[arg(long, default_value_t = 10, allow_negative_numbers = true)]
         timeout: i64,
-        /// The key that signs, in place of that of the environment.
+        /// Private key to sign with; overrides the environment.
         #[arg(long)]
         prvkey: Option<String>,
     },
-    /// Say that a process has succeeded.
+    /// Close a process as successful.
     Close {
         #[command(flatten)]
-        own: Own,
-        /// Its output, separated by commas.
+        assigned: AssignedProcessArgs,
+        /// Comma-separated output values.
         #[arg(long, value_delimiter = ',')]
         out: Vec<String>,
     },
-    /// Say that a process has failed.
+    /// Close a process as failed.
     Fail {
         #[command(flatten)]
-        own: Own,
-        /// What went wrong, separated by commas.
+        assigned: AssignedProcessArgs,
+        /// Comma-separated error messages.
         #[arg(long, value_delimiter = ',')]
         errors: Vec<String>,
     },
-    /// Give out no work for now.
-    Pause(Owner),
-    /// Give out work again.
-    Resume(Owner),
-    /// Whether work is given out.
-    Status(Owner),
+    /// Pause process assignments.
+    Pause(AssignmentArgs),
+    /// Resume process assignments.
+    Resume(AssignmentArgs),
+    /// Show whether process assignments are paused.
+    Status(AssignmentArgs),
 }
 
 #[derive(Debug, Args)]
-struct Owner {
-    /// The colony, in place of COLONIES_COLONY_NAME.
+struct AssignmentArgs {
+    /// Colony name; overrides COLONIES_COLONY_NAME.
     #[arg(long)]
     colonyname: Option<String>,
-    /// The key that signs, in place of that of the environment.
+    /// Private key to sign with; overrides the environment.
     #[arg(long)]
     prvkey: Option<String>,
 }
 
-impl Process {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.at, ways)?;
+impl ProcessArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+        let session = Session::new(&self.server_args, options)?;
         match self.command {
-            Command::Psw(which) => list(&session, which, state::WAITING).await,
-            Command::Ps(which) => list(&session, which, state::RUNNING).await,
-            Command::Pss(which) => list(&session, which, state::SUCCESS).await,
-            Command::Psf(which) => list(&session, which, state::FAILED).await,
-            Command::Psc(which) => list(&session, which, state::CANCELLED).await,
-            Command::Get { one, out } => {
-                let process = get(&session, &one.key(&session)?, &one.processid).await?;
+            Command::Psw(filter) => list(&session, filter, state::WAITING).await,
+            Command::Ps(filter) => list(&session, filter, state::RUNNING).await,
+            Command::Pss(filter) => list(&session, filter, state::SUCCESS).await,
+            Command::Psf(filter) => list(&session, filter, state::FAILED).await,
+            Command::Psc(filter) => list(&session, filter, state::CANCELLED).await,
+            Command::Get { target, out } => {
+                let process = get(&session, &target.key(&session)?, &target.processid).await?;
                 if out {
                     print_output(&session, &process)
                 } else {
                     session.one_in_state(&process, state_text(process.state))
                 }
             }
-            Command::Cancel(one) => one.tell(&session, "cancelprocessmsg", json!({}), "cancelled").await,
-            Command::Remove(one) => one.tell(&session, "removeprocessmsg", json!({}), "removed").await,
+            Command::Cancel(target) => target.send(&session, "cancelprocessmsg", json!({}), "cancelled").await,
+            Command::Remove(target) => target.send(&session, "removeprocessmsg", json!({}), "removed").await,
             Command::Removeall { waiting, successful, failed, cancelled } => {
-                let state = chosen(waiting, successful, failed, cancelled)?;
+                let state = selected_state(waiting, successful, failed, cancelled)?;
                 let key = session.key(None, Signer::Colony)?;
                 let message = json!({ "colonyname": colony(None)?, "state": state });
                 session.tell("removeallprocessesmsg", &key, message).await?;
@@ -187,13 +187,13 @@ impl Process {
                 info!(ProcessId = process.processid, "Assigned process");
                 Ok(())
             }
-            Command::Close { own, out } => {
-                let one = own.found(&session).await?;
-                one.tell(&session, "closesuccessfulmsg", json!({ "out": out }), "closed as successful").await
+            Command::Close { assigned, out } => {
+                let target = assigned.resolve(&session).await?;
+                target.send(&session, "closesuccessfulmsg", json!({ "out": out }), "closed as successful").await
             }
-            Command::Fail { own, errors } => {
-                let one = own.found(&session).await?;
-                one.tell(&session, "closefailedmsg", json!({ "errors": errors }), "closed as failed").await
+            Command::Fail { assigned, errors } => {
+                let target = assigned.resolve(&session).await?;
+                target.send(&session, "closefailedmsg", json!({ "errors": errors }), "closed as failed").await
             }
             Command::Pause(owner) => owner.pause(&session, true).await,
             Command::Resume(owner) => owner.pause(&session, false).await,
@@ -206,23 +206,23 @@ impl Process {
     }
 }
 
-/// The state that flags name; at most one of them.
-pub fn chosen(waiting: bool, successful: bool, failed: bool, cancelled: bool) -> anyhow::Result<i64> {
+/// Returns the state selected by the flags, or `state::ANY` if none is set. Fails if more than one is set.
+pub fn selected_state(waiting: bool, successful: bool, failed: bool, cancelled: bool) -> anyhow::Result<i64> {
     let flags = [
         (waiting, state::WAITING),
         (successful, state::SUCCESS),
         (failed, state::FAILED),
         (cancelled, state::CANCELLED),
     ];
-    let mut given = flags.iter().filter(|(given, _)| *given).map(|(_, state)| *state);
-    match (given.next(), given.next()) {
+    let mut selected = flags.iter().filter(|(selected, _)| *selected).map(|(_, state)| *state);
+    match (selected.next(), selected.next()) {
         (None, _) => Ok(state::ANY),
         (Some(state), None) => Ok(state),
-        (Some(_), Some(_)) => bail!("name one state, or none for all"),
+        (Some(_), Some(_)) => bail!("specify at most one state; omit it to select all states"),
     }
 }
 
-impl Owner {
+impl AssignmentArgs {
     async fn pause(self, session: &Session, paused: bool) -> anyhow::Result<()> {
         let key = session.key(self.prvkey.as_deref(), Signer::Colony)?;
         let kind = if paused { "pauseassignmentsmsg" } else { "resumeassignmentsmsg" };
@@ -232,84 +232,84 @@ impl Owner {
     }
 }
 
-impl Own {
-    async fn found(self, session: &Session) -> anyhow::Result<One> {
+impl AssignedProcessArgs {
+    async fn resolve(self, session: &Session) -> anyhow::Result<ProcessIdArgs> {
         let Self { processid, prvkey } = self;
         if let Some(processid) = processid {
-            return Ok(One { processid, prvkey });
+            return Ok(ProcessIdArgs { processid, prvkey });
         }
         let key = session.key(prvkey.as_deref(), Signer::Member)?;
         let message = json!({
             "colonyname": colony(None)?,
-            "executorid": id_of(&key),
-            "seconds": EVER_SECS,
+            "executorid": key_id(&key),
+            "seconds": HISTORY_WINDOW_SECS,
             "state": state::RUNNING,
         });
         let mut running: Vec<objects::Process> = session.ask("getprocesshistmsg", &key, message).await?;
         match running.pop() {
-            Some(process) if running.is_empty() => Ok(One { processid: process.processid, prvkey }),
-            Some(_) => bail!("which one? This key's executor runs several; say --processid"),
-            None => bail!("this key's executor runs no process"),
+            Some(process) if running.is_empty() => Ok(ProcessIdArgs { processid: process.processid, prvkey }),
+            Some(_) => bail!("this key's executor runs several processes; specify --processid"),
+            None => bail!("this key's executor has no running process"),
         }
     }
 }
 
-impl One {
+impl ProcessIdArgs {
     fn key(&self, session: &Session) -> anyhow::Result<PrivateKey> {
         session.key(self.prvkey.as_deref(), Signer::Member)
     }
 
-    pub(super) async fn tell(
+    pub(super) async fn send(
         self,
         session: &Session,
         kind: &str,
         mut message: Value,
-        done: &str,
+        action: &str,
     ) -> anyhow::Result<()> {
         let key = self.key(session)?;
         message["processid"] = self.processid.clone().into();
         session.tell(kind, &key, message).await?;
-        info!(ProcessId = self.processid, "Process {done}");
+        info!(ProcessId = self.processid, "Process {action}");
         Ok(())
     }
 }
 
-async fn list(session: &Session, which: Which, state: i64) -> anyhow::Result<()> {
-    let key = session.key(which.prvkey.as_deref(), Signer::Member)?;
+async fn list(session: &Session, filter: ProcessFilter, state: i64) -> anyhow::Result<()> {
+    let key = session.key(filter.prvkey.as_deref(), Signer::Member)?;
     let message = json!({
         "colonyname": colony(None)?,
-        "count": which.count,
+        "count": filter.count,
         "state": state,
-        "executortype": which.executortype,
-        "label": which.label,
-        "initiator": which.initiator,
+        "executortype": filter.executortype,
+        "label": filter.label,
+        "initiator": filter.initiator,
     });
     let processes: Vec<objects::Process> = session.ask("getprocessesmsg", &key, message).await?;
-    if which.ids {
+    if filter.ids {
         let ids: Vec<&str> = processes.iter().map(|process| process.processid.as_str()).collect();
         return session.either(&ids, ids.iter().map(|id| format!("{id}\n")).collect::<String>());
     }
-    let heads = ["FUNCTION", "ARGS", "EXECUTOR TYPE", "INITIATOR", "LABEL", "TIME", "PROCESSID"];
-    session.rows(&processes, &heads, |one| {
-        let args: Vec<String> = one.spec.args.iter().map(plain).collect();
+    let headers = ["FUNCTION", "ARGS", "EXECUTOR TYPE", "INITIATOR", "LABEL", "TIME", "PROCESSID"];
+    session.rows(&processes, &headers, |target| {
+        let args: Vec<String> = target.spec.args.iter().map(plain).collect();
         let time = match state {
-            state::WAITING => &one.submissiontime,
-            state::RUNNING => &one.starttime,
-            _ => &one.endtime,
+            state::WAITING => &target.submissiontime,
+            state::RUNNING => &target.starttime,
+            _ => &target.endtime,
         };
         vec![
-            one.spec.funcname.clone(),
+            target.spec.funcname.clone(),
             args.join(" ").chars().take(40).collect(),
-            one.spec.conditions.executortype.clone(),
-            one.initiatorname.clone(),
-            one.spec.label.clone(),
+            target.spec.conditions.executortype.clone(),
+            target.initiatorname.clone(),
+            target.spec.label.clone(),
             time.clone(),
-            one.processid.clone(),
+            target.processid.clone(),
         ]
     })
 }
 
-/// Texts without their quotes.
+/// Formats a JSON value, omitting the quotes around a string.
 fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
@@ -323,77 +323,77 @@ fn print_output(session: &Session, process: &objects::Process) -> anyhow::Result
     session.either(&process.out, out.join(" ") + "\n")
 }
 
-/// Waits for the end of a process. A failure is the command's, too.
-pub async fn finished(session: &Session, key: &PrivateKey, id: &str, output: bool) -> anyhow::Result<()> {
+/// Waits for a process to finish. Returns an error if it did not succeed.
+pub async fn wait_until_finished(session: &Session, key: &PrivateKey, id: &str, output: bool) -> anyhow::Result<()> {
     loop {
         let process = get(session, key, id).await?;
         match process.state {
-            state::WAITING | state::RUNNING => tokio::time::sleep(LOOK_AGAIN).await,
+            state::WAITING | state::RUNNING => tokio::time::sleep(POLL_INTERVAL).await,
             state::SUCCESS => {
                 info!(ProcessId = id, "Process finished successfully");
                 return if output { print_output(session, &process) } else { session.either(&process, "") };
             }
             other => {
-                bail!("the process {id} {}: {}", state_text(other).to_lowercase(), process.errors.join("; "))
+                bail!("process {id} {}: {}", state_text(other).to_lowercase(), process.errors.join("; "))
             }
         }
     }
 }
 
-/// Prints the logs of a process until it ends.
+/// Prints the logs of a process until it finishes.
 pub async fn follow(session: &Session, key: &PrivateKey, id: &str, mut since: u64) -> anyhow::Result<()> {
     loop {
-        let is_over = get(session, key, id).await?.state >= state::SUCCESS;
+        let is_finished = get(session, key, id).await?.state >= state::SUCCESS;
         let message = json!({ "processid": id, "count": LOGS_MAX, "since": since });
         let logs: Vec<objects::Log> = session.ask("getlogsmsg", key, message).await?;
         since = logs.last().map_or(since, |log| log.timestamp);
         session.logs(&logs, |log| log.message.clone())?;
-        if is_over && logs.len() < LOGS_MAX {
+        if is_finished && logs.len() < LOGS_MAX {
             return Ok(());
         }
         if logs.is_empty() {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// What executors note on a process.
+/// Manage the attributes that executors attach to processes.
 #[derive(Debug, Args)]
-pub struct Attribute {
+pub struct AttributeArgs {
     #[command(flatten)]
-    at: At,
+    server_args: At,
     #[command(subcommand)]
     command: AttributeCommand,
 }
 
 #[derive(Debug, Subcommand)]
 enum AttributeCommand {
-    /// Set an attribute of a process that this key's executor runs.
+    /// Set an attribute on a process that is assigned to this key's executor.
     Add {
         #[command(flatten)]
-        one: One,
-        /// Name of the attribute.
+        target: ProcessIdArgs,
+        /// Attribute name.
         #[arg(long)]
         key: String,
-        /// Its value.
+        /// Attribute value.
         #[arg(long)]
         value: String,
     },
-    /// One attribute.
+    /// Show an attribute.
     Get {
-        /// Id of the attribute.
+        /// Attribute ID.
         #[arg(long)]
         attributeid: String,
     },
 }
 
-impl Attribute {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.at, ways)?;
+impl AttributeArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+        let session = Session::new(&self.server_args, options)?;
         match self.command {
-            AttributeCommand::Add { one, key, value } => {
+            AttributeCommand::Add { target, key, value } => {
                 let attribute = json!({
-                    "targetid": one.processid,
+                    "targetid": target.processid,
                     "attributetype": objects::attribute_type::OUT,
                     "key": key,
                     "value": value,
@@ -401,7 +401,7 @@ impl Attribute {
                 let message = json!({ "attribute": attribute });
                 session.one(
                     &session
-                        .ask::<objects::Attribute>("addattributemsg", &one.key(&session)?, message)
+                        .ask::<objects::Attribute>("addattributemsg", &target.key(&session)?, message)
                         .await?,
                 )
             }

@@ -1,4 +1,4 @@
-//! Keys, and what commands take from the environment.
+//! The `security`, `database` and `config` commands.
 
 use clap::{Args, Subcommand};
 use quorate_colonies_client::session::{Ways, either, variable};
@@ -7,12 +7,12 @@ use quorate_command::table::Table;
 use serde_json::json;
 use tracing::info;
 
-/// Make keys, and see whose they are.
+/// Generate keys and show their IDs.
 #[derive(Debug, Subcommand)]
-pub enum Security {
-    /// Make a private key, and print it with its id.
+pub enum SecurityCommand {
+    /// Generate a private key, and print it with its ID.
     Generate,
-    /// Print the id that a private key stands for.
+    /// Print the ID of a private key.
     Id {
         /// The private key.
         #[arg(long)]
@@ -20,19 +20,19 @@ pub enum Security {
     },
 }
 
-/// The id that clients and servers know somebody by.
-pub fn id_of(key: &PrivateKey) -> String {
+/// Returns the ID by which clients and servers identify the holder of `key`.
+pub fn key_id(key: &PrivateKey) -> String {
     hex::encode(key.identity())
 }
 
-impl Security {
-    pub fn run(self, ways: &Ways) -> anyhow::Result<()> {
+impl SecurityCommand {
+    pub fn run(self, options: &Ways) -> anyhow::Result<()> {
         match self {
             Self::Generate => {
                 let key = PrivateKey::generate()?;
-                let (prvkey, id) = (key.reveal(), id_of(&key));
+                let (prvkey, id) = (key.reveal(), key_id(&key));
                 either(
-                    ways.json,
+                    options.json,
                     &json!({ "prvkey": prvkey, "id": id }),
                     format!("PrvKey {prvkey}\nId     {id}\n"),
                 )
@@ -40,55 +40,57 @@ impl Security {
             Self::Id { prvkey } => {
                 let key: PrivateKey =
                     prvkey.parse().map_err(|error: KeyError| anyhow::anyhow!("--prvkey: {error}"))?;
-                either(ways.json, &json!({ "id": id_of(&key) }), id_of(&key) + "\n")
+                either(options.json, &json!({ "id": key_id(&key) }), key_id(&key) + "\n")
             }
         }
     }
 }
 
-/// There is no database to look after.
+/// Accepted for compatibility; Quorate needs no database.
 #[derive(Debug, Subcommand)]
-pub enum Database {
-    /// Not needed: the first server that starts gives the cluster its owner.
-    Create(Given),
-    /// Not needed: remove the servers' data folders.
-    Drop(Given),
+pub enum DatabaseCommand {
+    /// Does nothing: the first server to start sets the cluster's owner.
+    Create(IgnoredDatabaseArgs),
+    /// Not supported: remove the servers' data directories instead.
+    Drop(IgnoredDatabaseArgs),
 }
 
-/// Accepted, and without effect.
+/// Database flags, which are accepted for compatibility and ignored.
 #[derive(Debug, Args)]
-pub struct Given {
-    /// Accepted and not needed.
+pub struct IgnoredDatabaseArgs {
+    /// Ignored; accepted for compatibility.
     #[arg(long)]
     dbhost: Option<String>,
-    /// Accepted and not needed.
+    /// Ignored; accepted for compatibility.
     #[arg(long)]
     dbport: Option<String>,
-    /// Accepted and not needed.
+    /// Ignored; accepted for compatibility.
     #[arg(long)]
     dbuser: Option<String>,
-    /// Accepted and not needed.
+    /// Ignored; accepted for compatibility.
     #[arg(long)]
     dbpassword: Option<String>,
 }
 
-impl Database {
+impl DatabaseCommand {
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Create(_) => {
-                info!("no database is needed: the servers keep everything, and the first start sets them up");
+                info!("no database is needed: the servers store all data themselves and initialize it on \
+                     first start");
                 Ok(())
             }
             Self::Drop(_) => {
                 anyhow::bail!(
-                    "there is no database: stop the servers and remove their folders below --etcddatadir"
+                    "there is no database to drop: stop the servers and remove their directories under \
+                     --etcddatadir"
                 )
             }
         }
     }
 }
 
-/// Variables that commands look at; keys are not shown.
+/// The environment variables that commands read. Private keys are never printed.
 const VARIABLES: [&str; 15] = [
     "COLONIES_SERVER_HOST",
     "COLONIES_SERVER_PORT",
@@ -107,14 +109,14 @@ const VARIABLES: [&str; 15] = [
     "COLONIES_EXECUTOR_PRVKEY",
 ];
 
-/// Prints what is set.
-pub fn config(ways: &Ways) -> anyhow::Result<()> {
+/// Prints the values of the environment variables.
+pub fn config(options: &Ways) -> anyhow::Result<()> {
     let (mut table, mut set) = (Table::new(&["VARIABLE", "VALUE"]), json!({}));
     for name in VARIABLES {
         let value = match variable(name) {
             None => "(not set)".to_owned(),
             Some(text) if name.ends_with("PRVKEY") => match text.trim().parse::<PrivateKey>() {
-                Ok(key) => format!("(a key of {})", id_of(&key)),
+                Ok(key) => format!("(key with ID {})", key_id(&key)),
                 Err(error) => format!("({error})"),
             },
             Some(text) => text,
@@ -122,5 +124,5 @@ pub fn config(ways: &Ways) -> anyhow::Result<()> {
         set[name] = variable(name).map(|_| value.as_str()).into();
         table.row([name.to_owned(), value]);
     }
-    either(ways.json, &set, table)
+    either(options.json, &set, table)
 }

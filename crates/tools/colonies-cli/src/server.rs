@@ -1,4 +1,4 @@
-//! `colonies server`: runs a server, and looks at one.
+//! `colonies server`: runs or inspects a server.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,90 +14,94 @@ use quorate_command::process::{self, StopSignals};
 use serde_json::json;
 use tracing::{error, info, warn};
 
-/// Run a server, and look at one.
+/// Run or inspect a server.
 #[derive(Debug, Subcommand)]
-pub enum Server {
-    /// Run a server. It needs no database: the servers keep everything themselves, each a copy.
-    Start(Box<Start>),
-    /// What a server says of itself.
+pub enum ServerCommand {
+    /// Run a server. No database is needed: each server stores a replica of all data.
+    Start(Box<StartArgs>),
+    /// Show the status of a server.
     Status(At),
-    /// How much all colonies have.
+    /// Show statistics for all colonies.
     Stats {
         #[command(flatten)]
-        at: At,
-        /// The key of the servers' owner, in place of COLONIES_SERVER_PRVKEY.
+        server_args: At,
+        /// The server owner's private key; overrides COLONIES_SERVER_PRVKEY.
         #[arg(long)]
         serverprvkey: Option<String>,
     },
-    /// Exit with 0 if a server answers.
+    /// Exit with status 0 if a server responds.
     Alive(At),
-    /// Give the cluster's owner another id, and so another key.
+    /// Change the server owner's ID, and therefore the owner's key.
     Chid {
         #[command(flatten)]
-        at: At,
-        /// Id of the owner's new key.
+        server_args: At,
+        /// ID of the owner's new key.
         #[arg(long)]
         serverid: String,
     },
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct Start {
-    /// Port of the API, the only one to be reached from elsewhere (default 50080).
+pub struct StartArgs {
+    /// API port, the only port that clients need to reach (default 50080).
     #[arg(long)]
     port: Option<u16>,
-    /// A number that 'cluster info' shows. Nothing listens on it: servers talk through --etcdpeerport alone.
+    /// Only shown by 'cluster info'. Nothing listens on this port: servers communicate through
+    /// --etcdpeerport.
     #[arg(long, default_value_t = 2381)]
     relayport: u16,
     /// Name of this server.
     #[arg(long, default_value = "etcd")]
     etcdname: String,
-    /// Address that all ports but the API's are listened on.
+    /// Listen address for all ports except the API port.
     #[arg(long, default_value = "0.0.0.0")]
     etcdhost: String,
-    /// Port for clients of etcd.
+    /// Port for etcd clients.
     #[arg(long, default_value_t = 2379)]
     etcdclientport: u16,
-    /// Port for the other servers.
+    /// Port for communication between servers.
     #[arg(long, default_value_t = 2380)]
     etcdpeerport: u16,
-    /// All servers: NAME=HOST:ETCDPEERPORT:RELAYPORT:APIPORT, separated by commas.
+    /// Comma-separated list of all servers, each as NAME=HOST:ETCDPEERPORT:RELAYPORT:APIPORT.
     #[arg(long = "initial-cluster", value_delimiter = ',')]
     initial_cluster: Vec<String>,
-    /// 'existing' for a server without data that 'quorate ctl member add' has added to a cluster that runs.
+    /// Use 'existing' for a server without data that was added to a running cluster with 'quorate ctl member
+    /// add'.
     #[arg(long = "initial-cluster-state", default_value = "new", value_parser = ["new", "existing"])]
     initial_cluster_state: String,
-    /// Once, after a majority was lost for good: remove all other servers, and go on with this one's data.
+    /// Disaster recovery after a permanent loss of quorum: remove all other servers and continue with this
+    /// server's data. Use it for one start only.
     #[arg(long = "force-new-cluster")]
     force_new_cluster: bool,
-    /// Start without this server's data where they are damaged.
+    /// Discard this server's data if it is corrupt, and start without it.
     #[arg(long = "give-up-data")]
     give_up_data: bool,
-    /// Folder for data; each server has one of its own in it.
+    /// Data directory; each server uses its own subdirectory.
     #[arg(long)]
     etcddatadir: Option<PathBuf>,
-    /// Certificate of the API.
+    /// TLS certificate for the API port.
     #[arg(long)]
     tlscert: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --tlscert.
     #[arg(long)]
     tlskey: Option<PathBuf>,
-    /// Certificate of --etcdclientport and --etcdpeerport, which then have TLS and demand certificates.
+    /// TLS certificate for --etcdclientport and --etcdpeerport; both ports then require client certificates.
     #[arg(long, env = "COLONIES_ETCD_TLS_CERT")]
     etcdtlscert: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --etcdtlscert.
     #[arg(long, env = "COLONIES_ETCD_TLS_KEY")]
     etcdtlskey: Option<PathBuf>,
-    /// The CA of the other servers' certificates, and of those of etcd's clients.
+    /// CA that signs the certificates of the other servers and of etcd clients.
     #[arg(long, env = "COLONIES_ETCD_TLS_CA")]
     etcdtlsca: Option<PathBuf>,
-    /// Accepted and not needed: the first start gives the cluster its owner.
+    /// Ignored; accepted for compatibility. The first start sets the cluster's owner.
     #[arg(long)]
     initdb: bool,
-    /// Where what has ended is kept. Not given: a cluster that has a history keeps it for the servers that write it.
+    /// Where finished work is stored. If unset, a cluster with history enabled continues to queue it for the
+    /// servers that export it.
     #[arg(long, env = "COLONIES_STORE")]
-    store: Option<Store>,
-    /// Accepted and not needed, as --datadir: see --store and --etcddatadir.
+    store: Option<HistoryStore>,
+    /// Ignored, like --datadir; accepted for compatibility. See --store and --etcddatadir.
     #[arg(long)]
     dbtype: Option<String>,
     #[arg(long, hide = true)]
@@ -110,27 +114,28 @@ pub struct Start {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Store {
-    /// In the servers alone, bounded by COLONIES_RETENTION...; what waits for a database is given up
+enum HistoryStore {
+    /// Only in the cluster, limited by COLONIES_RETENTION...; history not yet exported to a database is
+    /// discarded
     Cluster,
-    /// For good in PostgreSQL, too: closed processes, workflows, logs and statistics
+    /// Also permanently in PostgreSQL: closed processes, workflows, logs and statistics
     Postgres,
 }
 
-impl Start {
-    pub fn run(self, ways: &Ways) -> anyhow::Result<ExitCode> {
-        let target = if self.store == Some(Store::Postgres) {
+impl StartArgs {
+    pub fn run(self, options: &Ways) -> anyhow::Result<ExitCode> {
+        let target = if self.store == Some(HistoryStore::Postgres) {
             self.database.check()?;
             let is_timescale = switch("COLONIES_DB_TIMESCALEDB")? == Some(true);
             Some(history::Target { database: self.database, is_timescale })
         } else {
             if self.database.is_named() && variable("COLONIES_DB_HOST").is_none() {
-                info!("--db...: no database is used without --store postgres");
+                info!("the --db... flags are ignored without --store postgres");
             }
             None
         };
         if self.initdb || self.datadir.is_some() || self.dbtype.is_some() {
-            info!("--dbtype, --datadir and --initdb are not needed, and change nothing");
+            info!("--dbtype, --datadir and --initdb are not needed and have no effect");
         }
         let flags = settings::ServerStartFlags {
             port: self.port,
@@ -145,13 +150,13 @@ impl Start {
             force_new_cluster: self.force_new_cluster,
             give_up_data: self.give_up_data,
             data_dir: self.etcddatadir,
-            insecure: ways.insecure,
+            insecure: options.insecure,
             tls_cert: self.tlscert,
             tls_key: self.tlskey,
             etcd_tls: [self.etcdtlscert, self.etcdtlskey, self.etcdtlsca],
             store: self.store.map(|store| match store {
-                Store::Cluster => settings::HistoryStore::Cluster,
-                Store::Postgres => settings::HistoryStore::Postgres,
+                HistoryStore::Cluster => settings::HistoryStore::Cluster,
+                HistoryStore::Postgres => settings::HistoryStore::Postgres,
             }),
         };
         let mut start =
@@ -173,8 +178,9 @@ async fn serve(settings: &facade::Settings, target: Option<history::Target>) -> 
         && server.member().client_addrs().iter().any(|address| !address.ip().is_loopback())
     {
         warn!(
-            "--etcdclientport and --etcdpeerport ask for no key of Colonies: whoever reaches them can read all data and \
-             change the cluster. Give them --etcdtlscert, or let only the servers reach them; see docs/from-colonies.md"
+            "--etcdclientport and --etcdpeerport do not require a Colonies key: anyone who can reach \
+             them can read all data and reconfigure the cluster. Set --etcdtlscert, or restrict access to \
+             the other servers; see docs/from-colonies.md"
         );
     }
     tokio::select! {
@@ -183,8 +189,8 @@ async fn serve(settings: &facade::Settings, target: Option<history::Target>) -> 
                 info!("Colonies server is ready");
                 process::notify_ready();
             }
-            Err(why) => {
-                error!("{why}");
+            Err(reason) => {
+                error!("{reason}");
                 signals.stop_with(server.shutdown()).await;
                 return Ok(ExitCode::FAILURE);
             }
@@ -213,28 +219,28 @@ async fn serve(settings: &facade::Settings, target: Option<history::Target>) -> 
     }
 }
 
-impl Server {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
+impl ServerCommand {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
         match self {
-            Self::Start(_) => unreachable!("started before, without a client"),
-            Self::Status(at) => {
-                let session = Session::new(&at, ways)?;
+            Self::Start(_) => unreachable!("the start command is handled by the caller"),
+            Self::Status(server_args) => {
+                let session = Session::new(&server_args, options)?;
                 let info = session.client.call("getserverinfomsg", None, json!({})).await?;
                 session.one(&serde_json::from_value::<ServerInfo>(info)?)
             }
-            Self::Alive(at) => {
-                let session = Session::new(&at, ways)?;
+            Self::Alive(server_args) => {
+                let session = Session::new(&server_args, options)?;
                 let version = session.client.call("versionmsg", None, json!({})).await?;
                 info!("Colonies server is alive");
                 session.either(&version, "")
             }
-            Self::Stats { at, serverprvkey } => {
-                let session = Session::new(&at, ways)?;
+            Self::Stats { server_args, serverprvkey } => {
+                let session = Session::new(&server_args, options)?;
                 let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
                 session.one(&session.ask::<Statistics>("getstatisticsmsg", &key, json!({})).await?)
             }
-            Self::Chid { at, serverid } => {
-                let session = Session::new(&at, ways)?;
+            Self::Chid { server_args, serverid } => {
+                let session = Session::new(&server_args, options)?;
                 let key = session.key(None, Signer::Server)?;
                 session.tell("changeserveridmsg", &key, json!({ "serverid": serverid })).await?;
                 info!(ServerId = serverid, "Changed server Id");

@@ -1,4 +1,4 @@
-//! Workflows: processes that wait for one another.
+//! `colonies workflow`: manages graphs of processes that depend on each other.
 
 use std::path::{Path, PathBuf};
 
@@ -10,96 +10,96 @@ use quorate_colonies_wire::objects::{self, WorkflowSpec, state};
 use serde_json::{Value, json};
 use tracing::info;
 
-use super::process::chosen;
+use super::process::selected_state;
 
-/// Processes that wait for one another.
+/// Manage workflows: graphs of processes that depend on each other.
 #[derive(Debug, Args)]
-pub struct Workflow {
+pub struct WorkflowArgs {
     #[command(flatten)]
-    at: At,
+    server_args: At,
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Debug, Args)]
-struct Which {
-    /// So many at most.
+struct WorkflowFilter {
+    /// Maximum number of workflows.
     #[arg(long, default_value_t = 20)]
     count: i64,
-    /// The key that signs, in place of that of the environment.
+    /// Private key to sign with; overrides the environment.
     #[arg(long)]
     prvkey: Option<String>,
 }
 
 #[derive(Debug, Args)]
-struct One {
-    /// Id of the workflow.
+struct WorkflowIdArgs {
+    /// Workflow ID.
     #[arg(long)]
     workflowid: String,
-    /// The key that signs, in place of that of the environment.
+    /// Private key to sign with; overrides the environment.
     #[arg(long)]
     prvkey: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Start a workflow: a file with a list of specifications of functions.
+    /// Submit a workflow from a file.
     Submit {
-        /// A file with a list of specifications of functions.
+        /// Path to a file with a list of function specifications.
         #[arg(long)]
         spec: PathBuf,
-        /// Wait for its end.
+        /// Wait for the workflow to finish.
         #[arg(long)]
         wait: bool,
-        /// The key that signs, in place of that of the environment.
+        /// Private key to sign with; overrides the environment.
         #[arg(long)]
         prvkey: Option<String>,
     },
-    /// Those that wait.
-    Psw(Which),
-    /// Those that run.
-    Ps(Which),
-    /// Those that succeeded.
-    Pss(Which),
-    /// Those that failed.
-    Psf(Which),
-    /// Those that were cancelled.
-    Psc(Which),
-    /// One workflow, with its processes.
-    Get(One),
-    /// End a workflow before its time.
-    Cancel(One),
-    /// Remove a workflow with its processes.
-    Remove(One),
-    /// Remove all workflows, or those in a state.
+    /// List waiting workflows.
+    Psw(WorkflowFilter),
+    /// List running workflows.
+    Ps(WorkflowFilter),
+    /// List successful workflows.
+    Pss(WorkflowFilter),
+    /// List failed workflows.
+    Psf(WorkflowFilter),
+    /// List cancelled workflows.
+    Psc(WorkflowFilter),
+    /// Show a workflow and its processes.
+    Get(WorkflowIdArgs),
+    /// Cancel a workflow.
+    Cancel(WorkflowIdArgs),
+    /// Remove a workflow and its processes.
+    Remove(WorkflowIdArgs),
+    /// Remove all workflows, or all workflows in one state.
     Removeall {
-        /// That of the colony's owner.
+        /// The colony owner's private key.
         #[arg(long)]
         prvkey: Option<String>,
-        /// Only those that wait.
+        /// Remove only waiting workflows.
         #[arg(long)]
         waiting: bool,
-        /// Only those that succeeded.
+        /// Remove only successful workflows.
         #[arg(long)]
         successful: bool,
-        /// Only those that failed.
+        /// Remove only failed workflows.
         #[arg(long)]
         failed: bool,
-        /// Only those that were cancelled.
+        /// Remove only cancelled workflows.
         #[arg(long)]
         cancelled: bool,
     },
 }
 
-/// A workflow from a file: a list of functions, or an object that has one.
+/// Reads a workflow from a file that holds a list of function specifications, or an object with such a list.
 pub fn read_workflow(path: &Path) -> anyhow::Result<WorkflowSpec> {
     let value = normalize_json(read_json(path)?, &[]);
     let value = if value.is_array() { json!({ "functionspecs": value }) } else { value };
     let mut workflow: WorkflowSpec = serde_json::from_value(value)
-        .with_context(|| format!("{} is no list of specifications of functions", path.display()))?;
+        .with_context(|| format!("{} is not a valid list of function specifications", path.display()))?;
     if workflow.functionspecs.is_empty() {
         anyhow::bail!(
-            "{} has no functions; for a single one there is 'colonies function submit'",
+            "{} contains no functions; to submit a single function, use 'colonies function submit'",
             path.display()
         );
     }
@@ -109,9 +109,9 @@ pub fn read_workflow(path: &Path) -> anyhow::Result<WorkflowSpec> {
     Ok(workflow)
 }
 
-impl Workflow {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.at, ways)?;
+impl WorkflowArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+        let session = Session::new(&self.server_args, options)?;
         match self.command {
             Command::Submit { spec, wait, prvkey } => {
                 let key = session.key(prvkey.as_deref(), Signer::Member)?;
@@ -129,14 +129,14 @@ impl Workflow {
                 }
                 Ok(())
             }
-            Command::Psw(which) => list(&session, which, state::WAITING).await,
-            Command::Ps(which) => list(&session, which, state::RUNNING).await,
-            Command::Pss(which) => list(&session, which, state::SUCCESS).await,
-            Command::Psf(which) => list(&session, which, state::FAILED).await,
-            Command::Psc(which) => list(&session, which, state::CANCELLED).await,
-            Command::Get(one) => {
-                let key = session.key(one.prvkey.as_deref(), Signer::Member)?;
-                let graph = get(&session, &key, &one.workflowid).await?;
+            Command::Psw(filter) => list(&session, filter, state::WAITING).await,
+            Command::Ps(filter) => list(&session, filter, state::RUNNING).await,
+            Command::Pss(filter) => list(&session, filter, state::SUCCESS).await,
+            Command::Psf(filter) => list(&session, filter, state::FAILED).await,
+            Command::Psc(filter) => list(&session, filter, state::CANCELLED).await,
+            Command::Get(target) => {
+                let key = session.key(target.prvkey.as_deref(), Signer::Member)?;
+                let graph = get(&session, &key, &target.workflowid).await?;
                 if session.json {
                     return session.one(&graph);
                 }
@@ -159,10 +159,10 @@ impl Workflow {
                     ]
                 })
             }
-            Command::Cancel(one) => tell(&session, one, "cancelprocessgraphmsg", "cancelled").await,
-            Command::Remove(one) => tell(&session, one, "removeprocessgraphmsg", "removed").await,
+            Command::Cancel(target) => send(&session, target, "cancelprocessgraphmsg", "cancelled").await,
+            Command::Remove(target) => send(&session, target, "removeprocessgraphmsg", "removed").await,
             Command::Removeall { prvkey, waiting, successful, failed, cancelled } => {
-                let state = chosen(waiting, successful, failed, cancelled)?;
+                let state = selected_state(waiting, successful, failed, cancelled)?;
                 let key = session.key(prvkey.as_deref(), Signer::Colony)?;
                 let message = json!({ "colonyname": colony(None)?, "state": state });
                 session.tell("removeallprocessgraphsmsg", &key, message).await?;
@@ -181,24 +181,24 @@ async fn get(
     session.ask("getprocessgraphmsg", key, json!({ "processgraphid": id })).await
 }
 
-async fn tell(session: &Session, one: One, kind: &str, done: &str) -> anyhow::Result<()> {
-    let key = session.key(one.prvkey.as_deref(), Signer::Member)?;
-    session.tell(kind, &key, json!({ "processgraphid": one.workflowid })).await?;
-    info!(WorkflowID = one.workflowid, "Workflow {done}");
+async fn send(session: &Session, target: WorkflowIdArgs, kind: &str, action: &str) -> anyhow::Result<()> {
+    let key = session.key(target.prvkey.as_deref(), Signer::Member)?;
+    session.tell(kind, &key, json!({ "processgraphid": target.workflowid })).await?;
+    info!(WorkflowID = target.workflowid, "Workflow {action}");
     Ok(())
 }
 
-async fn list(session: &Session, which: Which, state: i64) -> anyhow::Result<()> {
-    let key = session.key(which.prvkey.as_deref(), Signer::Member)?;
-    let message: Value = json!({ "colonyname": colony(None)?, "count": which.count, "state": state });
+async fn list(session: &Session, filter: WorkflowFilter, state: i64) -> anyhow::Result<()> {
+    let key = session.key(filter.prvkey.as_deref(), Signer::Member)?;
+    let message: Value = json!({ "colonyname": colony(None)?, "count": filter.count, "state": state });
     let graphs: Vec<objects::ProcessGraph> = session.ask("getprocessgraphsmsg", &key, message).await?;
-    session.rows(&graphs, &["WORKFLOWID", "PROCESSES", "INITIATOR", "SUBMITTED", "ENDED"], |one| {
+    session.rows(&graphs, &["WORKFLOWID", "PROCESSES", "INITIATOR", "SUBMITTED", "ENDED"], |target| {
         vec![
-            one.processgraphid.clone(),
-            one.processids.len().to_string(),
-            one.initiatorname.clone(),
-            one.submissiontime.clone(),
-            one.endtime.clone(),
+            target.processgraphid.clone(),
+            target.processids.len().to_string(),
+            target.initiatorname.clone(),
+            target.submissiontime.clone(),
+            target.endtime.clone(),
         ]
     })
 }

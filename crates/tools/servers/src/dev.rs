@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use quorate::{JoinPolicy, Config, ApiPort, Server, colonies, etcd2, eventstore};
-use quorate_colonies_cli::Trial;
+use quorate_colonies_cli::DemoColony;
 use quorate_command::logging::{self, Format};
 use quorate_command::print;
 use quorate_command::process;
@@ -135,7 +135,7 @@ fn run(options: &Options) -> anyhow::Result<ExitCode> {
     std::fs::create_dir_all(&options.data_dir).with_context(|| {
         format!("cannot create {}; choose another folder with --data-dir", options.data_dir.display())
     })?;
-    let trial = Trial::open(&options.data_dir, table[0].colonies)?;
+    let trial = DemoColony::open(&options.data_dir, table[0].colonies)?;
     process::serve(async |signals| {
         let mut servers = Vec::new();
         for config in configs(options, &table) {
@@ -150,7 +150,7 @@ fn run(options: &Options) -> anyhow::Result<ExitCode> {
             }
             let terms = colonies::ClusterSettings { server_id: Some(trial.server_id()), ..colonies::ClusterSettings::default() };
             colonies::bootstrap_cluster(&servers[0], &terms).await?;
-            trial.settle(table[0].colonies).await
+            trial.ensure_created(table[0].colonies).await
         };
         tokio::select! {
             ready = ready => {
@@ -253,7 +253,7 @@ fn check_free(table: &[Ports], base: u16) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn welcome(options: &Options, table: &[Ports], trial: &Trial) -> String {
+fn welcome(options: &Options, table: &[Ports], trial: &DemoColony) -> String {
     let mut text = String::from(
         "A cluster of three is running.\n\n  \
          member    clients                  peers             etcd 0.4                 Colonies                 \
@@ -275,7 +275,7 @@ fn welcome(options: &Options, table: &[Ports], trial: &Trial) -> String {
 }
 
 /// For each protocol its name, and a line that works as it is.
-fn to_try(table: &[Ports], trial: &Trial) -> [(&'static str, String); 6] {
+fn to_try(table: &[Ports], trial: &DemoColony) -> [(&'static str, String); 6] {
     let endpoints: Vec<String> = table.iter().map(|ports| format!("127.0.0.1:{}", ports.client)).collect();
     let endpoints = endpoints.join(",");
     let Ports { client, etcd2, eventstore, .. } = table[0];

@@ -1,7 +1,10 @@
-//! Moves what is in files between this machine and the store.
+//! Transfers file content between the local host and the object store.
 //!
-//! Invariants: servers hear of a file once the store has it; a local file is replaced only by a whole one with the right
-//! checksum; no name that a server tells leads out of the folder.
+//! Invariants:
+//!
+//! - A file is registered with the servers only after the store has its content.
+//! - A local file is replaced only by a complete download with the correct checksum.
+//! - No file name from a server can escape the target directory.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
@@ -16,38 +19,39 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::s3::Store;
+use super::s3::S3Store;
 
-/// What the names of files begin with that are not whole yet.
-pub const PARTIAL: &str = ".cfs-partial";
+/// The file name prefix of incomplete downloads.
+pub const PARTIAL_PREFIX: &str = ".cfs-partial";
 
-/// The files of a colony, as one of its members sees them.
-pub struct Files {
+/// A client for the files of a colony, authenticated as one of its members.
+pub struct FileClient {
     pub session: Session,
     pub key: PrivateKey,
     pub colony: String,
 }
 
-impl Files {
-    pub async fn ask<T: DeserializeOwned>(&self, kind: &str, mut message: Value) -> anyhow::Result<T> {
+impl FileClient {
+    pub async fn request<T: DeserializeOwned>(&self, kind: &str, mut message: Value) -> anyhow::Result<T> {
         message["colonyname"] = json!(self.colony);
         self.session.ask(kind, &self.key, message).await
     }
 
-    /// The newest files of a label and of those below it, each with its label.
-    pub async fn below(&self, top: &str) -> anyhow::Result<Vec<(String, FileData)>> {
+    /// Returns the latest revision of each file under the label `top` and its sub-labels, together with its
+    /// label.
+    pub async fn list_recursive(&self, top: &str) -> anyhow::Result<Vec<(String, FileData)>> {
         let message = json!({ "name": top.trim_end_matches('/'), "exact": true });
         let mut all = Vec::new();
-        for label in self.ask::<Vec<objects::Label>>("getfilelabelsmsg", message).await? {
-            let files: Vec<FileData> = self.ask("getfilesmsg", json!({ "label": label.name })).await?;
+        for label in self.request::<Vec<objects::Label>>("getfilelabelsmsg", message).await? {
+            let files: Vec<FileData> = self.request("getfilesmsg", json!({ "label": label.name })).await?;
             all.extend(files.into_iter().map(|file| (label.name.clone(), file)));
         }
         Ok(all)
     }
 
-    /// Adds a revision. An empty file has no object.
-    pub async fn upload(&self, store: &Store, path: &Path, label: &str, name: &str) -> anyhow::Result<()> {
-        let mut from = Hashing(File::open(path)?, Sha256::new());
+    /// Uploads a new revision. An empty file has no object in the store.
+    pub async fn upload(&self, store: &S3Store, path: &Path, label: &str, name: &str) -> anyhow::Result<()> {
+        let mut from = HashingReader(File::open(path)?, Sha256::new());
         let (size, object) = (from.0.metadata()?.len(), hex::encode(PrivateKey::generate()?.identity()));
         if size > 0 {
             store.put(&object, &mut from, size).await?;
@@ -66,50 +70,52 @@ impl Files {
         self.session.tell("addfilemsg", &self.key, json!({ "file": file })).await
     }
 
-    /// Downloads the newest revision that `which` names, unless it is there. With `top`, labels below that become folders.
+    /// Downloads the latest revision that matches `selector`, unless an identical local file exists. If `top`
+    /// is set, its sub-labels become subdirectories.
     pub async fn fetch(
         &self,
-        store: &Store,
-        which: Value,
-        folder: &Path,
+        store: &S3Store,
+        selector: Value,
+        dir: &Path,
         top: Option<&str>,
     ) -> anyhow::Result<()> {
-        let revisions: Vec<objects::File> = self.ask("getfilemsg", which).await?;
+        let revisions: Vec<objects::File> = self.request("getfilemsg", selector).await?;
         let objects::File { label, name, size, checksum: sum, reference, .. } =
-            revisions.into_iter().next().context("there is no such file")?;
+            revisions.into_iter().next().context("the file does not exist")?;
         let path = relative(top.unwrap_or(&label), &label, &name)?;
-        if checksum(&folder.join(&path)).is_ok_and(|local| local == sum) {
+        if checksum(&dir.join(&path)).is_ok_and(|local| local == sum) {
             return Ok(());
         }
         let file = FileData { name, checksum: sum, size, s3filename: reference.s3object.object };
-        download(store, &file, folder, &path)
+        download(store, &file, dir, &path)
             .await
             .with_context(|| format!("cannot download {}", path.display()))
     }
 
-    /// Removes the revisions that `which` names; with a store, their content too, where it lies in that bucket.
-    pub async fn remove(&self, store: Option<&Store>, which: Value) -> anyhow::Result<()> {
-        // The oldest first: if this breaks off, no old one has become the newest.
-        for file in self.ask::<Vec<objects::File>>("getfilemsg", which).await?.into_iter().rev() {
-            let at = file.reference.s3object;
-            match store.filter(|store| store.reference(String::new()).bucket == at.bucket) {
-                Some(store) => store.remove(&at.object).await?,
+    /// Removes the revisions that match `selector`. If `store` is set, also removes content that is stored in
+    /// its bucket.
+    pub async fn remove(&self, store: Option<&S3Store>, selector: Value) -> anyhow::Result<()> {
+        // Remove the oldest first, so that an interruption cannot make an old revision the latest.
+        for file in self.request::<Vec<objects::File>>("getfilemsg", selector).await?.into_iter().rev() {
+            let location = file.reference.s3object;
+            match store.filter(|store| store.reference(String::new()).bucket == location.bucket) {
+                Some(store) => store.remove(&location.object).await?,
                 None => tracing::warn!(
-                    Bucket = at.bucket,
-                    Object = at.object,
-                    "Content stays: AWS_S3_... do not name its bucket"
+                    Bucket = location.bucket,
+                    Object = location.object,
+                    "Content was not removed: the AWS_S3_... variables do not name its bucket"
                 ),
             }
-            self.ask::<Value>("removefilemsg", json!({ "fileid": file.fileid })).await?;
+            self.request::<Value>("removefilemsg", json!({ "fileid": file.fileid })).await?;
         }
         Ok(())
     }
 }
 
-/// Hashes what is read through it.
-struct Hashing(File, Sha256);
+/// A file reader that hashes the bytes it reads.
+struct HashingReader(File, Sha256);
 
-impl Read for Hashing {
+impl Read for HashingReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.read(buffer).inspect(|read| self.1.update(&buffer[..*read]))
     }
@@ -123,37 +129,38 @@ pub fn checksum(path: &Path) -> anyhow::Result<String> {
     Ok(hex::encode(hash.finalize()))
 }
 
-/// Where a file lies within the folder of the label `top`.
+/// Returns the path of a file relative to the directory that corresponds to the label `top`.
 pub fn relative(top: &str, label: &str, name: &str) -> anyhow::Result<PathBuf> {
-    let below = label.strip_prefix(top.trim_end_matches('/')).unwrap_or(label);
-    let steps = below.split('/').filter(|step| !step.is_empty()).chain([name]);
-    let leads_away = |step: &str| matches!(step, "" | "." | "..") || step.contains('/');
+    let sub_label = label.strip_prefix(top.trim_end_matches('/')).unwrap_or(label);
+    let components = sub_label.split('/').filter(|component| !component.is_empty()).chain([name]);
+    let escapes = |component: &str| matches!(component, "" | "." | "..") || component.contains('/');
     ensure!(
-        !steps.clone().any(leads_away),
-        "the file {name:?} of the label {label:?} has no place in a folder: remove it"
+        !components.clone().any(escapes),
+        "file {name:?} under label {label:?} does not map to a path inside the directory; remove it"
     );
-    Ok(steps.collect())
+    Ok(components.collect())
 }
 
-pub async fn download(store: &Store, file: &FileData, folder: &Path, relative: &Path) -> anyhow::Result<()> {
-    let is_link = |above: &Path| above != Path::new("") && folder.join(above).is_symlink();
-    ensure!(!relative.ancestors().skip(1).any(is_link), "a link on its way leads out of the folder");
-    let path = folder.join(relative);
-    let parent = path.parent().unwrap_or(folder);
+pub async fn download(store: &S3Store, file: &FileData, dir: &Path, relative: &Path) -> anyhow::Result<()> {
+    let is_link = |ancestor: &Path| ancestor != Path::new("") && dir.join(ancestor).is_symlink();
+    ensure!(!relative.ancestors().skip(1).any(is_link), "the path contains a symbolic link, which could lead outside the directory");
+    let path = dir.join(relative);
+    let parent = path.parent().unwrap_or(dir);
     fs::create_dir_all(parent)?;
     let permissions =
-        fs::metadata(&path).map_or(Permissions::from_mode(0o666), |before| before.permissions());
+        fs::metadata(&path).map_or(Permissions::from_mode(0o666), |existing| existing.permissions());
     let mut partial =
-        tempfile::Builder::new().prefix(PARTIAL).permissions(permissions).tempfile_in(parent)?;
+        tempfile::Builder::new().prefix(PARTIAL_PREFIX).permissions(permissions).tempfile_in(parent)?;
     if file.size > 0 {
         store.get(&file.s3filename, &mut partial).await?;
     }
-    // Other programs may have noted another kind of checksum, or none.
-    let is_right = match checksum(partial.path())? {
+    // Other clients may have recorded a different kind of checksum, or none. In that case only the size is
+    // compared.
+    let is_intact = match checksum(partial.path())? {
         sum if sum.len() == file.checksum.len() => sum.eq_ignore_ascii_case(&file.checksum),
         _ => partial.as_file().metadata()?.len() == file.size.unsigned_abs(),
     };
-    ensure!(is_right, "the store has other content than was uploaded");
+    ensure!(is_intact, "the downloaded content does not match what was uploaded");
     partial.as_file().sync_all()?;
     partial.persist(path)?;
     Ok(())
@@ -164,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_name_leads_out_of_the_folder() {
+    fn names_cannot_escape_the_directory() {
         assert_eq!(relative("/a", "/a//b", "c").expect("within"), Path::new("b/c"));
         assert_eq!(relative("/", "/a", "c").expect("within"), Path::new("a/c"));
         for (label, name) in [("/a/..", "c"), ("/a", "../c"), ("/a", "/c"), ("/a", ".."), ("/a", "")] {

@@ -1,7 +1,7 @@
-//! `colonies fs`: files, which the servers know of, and whose content lies in a store that speaks S3.
+//! `colonies fs`: manages files whose metadata is stored in the servers and whose content is stored in S3.
 
 mod content;
-mod folder;
+mod sync;
 mod s3;
 
 use std::path::PathBuf;
@@ -13,203 +13,204 @@ use quorate_colonies_wire::objects;
 use serde_json::json;
 use tracing::info;
 
-use content::Files;
-use folder::{Folder, confirm, rooted};
-use s3::Store;
+use content::FileClient;
+use sync::{SyncDirArgs, confirm, normalize_label};
+use s3::S3Store;
 
-/// Files of a colony: names, revisions, snapshots. What is in them lies in a store that speaks S3.
+/// Manage the files, revisions and snapshots of a colony. File content is stored in an S3-compatible object
+/// store.
 ///
-/// AWS_S3_ENDPOINT, _BUCKET, _ACCESSKEY, _SECRETKEY, _REGION, _TLS and _SKIPVERIFY name that store.
+/// AWS_S3_ENDPOINT, _BUCKET, _ACCESSKEY, _SECRETKEY, _REGION, _TLS and _SKIPVERIFY configure that store.
 #[derive(Debug, Args)]
-pub struct Fs {
+pub struct FsArgs {
     #[command(flatten)]
-    at: At,
+    server_args: At,
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Debug, Args)]
-struct File {
-    /// Id of one revision of the file.
+struct FileSelector {
+    /// ID of a specific revision of the file.
     #[arg(short = 'i', long, default_value = "")]
     fileid: String,
-    /// The label, such as /data.
+    /// Label, such as /data.
     #[arg(short, long, default_value = "")]
     label: String,
-    /// Name of the file within its label.
+    /// File name within the label.
     #[arg(short, long, default_value = "")]
     name: String,
 }
 
-impl File {
-    fn which(&self) -> anyhow::Result<serde_json::Value> {
+impl FileSelector {
+    fn to_message(&self) -> anyhow::Result<serde_json::Value> {
         let Self { fileid, label, name } = self;
         ensure!(
             !fileid.is_empty() || !(label.is_empty() || name.is_empty()),
-            "which file? Say --fileid, or --label and --name"
+            "specify --fileid, or both --label and --name"
         );
         Ok(json!({ "fileid": fileid, "label": label, "name": name }))
     }
 }
 
-/// The store, if one is named.
-fn named_store() -> anyhow::Result<Option<Store>> {
-    variable("AWS_S3_ENDPOINT").map(|_| Store::from_environment()).transpose()
+/// Returns the object store, if the environment configures one.
+fn configured_store() -> anyhow::Result<Option<S3Store>> {
+    variable("AWS_S3_ENDPOINT").map(|_| S3Store::from_environment()).transpose()
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Upload what only a folder has, and download what only its label has.
+    /// Upload files that exist only in a directory, and download files that exist only under its label.
     Sync {
         #[command(flatten)]
-        folder: Folder,
-        /// Of a file that differs, the local one counts; with =false the remote one.
+        sync_dir: SyncDirArgs,
+        /// If a file differs, keep the local version; with =false, keep the remote version.
         #[arg(long, default_value_t = true, default_missing_value = "true", num_args = 0..=1)]
         #[arg(require_equals = true, action = clap::ArgAction::Set)]
         keeplocal: bool,
-        /// Show what is done, also with --yes.
+        /// Show the plan even with --yes.
         #[arg(long)]
         syncplans: bool,
-        /// The kind of the store.
+        /// Storage driver.
         #[arg(long = "driver", value_name = "DRIVER", value_parser = ["s3"])]
         _driver: Option<String>,
     },
-    /// Remove the files of a folder that its label does not have.
+    /// Remove the files in a directory that do not exist under its label.
     Clean {
         #[command(flatten)]
-        folder: Folder,
-        /// Show what is done, also with --yes.
+        sync_dir: SyncDirArgs,
+        /// Show the plan even with --yes.
         #[arg(long)]
         cleanplans: bool,
     },
-    /// Download a file, or one revision of it.
+    /// Download a file, or a specific revision of it.
     Get {
         #[command(flatten)]
-        file: File,
-        /// Into this folder.
+        file: FileSelector,
+        /// Destination directory.
         #[arg(short, long, default_value = ".")]
         dir: PathBuf,
     },
-    /// Labels, which files lie under.
+    /// Manage the labels under which files are stored.
     #[command(subcommand)]
-    Label(Label),
-    /// The newest files of a label.
+    Label(LabelCommand),
+    /// List the latest revision of each file under a label.
     Ls {
-        /// The label, such as /data.
+        /// Label, such as /data.
         #[arg(short, long)]
         label: String,
     },
-    /// All revisions of a file, and where they lie.
-    Info(File),
-    /// Remove a file, or one revision of it, with its content.
-    Remove(File),
-    /// Which files a label had at a time.
+    /// List all revisions of a file and their storage locations.
+    Info(FileSelector),
+    /// Remove a file, or one revision of it, including its content.
+    Remove(FileSelector),
+    /// Manage snapshots, which record the files of a label at a point in time.
     #[command(subcommand)]
-    Snapshot(Snapshot),
+    Snapshot(SnapshotCommand),
 }
 
 #[derive(Debug, Subcommand)]
-enum Label {
-    /// All labels.
+enum LabelCommand {
+    /// List labels.
     Ls,
-    /// Remove the files of a label and of those below it, with their content.
+    /// Remove all files under a label and its sub-labels, including their content.
     Remove {
-        /// The label, such as /data.
+        /// Label, such as /data.
         #[arg(short, long)]
         label: String,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
     },
 }
 
 #[derive(Debug, Subcommand)]
-enum Snapshot {
-    /// Keep which files a label has now.
+enum SnapshotCommand {
+    /// Create a snapshot of a label's current files.
     Create {
-        /// The label, such as /data.
+        /// Label, such as /data.
         #[arg(short, long)]
         label: String,
-        /// Name of the snapshot.
+        /// Snapshot name.
         #[arg(short = 'n', long)]
         snapshotname: String,
     },
-    /// Download the files of a snapshot, as they were.
+    /// Download the file revisions recorded in a snapshot.
     Download {
         #[command(flatten)]
-        snapshot: Named,
-        /// Into this folder.
+        snapshot: SnapshotSelector,
+        /// Destination directory.
         #[arg(short, long, default_value = ".")]
         dir: PathBuf,
     },
-    /// All snapshots.
+    /// List snapshots.
     Ls,
-    /// One snapshot.
-    Info(Named),
+    /// Show a snapshot.
+    Info(SnapshotSelector),
     /// Remove a snapshot.
-    Remove(Named),
+    Remove(SnapshotSelector),
     /// Remove all snapshots.
     Removeall,
 }
 
 #[derive(Debug, Args)]
-struct Named {
-    /// Id of the snapshot.
+struct SnapshotSelector {
+    /// Snapshot ID.
     #[arg(short = 'i', long, default_value = "")]
     snapshotid: String,
-    /// Name of the snapshot.
+    /// Snapshot name.
     #[arg(short = 'n', long, default_value = "")]
     snapshotname: String,
 }
 
-impl Fs {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.at, ways)?;
+impl FsArgs {
+    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+        let session = Session::new(&self.server_args, options)?;
         let (key, colony) = (session.key(None, Signer::Member)?, colony(None)?);
-        let files = Files { session, key, colony };
-        let Files { session, key, colony } = &files;
+        let files = FileClient { session, key, colony };
+        let FileClient { session, key, colony } = &files;
         match self.command {
-            Command::Sync { folder, keeplocal, syncplans, .. } => {
-                folder.sync(&files, keeplocal, syncplans).await
+            Command::Sync { sync_dir, keeplocal, syncplans, .. } => {
+                sync_dir.sync(&files, keeplocal, syncplans).await
             }
-            Command::Clean { folder, cleanplans } => folder.clean(&files, cleanplans).await,
+            Command::Clean { sync_dir, cleanplans } => sync_dir.clean(&files, cleanplans).await,
             Command::Get { file, dir } => {
-                files.fetch(&Store::from_environment()?, file.which()?, &dir, None).await?;
+                files.fetch(&S3Store::from_environment()?, file.to_message()?, &dir, None).await?;
                 info!("File downloaded to {}", dir.display());
                 Ok(())
             }
-            Command::Label(Label::Remove { label, yes }) => remove_label(&files, &label, yes).await,
-            Command::Label(Label::Ls) => {
+            Command::Label(LabelCommand::Remove { label, yes }) => remove_label(&files, &label, yes).await,
+            Command::Label(LabelCommand::Ls) => {
                 let labels: Vec<objects::Label> =
                     session.ask("getfilelabelsmsg", key, json!({ "colonyname": colony })).await?;
                 session
-                    .rows(&labels, &["LABEL", "FILES"], |one| vec![one.name.clone(), one.files.to_string()])
+                    .rows(&labels, &["LABEL", "FILES"], |item| vec![item.name.clone(), item.files.to_string()])
             }
             Command::Ls { label } => {
                 let message = json!({ "colonyname": colony, "label": label });
                 let files: Vec<objects::FileData> = session.ask("getfilesmsg", key, message).await?;
-                session.rows(&files, &["NAME", "SIZE", "CHECKSUM"], |one| {
-                    vec![one.name.clone(), one.size.to_string(), one.checksum.clone()]
+                session.rows(&files, &["NAME", "SIZE", "CHECKSUM"], |item| {
+                    vec![item.name.clone(), item.size.to_string(), item.checksum.clone()]
                 })
             }
             Command::Info(file) => {
-                let files: Vec<objects::File> = files.ask("getfilemsg", file.which()?).await?;
-                let heads = ["NAME", "SIZE", "ADDED", "SERVER", "BUCKET", "OBJECT", "FILEID"];
-                session.rows(&files, &heads, |one| {
-                    let at = &one.reference.s3object;
+                let files: Vec<objects::File> = files.request("getfilemsg", file.to_message()?).await?;
+                let headers = ["NAME", "SIZE", "ADDED", "SERVER", "BUCKET", "OBJECT", "FILEID"];
+                session.rows(&files, &headers, |item| {
+                    let location = &item.reference.s3object;
                     vec![
-                        one.name.clone(),
-                        one.size.to_string(),
-                        one.added.clone(),
-                        if at.port > 0 { format!("{}:{}", at.server, at.port) } else { at.server.clone() },
-                        at.bucket.clone(),
-                        at.object.clone(),
-                        one.fileid.clone(),
+                        item.name.clone(),
+                        item.size.to_string(),
+                        item.added.clone(),
+                        if location.port > 0 { format!("{}:{}", location.server, location.port) } else { location.server.clone() },
+                        location.bucket.clone(),
+                        location.object.clone(),
+                        item.fileid.clone(),
                     ]
                 })
             }
             Command::Remove(file) => {
-                files.remove(named_store()?.as_ref(), file.which()?).await?;
+                files.remove(configured_store()?.as_ref(), file.to_message()?).await?;
                 info!("File removed");
                 Ok(())
             }
@@ -218,9 +219,9 @@ impl Fs {
     }
 }
 
-async fn remove_label(files: &Files, label: &str, yes: bool) -> anyhow::Result<()> {
-    ensure!(!label.is_empty(), "--label is empty; all files lie below /");
-    let (store, all) = (named_store()?, files.below(&rooted(label)).await?);
+async fn remove_label(files: &FileClient, label: &str, yes: bool) -> anyhow::Result<()> {
+    ensure!(!label.is_empty(), "--label is empty; use / to select all files");
+    let (store, all) = (configured_store()?, files.list_recursive(&normalize_label(label)).await?);
     ensure!(!all.is_empty(), "the label {label} has no files");
     if !yes {
         confirm(&format!("Remove {} files with all their revisions?", all.len()))?;
@@ -228,48 +229,48 @@ async fn remove_label(files: &Files, label: &str, yes: bool) -> anyhow::Result<(
     for (label, file) in &all {
         files.remove(store.as_ref(), json!({ "label": label, "name": file.name })).await?;
     }
-    info!(Files = all.len(), "Label removed");
+    info!(FileClient = all.len(), "Label removed");
     Ok(())
 }
 
-impl Snapshot {
-    async fn run(self, files: &Files) -> anyhow::Result<()> {
-        let Files { session, key, colony } = files;
-        let named = |named: Named| json!({ "colonyname": colony, "snapshotid": named.snapshotid, "name": named.snapshotname });
+impl SnapshotCommand {
+    async fn run(self, files: &FileClient) -> anyhow::Result<()> {
+        let FileClient { session, key, colony } = files;
+        let selector = |selector: SnapshotSelector| json!({ "colonyname": colony, "snapshotid": selector.snapshotid, "name": selector.snapshotname });
         match self {
             Self::Create { label, snapshotname } => {
-                let message = json!({ "colonyname": colony, "label": rooted(&label), "name": snapshotname });
+                let message = json!({ "colonyname": colony, "label": normalize_label(&label), "name": snapshotname });
                 session.one(&session.ask::<objects::Snapshot>("createsnapshotmsg", key, message).await?)
             }
             Self::Download { snapshot, dir } => {
-                let store = Store::from_environment()?;
-                let snapshot: objects::Snapshot = session.ask("getsnapshotmsg", key, named(snapshot)).await?;
+                let store = S3Store::from_environment()?;
+                let snapshot: objects::Snapshot = session.ask("getsnapshotmsg", key, selector(snapshot)).await?;
                 for id in &snapshot.fileids {
                     let fetched =
                         files.fetch(&store, json!({ "fileid": id }), &dir, Some(&snapshot.label)).await;
-                    fetched.with_context(|| format!("the snapshot's file {id}"))?;
+                    fetched.with_context(|| format!("cannot download file {id} of the snapshot"))?;
                 }
-                info!(Files = snapshot.fileids.len(), "Snapshot downloaded to {}", dir.display());
+                info!(FileClient = snapshot.fileids.len(), "Snapshot downloaded to {}", dir.display());
                 Ok(())
             }
             Self::Ls => {
                 let message = json!({ "colonyname": colony });
                 let all: Vec<objects::Snapshot> = session.ask("getsnapshotsmsg", key, message).await?;
-                session.rows(&all, &["NAME", "LABEL", "FILES", "ADDED", "SNAPSHOTID"], |one| {
+                session.rows(&all, &["NAME", "LABEL", "FILES", "ADDED", "SNAPSHOTID"], |item| {
                     vec![
-                        one.name.clone(),
-                        one.label.clone(),
-                        one.fileids.len().to_string(),
-                        one.added.clone(),
-                        one.snapshotid.clone(),
+                        item.name.clone(),
+                        item.label.clone(),
+                        item.fileids.len().to_string(),
+                        item.added.clone(),
+                        item.snapshotid.clone(),
                     ]
                 })
             }
-            Self::Info(one) => {
-                session.one(&session.ask::<objects::Snapshot>("getsnapshotmsg", key, named(one)).await?)
+            Self::Info(item) => {
+                session.one(&session.ask::<objects::Snapshot>("getsnapshotmsg", key, selector(item)).await?)
             }
-            Self::Remove(one) => {
-                session.tell("removesnapshotmsg", key, named(one)).await?;
+            Self::Remove(item) => {
+                session.tell("removesnapshotmsg", key, selector(item)).await?;
                 info!("Snapshot removed");
                 Ok(())
             }

@@ -1,4 +1,5 @@
-//! The store that holds what is in files: a bucket of any server that speaks S3, named by `AWS_S3_...`.
+//! The object store for file content: a bucket on an S3-compatible server, configured by the `AWS_S3_...`
+//! variables.
 
 use std::io::{Read, Write};
 use std::time::Duration;
@@ -14,40 +15,44 @@ use quorate_colonies_wire::objects::S3Object;
 use rusty_s3::actions::CreateMultipartUpload;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 
-/// What is longer goes in parts of this size, or larger ones where they would be too many. One part is in memory.
+/// The part size of multipart uploads, which are used for larger files. It is increased if there would be too
+/// many parts. One part is held in memory at a time.
 const PART_BYTES: u64 = 16 << 20;
 const PARTS_MAX: u16 = 10_000;
-/// For a request with its part, or for the next bytes of an answer. So long a signature holds, too.
+/// The timeout for a request including its body, and for each chunk of a response. It is also the validity of
+/// a signature.
 const TIMEOUT: Duration = Duration::from_secs(600);
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-pub struct Store {
+/// A client for one S3 bucket.
+pub struct S3Store {
     endpoint: String,
     bucket: Bucket,
     credentials: Credentials,
     tls: Option<ClientTls>,
 }
 
-impl Store {
+impl S3Store {
     pub fn from_environment() -> anyhow::Result<Self> {
-        let needed = |name| {
+        let required = |name| {
             variable(name)
-                .with_context(|| format!("what is in files lies in a store that speaks S3: set {name}"))
+                .with_context(|| format!("file content is stored in an S3-compatible object store; set {name}"))
         };
-        let is_on = |name| switch(name).map(Option::unwrap_or_default);
-        let endpoint = needed("AWS_S3_ENDPOINT")?;
-        let tls = is_on("AWS_S3_TLS")?.then(|| trusting(is_on("AWS_S3_SKIPVERIFY")?)).transpose()?;
+        let is_enabled = |name| switch(name).map(Option::unwrap_or_default);
+        let endpoint = required("AWS_S3_ENDPOINT")?;
+        let tls = is_enabled("AWS_S3_TLS")?.then(|| trusting(is_enabled("AWS_S3_SKIPVERIFY")?)).transpose()?;
         let url = format!("{}://{endpoint}", if tls.is_some() { "https" } else { "http" });
         let url = url.parse().ok().filter(|_| !endpoint.contains('/'));
-        let url = url.with_context(|| format!("AWS_S3_ENDPOINT: {endpoint:?} is no HOST or HOST:PORT"))?;
+        let url = url.with_context(|| format!("AWS_S3_ENDPOINT: {endpoint:?} must have the form HOST or HOST:PORT"))?;
         let region = variable("AWS_S3_REGION").unwrap_or_else(|| "us-east-1".to_owned());
         let bucket =
-            Bucket::new(url, UrlStyle::Path, needed("AWS_S3_BUCKET")?, region).context("AWS_S3_BUCKET")?;
-        let credentials = Credentials::new(needed("AWS_S3_ACCESSKEY")?, needed("AWS_S3_SECRETKEY")?);
+            Bucket::new(url, UrlStyle::Path, required("AWS_S3_BUCKET")?, region).context("AWS_S3_BUCKET")?;
+        let credentials = Credentials::new(required("AWS_S3_ACCESSKEY")?, required("AWS_S3_SECRETKEY")?);
         Ok(Self { endpoint, bucket, credentials, tls })
     }
 
-    /// Where an object lies. Without the keys: every member of the colony can read this.
+    /// Returns the location of an object. It omits the credentials, because every member of the colony can
+    /// read it.
     pub fn reference(&self, object: String) -> S3Object {
         S3Object {
             server: self.endpoint.clone(),
@@ -60,15 +65,15 @@ impl Store {
         }
     }
 
-    /// Makes the bucket, if it is known not to be there.
-    pub async fn prepare(&self) -> anyhow::Result<()> {
+    /// Creates the bucket if the server reports that it does not exist.
+    pub async fn ensure_bucket(&self) -> anyhow::Result<()> {
         if self.send(&self.bucket.head_bucket(Some(&self.credentials)), Vec::new()).await?.status() == 404 {
             self.call(&self.bucket.create_bucket(&self.credentials), Vec::new()).await?;
         }
         Ok(())
     }
 
-    /// Stores the next `size` bytes.
+    /// Uploads the next `size` bytes of `from` as `object`.
     pub async fn put(&self, object: &str, from: &mut impl Read, size: u64) -> anyhow::Result<()> {
         let (bucket, keys) = (&self.bucket, Some(&self.credentials));
         let mut read = |bytes: u64| -> anyhow::Result<Vec<u8>> {
@@ -79,28 +84,28 @@ impl Store {
         if size <= PART_BYTES {
             return self.call(&bucket.put_object(keys, object), read(size)?).await.map(drop);
         }
-        let begun = text(self.call(&bucket.create_multipart_upload(keys, object), Vec::new()).await?).await?;
-        let begun = CreateMultipartUpload::parse_response(&begun).context("the store began no upload")?;
-        let (upload, part_bytes) = (begun.upload_id(), PART_BYTES.max(size.div_ceil(PARTS_MAX.into())));
+        let created = read_text(self.call(&bucket.create_multipart_upload(keys, object), Vec::new()).await?).await?;
+        let created = CreateMultipartUpload::parse_response(&created).context("cannot start the multipart upload")?;
+        let (upload, part_bytes) = (created.upload_id(), PART_BYTES.max(size.div_ceil(PARTS_MAX.into())));
         let uploading = async {
             let mut tags = Vec::new();
             for (number, start) in (1..=PARTS_MAX).zip((0..size).step_by(usize::try_from(part_bytes)?)) {
                 let part = read(part_bytes.min(size - start))?;
                 let stored = self.call(&bucket.upload_part(keys, object, number, upload), part).await?;
                 tags.push(
-                    stored.headers().get(header::ETAG).context("a part got no ETag")?.to_str()?.to_owned(),
+                    stored.headers().get(header::ETAG).context("the object store returned no ETag for an uploaded part")?.to_str()?.to_owned(),
                 );
             }
             let complete =
                 || bucket.complete_multipart_upload(keys, object, upload, tags.iter().map(String::as_str));
-            // This call may fail after it has said 200.
-            let answer = text(self.call(&complete(), complete().body().into()).await?).await?;
-            ensure!(!answer.contains("<Error"), "the store did not join the parts: {}", code(&answer));
+            // This request can report an error in the body of a 200 response.
+            let response_body = read_text(self.call(&complete(), complete().body().into()).await?).await?;
+            ensure!(!response_body.contains("<Error"), "cannot complete the multipart upload: {}", error_code(&response_body));
             Ok(())
         };
         let uploaded = uploading.await;
         if uploaded.is_err() {
-            // The first error is the one to tell.
+            // Report the original error even if the abort fails too.
             drop(self.call(&bucket.abort_multipart_upload(keys, object, upload), Vec::new()).await);
         }
         uploaded
@@ -108,11 +113,11 @@ impl Store {
 
     pub async fn get(&self, object: &str, to: &mut impl Write) -> anyhow::Result<()> {
         let mut body = self
-            .call(&self.bucket.get_object(Some(&self.credentials), within(object)?), Vec::new())
+            .call(&self.bucket.get_object(Some(&self.credentials), validate_object_name(object)?), Vec::new())
             .await?
             .into_body();
         while let Some(frame) =
-            tokio::time::timeout(TIMEOUT, body.frame()).await.context("the store sends no more")?
+            tokio::time::timeout(TIMEOUT, body.frame()).await.context("timed out while downloading from the object store")?
         {
             to.write_all(&frame?.into_data().unwrap_or_default())?;
         }
@@ -120,7 +125,7 @@ impl Store {
     }
 
     pub async fn remove(&self, object: &str) -> anyhow::Result<()> {
-        self.call(&self.bucket.delete_object(Some(&self.credentials), within(object)?), Vec::new())
+        self.call(&self.bucket.delete_object(Some(&self.credentials), validate_object_name(object)?), Vec::new())
             .await
             .map(drop)
     }
@@ -135,7 +140,7 @@ impl Store {
         if status.is_success() {
             return Ok(response);
         }
-        bail!("the store at {} answered {status} {}", self.endpoint, code(&text(response).await?))
+        bail!("the object store at {} responded with {status} {}", self.endpoint, error_code(&read_text(response).await?))
     }
 
     async fn send<'a, A: S3Action<'a>>(
@@ -146,36 +151,38 @@ impl Store {
         let url = action.sign(TIMEOUT);
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let server = Address { host, port: url.port_or_known_default().unwrap_or_default() };
-        let path = url.as_str().parse::<Uri>()?.into_parts().path_and_query.context("a URL has a path")?;
-        let asked = Request::builder()
+        let path = url.as_str().parse::<Uri>()?.into_parts().path_and_query.context("the signed URL has no path")?;
+        let http_request = Request::builder()
             .method(A::METHOD.to_str().parse::<Method>()?)
             .uri(path)
             .header(header::HOST, url.authority())
             .header(header::CONTENT_LENGTH, body.len())
             .body(body.into())?;
-        tokio::time::timeout(TIMEOUT, request(&server, self.tls.as_ref(), asked))
+        tokio::time::timeout(TIMEOUT, request(&server, self.tls.as_ref(), http_request))
             .await
-            .context("the store does not answer")?
+            .context("the request to the object store timed out")?
     }
 }
 
-/// Any member may have named the object: it must not lead out of the bucket, nor be the bucket itself.
-fn within(object: &str) -> anyhow::Result<&str> {
+/// Validates an object name. Any member may have chosen it, so it must not escape the bucket or refer to the
+/// bucket itself.
+fn validate_object_name(object: &str) -> anyhow::Result<&str> {
     ensure!(
-        !object.split('/').any(|step| matches!(step, "" | "." | "..")),
-        "{object:?} is no object of the bucket"
+        !object.split('/').any(|component| matches!(component, "" | "." | "..")),
+        "{object:?} is not a valid object name"
     );
     Ok(object)
 }
 
-async fn text(response: Response<Incoming>) -> anyhow::Result<String> {
-    let body = tokio::time::timeout(TIMEOUT, quorate_http::read_body(response.into_body(), ANSWER_BYTES_MAX))
+async fn read_text(response: Response<Incoming>) -> anyhow::Result<String> {
+    let body = tokio::time::timeout(TIMEOUT, quorate_http::read_body(response.into_body(), RESPONSE_BYTES_MAX))
         .await?;
-    let body = body.map_err(|error| anyhow!("the store's answer broke off: {error}"))?;
+    let body = body.map_err(|error| anyhow!("cannot read the object store's response: {error}"))?;
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
-/// What an error is called. The rest of it may repeat the signature.
-fn code(answer: &str) -> &str {
-    answer.split_once("<Code>").and_then(|(_, rest)| rest.split('<').next()).unwrap_or_default()
+/// Extracts the error code from a response. The rest of the body is not shown, because it may echo the
+/// signature.
+fn error_code(response_body: &str) -> &str {
+    response_body.split_once("<Code>").and_then(|(_, rest)| rest.split('<').next()).unwrap_or_default()
 }

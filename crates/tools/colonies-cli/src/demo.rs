@@ -1,4 +1,4 @@
-//! A colony to try things out in, with an executor, and a file that tells shells and programs of them.
+//! The demo colony of `quorate dev`: a colony, an executor, and an environment file with their settings.
 
 use std::fs::{OpenOptions, Permissions};
 use std::io::Write as _;
@@ -10,9 +10,9 @@ use quorate_colonies_client::client::{Address, Client};
 use quorate_colonies_wire::PrivateKey;
 use serde_json::json;
 
-use super::security::id_of;
+use super::security::key_id;
 
-/// The colony, its executor, and the executor's type.
+/// The names of the colony, its executor, and the executor's type.
 const COLONY: &str = "dev";
 const EXECUTOR: &str = "dev-executor";
 const EXECUTOR_TYPE: &str = "cli";
@@ -21,36 +21,32 @@ const SERVER_KEY: &str = "COLONIES_SERVER_PRVKEY";
 const COLONY_KEY: &str = "COLONIES_COLONY_PRVKEY";
 const EXECUTOR_KEY: &str = "COLONIES_PRVKEY";
 
-/// The keys of a colony to try things out in. They are made once, and lie in a file that only its owner reads.
-pub struct Trial {
+/// The keys of the demo colony. They are generated once and stored in a file that only its owner can read.
+pub struct DemoColony {
     pub path: PathBuf,
     server: PrivateKey,
     colony: PrivateKey,
     executor: PrivateKey,
 }
 
-impl Trial {
-    /// The keys in `folder`, made anew where there are none. The file then says that the servers' API is on `port`.
-    pub fn open(folder: &Path, port: u16) -> anyhow::Result<Self> {
-        let path = folder.join("colonies.env");
-        let before = std::fs::read_to_string(&path).unwrap_or_default();
-        let key = |name: &str| match value(&before, name) {
+impl DemoColony {
+    /// Loads the keys from `dir`, generating any that are missing, and rewrites the environment file with
+    /// `port` as the API port.
+    pub fn open(dir: &Path, port: u16) -> anyhow::Result<Self> {
+        let path = dir.join("colonies.env");
+        let existing = std::fs::read_to_string(&path).unwrap_or_default();
+        let key = |name: &str| match value(&existing, name) {
             Some(text) => text.parse::<PrivateKey>().map_err(|error| anyhow!("{}: {name}: {error}", path.display())),
-            None => PrivateKey::generate().context("the system gives no random numbers"),
+            None => PrivateKey::generate().context("cannot get random bytes from the operating system"),
         };
         let (server, colony, executor) = (key(SERVER_KEY)?, key(COLONY_KEY)?, key(EXECUTOR_KEY)?);
         let text = format!(
-            "# Clients of Colonies find their server and their keys here: source {}\n\
-             export COLONIES_SERVER_HOST=127.0.0.1\n\
-             export COLONIES_SERVER_PORT={port}\n\
-             export COLONIES_TLS=false\n\
-             export COLONIES_SERVER_TLS=false\n\
-             export COLONIES_COLONY_NAME={COLONY}\n\
-             export COLONIES_EXECUTOR_NAME={EXECUTOR}\n\
-             export COLONIES_EXECUTOR_TYPE={EXECUTOR_TYPE}\n\
-             export {SERVER_KEY}={}\n\
-             export {COLONY_KEY}={}\n\
-             export {EXECUTOR_KEY}={}\n",
+            "# Server address and keys for Colonies clients. Load them with: source {}\nexport \
+             COLONIES_SERVER_HOST=127.0.0.1\nexport COLONIES_SERVER_PORT={port}\nexport \
+             COLONIES_TLS=false\nexport COLONIES_SERVER_TLS=false\nexport \
+             COLONIES_COLONY_NAME={COLONY}\nexport COLONIES_EXECUTOR_NAME={EXECUTOR}\nexport \
+             COLONIES_EXECUTOR_TYPE={EXECUTOR_TYPE}\nexport {SERVER_KEY}={}\nexport \
+             {COLONY_KEY}={}\nexport {EXECUTOR_KEY}={}\n",
             path.display(),
             server.reveal(),
             colony.reveal(),
@@ -66,31 +62,32 @@ impl Trial {
         Ok(Self { path, server, colony, executor })
     }
 
-    /// Whose the cluster is.
+    /// Returns the ID of the server owner.
     pub fn server_id(&self) -> String {
-        id_of(&self.server)
+        key_id(&self.server)
     }
 
-    /// Sees to it that the colony and its executor are there.
-    pub async fn settle(&self, port: u16) -> anyhow::Result<()> {
+    /// Creates the colony and its executor unless they exist.
+    pub async fn ensure_created(&self, port: u16) -> anyhow::Result<()> {
         let client = Client::new(vec![Address { host: "127.0.0.1".to_owned(), port }], None);
-        let is_there = || client.call("getcolonymsg", Some(&self.executor), json!({ "colonyname": COLONY }));
-        if is_there().await.is_ok() {
+        let check_exists = || client.call("getcolonymsg", Some(&self.executor), json!({ "colonyname": COLONY }));
+        if check_exists().await.is_ok() {
             return Ok(());
         }
-        let colony = json!({ "name": COLONY, "colonyid": id_of(&self.colony) });
+        let colony = json!({ "name": COLONY, "colonyid": key_id(&self.colony) });
         let executor = json!({
             "executorname": EXECUTOR,
-            "executorid": id_of(&self.executor),
+            "executorid": key_id(&self.executor),
             "executortype": EXECUTOR_TYPE,
             "colonyname": COLONY,
         });
         let approved = json!({ "colonyname": COLONY, "executorname": EXECUTOR });
-        // Some of it may be there from a start that was cut off; whether all is there then is asked last.
+        // An interrupted start may have created some of these, so errors are ignored and the final check
+        // decides.
         drop(client.call("addcolonymsg", Some(&self.server), json!({ "colony": colony })).await);
         drop(client.call("addexecutormsg", Some(&self.colony), json!({ "executor": executor })).await);
         drop(client.call("approveexecutormsg", Some(&self.colony), approved).await);
-        is_there().await.map(drop).context("no colony to try things out in")
+        check_exists().await.map(drop).context("cannot create the demo colony")
     }
 }
 
@@ -103,15 +100,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_made_once_and_for_their_owner_alone() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let first = Trial::open(folder.path(), 1).expect("made");
-        let again = Trial::open(folder.path(), 2).expect("read");
+    fn keys_are_generated_once_and_readable_only_by_the_owner() {
+        let dir = tempfile::tempdir().expect("create a temporary directory");
+        let first = DemoColony::open(dir.path(), 1).expect("made");
+        let again = DemoColony::open(dir.path(), 2).expect("read");
         assert_eq!(first.server_id(), again.server_id());
         assert_eq!(first.executor.reveal(), again.executor.reveal());
-        let text = std::fs::read_to_string(&again.path).expect("there");
+        let text = std::fs::read_to_string(&again.path).expect("the file exists");
         assert_eq!(value(&text, "COLONIES_SERVER_PORT"), Some("2"));
-        let mode = std::fs::metadata(&again.path).expect("there").permissions().mode();
+        let mode = std::fs::metadata(&again.path).expect("the file exists").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 }
