@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, read_json};
+use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name, read_json};
 use quorate_colonies_wire::{PrivateKey, objects};
 use serde_json::{Value, json};
 use tracing::info;
@@ -16,7 +16,7 @@ use super::executor::APPROVED;
 #[derive(Debug, Args)]
 pub struct BlueprintArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     /// Private key to sign with: a colony member's key, or the colony's key for definitions.
     #[arg(long, global = true)]
     prvkey: Option<String>,
@@ -122,8 +122,8 @@ enum DefinitionCommand {
 }
 
 impl BlueprintArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
-        let (session, colony) = (Session::new(&self.server_args, options)?, colony(None)?);
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
+        let (session, colony) = (ClientSession::new(&self.server_args, options)?, colony_name(None)?);
         let key_arg = self.prvkey.as_deref();
         if let Command::Definition(definition) = self.command {
             return definition.run(&session, key_arg, &colony).await;
@@ -134,14 +134,14 @@ impl BlueprintArgs {
             Command::Definition(_) => unreachable!("definition commands are handled above"),
             Command::Add(SpecFileArg { spec }) => {
                 let message = json!({ "blueprint": in_colony(read_json(&spec)?, &colony) });
-                let added: Value = session.make("addblueprintmsg", &key, message).await?;
+                let added: Value = session.create("addblueprintmsg", &key, message).await?;
                 info!(Name = added["metadata"]["name"].as_str().unwrap_or_default(), "Blueprint added");
                 Ok(())
             }
             Command::Ls { kind } => {
                 let message = json!({ "namespace": colony, "kind": kind });
-                let all: Vec<Value> = session.ask("getblueprintsmsg", &key, message).await?;
-                session.rows(&all, &["NAME", "KIND", "LOCATION", "GENERATION"], |item| {
+                let all: Vec<Value> = session.request("getblueprintsmsg", &key, message).await?;
+                session.print_rows(&all, &["NAME", "KIND", "LOCATION", "GENERATION"], |item| {
                     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
                     let metadata = &item["metadata"];
                     vec![
@@ -152,10 +152,10 @@ impl BlueprintArgs {
                     ]
                 })
             }
-            Command::Get(item) => session.one(&get(&session, &key, named(&item.name)).await?),
+            Command::Get(item) => session.print_object(&get(&session, &key, named(&item.name)).await?),
             Command::Update(SpecFileArg { spec }) => {
                 let blueprint = in_colony(read_json(&spec)?, &colony);
-                session.tell("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
+                session.send("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
                 info!("Blueprint updated");
                 Ok(())
             }
@@ -173,19 +173,19 @@ impl BlueprintArgs {
                             .insert(last.to_owned(), value);
                     }
                 }
-                session.tell("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
+                session.send("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
                 info!(Name = item.name, "Blueprint updated");
                 Ok(())
             }
             Command::Remove(item) => {
-                session.tell("removeblueprintmsg", &key, named(&item.name)).await?;
+                session.send("removeblueprintmsg", &key, named(&item.name)).await?;
                 info!(Name = item.name, "Blueprint removed");
                 Ok(())
             }
             Command::Reconcile { item, force } => {
                 let mut message = named(&item.name);
                 message["force"] = force.into();
-                let process: objects::Process = session.make("reconcileblueprintmsg", &key, message).await?;
+                let process: objects::Process = session.create("reconcileblueprintmsg", &key, message).await?;
                 info!(ProcessId = process.processid, "Reconciliation submitted");
                 Ok(())
             }
@@ -193,13 +193,13 @@ impl BlueprintArgs {
                 let blueprint = get(&session, &key, named(&item.name)).await?;
                 let message = json!({ "blueprintid": blueprint["blueprintid"], "limit": limit });
                 let all: Vec<objects::BlueprintHistory> =
-                    session.ask("getblueprinthistorymsg", &key, message).await?;
+                    session.request("getblueprinthistorymsg", &key, message).await?;
                 if let Some(generation) = generation {
                     let matching = all.iter().find(|change| change.generation == generation);
                     return session
-                        .one(matching.ok_or_else(|| anyhow::anyhow!("no such generation within --limit"))?);
+                        .print_object(matching.ok_or_else(|| anyhow::anyhow!("no such generation within --limit"))?);
                 }
-                session.rows(&all, &["GENERATION", "CHANGE", "TIME", "BY"], |item| {
+                session.print_rows(&all, &["GENERATION", "CHANGE", "TIME", "BY"], |item| {
                     vec![
                         item.generation.to_string(),
                         item.changetype.clone(),
@@ -216,7 +216,7 @@ impl BlueprintArgs {
             Command::Doctor { name, fix } => {
                 let inspector = ReconcilerInspector::new(&session, &key, &colony).await?;
                 let message = json!({ "namespace": colony, "kind": "" });
-                let mut all: Vec<Value> = session.ask("getblueprintsmsg", &key, message).await?;
+                let mut all: Vec<Value> = session.request("getblueprintsmsg", &key, message).await?;
                 all.retain(|item| name.as_ref().is_none_or(|name| item["metadata"]["name"] == name.as_str()));
                 anyhow::ensure!(!all.is_empty(), "no matching blueprint exists");
                 inspector.doctor(&all, fix).await
@@ -227,7 +227,7 @@ impl BlueprintArgs {
 
 /// The definitions, executors and crons of a colony, which determine how its blueprints are reconciled.
 struct ReconcilerInspector<'a> {
-    session: &'a Session,
+    session: &'a ClientSession,
     key: &'a PrivateKey,
     colony: &'a str,
     definitions: Vec<Value>,
@@ -241,16 +241,16 @@ const LOG_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CRONS_MAX: i64 = 100;
 
 impl<'a> ReconcilerInspector<'a> {
-    async fn new(session: &'a Session, key: &'a PrivateKey, colony: &'a str) -> anyhow::Result<Self> {
+    async fn new(session: &'a ClientSession, key: &'a PrivateKey, colony: &'a str) -> anyhow::Result<Self> {
         let in_colony = || json!({ "colonyname": colony });
         let crons = json!({ "colonyname": colony, "count": CRONS_MAX });
         Ok(Self {
             session,
             key,
             colony,
-            definitions: session.ask("getblueprintdefinitionsmsg", key, in_colony()).await?,
-            executors: session.ask("getexecutorsmsg", key, in_colony()).await?,
-            crons: session.ask("getcronsmsg", key, crons).await?,
+            definitions: session.request("getblueprintdefinitionsmsg", key, in_colony()).await?,
+            executors: session.request("getexecutorsmsg", key, in_colony()).await?,
+            crons: session.request("getcronsmsg", key, crons).await?,
         })
     }
 
@@ -277,7 +277,7 @@ impl<'a> ReconcilerInspector<'a> {
                     "since": since,
                     "latest": latest,
                 });
-                logs.extend(self.session.ask::<Vec<objects::Log>>("getlogsmsg", self.key, message).await?);
+                logs.extend(self.session.request::<Vec<objects::Log>>("getlogsmsg", self.key, message).await?);
             }
             logs.sort_by_key(|log| log.timestamp);
             let surplus = if latest { logs.len().saturating_sub(count) } else { 0 };
@@ -291,7 +291,7 @@ impl<'a> ReconcilerInspector<'a> {
                     log.message
                 )
             };
-            self.session.logs(&logs[surplus..], line)?;
+            self.session.print_logs(&logs[surplus..], line)?;
             if !follow {
                 return Ok(());
             }
@@ -309,7 +309,7 @@ impl<'a> ReconcilerInspector<'a> {
                     Err(ReconcileProblem::NoCron) if fix => {
                         // Updating a blueprint makes the server create its missing cron.
                         let message = json!({ "blueprint": blueprint });
-                        self.session.tell("updateblueprintmsg", self.key, message).await?;
+                        self.session.send("updateblueprintmsg", self.key, message).await?;
                         "was missing, and has been created".to_owned()
                     }
                     Err(problem) => {
@@ -320,7 +320,7 @@ impl<'a> ReconcilerInspector<'a> {
                 findings.push(BlueprintCheck { blueprint: name.clone(), check, result: description });
             }
         }
-        self.session.rows(&findings, &["BLUEPRINT", "CHECK", "RESULT"], |item| {
+        self.session.print_rows(&findings, &["BLUEPRINT", "CHECK", "RESULT"], |item| {
             vec![item.blueprint.clone(), item.check.to_owned(), item.result.clone()]
         })?;
         anyhow::ensure!(problem_count == 0, "{problem_count} problems prevent blueprints from being reconciled");
@@ -370,8 +370,8 @@ enum ReconcileProblem {
     NoCron,
 }
 
-async fn get(session: &Session, key: &PrivateKey, message: Value) -> anyhow::Result<Value> {
-    session.ask("getblueprintmsg", key, message).await
+async fn get(session: &ClientSession, key: &PrivateKey, message: Value) -> anyhow::Result<Value> {
+    session.request("getblueprintmsg", key, message).await
 }
 
 /// Parses `input` as JSON, falling back to a string. A string field remains a string, so that replacing the
@@ -390,19 +390,19 @@ fn in_colony(mut object: Value, colony: &str) -> Value {
 }
 
 impl DefinitionCommand {
-    async fn run(self, session: &Session, key_arg: Option<&str>, colony: &str) -> anyhow::Result<()> {
+    async fn run(self, session: &ClientSession, key_arg: Option<&str>, colony: &str) -> anyhow::Result<()> {
         let key = session.key(key_arg, Signer::Colony)?;
         match self {
             Self::Add(SpecFileArg { spec }) => {
                 let message = json!({ "blueprintdefinition": in_colony(read_json(&spec)?, colony) });
-                session.make::<Value>("addblueprintdefinitionmsg", &key, message).await?;
+                session.create::<Value>("addblueprintdefinitionmsg", &key, message).await?;
                 info!("Blueprint definition added");
                 Ok(())
             }
             Self::Ls => {
                 let message = json!({ "colonyname": colony });
-                let all: Vec<Value> = session.ask("getblueprintdefinitionsmsg", &key, message).await?;
-                session.rows(&all, &["NAME", "KIND", "EXECUTOR TYPE", "FUNCTION"], |item| {
+                let all: Vec<Value> = session.request("getblueprintdefinitionsmsg", &key, message).await?;
+                session.print_rows(&all, &["NAME", "KIND", "EXECUTOR TYPE", "FUNCTION"], |item| {
                     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
                     let handler = &item["spec"]["handler"];
                     vec![
@@ -415,11 +415,11 @@ impl DefinitionCommand {
             }
             Self::Get(item) => {
                 let message = json!({ "colonyname": colony, "name": item.name });
-                session.one(&session.ask::<Value>("getblueprintdefinitionmsg", &key, message).await?)
+                session.print_object(&session.request::<Value>("getblueprintdefinitionmsg", &key, message).await?)
             }
             Self::Remove(item) => {
                 let message = json!({ "namespace": colony, "name": item.name });
-                session.tell("removeblueprintdefinitionmsg", &key, message).await?;
+                session.send("removeblueprintdefinitionmsg", &key, message).await?;
                 info!(Name = item.name, "Blueprint definition removed");
                 Ok(())
             }

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{At, Session, Signer, Ways};
+use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions};
 use quorate_colonies_wire::objects::MsgEntry;
 use serde_json::json;
 
@@ -11,7 +11,7 @@ use serde_json::json;
 #[derive(Debug, Args)]
 pub struct ChannelArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     /// Private key to sign with; overrides the environment.
     #[arg(long, global = true)]
     prvkey: Option<String>,
@@ -53,20 +53,20 @@ enum Command {
 }
 
 impl ChannelArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.server_args, options)?;
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
+        let session = ClientSession::new(&self.server_args, options)?;
         let key = session.key(self.prvkey.as_deref(), Signer::Member)?;
         match self.command {
             Command::Append { selector: ChannelSelector { processid, name }, msg, sequence } => {
                 let payload = STANDARD.encode(msg);
                 let message =
                     json!({ "processid": processid, "name": name, "sequence": sequence, "payload": payload });
-                session.tell("channelappendmsg", &key, message).await
+                session.send("channelappendmsg", &key, message).await
             }
             Command::Read { selector: ChannelSelector { processid, name }, after } => {
                 let message = json!({ "processid": processid, "name": name, "afterseq": after });
-                let entries: Vec<MsgEntry> = session.ask("channelreadmsg", &key, message).await?;
-                session.rows(&entries, &["TIME", "SENDER", "SEQUENCE", "MESSAGE"], |entry| {
+                let entries: Vec<MsgEntry> = session.request("channelreadmsg", &key, message).await?;
+                session.print_rows(&entries, &["TIME", "SENDER", "SEQUENCE", "MESSAGE"], |entry| {
                     let text = STANDARD.decode(&entry.payload).unwrap_or_default();
                     let text = String::from_utf8_lossy(&text).into_owned();
                     vec![entry.timestamp.clone(), entry.senderid.clone(), entry.sequence.to_string(), text]

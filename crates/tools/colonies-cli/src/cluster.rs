@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
-use quorate_colonies_client::client::{Address, PROBE_TIMEOUT};
-use quorate_colonies_client::session::{At, Session, Signer, Ways};
+use quorate_colonies_client::client::{ServerAddress, PROBE_TIMEOUT};
+use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions};
 use quorate_colonies_wire::objects::{Cluster as ClusterView, Node};
 use serde::Serialize;
 use serde_json::json;
@@ -13,7 +13,7 @@ use tracing::info;
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     #[command(subcommand)]
     command: Command,
 }
@@ -29,9 +29,9 @@ enum Command {
 }
 
 impl ClusterArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
         let Command::Info { serverprvkey } = self.command;
-        let session = Session::new(&self.server_args, options)?;
+        let session = ClientSession::new(&self.server_args, options)?;
         let server = &session.client.servers[0];
         info!(
             Insecure = session.client.tls.is_none(),
@@ -40,12 +40,12 @@ impl ClusterArgs {
             "Starting a Colonies client"
         );
         let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
-        let cluster: ClusterView = session.ask("getclustermsg", &key, json!({})).await?;
+        let cluster: ClusterView = session.request("getclustermsg", &key, json!({})).await?;
         // Query each server directly, because only it knows its current applied index.
         let query_node = |index: usize| {
             let (client, key, node) = (session.client.clone(), key.clone(), cluster.nodes[index].clone());
             async move {
-                let server_args = Address { host: node.host, port: node.apiport };
+                let server_args = ServerAddress { host: node.host, port: node.apiport };
                 let message = json!({});
                 let view = tokio::time::timeout(
                     PROBE_TIMEOUT,
@@ -80,7 +80,7 @@ impl ClusterArgs {
             "STATE",
             "LAG",
         ];
-        session.rows(&rows, &headers, |row| {
+        session.print_rows(&rows, &headers, |row| {
             vec![
                 row.name.clone(),
                 row.host.clone(),

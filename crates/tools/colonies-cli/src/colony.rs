@@ -1,7 +1,7 @@
 //! The `colony`, `user` and `location` commands.
 
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, variable};
+use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name, variable};
 use quorate_colonies_wire::objects;
 use serde_json::{Value, json};
 use tracing::info;
@@ -10,7 +10,7 @@ use tracing::info;
 #[derive(Debug, Args)]
 pub struct ColonyArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     #[command(subcommand)]
     command: ColonyCommand,
 }
@@ -64,8 +64,8 @@ enum ColonyCommand {
 }
 
 impl ColonyArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.server_args, options)?;
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
+        let session = ClientSession::new(&self.server_args, options)?;
         match self.command {
             ColonyCommand::Add { name, colonyid, serverprvkey } => {
                 let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
@@ -75,38 +75,38 @@ impl ColonyArgs {
                     None => super::security::key_id(&session.key(None, Signer::Colony)?),
                 };
                 let colony = json!({ "colonyid": id, "name": name });
-                session.make::<Value>("addcolonymsg", &key, json!({ "colony": colony })).await?;
+                session.create::<Value>("addcolonymsg", &key, json!({ "colony": colony })).await?;
                 info!(ColonyID = id, ColonyName = name, "Colony added");
                 Ok(())
             }
             ColonyCommand::Remove { name, serverprvkey } => {
                 let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
-                session.tell("removecolonymsg", &key, json!({ "colonyname": name })).await?;
+                session.send("removecolonymsg", &key, json!({ "colonyname": name })).await?;
                 info!(ColonyName = name, "Colony removed");
                 Ok(())
             }
             ColonyCommand::Ls { serverprvkey } => {
                 let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
-                let colonies: Vec<objects::Colony> = session.ask("getcoloniesmsg", &key, json!({})).await?;
-                session.rows(&colonies, &["NAME", "COLONYID"], |item| {
+                let colonies: Vec<objects::Colony> = session.request("getcoloniesmsg", &key, json!({})).await?;
+                session.print_rows(&colonies, &["NAME", "COLONYID"], |item| {
                     vec![item.name.clone(), item.colonyid.clone()]
                 })
             }
             ColonyCommand::Stats => {
-                let (key, name) = (session.key(None, Signer::Member)?, colony(None)?);
+                let (key, name) = (session.key(None, Signer::Member)?, colony_name(None)?);
                 let message = json!({ "colonyname": name });
-                session.one(&session.ask::<objects::Statistics>("getcolonystatsmsg", &key, message).await?)
+                session.print_object(&session.request::<objects::Statistics>("getcolonystatsmsg", &key, message).await?)
             }
             ColonyCommand::Check { name, prvkey } => {
-                let (key, name) = (session.key(prvkey.as_deref(), Signer::Member)?, colony(name.as_deref())?);
-                session.tell("getcolonymsg", &key, json!({ "colonyname": name })).await?;
+                let (key, name) = (session.key(prvkey.as_deref(), Signer::Member)?, colony_name(name.as_deref())?);
+                session.send("getcolonymsg", &key, json!({ "colonyname": name })).await?;
                 info!(ColonyName = name, "Colony exists");
                 Ok(())
             }
             ColonyCommand::Chid { colonyid } => {
-                let (key, name) = (session.key(None, Signer::Colony)?, colony(None)?);
+                let (key, name) = (session.key(None, Signer::Colony)?, colony_name(None)?);
                 let message = json!({ "colonyname": name, "colonyid": colonyid });
-                session.tell("changecolonyidmsg", &key, message).await?;
+                session.send("changecolonyidmsg", &key, message).await?;
                 info!(ColonyID = colonyid, ColonyName = name, "Changed colony Id");
                 Ok(())
             }
@@ -118,7 +118,7 @@ impl ColonyArgs {
 #[derive(Debug, Args)]
 pub struct UserArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     #[command(subcommand)]
     command: UserCommand,
 }
@@ -166,39 +166,39 @@ enum UserCommand {
 }
 
 impl UserArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
-        let (session, colony) = (Session::new(&self.server_args, options)?, colony(None)?);
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
+        let (session, colony) = (ClientSession::new(&self.server_args, options)?, colony_name(None)?);
         match self.command {
             UserCommand::Add { name, userid, email, phone, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
                 let user = objects::User { colonyname: colony, userid, name, email, phone };
-                session.make::<Value>("addusermsg", &key, json!({ "user": user })).await?;
+                session.create::<Value>("addusermsg", &key, json!({ "user": user })).await?;
                 info!(Name = user.name, UserId = user.userid, "User added");
                 Ok(())
             }
             UserCommand::Ls => {
                 let key = session.key(None, Signer::Member)?;
                 let users: Vec<objects::User> =
-                    session.ask("getusersmsg", &key, json!({ "colonyname": colony })).await?;
-                session.rows(&users, &["NAME", "EMAIL", "PHONE", "USERID"], |user| {
+                    session.request("getusersmsg", &key, json!({ "colonyname": colony })).await?;
+                session.print_rows(&users, &["NAME", "EMAIL", "PHONE", "USERID"], |user| {
                     vec![user.name.clone(), user.email.clone(), user.phone.clone(), user.userid.clone()]
                 })
             }
             UserCommand::Get { name } => {
                 let key = session.key(None, Signer::Member)?;
                 let message = json!({ "colonyname": colony, "name": name });
-                session.one(&session.ask::<objects::User>("getusermsg", &key, message).await?)
+                session.print_object(&session.request::<objects::User>("getusermsg", &key, message).await?)
             }
             UserCommand::Remove { name } => {
                 let key = session.key(None, Signer::Colony)?;
-                session.tell("removeusermsg", &key, json!({ "colonyname": colony, "name": name })).await?;
+                session.send("removeusermsg", &key, json!({ "colonyname": colony, "name": name })).await?;
                 info!(Name = name, "User removed");
                 Ok(())
             }
             UserCommand::Chid { userid } => {
                 let key = session.key(None, Signer::Member)?;
                 session
-                    .tell("changeuseridmsg", &key, json!({ "colonyname": colony, "userid": userid }))
+                    .send("changeuseridmsg", &key, json!({ "colonyname": colony, "userid": userid }))
                     .await?;
                 info!(UserId = userid, "Changed user Id");
                 Ok(())
@@ -211,7 +211,7 @@ impl UserArgs {
 #[derive(Debug, Args)]
 pub struct LocationArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     #[command(subcommand)]
     command: LocationCommand,
 }
@@ -256,33 +256,33 @@ enum LocationCommand {
 }
 
 impl LocationArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
-        let (session, colony) = (Session::new(&self.server_args, options)?, colony(None)?);
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
+        let (session, colony) = (ClientSession::new(&self.server_args, options)?, colony_name(None)?);
         match self.command {
             LocationCommand::Add { name, desc, long, lat, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
                 let location = json!({ "name": name, "colonyname": colony, "description": desc, "long": long, "lat": lat });
-                session.make::<Value>("addlocationmsg", &key, json!({ "location": location })).await?;
+                session.create::<Value>("addlocationmsg", &key, json!({ "location": location })).await?;
                 info!(Name = name, "Location added");
                 Ok(())
             }
             LocationCommand::Ls => {
                 let key = session.key(None, Signer::Member)?;
                 let all: Vec<objects::Location> =
-                    session.ask("getlocationsmsg", &key, json!({ "colonyname": colony })).await?;
-                session.rows(&all, &["NAME", "DESCRIPTION", "LONG", "LAT"], |item| {
+                    session.request("getlocationsmsg", &key, json!({ "colonyname": colony })).await?;
+                session.print_rows(&all, &["NAME", "DESCRIPTION", "LONG", "LAT"], |item| {
                     vec![item.name.clone(), item.description.clone(), item.long.to_string(), item.lat.to_string()]
                 })
             }
             LocationCommand::Get { name } => {
                 let key = session.key(None, Signer::Member)?;
                 let message = json!({ "colonyname": colony, "name": name });
-                session.one(&session.ask::<objects::Location>("getlocationmsg", &key, message).await?)
+                session.print_object(&session.request::<objects::Location>("getlocationmsg", &key, message).await?)
             }
             LocationCommand::Remove { name, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
                 session
-                    .tell("removelocationmsg", &key, json!({ "colonyname": colony, "name": name }))
+                    .send("removelocationmsg", &key, json!({ "colonyname": colony, "name": name }))
                     .await?;
                 info!(Name = name, "Location removed");
                 Ok(())

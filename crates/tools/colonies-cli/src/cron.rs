@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{At, Session, Signer, Ways, colony};
+use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name};
 use quorate_colonies_wire::objects;
 use serde_json::json;
 use tracing::info;
@@ -15,7 +15,7 @@ use super::workflow::read_workflow;
 #[derive(Debug, Args)]
 pub struct CronArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     #[command(subcommand)]
     command: Command,
 }
@@ -65,8 +65,8 @@ struct CronIdArg {
 }
 
 impl CronArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.server_args, options)?;
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
+        let session = ClientSession::new(&self.server_args, options)?;
         let key = session.key(None, Signer::Member)?;
         match self.command {
             Command::Add { name, spec, cron, interval, random, waitprevious } => {
@@ -74,7 +74,7 @@ impl CronArgs {
                     bail!("specify exactly one of --cron and --interval");
                 }
                 let new = objects::Cron {
-                    colonyname: colony(None)?,
+                    colonyname: colony_name(None)?,
                     name,
                     cronexpression: cron.unwrap_or_default(),
                     interval: interval.unwrap_or(-1),
@@ -83,14 +83,14 @@ impl CronArgs {
                     workflowspec: serde_json::to_string(&read_workflow(&spec)?)?,
                     ..objects::Cron::default()
                 };
-                let added: objects::Cron = session.make("addcronmsg", &key, json!({ "cron": new })).await?;
+                let added: objects::Cron = session.create("addcronmsg", &key, json!({ "cron": new })).await?;
                 info!(CronID = added.cronid, NextRun = added.nextrun, "Cron added");
                 Ok(())
             }
             Command::Ls { count } => {
-                let message = json!({ "colonyname": colony(None)?, "count": count });
-                let crons: Vec<objects::Cron> = session.ask("getcronsmsg", &key, message).await?;
-                session.rows(&crons, &["NAME", "WHEN", "NEXT RUN", "LAST RUN", "CRONID"], |item| {
+                let message = json!({ "colonyname": colony_name(None)?, "count": count });
+                let crons: Vec<objects::Cron> = session.request("getcronsmsg", &key, message).await?;
+                session.print_rows(&crons, &["NAME", "WHEN", "NEXT RUN", "LAST RUN", "CRONID"], |item| {
                     let when = if item.interval > 0 {
                         format!("every {} s", item.interval)
                     } else {
@@ -99,16 +99,16 @@ impl CronArgs {
                     vec![item.name.clone(), when, item.nextrun.clone(), item.lastrun.clone(), item.cronid.clone()]
                 })
             }
-            Command::Get(item) => session.one(
-                &session.ask::<objects::Cron>("getcronmsg", &key, json!({ "cronid": item.cronid })).await?,
+            Command::Get(item) => session.print_object(
+                &session.request::<objects::Cron>("getcronmsg", &key, json!({ "cronid": item.cronid })).await?,
             ),
             Command::Run(item) => {
-                session.tell("runcronmsg", &key, json!({ "cronid": item.cronid })).await?;
+                session.send("runcronmsg", &key, json!({ "cronid": item.cronid })).await?;
                 info!(CronID = item.cronid, "Running cron");
                 Ok(())
             }
             Command::Remove(item) => {
-                session.tell("removecronmsg", &key, json!({ "cronid": item.cronid })).await?;
+                session.send("removecronmsg", &key, json!({ "cronid": item.cronid })).await?;
                 info!(CronID = item.cronid, "Cron removed");
                 Ok(())
             }

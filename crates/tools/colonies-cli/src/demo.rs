@@ -6,7 +6,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
-use quorate_colonies_client::client::{Address, Client};
+use quorate_colonies_client::client::{ServerAddress, ColoniesClient};
 use quorate_colonies_wire::PrivateKey;
 use serde_json::json;
 
@@ -69,7 +69,7 @@ impl DemoColony {
 
     /// Creates the colony and its executor unless they exist.
     pub async fn ensure_created(&self, port: u16) -> anyhow::Result<()> {
-        let client = Client::new(vec![Address { host: "127.0.0.1".to_owned(), port }], None);
+        let client = ColoniesClient::new(vec![ServerAddress { host: "127.0.0.1".to_owned(), port }], None);
         let check_exists = || client.call("getcolonymsg", Some(&self.executor), json!({ "colonyname": COLONY }));
         if check_exists().await.is_ok() {
             return Ok(());

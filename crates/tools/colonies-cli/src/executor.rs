@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, read_json, variable};
+use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name, read_json, variable};
 use quorate_colonies_wire::objects::{self, FunctionSpec};
 use quorate_colonies_wire::{PrivateKey, normalize_json};
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ const UNREGISTERED: i64 = 3;
 #[derive(Debug, Args)]
 pub struct ExecutorArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     #[command(subcommand)]
     command: Command,
 }
@@ -132,7 +132,7 @@ impl NewExecutorArgs {
     /// Adds the executor. `on_added` is called as soon as the executor exists, before it is approved.
     async fn add(
         self,
-        session: &Session,
+        session: &ClientSession,
         id: String,
         on_added: impl FnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
@@ -148,16 +148,16 @@ impl NewExecutorArgs {
         executor.executorname = resolve(self.name, executor.executorname, "COLONIES_EXECUTOR_NAME")?;
         executor.executortype = resolve(self.kind, executor.executortype, "COLONIES_EXECUTOR_TYPE")?;
         executor.executorid = id;
-        executor.colonyname = colony(None)?;
+        executor.colonyname = colony_name(None)?;
         let mut added: objects::Executor =
-            session.ask("addexecutormsg", &key, json!({ "executor": executor })).await?;
+            session.request("addexecutormsg", &key, json!({ "executor": executor })).await?;
         on_added()?;
         if self.approve {
             send_executor_request(session, &key, "approveexecutormsg", &added.executorname).await?;
             added.state = APPROVED;
         }
         info!(ExecutorName = added.executorname, ExecutorID = added.executorid, "Executor added");
-        session.either(&added, "")
+        session.print_json_or_text(&added, "")
     }
 }
 
@@ -167,13 +167,13 @@ fn state_name(executor: &objects::Executor) -> String {
     name.map_or_else(|| executor.state.to_string(), |&name| name.to_owned())
 }
 
-async fn send_executor_request(session: &Session, key: &PrivateKey, kind: &str, name: &str) -> anyhow::Result<()> {
-    session.tell(kind, key, json!({ "colonyname": colony(None)?, "executorname": name })).await
+async fn send_executor_request(session: &ClientSession, key: &PrivateKey, kind: &str, name: &str) -> anyhow::Result<()> {
+    session.send(kind, key, json!({ "colonyname": colony_name(None)?, "executorname": name })).await
 }
 
 impl ExecutorArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.server_args, options)?;
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
+        let session = ClientSession::new(&self.server_args, options)?;
         let log_done = |kind: &str, name: &str| info!(ExecutorName = name, "Executor {kind}");
         match self.command {
             Command::Add { new, executorid } => {
@@ -197,9 +197,9 @@ impl ExecutorArgs {
             }
             Command::Ls { all, full, kind, location, filter } => {
                 let key = session.key(None, Signer::Member)?;
-                let message = json!({ "colonyname": colony(None)? });
+                let message = json!({ "colonyname": colony_name(None)? });
                 let mut executors: Vec<objects::Executor> =
-                    session.ask("getexecutorsmsg", &key, message).await?;
+                    session.request("getexecutorsmsg", &key, message).await?;
                 executors.retain(|item| {
                     (all || item.state != UNREGISTERED)
                         && kind.as_ref().is_none_or(|kind| *kind == item.executortype)
@@ -207,9 +207,9 @@ impl ExecutorArgs {
                         && filter.as_ref().is_none_or(|filter| item.executorname.contains(filter))
                 });
                 if full && !session.json {
-                    return executors.iter().try_for_each(|item| session.one_in_state(item, state_name(item)));
+                    return executors.iter().try_for_each(|item| session.print_object_with_state(item, state_name(item)));
                 }
-                session.rows(&executors, &["NAME", "TYPE", "LOCATION", "STATE", "LAST HEARD FROM"], |item| {
+                session.print_rows(&executors, &["NAME", "TYPE", "LOCATION", "STATE", "LAST HEARD FROM"], |item| {
                     vec![
                         item.executorname.clone(),
                         item.executortype.clone(),
@@ -221,9 +221,9 @@ impl ExecutorArgs {
             }
             Command::Get { name } => {
                 let key = session.key(None, Signer::Member)?;
-                let message = json!({ "colonyname": colony(None)?, "executorname": name });
-                let executor = session.ask("getexecutormsg", &key, message).await?;
-                session.one_in_state(&executor, state_name(&executor))
+                let message = json!({ "colonyname": colony_name(None)?, "executorname": name });
+                let executor = session.request("getexecutormsg", &key, message).await?;
+                session.print_object_with_state(&executor, state_name(&executor))
             }
             Command::Approve { name, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
@@ -245,8 +245,8 @@ impl ExecutorArgs {
             }
             Command::Chid { executorid } => {
                 let key = session.key(None, Signer::Member)?;
-                let message = json!({ "colonyname": colony(None)?, "executorid": executorid });
-                session.tell("changeexecutoridmsg", &key, message).await?;
+                let message = json!({ "colonyname": colony_name(None)?, "executorid": executorid });
+                session.send("changeexecutoridmsg", &key, message).await?;
                 info!(ExecutorID = executorid, "Changed executor Id");
                 Ok(())
             }
@@ -269,7 +269,7 @@ fn write_temp_file(path: &Path, text: &str) -> anyhow::Result<NamedTempFile> {
 #[derive(Debug, Args)]
 pub struct FunctionArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     #[command(subcommand)]
     command: FunctionCommand,
 }
@@ -375,20 +375,20 @@ fn parse_pairs(all: &[String], separator: char, flag: &str) -> anyhow::Result<BT
 
 /// Resolves an executor ID to its name, because specifications refer to executors by name. Scripts also pass
 /// names to `--targetid`, so anything that is not an ID is returned unchanged.
-async fn resolve_executor_name(session: &Session, submit_options: &SubmitOptions, id: String) -> anyhow::Result<String> {
+async fn resolve_executor_name(session: &ClientSession, submit_options: &SubmitOptions, id: String) -> anyhow::Result<String> {
     if hex::decode_to_slice(&id, &mut [0; 32]).is_err() {
         return Ok(id);
     }
     let key = session.key(submit_options.prvkey.as_deref(), Signer::Member)?;
-    let message = json!({ "colonyname": colony(None)?, "executorid": id });
+    let message = json!({ "colonyname": colony_name(None)?, "executorid": id });
     let executor: objects::Executor =
-        session.ask("getexecutorbyidmsg", &key, message).await.context("--targetid")?;
+        session.request("getexecutorbyidmsg", &key, message).await.context("--targetid")?;
     Ok(executor.executorname)
 }
 
 impl FunctionArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.server_args, options)?;
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
+        let session = ClientSession::new(&self.server_args, options)?;
         match self.command {
             FunctionCommand::Exec {
                 func,
@@ -432,24 +432,24 @@ impl FunctionArgs {
                 let key = session.key(prvkey.as_deref(), Signer::Member)?;
                 let name = name.or_else(|| variable("COLONIES_EXECUTOR_NAME"));
                 let name = name.context("no executor specified; set --name")?;
-                let function = json!({ "executorname": name, "colonyname": colony(None)?, "funcname": func });
+                let function = json!({ "executorname": name, "colonyname": colony_name(None)?, "funcname": func });
                 let added: objects::Function =
-                    session.make("addfunctionmsg", &key, json!({ "fun": function })).await?;
+                    session.create("addfunctionmsg", &key, json!({ "fun": function })).await?;
                 info!(FunctionID = added.functionid, "Function registered");
                 Ok(())
             }
             FunctionCommand::Remove { functionid } => {
                 let key = session.key(None, Signer::Member)?;
-                session.tell("removefunctionmsg", &key, json!({ "functionid": functionid })).await?;
+                session.send("removefunctionmsg", &key, json!({ "functionid": functionid })).await?;
                 info!(FunctionID = functionid, "Function removed");
                 Ok(())
             }
             FunctionCommand::Ls => {
                 let key = session.key(None, Signer::Member)?;
-                let message = json!({ "colonyname": colony(None)? });
-                let functions: Vec<objects::Function> = session.ask("getfunctionsmsg", &key, message).await?;
+                let message = json!({ "colonyname": colony_name(None)? });
+                let functions: Vec<objects::Function> = session.request("getfunctionsmsg", &key, message).await?;
                 let headers = ["FUNCTION", "EXECUTOR", "TYPE", "CALLS", "AVG WAIT", "AVG RUN", "FUNCTIONID"];
-                session.rows(&functions, &headers, |item| {
+                session.print_rows(&functions, &headers, |item| {
                     vec![
                         item.funcname.clone(),
                         item.executorname.clone(),
@@ -465,10 +465,10 @@ impl FunctionArgs {
     }
 }
 
-async fn submit(session: &Session, mut spec: FunctionSpec, submit_options: SubmitOptions) -> anyhow::Result<()> {
+async fn submit(session: &ClientSession, mut spec: FunctionSpec, submit_options: SubmitOptions) -> anyhow::Result<()> {
     let key = session.key(submit_options.prvkey.as_deref(), Signer::Member)?;
     if spec.conditions.colonyname.is_empty() {
-        spec.conditions.colonyname = colony(None)?;
+        spec.conditions.colonyname = colony_name(None)?;
     }
     if let Some(label) = submit_options.label {
         spec.label = label;
@@ -477,9 +477,9 @@ async fn submit(session: &Session, mut spec: FunctionSpec, submit_options: Submi
         let name = key_id(&PrivateKey::generate()?);
         let message = json!({ "colonyname": spec.conditions.colonyname, "label": mount.label, "name": name });
         mount.snapshotid =
-            session.ask::<objects::Snapshot>("createsnapshotmsg", &key, message).await?.snapshotid;
+            session.request::<objects::Snapshot>("createsnapshotmsg", &key, message).await?.snapshotid;
     }
-    let process: objects::Process = session.ask("submitfuncspecmsg", &key, json!({ "spec": spec })).await?;
+    let process: objects::Process = session.request("submitfuncspecmsg", &key, json!({ "spec": spec })).await?;
     info!(ProcessId = process.processid, "Process submitted");
     if submit_options.follow {
         follow(session, &key, &process.processid, 0).await?;
@@ -487,5 +487,5 @@ async fn submit(session: &Session, mut spec: FunctionSpec, submit_options: Submi
     if submit_options.wait || submit_options.out || submit_options.follow {
         return wait_until_finished(session, &key, &process.processid, submit_options.out).await;
     }
-    session.either(&process, "")
+    session.print_json_or_text(&process, "")
 }

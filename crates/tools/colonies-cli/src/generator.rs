@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{At, Session, Signer, Ways, colony};
+use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name};
 use quorate_colonies_wire::objects;
 use serde_json::json;
 use tracing::info;
@@ -14,7 +14,7 @@ use super::workflow::read_workflow;
 #[derive(Debug, Args)]
 pub struct GeneratorArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     /// Private key to sign with; overrides the environment.
     #[arg(long, global = true)]
     prvkey: Option<String>,
@@ -67,13 +67,13 @@ struct GeneratorIdArg {
 }
 
 impl GeneratorArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.server_args, options)?;
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
+        let session = ClientSession::new(&self.server_args, options)?;
         let key = session.key(self.prvkey.as_deref(), Signer::Member)?;
         match self.command {
             Command::Add { name, spec, trigger, timeout } => {
                 let new = objects::Generator {
-                    colonyname: colony(None)?,
+                    colonyname: colony_name(None)?,
                     name,
                     trigger,
                     timeout,
@@ -81,20 +81,20 @@ impl GeneratorArgs {
                     ..objects::Generator::default()
                 };
                 let added: objects::Generator =
-                    session.make("addgeneratormsg", &key, json!({ "generator": new })).await?;
+                    session.create("addgeneratormsg", &key, json!({ "generator": new })).await?;
                 info!(GeneratorID = added.generatorid, "Generator added");
                 Ok(())
             }
             Command::Pack { generator, arg } => {
                 let message = json!({ "generatorid": generator.generatorid, "arg": arg });
-                session.tell("packgeneratormsg", &key, message).await?;
+                session.send("packgeneratormsg", &key, message).await?;
                 info!(GeneratorID = generator.generatorid, "Packing arg to generator");
                 Ok(())
             }
             Command::Ls { count } => {
-                let message = json!({ "colonyname": colony(None)?, "count": count });
-                let all: Vec<objects::Generator> = session.ask("getgeneratorsmsg", &key, message).await?;
-                session.rows(&all, &["NAME", "TRIGGER", "PACKED", "LAST RUN", "GENERATORID"], |generator| {
+                let message = json!({ "colonyname": colony_name(None)?, "count": count });
+                let all: Vec<objects::Generator> = session.request("getgeneratorsmsg", &key, message).await?;
+                session.print_rows(&all, &["NAME", "TRIGGER", "PACKED", "LAST RUN", "GENERATORID"], |generator| {
                     vec![
                         generator.name.clone(),
                         generator.trigger.to_string(),
@@ -106,10 +106,10 @@ impl GeneratorArgs {
             }
             Command::Get(generator) => {
                 let message = json!({ "generatorid": generator.generatorid });
-                session.one(&session.ask::<objects::Generator>("getgeneratormsg", &key, message).await?)
+                session.print_object(&session.request::<objects::Generator>("getgeneratormsg", &key, message).await?)
             }
             Command::Remove(generator) => {
-                session.tell("removegeneratormsg", &key, json!({ "generatorid": generator.generatorid })).await?;
+                session.send("removegeneratormsg", &key, json!({ "generatorid": generator.generatorid })).await?;
                 info!(GeneratorID = generator.generatorid, "Generator removed");
                 Ok(())
             }

@@ -25,7 +25,7 @@ mod workflow;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use quorate_colonies_client::session::{self, Ways};
+use quorate_colonies_client::session::{self, GlobalOptions};
 use quorate_command::command_line;
 use quorate_command::logging::{self, Format};
 use quorate_command::print;
@@ -46,7 +46,7 @@ pub use demo::DemoColony;
 )]
 pub struct ColoniesArgs {
     #[command(flatten)]
-    options: Ways,
+    options: GlobalOptions,
     #[command(subcommand)]
     command: Command,
 }
@@ -107,7 +107,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
     }
 }
 
-fn run(command: Command, options: &Ways) -> anyhow::Result<ExitCode> {
+fn run(command: Command, options: &GlobalOptions) -> anyhow::Result<ExitCode> {
     if let Command::Server(server) = command {
         return match *server {
             server::ServerCommand::Start(start) => start.run(options),
@@ -138,7 +138,7 @@ fn run(command: Command, options: &Ways) -> anyhow::Result<ExitCode> {
             Command::Config => security::config(options),
             Command::Version => {
                 let version = serde_json::json!({ "version": env!("CARGO_PKG_VERSION") });
-                session::either(options.json, &version, version::own() + "\n")
+                session::print_json_or_text(options.json, &version, version::own() + "\n")
             }
         }
     });

@@ -1,7 +1,7 @@
 //! `colonies log`: reads and writes executor logs.
 
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{At, Session, Signer, Ways, colony};
+use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name};
 use quorate_colonies_wire::objects;
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ use super::process::{LOGS_MAX, POLL_INTERVAL, ProcessIdArgs, follow};
 #[derive(Debug, Args)]
 pub struct LogArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     #[command(subcommand)]
     command: LogCommand,
 }
@@ -71,8 +71,8 @@ enum LogCommand {
 }
 
 impl LogArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.server_args, options)?;
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
+        let session = ClientSession::new(&self.server_args, options)?;
         match self.command {
             LogCommand::Add { target, msg } => {
                 target.send(&session, "addlogmsg", json!({ "message": msg }), "log entry added").await
@@ -88,7 +88,7 @@ impl LogArgs {
             LogCommand::Get { executorname, mut since, follow: true, .. } => loop {
                 let message = json!({ "executorname": executorname, "since": since, "count": LOGS_MAX });
                 let logs = fetch_logs(&session, "getlogsmsg", message).await?;
-                session.logs(&logs, |log| log.message.clone())?;
+                session.print_logs(&logs, |log| log.message.clone())?;
                 since = logs.last().map_or(since, |log| log.timestamp);
                 tokio::time::sleep(POLL_INTERVAL).await;
             },
@@ -116,7 +116,7 @@ impl LogArgs {
                     around.push(fetch_logs(&session, "getlogsmsg", message).await?);
                 }
                 if session.json {
-                    return session.one(&around);
+                    return session.print_object(&around);
                 }
                 around.iter().try_for_each(|logs| print_logs(&session, logs))
             }
@@ -124,13 +124,13 @@ impl LogArgs {
     }
 }
 
-async fn fetch_logs(session: &Session, kind: &str, mut message: Value) -> anyhow::Result<Vec<objects::Log>> {
-    message["colonyname"] = colony(None)?.into();
-    session.ask(kind, &session.key(None, Signer::Member)?, message).await
+async fn fetch_logs(session: &ClientSession, kind: &str, mut message: Value) -> anyhow::Result<Vec<objects::Log>> {
+    message["colonyname"] = colony_name(None)?.into();
+    session.request(kind, &session.key(None, Signer::Member)?, message).await
 }
 
-fn print_logs(session: &Session, logs: &[objects::Log]) -> anyhow::Result<()> {
-    session.rows(logs, &["TIME", "EXECUTOR", "MESSAGE"], |log| {
+fn print_logs(session: &ClientSession, logs: &[objects::Log]) -> anyhow::Result<()> {
+    session.print_rows(logs, &["TIME", "EXECUTOR", "MESSAGE"], |log| {
         vec![quorate_colonies_wire::format_time(log.timestamp), log.executorname.clone(), log.message.clone()]
     })
 }

@@ -14,7 +14,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode, header};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_colonies_client::session::{At, Session, Signer, Ways, variable};
+use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, variable};
 use quorate_colonies_wire::PrivateKey;
 use quorate_colonies_wire::objects::Statistics;
 use quorate_command::process::StopSignals;
@@ -35,7 +35,7 @@ const UNKNOWN: i64 = -1;
 #[derive(Debug, Args)]
 pub struct MonitorArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     #[command(subcommand)]
     command: Command,
 }
@@ -53,7 +53,7 @@ enum Command {
 
 /// Fetches statistics from the servers, and caches them for one interval.
 struct StatisticsCache {
-    session: Session,
+    session: ClientSession,
     key: PrivateKey,
     interval: Duration,
     /// The time and result of the last query.
@@ -61,9 +61,9 @@ struct StatisticsCache {
 }
 
 impl MonitorArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
         let Command::Start { serverprvkey } = self.command;
-        let session = Session::new(&self.server_args, options)?;
+        let session = ClientSession::new(&self.server_args, options)?;
         let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
         let port: u16 = numeric_variable("COLONIES_MONITOR_PORT", PORT_DEFAULT)?;
         let interval = Duration::from_secs(numeric_variable("COLONIES_MONITOR_INTERVAL", INTERVAL_SECS_DEFAULT)?);
@@ -130,7 +130,7 @@ impl StatisticsCache {
         let statistics = match &*last {
             Some((fetched_at, statistics)) if fetched_at.elapsed() < self.interval => statistics.clone(),
             _ => {
-                let statistics = self.session.ask("getstatisticsmsg", &self.key, json!({})).await;
+                let statistics = self.session.request("getstatisticsmsg", &self.key, json!({})).await;
                 let statistics = statistics.inspect_err(|error| warn!("cannot fetch statistics from any server: {error:#}")).ok();
                 *last = Some((Instant::now(), statistics.clone()));
                 statistics

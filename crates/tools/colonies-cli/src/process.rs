@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, state_text};
+use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name, state_text};
 use quorate_colonies_wire::PrivateKey;
 use quorate_colonies_wire::objects::{self, state};
 use serde_json::{Value, json};
@@ -23,7 +23,7 @@ pub(super) const LOGS_MAX: usize = 500;
 #[derive(Debug, Args)]
 pub struct ProcessArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     #[command(subcommand)]
     command: Command,
 }
@@ -154,8 +154,8 @@ struct AssignmentArgs {
 }
 
 impl ProcessArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.server_args, options)?;
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
+        let session = ClientSession::new(&self.server_args, options)?;
         match self.command {
             Command::Psw(filter) => list(&session, filter, state::WAITING).await,
             Command::Ps(filter) => list(&session, filter, state::RUNNING).await,
@@ -167,7 +167,7 @@ impl ProcessArgs {
                 if out {
                     print_output(&session, &process)
                 } else {
-                    session.one_in_state(&process, state_text(process.state))
+                    session.print_object_with_state(&process, state_text(process.state))
                 }
             }
             Command::Cancel(target) => target.send(&session, "cancelprocessmsg", json!({}), "cancelled").await,
@@ -175,15 +175,15 @@ impl ProcessArgs {
             Command::Removeall { waiting, successful, failed, cancelled } => {
                 let state = selected_state(waiting, successful, failed, cancelled)?;
                 let key = session.key(None, Signer::Colony)?;
-                let message = json!({ "colonyname": colony(None)?, "state": state });
-                session.tell("removeallprocessesmsg", &key, message).await?;
+                let message = json!({ "colonyname": colony_name(None)?, "state": state });
+                session.send("removeallprocessesmsg", &key, message).await?;
                 info!("Processes removed");
                 Ok(())
             }
             Command::Assign { timeout, prvkey } => {
                 let key = session.key(prvkey.as_deref(), Signer::Member)?;
-                let message = json!({ "colonyname": colony(None)?, "timeout": timeout });
-                let process: objects::Process = session.make("assignprocessmsg", &key, message).await?;
+                let message = json!({ "colonyname": colony_name(None)?, "timeout": timeout });
+                let process: objects::Process = session.create("assignprocessmsg", &key, message).await?;
                 info!(ProcessId = process.processid, "Assigned process");
                 Ok(())
             }
@@ -199,8 +199,8 @@ impl ProcessArgs {
             Command::Resume(owner) => owner.pause(&session, false).await,
             Command::Status(owner) => {
                 let key = session.key(owner.prvkey.as_deref(), Signer::Member)?;
-                let message = json!({ "colonyname": colony(owner.colonyname.as_deref())? });
-                session.one(&session.ask::<Value>("getpausestatusmsg", &key, message).await?)
+                let message = json!({ "colonyname": colony_name(owner.colonyname.as_deref())? });
+                session.print_object(&session.request::<Value>("getpausestatusmsg", &key, message).await?)
             }
         }
     }
@@ -223,29 +223,29 @@ pub fn selected_state(waiting: bool, successful: bool, failed: bool, cancelled: 
 }
 
 impl AssignmentArgs {
-    async fn pause(self, session: &Session, paused: bool) -> anyhow::Result<()> {
+    async fn pause(self, session: &ClientSession, paused: bool) -> anyhow::Result<()> {
         let key = session.key(self.prvkey.as_deref(), Signer::Colony)?;
         let kind = if paused { "pauseassignmentsmsg" } else { "resumeassignmentsmsg" };
-        session.tell(kind, &key, json!({ "colonyname": colony(self.colonyname.as_deref())? })).await?;
+        session.send(kind, &key, json!({ "colonyname": colony_name(self.colonyname.as_deref())? })).await?;
         info!("{}", if paused { "Assignments paused" } else { "Assignments resumed" });
         Ok(())
     }
 }
 
 impl AssignedProcessArgs {
-    async fn resolve(self, session: &Session) -> anyhow::Result<ProcessIdArgs> {
+    async fn resolve(self, session: &ClientSession) -> anyhow::Result<ProcessIdArgs> {
         let Self { processid, prvkey } = self;
         if let Some(processid) = processid {
             return Ok(ProcessIdArgs { processid, prvkey });
         }
         let key = session.key(prvkey.as_deref(), Signer::Member)?;
         let message = json!({
-            "colonyname": colony(None)?,
+            "colonyname": colony_name(None)?,
             "executorid": key_id(&key),
             "seconds": HISTORY_WINDOW_SECS,
             "state": state::RUNNING,
         });
-        let mut running: Vec<objects::Process> = session.ask("getprocesshistmsg", &key, message).await?;
+        let mut running: Vec<objects::Process> = session.request("getprocesshistmsg", &key, message).await?;
         match running.pop() {
             Some(process) if running.is_empty() => Ok(ProcessIdArgs { processid: process.processid, prvkey }),
             Some(_) => bail!("this key's executor runs several processes; specify --processid"),
@@ -255,42 +255,42 @@ impl AssignedProcessArgs {
 }
 
 impl ProcessIdArgs {
-    fn key(&self, session: &Session) -> anyhow::Result<PrivateKey> {
+    fn key(&self, session: &ClientSession) -> anyhow::Result<PrivateKey> {
         session.key(self.prvkey.as_deref(), Signer::Member)
     }
 
     pub(super) async fn send(
         self,
-        session: &Session,
+        session: &ClientSession,
         kind: &str,
         mut message: Value,
         action: &str,
     ) -> anyhow::Result<()> {
         let key = self.key(session)?;
         message["processid"] = self.processid.clone().into();
-        session.tell(kind, &key, message).await?;
+        session.send(kind, &key, message).await?;
         info!(ProcessId = self.processid, "Process {action}");
         Ok(())
     }
 }
 
-async fn list(session: &Session, filter: ProcessFilter, state: i64) -> anyhow::Result<()> {
+async fn list(session: &ClientSession, filter: ProcessFilter, state: i64) -> anyhow::Result<()> {
     let key = session.key(filter.prvkey.as_deref(), Signer::Member)?;
     let message = json!({
-        "colonyname": colony(None)?,
+        "colonyname": colony_name(None)?,
         "count": filter.count,
         "state": state,
         "executortype": filter.executortype,
         "label": filter.label,
         "initiator": filter.initiator,
     });
-    let processes: Vec<objects::Process> = session.ask("getprocessesmsg", &key, message).await?;
+    let processes: Vec<objects::Process> = session.request("getprocessesmsg", &key, message).await?;
     if filter.ids {
         let ids: Vec<&str> = processes.iter().map(|process| process.processid.as_str()).collect();
-        return session.either(&ids, ids.iter().map(|id| format!("{id}\n")).collect::<String>());
+        return session.print_json_or_text(&ids, ids.iter().map(|id| format!("{id}\n")).collect::<String>());
     }
     let headers = ["FUNCTION", "ARGS", "EXECUTOR TYPE", "INITIATOR", "LABEL", "TIME", "PROCESSID"];
-    session.rows(&processes, &headers, |target| {
+    session.print_rows(&processes, &headers, |target| {
         let args: Vec<String> = target.spec.args.iter().map(plain).collect();
         let time = match state {
             state::WAITING => &target.submissiontime,
@@ -314,24 +314,24 @@ fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-async fn get(session: &Session, key: &PrivateKey, id: &str) -> anyhow::Result<objects::Process> {
-    session.ask("getprocessmsg", key, json!({ "processid": id })).await
+async fn get(session: &ClientSession, key: &PrivateKey, id: &str) -> anyhow::Result<objects::Process> {
+    session.request("getprocessmsg", key, json!({ "processid": id })).await
 }
 
-fn print_output(session: &Session, process: &objects::Process) -> anyhow::Result<()> {
+fn print_output(session: &ClientSession, process: &objects::Process) -> anyhow::Result<()> {
     let out: Vec<String> = process.out.iter().map(plain).collect();
-    session.either(&process.out, out.join(" ") + "\n")
+    session.print_json_or_text(&process.out, out.join(" ") + "\n")
 }
 
 /// Waits for a process to finish. Returns an error if it did not succeed.
-pub async fn wait_until_finished(session: &Session, key: &PrivateKey, id: &str, output: bool) -> anyhow::Result<()> {
+pub async fn wait_until_finished(session: &ClientSession, key: &PrivateKey, id: &str, output: bool) -> anyhow::Result<()> {
     loop {
         let process = get(session, key, id).await?;
         match process.state {
             state::WAITING | state::RUNNING => tokio::time::sleep(POLL_INTERVAL).await,
             state::SUCCESS => {
                 info!(ProcessId = id, "Process finished successfully");
-                return if output { print_output(session, &process) } else { session.either(&process, "") };
+                return if output { print_output(session, &process) } else { session.print_json_or_text(&process, "") };
             }
             other => {
                 bail!("process {id} {}: {}", state_text(other).to_lowercase(), process.errors.join("; "))
@@ -341,13 +341,13 @@ pub async fn wait_until_finished(session: &Session, key: &PrivateKey, id: &str, 
 }
 
 /// Prints the logs of a process until it finishes.
-pub async fn follow(session: &Session, key: &PrivateKey, id: &str, mut since: u64) -> anyhow::Result<()> {
+pub async fn follow(session: &ClientSession, key: &PrivateKey, id: &str, mut since: u64) -> anyhow::Result<()> {
     loop {
         let is_finished = get(session, key, id).await?.state >= state::SUCCESS;
         let message = json!({ "processid": id, "count": LOGS_MAX, "since": since });
-        let logs: Vec<objects::Log> = session.ask("getlogsmsg", key, message).await?;
+        let logs: Vec<objects::Log> = session.request("getlogsmsg", key, message).await?;
         since = logs.last().map_or(since, |log| log.timestamp);
-        session.logs(&logs, |log| log.message.clone())?;
+        session.print_logs(&logs, |log| log.message.clone())?;
         if is_finished && logs.len() < LOGS_MAX {
             return Ok(());
         }
@@ -361,7 +361,7 @@ pub async fn follow(session: &Session, key: &PrivateKey, id: &str, mut since: u6
 #[derive(Debug, Args)]
 pub struct AttributeArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     #[command(subcommand)]
     command: AttributeCommand,
 }
@@ -388,8 +388,8 @@ enum AttributeCommand {
 }
 
 impl AttributeArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.server_args, options)?;
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
+        let session = ClientSession::new(&self.server_args, options)?;
         match self.command {
             AttributeCommand::Add { target, key, value } => {
                 let attribute = json!({
@@ -399,16 +399,16 @@ impl AttributeArgs {
                     "value": value,
                 });
                 let message = json!({ "attribute": attribute });
-                session.one(
+                session.print_object(
                     &session
-                        .ask::<objects::Attribute>("addattributemsg", &target.key(&session)?, message)
+                        .request::<objects::Attribute>("addattributemsg", &target.key(&session)?, message)
                         .await?,
                 )
             }
             AttributeCommand::Get { attributeid } => {
                 let key = session.key(None, Signer::Member)?;
                 let message = json!({ "attributeid": attributeid });
-                session.one(&session.ask::<objects::Attribute>("getattributemsg", &key, message).await?)
+                session.print_object(&session.request::<objects::Attribute>("getattributemsg", &key, message).await?)
             }
         }
     }

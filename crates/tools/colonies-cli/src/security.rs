@@ -1,7 +1,7 @@
 //! The `security`, `database` and `config` commands.
 
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{Ways, either, variable};
+use quorate_colonies_client::session::{GlobalOptions, print_json_or_text, variable};
 use quorate_colonies_wire::{PrivateKey, KeyError};
 use quorate_command::table::Table;
 use serde_json::json;
@@ -26,12 +26,12 @@ pub fn key_id(key: &PrivateKey) -> String {
 }
 
 impl SecurityCommand {
-    pub fn run(self, options: &Ways) -> anyhow::Result<()> {
+    pub fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
         match self {
             Self::Generate => {
                 let key = PrivateKey::generate()?;
                 let (prvkey, id) = (key.reveal(), key_id(&key));
-                either(
+                print_json_or_text(
                     options.json,
                     &json!({ "prvkey": prvkey, "id": id }),
                     format!("PrvKey {prvkey}\nId     {id}\n"),
@@ -40,7 +40,7 @@ impl SecurityCommand {
             Self::Id { prvkey } => {
                 let key: PrivateKey =
                     prvkey.parse().map_err(|error: KeyError| anyhow::anyhow!("--prvkey: {error}"))?;
-                either(options.json, &json!({ "id": key_id(&key) }), key_id(&key) + "\n")
+                print_json_or_text(options.json, &json!({ "id": key_id(&key) }), key_id(&key) + "\n")
             }
         }
     }
@@ -110,7 +110,7 @@ const VARIABLES: [&str; 15] = [
 ];
 
 /// Prints the values of the environment variables.
-pub fn config(options: &Ways) -> anyhow::Result<()> {
+pub fn config(options: &GlobalOptions) -> anyhow::Result<()> {
     let (mut table, mut set) = (Table::new(&["VARIABLE", "VALUE"]), json!({}));
     for name in VARIABLES {
         let value = match variable(name) {
@@ -124,5 +124,5 @@ pub fn config(options: &Ways) -> anyhow::Result<()> {
         set[name] = variable(name).map(|_| value.as_str()).into();
         table.row([name.to_owned(), value]);
     }
-    either(options.json, &set, table)
+    print_json_or_text(options.json, &set, table)
 }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand, ValueEnum};
 use quorate::colonies as facade;
 use quorate_api_colonies::settings;
-use quorate_colonies_client::session::{At, Session, Signer, Ways, switch, variable};
+use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, bool_variable, variable};
 use quorate_colonies_postgres::{Database, history};
 use quorate_colonies_wire::objects::{ServerInfo, Statistics};
 use quorate_command::memory;
@@ -20,21 +20,21 @@ pub enum ServerCommand {
     /// Run a server. No database is needed: each server stores a replica of all data.
     Start(Box<StartArgs>),
     /// Show the status of a server.
-    Status(At),
+    Status(ServerAddressArgs),
     /// Show statistics for all colonies.
     Stats {
         #[command(flatten)]
-        server_args: At,
+        server_args: ServerAddressArgs,
         /// The server owner's private key; overrides COLONIES_SERVER_PRVKEY.
         #[arg(long)]
         serverprvkey: Option<String>,
     },
     /// Exit with status 0 if a server responds.
-    Alive(At),
+    Alive(ServerAddressArgs),
     /// Change the server owner's ID, and therefore the owner's key.
     Chid {
         #[command(flatten)]
-        server_args: At,
+        server_args: ServerAddressArgs,
         /// ID of the owner's new key.
         #[arg(long)]
         serverid: String,
@@ -123,10 +123,10 @@ enum HistoryStore {
 }
 
 impl StartArgs {
-    pub fn run(self, options: &Ways) -> anyhow::Result<ExitCode> {
+    pub fn run(self, options: &GlobalOptions) -> anyhow::Result<ExitCode> {
         let target = if self.store == Some(HistoryStore::Postgres) {
             self.database.check()?;
-            let is_timescale = switch("COLONIES_DB_TIMESCALEDB")? == Some(true);
+            let is_timescale = bool_variable("COLONIES_DB_TIMESCALEDB")? == Some(true);
             Some(history::Target { database: self.database, is_timescale })
         } else {
             if self.database.is_named() && variable("COLONIES_DB_HOST").is_none() {
@@ -220,29 +220,29 @@ async fn serve(settings: &facade::Settings, target: Option<history::Target>) -> 
 }
 
 impl ServerCommand {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
         match self {
             Self::Start(_) => unreachable!("the start command is handled by the caller"),
             Self::Status(server_args) => {
-                let session = Session::new(&server_args, options)?;
+                let session = ClientSession::new(&server_args, options)?;
                 let info = session.client.call("getserverinfomsg", None, json!({})).await?;
-                session.one(&serde_json::from_value::<ServerInfo>(info)?)
+                session.print_object(&serde_json::from_value::<ServerInfo>(info)?)
             }
             Self::Alive(server_args) => {
-                let session = Session::new(&server_args, options)?;
+                let session = ClientSession::new(&server_args, options)?;
                 let version = session.client.call("versionmsg", None, json!({})).await?;
                 info!("Colonies server is alive");
-                session.either(&version, "")
+                session.print_json_or_text(&version, "")
             }
             Self::Stats { server_args, serverprvkey } => {
-                let session = Session::new(&server_args, options)?;
+                let session = ClientSession::new(&server_args, options)?;
                 let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
-                session.one(&session.ask::<Statistics>("getstatisticsmsg", &key, json!({})).await?)
+                session.print_object(&session.request::<Statistics>("getstatisticsmsg", &key, json!({})).await?)
             }
             Self::Chid { server_args, serverid } => {
-                let session = Session::new(&server_args, options)?;
+                let session = ClientSession::new(&server_args, options)?;
                 let key = session.key(None, Signer::Server)?;
-                session.tell("changeserveridmsg", &key, json!({ "serverid": serverid })).await?;
+                session.send("changeserveridmsg", &key, json!({ "serverid": serverid })).await?;
                 info!(ServerId = serverid, "Changed server Id");
                 Ok(())
             }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, read_json, state_text};
+use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name, read_json, state_text};
 use quorate_colonies_wire::normalize_json;
 use quorate_colonies_wire::objects::{self, WorkflowSpec, state};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use super::process::selected_state;
 #[derive(Debug, Args)]
 pub struct WorkflowArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     #[command(subcommand)]
     command: Command,
 }
@@ -104,26 +104,26 @@ pub fn read_workflow(path: &Path) -> anyhow::Result<WorkflowSpec> {
         );
     }
     if workflow.colonyname.is_empty() {
-        workflow.colonyname = colony(None)?;
+        workflow.colonyname = colony_name(None)?;
     }
     Ok(workflow)
 }
 
 impl WorkflowArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.server_args, options)?;
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
+        let session = ClientSession::new(&self.server_args, options)?;
         match self.command {
             Command::Submit { spec, wait, prvkey } => {
                 let key = session.key(prvkey.as_deref(), Signer::Member)?;
                 let message = json!({ "spec": read_workflow(&spec)? });
                 let mut graph: objects::ProcessGraph =
-                    session.ask("submitworkflowspecmsg", &key, message).await?;
+                    session.request("submitworkflowspecmsg", &key, message).await?;
                 info!(WorkflowID = graph.processgraphid, "Workflow submitted");
                 while wait && graph.state < state::SUCCESS {
                     tokio::time::sleep(std::time::Duration::from_millis(250)).await;
                     graph = get(&session, &key, &graph.processgraphid).await?;
                 }
-                session.either(&graph, "")?;
+                session.print_json_or_text(&graph, "")?;
                 if wait && graph.state != state::SUCCESS {
                     anyhow::bail!("the workflow {}", state_text(graph.state).to_lowercase());
                 }
@@ -138,7 +138,7 @@ impl WorkflowArgs {
                 let key = session.key(target.prvkey.as_deref(), Signer::Member)?;
                 let graph = get(&session, &key, &target.workflowid).await?;
                 if session.json {
-                    return session.one(&graph);
+                    return session.print_object(&graph);
                 }
                 let name = |id: &String| {
                     let node = graph.nodes.iter().find(|node| node.id == *id);
@@ -147,9 +147,9 @@ impl WorkflowArgs {
                 info!(State = state_text(graph.state), ProcessBody = graph.submissiontime, "Workflow");
                 let mut processes: Vec<objects::Process> = Vec::new();
                 for id in &graph.processids {
-                    processes.push(session.ask("getprocessmsg", &key, json!({ "processid": id })).await?);
+                    processes.push(session.request("getprocessmsg", &key, json!({ "processid": id })).await?);
                 }
-                session.rows(&processes, &["NODE", "FUNCTION", "STATE", "AFTER", "PROCESSID"], |process| {
+                session.print_rows(&processes, &["NODE", "FUNCTION", "STATE", "AFTER", "PROCESSID"], |process| {
                     vec![
                         process.spec.nodename.clone(),
                         process.spec.funcname.clone(),
@@ -164,8 +164,8 @@ impl WorkflowArgs {
             Command::Removeall { prvkey, waiting, successful, failed, cancelled } => {
                 let state = selected_state(waiting, successful, failed, cancelled)?;
                 let key = session.key(prvkey.as_deref(), Signer::Colony)?;
-                let message = json!({ "colonyname": colony(None)?, "state": state });
-                session.tell("removeallprocessgraphsmsg", &key, message).await?;
+                let message = json!({ "colonyname": colony_name(None)?, "state": state });
+                session.send("removeallprocessgraphsmsg", &key, message).await?;
                 info!("Workflows removed");
                 Ok(())
             }
@@ -174,25 +174,25 @@ impl WorkflowArgs {
 }
 
 async fn get(
-    session: &Session,
+    session: &ClientSession,
     key: &quorate_colonies_wire::PrivateKey,
     id: &str,
 ) -> anyhow::Result<objects::ProcessGraph> {
-    session.ask("getprocessgraphmsg", key, json!({ "processgraphid": id })).await
+    session.request("getprocessgraphmsg", key, json!({ "processgraphid": id })).await
 }
 
-async fn send(session: &Session, target: WorkflowIdArgs, kind: &str, action: &str) -> anyhow::Result<()> {
+async fn send(session: &ClientSession, target: WorkflowIdArgs, kind: &str, action: &str) -> anyhow::Result<()> {
     let key = session.key(target.prvkey.as_deref(), Signer::Member)?;
-    session.tell(kind, &key, json!({ "processgraphid": target.workflowid })).await?;
+    session.send(kind, &key, json!({ "processgraphid": target.workflowid })).await?;
     info!(WorkflowID = target.workflowid, "Workflow {action}");
     Ok(())
 }
 
-async fn list(session: &Session, filter: WorkflowFilter, state: i64) -> anyhow::Result<()> {
+async fn list(session: &ClientSession, filter: WorkflowFilter, state: i64) -> anyhow::Result<()> {
     let key = session.key(filter.prvkey.as_deref(), Signer::Member)?;
-    let message: Value = json!({ "colonyname": colony(None)?, "count": filter.count, "state": state });
-    let graphs: Vec<objects::ProcessGraph> = session.ask("getprocessgraphsmsg", &key, message).await?;
-    session.rows(&graphs, &["WORKFLOWID", "PROCESSES", "INITIATOR", "SUBMITTED", "ENDED"], |target| {
+    let message: Value = json!({ "colonyname": colony_name(None)?, "count": filter.count, "state": state });
+    let graphs: Vec<objects::ProcessGraph> = session.request("getprocessgraphsmsg", &key, message).await?;
+    session.print_rows(&graphs, &["WORKFLOWID", "PROCESSES", "INITIATOR", "SUBMITTED", "ENDED"], |target| {
         vec![
             target.processgraphid.clone(),
             target.processids.len().to_string(),

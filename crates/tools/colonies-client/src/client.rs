@@ -1,4 +1,4 @@
-//! Signed calls to a server, or to the next one where it can't be reached.
+//! A Colonies client that sends signed requests, and fails over to the next server if one is unreachable.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,60 +18,62 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// For a server to say that it is there, where another one could be asked.
+/// The timeout for the probe that checks whether a server responds, when other servers are available.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
-/// Where a server is.
+/// The address of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Address {
+pub struct ServerAddress {
     pub host: String,
     pub port: u16,
 }
 
-/// What is needed to call.
+/// A client for one or more Colonies servers.
 #[derive(Clone, Debug)]
-pub struct Client {
-    /// Tried one after the other.
-    pub servers: Vec<Address>,
-    /// `None`: without TLS.
+pub struct ColoniesClient {
+    /// The servers, in the order in which they are tried.
+    pub servers: Vec<ServerAddress>,
+    /// The TLS settings, or `None` for plain HTTP.
     pub tls: Option<ClientTls>,
-    /// The server to begin with: those that did not answer come last.
+    /// The index of the server to try first. It advances past servers that did not respond.
     first: Arc<AtomicUsize>,
 }
 
-impl Client {
-    pub fn new(servers: Vec<Address>, tls: Option<ClientTls>) -> Self {
+impl ColoniesClient {
+    pub fn new(servers: Vec<ServerAddress>, tls: Option<ClientTls>) -> Self {
         Self { servers, tls, first: Arc::default() }
     }
 
-    /// Calls, and returns what the answer says. Each field of `message` is one of the call's.
+    /// Sends a request of type `kind` with the fields of `message`, and returns the response payload.
     pub async fn call(&self, kind: &str, key: Option<&PrivateKey>, message: Value) -> anyhow::Result<Value> {
         let (first, mut servers) = (self.first.load(Ordering::Relaxed), Vec::from_iter(&self.servers));
         servers.rotate_left(first);
-        let (last, others) = servers.split_last().context("no server is named")?;
+        let (last, others) = servers.split_last().context("no server is configured")?;
         for (tried, server) in (1..).zip(others) {
-            // One that is frozen takes connections; and a call that was sent to it can't be sent to another.
-            let asked = json!({});
-            let answers =
-                tokio::time::timeout(PROBE_TIMEOUT, self.call_at(server, "versionmsg", None, &asked));
-            if matches!(answers.await, Ok(Ok(_))) {
+            // Probe first: a frozen server still accepts connections, and a request that was sent to it
+            // cannot safely be resent to another.
+            let empty_message = json!({});
+            let probe =
+                tokio::time::timeout(PROBE_TIMEOUT, self.call_at(server, "versionmsg", None, &empty_message));
+            if matches!(probe.await, Ok(Ok(_))) {
                 return self.call_at(server, kind, key, &message).await;
             }
             self.first.store((first + tried) % servers.len(), Ordering::Relaxed);
         }
         match self.call_at(last, kind, key, &message).await {
-            Err(error) if others.is_empty() && error.is::<Unreachable>() => bail!(
-                "{error}. With several servers in --host or COLONIES_SERVER_HOST, as A:50080,B:50081, the next one is asked"
+            Err(error) if others.is_empty() && error.is::<UnreachableError>() => bail!(
+                "{error}. For failover, list several servers in --host or COLONIES_SERVER_HOST, such as \
+                 A:50080,B:50081"
             ),
-            outcome => outcome,
+            result => result,
         }
     }
 
-    /// The same of one server.
+    /// Like `call`, but sends the request to `server` only.
     pub async fn call_at(
         &self,
-        server: &Address,
+        server: &ServerAddress,
         kind: &str,
         key: Option<&PrivateKey>,
         message: &Value,
@@ -83,45 +85,45 @@ impl Client {
         let payload = STANDARD.encode(message.to_string());
         let signature = key.map(|key| key.sign(&payload)).unwrap_or_default();
         let envelope = json!({ "payloadtype": kind, "payload": payload, "signature": signature });
-        let (status, answer) = self.post(server, envelope.to_string()).await?;
+        let (status, response) = self.post(server, envelope.to_string()).await?;
         let unreadable =
-            || format!("{}:{} answered with status {status} and no JSON", server.host, server.port);
-        let answer: Value = serde_json::from_slice(&answer).with_context(unreadable)?;
+            || format!("{}:{} responded with status {status} and a body that is not valid JSON", server.host, server.port);
+        let response: Value = serde_json::from_slice(&response).with_context(unreadable)?;
         let payload =
-            STANDARD.decode(answer["payload"].as_str().unwrap_or_default()).with_context(unreadable)?;
+            STANDARD.decode(response["payload"].as_str().unwrap_or_default()).with_context(unreadable)?;
         let payload: Value = serde_json::from_slice(&payload).with_context(unreadable)?;
-        if status == 200 && answer["error"] != true {
+        if status == 200 && response["error"] != true {
             return Ok(payload);
         }
-        bail!(Refused {
+        bail!(ColoniesServerError {
             status,
-            message: payload["message"].as_str().unwrap_or("the server gives no reason").to_owned()
+            message: payload["message"].as_str().unwrap_or("the server gave no reason").to_owned()
         })
     }
 
-    async fn post(&self, server: &Address, body: String) -> anyhow::Result<(u16, Bytes)> {
-        let asked = Request::builder()
+    async fn post(&self, server: &ServerAddress, body: String) -> anyhow::Result<(u16, Bytes)> {
+        let http_request = Request::builder()
             .method(Method::POST)
             .uri("/api")
             .header(header::HOST, format!("{}:{}", server.host, server.port))
             .header(header::CONTENT_TYPE, "application/json")
             .body(Full::new(Bytes::from(body)))?;
-        let response = request(server, self.tls.as_ref(), asked).await?;
+        let response = request(server, self.tls.as_ref(), http_request).await?;
         let status = response.status().as_u16();
-        let answer = read_body(response.into_body(), ANSWER_BYTES_MAX).await;
-        let answer = answer.map_err(|error| anyhow!("the answer broke off: {error}"))?;
-        Ok((status, answer))
+        let response_body = read_body(response.into_body(), RESPONSE_BYTES_MAX).await;
+        let response_body = response_body.map_err(|error| anyhow!("cannot read the response: {error}"))?;
+        Ok((status, response_body))
     }
 }
 
-/// Sends one request, on a connection of its own.
+/// Sends one request on a new connection.
 pub async fn request(
-    server: &Address,
+    server: &ServerAddress,
     tls: Option<&ClientTls>,
-    asked: Request<Full<Bytes>>,
+    http_request: Request<Full<Bytes>>,
 ) -> anyhow::Result<Response<Incoming>> {
     let unreachable =
-        |why: String| anyhow!(Unreachable { server: format!("{}:{}", server.host, server.port), why });
+        |reason: String| anyhow!(UnreachableError { server: format!("{}:{}", server.host, server.port), reason });
     let connecting = TcpStream::connect((server.host.as_str(), server.port));
     let stream = match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(Ok(stream)) => stream,
@@ -130,30 +132,30 @@ pub async fn request(
     };
     stream.set_nodelay(true)?;
     let response = match tls {
-        None => send(stream, asked).await,
+        None => send(stream, http_request).await,
         Some(tls) => {
             let stream =
                 tls.secure(&server.host, stream).await.map_err(|error| unreachable(error.to_string()))?;
-            send(stream, asked).await
+            send(stream, http_request).await
         }
     };
     response.context("the connection was lost")
 }
 
-/// What a server said in place of an answer.
+/// An error response from a server.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
-pub struct Refused {
+pub struct ColoniesServerError {
     pub status: u16,
     pub message: String,
 }
 
-/// Nothing was sent.
+/// A connection failure. The request was not sent.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("the server {server} can't be reached: {why}")]
-struct Unreachable {
+#[error("cannot reach the server {server}: {reason}")]
+struct UnreachableError {
     server: String,
-    why: String,
+    reason: String,
 }
 
 #[cfg(test)]
@@ -163,8 +165,8 @@ mod tests {
 
     use super::*;
 
-    /// A server that says `answer` to everybody, and the count of its connections.
-    async fn server(answer: &'static str) -> (Address, Arc<AtomicUsize>) {
+    /// Starts a server that sends `response` to every client, and returns its address and connection counter.
+    async fn server(response: &'static str) -> (ServerAddress, Arc<AtomicUsize>) {
         let (listener, count) =
             (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<AtomicUsize>::default());
         let (port, counted) = (listener.local_addr().unwrap().port(), Arc::clone(&count));
@@ -172,20 +174,20 @@ mod tests {
             while let Ok((mut stream, _)) = listener.accept().await {
                 counted.fetch_add(1, Ordering::Relaxed);
                 while stream.read_u8().await.unwrap() != b'}' {}
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                stream.write_all(response.as_bytes()).await.unwrap();
             }
         });
-        (Address { host: "127.0.0.1".to_owned(), port }, count)
+        (ServerAddress { host: "127.0.0.1".to_owned(), port }, count)
     }
 
     #[tokio::test]
-    async fn a_server_that_did_not_answer_is_not_waited_for_at_each_call() {
-        let ((mute, asked), (good, _)) =
+    async fn unresponsive_server_is_probed_only_once() {
+        let ((unresponsive, connections), (good, _)) =
             (server("").await, server("HTTP/1.0 200 OK\r\n\r\n{\"payload\":\"e30=\"}").await);
-        let client = Client::new(vec![mute, good], None);
+        let client = ColoniesClient::new(vec![unresponsive, good], None);
         for _ in 0..3 {
             assert_eq!(client.call("getcoloniesmsg", None, json!({})).await.unwrap(), json!({}));
         }
-        assert_eq!(asked.load(Ordering::Relaxed), 1);
+        assert_eq!(connections.load(Ordering::Relaxed), 1);
     }
 }

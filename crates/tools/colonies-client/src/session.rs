@@ -1,4 +1,4 @@
-//! What commands share: where the servers are, who asks, and how answers are shown.
+//! State shared by the client commands: server addresses, signing keys and output formatting.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -14,66 +14,68 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::client::{Address, Client};
+use super::client::{ServerAddress, ColoniesClient};
 
 const PORT_DEFAULT: u16 = 50080;
-const SHARED: &str = "Options of all commands";
+const GLOBAL_HEADING: &str = "Global options";
 
-/// Where the servers are.
+/// The flags that select the servers.
 #[derive(Clone, Debug, Default, Args)]
-pub struct At {
-    /// Server, or several separated by commas, each with a port of its own if need be; the first that can be reached is asked.
-    #[arg(long, global = true, help_heading = SHARED, value_name = "HOST[:PORT],...")]
+pub struct ServerAddressArgs {
+    /// Server address, or a comma-separated list, each with an optional port; the first reachable server is
+    /// used.
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING, value_name = "HOST[:PORT],...")]
     pub host: Option<String>,
-    /// Port of the server's API.
-    #[arg(long, global = true, help_heading = SHARED, allow_negative_numbers = true)]
+    /// API port of the server.
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING, allow_negative_numbers = true)]
     pub port: Option<i32>,
 }
 
-/// How commands answer, and whether they use TLS.
+/// The global flags for output and TLS.
 #[derive(Clone, Debug, Default, Args)]
-pub struct Ways {
-    /// Say more on standard error.
-    #[arg(short, long, global = true, help_heading = SHARED)]
+pub struct GlobalOptions {
+    /// Log more detail to standard error.
+    #[arg(short, long, global = true, help_heading = GLOBAL_HEADING)]
     pub verbose: bool,
-    /// Without TLS.
-    #[arg(long, global = true, help_heading = SHARED)]
+    /// Disable TLS.
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING)]
     pub insecure: bool,
-    /// With TLS, trust whoever answers.
-    #[arg(long = "skip-tls-verify", global = true, help_heading = SHARED)]
+    /// Do not verify the server's TLS certificate.
+    #[arg(long = "skip-tls-verify", global = true, help_heading = GLOBAL_HEADING)]
     pub skip_tls_verify: bool,
-    /// Print what is asked for, or was made, as JSON; logs that are followed, one line of it each.
-    #[arg(long, global = true, help_heading = SHARED)]
+    /// Print results as JSON; followed logs are printed as one JSON object per line.
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING)]
     pub json: bool,
 }
 
-/// A variable that is set to something.
+/// Returns an environment variable if it is set and not empty.
 pub fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|text| !text.is_empty())
 }
 
-/// A variable that is `true` or `false`. Anything else is an error: what was meant to turn TLS on must not leave it off.
-pub fn switch(name: &str) -> anyhow::Result<Option<bool>> {
-    let read = |text: String| text.parse().map_err(|_| anyhow!("{name}: {text:?} is neither true nor false"));
+/// Reads a boolean environment variable. Any value other than `true` or `false` is an error, so that a typo
+/// cannot leave TLS disabled.
+pub fn bool_variable(name: &str) -> anyhow::Result<Option<bool>> {
+    let read = |text: String| text.parse().map_err(|_| anyhow!("{name} must be true or false, not {text:?}"));
     variable(name).map(read).transpose()
 }
 
-/// TLS that trusts anyone, or else the CAs of `SSL_CERT_FILE` or of the system.
-pub fn trusting(anyone: bool) -> anyhow::Result<ClientTls> {
+/// Returns TLS settings that skip verification, or that trust the CAs in `SSL_CERT_FILE` or the system's CAs.
+pub fn client_tls(skip_verify: bool) -> anyhow::Result<ClientTls> {
     Ok(match variable("SSL_CERT_FILE") {
-        _ if anyone => ClientTls::new().insecure_trust_anyone(),
+        _ if skip_verify => ClientTls::new().insecure_trust_anyone(),
         Some(file) => ClientTls::new().ca_file(file),
         None => {
-            ClientTls::new().ca_file(quorate_api_etcd3::discovery::system_cas().context("set SSL_CERT_FILE")?)
+            ClientTls::new().ca_file(quorate_api_etcd3::discovery::system_cas().context("cannot find the system's CA certificates; set SSL_CERT_FILE")?)
         }
     })
 }
 
-fn first_of(names: &[&str]) -> Option<String> {
+fn first_variable(names: &[&str]) -> Option<String> {
     names.iter().find_map(|name| variable(name))
 }
 
-/// Whose key signs.
+/// The role whose key signs a request.
 #[derive(Clone, Copy, Debug)]
 pub enum Signer {
     Server,
@@ -82,7 +84,7 @@ pub enum Signer {
 }
 
 impl Signer {
-    /// The newer name first.
+    /// Returns the environment variables that may hold the key, newest name first.
     fn variables(self) -> &'static [&'static str] {
         match self {
             Self::Server => &["COLONIES_SERVER_PRVKEY"],
@@ -92,153 +94,154 @@ impl Signer {
     }
 }
 
-/// Ready to ask.
-pub struct Session {
-    pub client: Client,
+/// A configured client and output format.
+pub struct ClientSession {
+    pub client: ColoniesClient,
     pub json: bool,
 }
 
-impl Session {
-    pub fn new(at: &At, ways: &Ways) -> anyhow::Result<Self> {
-        let port = match at.port.filter(|port| *port >= 0) {
+impl ClientSession {
+    pub fn new(server_args: &ServerAddressArgs, options: &GlobalOptions) -> anyhow::Result<Self> {
+        let port = match server_args.port.filter(|port| *port >= 0) {
             Some(port) => Some(port.to_string()),
-            None => first_of(&["COLONIES_SERVER_PORT", "COLONIES_SERVER_HTTP_PORT"]),
+            None => first_variable(&["COLONIES_SERVER_PORT", "COLONIES_SERVER_HTTP_PORT"]),
         };
         let port =
-            port.map(|text| text.parse().with_context(|| format!("{text:?} is no port"))).transpose()?;
+            port.map(|text| text.parse().with_context(|| format!("{text:?} is not a valid port"))).transpose()?;
         let host =
-            at.host.clone().or_else(|| first_of(&["COLONIES_SERVER_HOST", "COLONIES_SERVER_HTTP_HOST"]));
+            server_args.host.clone().or_else(|| first_variable(&["COLONIES_SERVER_HOST", "COLONIES_SERVER_HTTP_HOST"]));
         let host = host.unwrap_or_else(|| "localhost".to_owned());
-        let servers = host.split(',').map(|one| address(one, port.unwrap_or(PORT_DEFAULT))).collect();
-        let tls = switch("COLONIES_TLS")?.or(switch("COLONIES_SERVER_TLS")?);
-        let has_tls = !ways.insecure && tls.unwrap_or(false);
+        let servers = host.split(',').map(|entry| parse_address(entry, port.unwrap_or(PORT_DEFAULT))).collect();
+        let tls = bool_variable("COLONIES_TLS")?.or(bool_variable("COLONIES_SERVER_TLS")?);
+        let has_tls = !options.insecure && tls.unwrap_or(false);
         Ok(Self {
-            client: Client::new(servers, has_tls.then(|| trusting(ways.skip_tls_verify)).transpose()?),
-            json: ways.json,
+            client: ColoniesClient::new(servers, has_tls.then(|| client_tls(options.skip_tls_verify)).transpose()?),
+            json: options.json,
         })
     }
 
-    /// The key that was given, or that of the environment.
-    pub fn key(&self, given: Option<&str>, signer: Signer) -> anyhow::Result<PrivateKey> {
+    /// Parses the key from the command line, or else from the environment.
+    pub fn key(&self, explicit: Option<&str>, signer: Signer) -> anyhow::Result<PrivateKey> {
         let variables = signer.variables();
-        let text = given.map(str::to_owned).or_else(|| first_of(variables));
-        let text = text.with_context(|| format!("whose key signs this? Set {}", variables.join(" or ")))?;
-        let from = variables.iter().find(|name| given.is_none() && variable(name).is_some());
+        let text = explicit.map(str::to_owned).or_else(|| first_variable(variables));
+        let text = text.with_context(|| format!("no private key to sign the request with; set {}", variables.join(" or ")))?;
+        let from = variables.iter().find(|name| explicit.is_none() && variable(name).is_some());
         text.trim()
             .parse()
             .map_err(|error| anyhow!("{}: {error}", from.unwrap_or(&"the key on the command line")))
     }
 
-    /// Calls as somebody, and reads what comes back.
-    pub async fn ask<T: DeserializeOwned>(&self, kind: &str, key: &PrivateKey, message: Value) -> anyhow::Result<T> {
-        let answer = self.client.call(kind, Some(key), message).await?;
-        // Lists that are empty may come as null.
-        let answer = if answer.is_null() { Value::Array(Vec::new()) } else { answer };
-        serde_json::from_value(answer).context("the server's answer makes no sense")
+    /// Sends a signed request and deserializes the response.
+    pub async fn request<T: DeserializeOwned>(&self, kind: &str, key: &PrivateKey, message: Value) -> anyhow::Result<T> {
+        let response = self.client.call(kind, Some(key), message).await?;
+        // Empty lists may be encoded as null.
+        let response = if response.is_null() { Value::Array(Vec::new()) } else { response };
+        serde_json::from_value(response).context("cannot parse the server's response")
     }
 
-    /// The same for a call that makes something, which `--json` prints.
-    pub async fn make<T: DeserializeOwned + Serialize>(
+    /// Like `request`, for a request that creates an object. With `--json`, prints that object.
+    pub async fn create<T: DeserializeOwned + Serialize>(
         &self,
         kind: &str,
         key: &PrivateKey,
         message: Value,
     ) -> anyhow::Result<T> {
-        let made = self.ask(kind, key, message).await?;
-        self.either(&made, "")?;
-        Ok(made)
+        let created = self.request(kind, key, message).await?;
+        self.print_json_or_text(&created, "")?;
+        Ok(created)
     }
 
-    /// Calls as somebody where no more than the success matters.
-    pub async fn tell(&self, kind: &str, key: &PrivateKey, message: Value) -> anyhow::Result<()> {
+    /// Sends a signed request and discards the response.
+    pub async fn send(&self, kind: &str, key: &PrivateKey, message: Value) -> anyhow::Result<()> {
         self.client.call(kind, Some(key), message).await.map(drop)
     }
 
-    /// Prints rows as a table, or what they are of as JSON.
-    pub fn rows<T: Serialize>(
+    /// Prints `items` as a table, or as JSON.
+    pub fn print_rows<T: Serialize>(
         &self,
-        all: &[T],
-        heads: &[&str],
+        items: &[T],
+        headers: &[&str],
         row: impl Fn(&T) -> Vec<String>,
     ) -> anyhow::Result<()> {
-        let mut table = Table::new(heads);
-        all.iter().for_each(|one| table.row(row(one)));
-        self.either(&all, table)
+        let mut table = Table::new(headers);
+        items.iter().for_each(|item| table.row(row(item)));
+        self.print_json_or_text(&items, table)
     }
 
-    /// Prints the fields of one thing below each other, or JSON.
-    pub fn one<T: Serialize>(&self, thing: &T) -> anyhow::Result<()> {
-        self.either(thing, fields_of(&serde_json::to_value(thing)?))
+    /// Prints one object with a field per line, or as JSON.
+    pub fn print_object<T: Serialize>(&self, object: &T) -> anyhow::Result<()> {
+        self.print_json_or_text(object, field_table(&serde_json::to_value(object)?))
     }
 
-    /// The same, and people see its `state` by that name.
-    pub fn one_in_state<T: Serialize>(&self, thing: &T, state: String) -> anyhow::Result<()> {
-        let mut value = serde_json::to_value(thing)?;
+    /// Like `ClientSession::print_object`, but the table shows the name `state` in place of the numeric
+    /// state.
+    pub fn print_object_with_state<T: Serialize>(&self, object: &T, state: String) -> anyhow::Result<()> {
+        let mut value = serde_json::to_value(object)?;
         value["state"] = state.into();
-        self.either(thing, fields_of(&value))
+        self.print_json_or_text(object, field_table(&value))
     }
 
-    /// Prints `thing` as JSON, or `text`.
-    pub fn either<T: Serialize>(&self, thing: &T, text: impl Display) -> anyhow::Result<()> {
-        either(self.json, thing, text)
+    /// Prints `object` as JSON with `--json`, and `text` otherwise.
+    pub fn print_json_or_text<T: Serialize>(&self, object: &T, text: impl Display) -> anyhow::Result<()> {
+        print_json_or_text(self.json, object, text)
     }
 
-    /// Prints logs that come bit by bit, a line each.
-    pub fn logs(&self, logs: &[Log], line: impl Fn(&Log) -> String) -> anyhow::Result<()> {
-        logs.iter().try_for_each(|log| {
+    /// Prints a batch of followed log entries, one per line.
+    pub fn print_logs(&self, entries: &[Log], line: impl Fn(&Log) -> String) -> anyhow::Result<()> {
+        entries.iter().try_for_each(|log| {
             let line = if self.json { serde_json::to_string(log)? } else { line(log) };
             write(format!("{line}\n").as_bytes())
         })
     }
 }
 
-/// Prints `thing` as JSON where that is asked for, or else `text`.
-pub fn either<T: Serialize>(json: bool, thing: &T, text: impl Display) -> anyhow::Result<()> {
-    let text = if json { serde_json::to_string_pretty(thing)? + "\n" } else { text.to_string() };
+/// Prints `object` as JSON if `json` is set, and `text` otherwise.
+pub fn print_json_or_text<T: Serialize>(json: bool, object: &T, text: impl Display) -> anyhow::Result<()> {
+    let text = if json { serde_json::to_string_pretty(object)? + "\n" } else { text.to_string() };
     write(text.as_bytes())
 }
 
-fn fields_of(value: &Value) -> Table {
+fn field_table(value: &Value) -> Table {
     let mut table = Table::new(&["FIELD", "VALUE"]);
-    fields("", value, &mut table);
+    add_fields("", value, &mut table);
     table
 }
 
-/// What is within an object gets its name before its own.
-fn fields(above: &str, value: &Value, table: &mut Table) {
+/// Adds the fields of `value` to `table`, naming nested fields by their dotted path.
+fn add_fields(prefix: &str, value: &Value, table: &mut Table) {
     match value {
         Value::Object(all) if !all.is_empty() => {
             for (name, value) in all {
-                let name = if above.is_empty() { name.clone() } else { format!("{above}.{name}") };
-                fields(&name, value, table);
+                let name = if prefix.is_empty() { name.clone() } else { format!("{prefix}.{name}") };
+                add_fields(&name, value, table);
             }
         }
-        Value::String(text) => table.row([above.to_owned(), text.clone()]),
-        other => table.row([above.to_owned(), other.to_string()]),
+        Value::String(text) => table.row([prefix.to_owned(), text.clone()]),
+        other => table.row([prefix.to_owned(), other.to_string()]),
     }
 }
 
-fn address(text: &str, port: u16) -> Address {
-    let whole = || Address { host: text.trim().to_owned(), port };
+fn parse_address(text: &str, port: u16) -> ServerAddress {
+    let without_port = || ServerAddress { host: text.trim().to_owned(), port };
     match text.trim().rsplit_once(':') {
-        Some((host, own)) if !host.contains(':') || host.ends_with(']') => own
+        Some((host, port_text)) if !host.contains(':') || host.ends_with(']') => port_text
             .parse()
-            .map(|port| Address { host: host.trim_matches(['[', ']']).to_owned(), port })
-            .unwrap_or_else(|_| whole()),
-        _ => whole(),
+            .map(|port| ServerAddress { host: host.trim_matches(['[', ']']).to_owned(), port })
+            .unwrap_or_else(|_| without_port()),
+        _ => without_port(),
     }
 }
 
-/// The colony that a command is about.
-pub fn colony(given: Option<&str>) -> anyhow::Result<String> {
-    let name = given.map(str::to_owned).or_else(|| variable("COLONIES_COLONY_NAME"));
-    name.context("which colony? Set COLONIES_COLONY_NAME")
+/// Returns the colony name from the command line, or else from the environment.
+pub fn colony_name(explicit: Option<&str>) -> anyhow::Result<String> {
+    let name = explicit.map(str::to_owned).or_else(|| variable("COLONIES_COLONY_NAME"));
+    name.context("no colony specified; set COLONIES_COLONY_NAME")
 }
 
-/// A file with JSON.
+/// Reads and parses a JSON file.
 pub fn read_json(path: &Path) -> anyhow::Result<Value> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    serde_json::from_str(&text).with_context(|| format!("{} is no JSON", path.display()))
+    serde_json::from_str(&text).with_context(|| format!("{} is not valid JSON", path.display()))
 }
 
 pub fn state_text(state: i64) -> String {
@@ -252,8 +255,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_are_named_with_and_without_ports() {
-        let read = |text| (address(text, 1).host, address(text, 1).port);
+    fn addresses_are_parsed_with_and_without_ports() {
+        let read = |text| (parse_address(text, 1).host, parse_address(text, 1).port);
         assert_eq!(read("localhost"), ("localhost".to_owned(), 1));
         assert_eq!(read("h:7"), ("h".to_owned(), 7));
         assert_eq!(read("::1"), ("::1".to_owned(), 1));

@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
 use quorate::client::ClientTls;
-use quorate_colonies_client::session::trusting;
+use quorate_colonies_client::session::client_tls;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -100,7 +100,7 @@ impl Database {
             (SslMode::VerifyFull, Some(file)) => Some(ClientTls::new().ca_file(file)),
             (_, Some(_)) => anyhow::bail!("--dbsslrootcert needs --dbsslmode verify-full"),
             (SslMode::Disable, None) => None,
-            (mode, None) => Some(trusting(mode == SslMode::Require)?),
+            (mode, None) => Some(client_tls(mode == SslMode::Require)?),
         })
     }
 

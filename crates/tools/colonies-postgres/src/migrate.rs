@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use quorate_colonies_client::client::Refused;
-use quorate_colonies_client::session::{At, Session, Signer, Ways};
+use quorate_colonies_client::client::ColoniesServerError;
+use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions};
 use quorate_colonies_wire::PrivateKey;
 use quorate_colonies_wire::import::{ImportStatus, RECORDS_MAX, ImportRecord};
 use quorate_command::{print, process};
@@ -30,7 +30,7 @@ const TELL_EVERY: Duration = Duration::from_secs(2);
 #[derive(Debug, Args)]
 pub struct Migrate {
     #[command(flatten)]
-    at: At,
+    at: ServerAddressArgs,
     /// Speak to the cluster without TLS, whatever COLONIES_TLS says
     #[arg(long)]
     insecure: bool,
@@ -73,10 +73,10 @@ impl Migrate {
         if self.dry_run {
             return Ok(());
         }
-        let ways = Ways { insecure: self.insecure, skip_tls_verify: self.skip_tls_verify, ..Ways::default() };
-        let session = Session::new(&self.at, &ways)?;
+        let ways = GlobalOptions { insecure: self.insecure, skip_tls_verify: self.skip_tls_verify, ..GlobalOptions::default() };
+        let session = ClientSession::new(&self.at, &ways)?;
         let key = session.key(None, Signer::Server)?;
-        let mut progress: ImportStatus = session.ask("getimportmsg", &key, json!({})).await?;
+        let mut progress: ImportStatus = session.request("getimportmsg", &key, json!({})).await?;
         if progress.source != source || self.restart {
             progress = ImportStatus { source, done: 0, leftout: 0, ..progress };
         } else {
@@ -116,7 +116,7 @@ async fn survey(reading: &Transaction<'_>) -> anyhow::Result<(String, Vec<(&'sta
 }
 
 struct Import {
-    session: Session,
+    session: ClientSession,
     key: PrivateKey,
     progress: ImportStatus,
     skip_invalid: bool,
@@ -202,17 +202,17 @@ impl Import {
         }
         let (deadline, mut is_repeated) = (Instant::now() + PATIENCE, false);
         loop {
-            let sent = self.session.tell("importmsg", &self.key, message.clone()).await;
-            match sent.as_ref().err().and_then(|error| error.downcast_ref::<Refused>()) {
-                Some(Refused { status: 400 | 413, message }) => return Ok(Some(message.clone())),
-                Some(Refused { status: 412, .. }) if !is_repeated => bail!(
+            let sent = self.session.send("importmsg", &self.key, message.clone()).await;
+            match sent.as_ref().err().and_then(|error| error.downcast_ref::<ColoniesServerError>()) {
+                Some(ColoniesServerError { status: 400 | 413, message }) => return Ok(Some(message.clone())),
+                Some(ColoniesServerError { status: 412, .. }) if !is_repeated => bail!(
                     "the cluster has a colony by the name of one in the database. If an earlier import made it, the database \
                      has changed since: stop what writes to it, remove these colonies from the cluster, and run this again"
                 ),
                 _ => {}
             }
             // A call that failed may have been taken all the same.
-            match self.session.ask::<ImportStatus>("getimportmsg", &self.key, json!({})).await {
+            match self.session.request::<ImportStatus>("getimportmsg", &self.key, json!({})).await {
                 Ok(progress) if progress.source == source && progress.done == through => {
                     self.progress = progress;
                     return Ok(None);

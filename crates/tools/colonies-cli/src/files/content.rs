@@ -12,7 +12,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use quorate_colonies_client::session::Session;
+use quorate_colonies_client::session::ClientSession;
 use quorate_colonies_wire::PrivateKey;
 use quorate_colonies_wire::objects::{self, FileData, Reference};
 use serde::de::DeserializeOwned;
@@ -26,7 +26,7 @@ pub const PARTIAL_PREFIX: &str = ".cfs-partial";
 
 /// A client for the files of a colony, authenticated as one of its members.
 pub struct FileClient {
-    pub session: Session,
+    pub session: ClientSession,
     pub key: PrivateKey,
     pub colony: String,
 }
@@ -34,7 +34,7 @@ pub struct FileClient {
 impl FileClient {
     pub async fn request<T: DeserializeOwned>(&self, kind: &str, mut message: Value) -> anyhow::Result<T> {
         message["colonyname"] = json!(self.colony);
-        self.session.ask(kind, &self.key, message).await
+        self.session.request(kind, &self.key, message).await
     }
 
     /// Returns the latest revision of each file under the label `top` and its sub-labels, together with its
@@ -67,7 +67,7 @@ impl FileClient {
             added: quorate_colonies_wire::ZERO_TIME.to_owned(),
             ..objects::File::default()
         };
-        self.session.tell("addfilemsg", &self.key, json!({ "file": file })).await
+        self.session.send("addfilemsg", &self.key, json!({ "file": file })).await
     }
 
     /// Downloads the latest revision that matches `selector`, unless an identical local file exists. If `top`

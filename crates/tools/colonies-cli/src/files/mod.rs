@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, variable};
+use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name, variable};
 use quorate_colonies_wire::objects;
 use serde_json::json;
 use tracing::info;
@@ -24,7 +24,7 @@ use s3::S3Store;
 #[derive(Debug, Args)]
 pub struct FsArgs {
     #[command(flatten)]
-    server_args: At,
+    server_args: ServerAddressArgs,
     #[command(subcommand)]
     command: Command,
 }
@@ -164,9 +164,9 @@ struct SnapshotSelector {
 }
 
 impl FsArgs {
-    pub async fn run(self, options: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.server_args, options)?;
-        let (key, colony) = (session.key(None, Signer::Member)?, colony(None)?);
+    pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
+        let session = ClientSession::new(&self.server_args, options)?;
+        let (key, colony) = (session.key(None, Signer::Member)?, colony_name(None)?);
         let files = FileClient { session, key, colony };
         let FileClient { session, key, colony } = &files;
         match self.command {
@@ -182,21 +182,21 @@ impl FsArgs {
             Command::Label(LabelCommand::Remove { label, yes }) => remove_label(&files, &label, yes).await,
             Command::Label(LabelCommand::Ls) => {
                 let labels: Vec<objects::Label> =
-                    session.ask("getfilelabelsmsg", key, json!({ "colonyname": colony })).await?;
+                    session.request("getfilelabelsmsg", key, json!({ "colonyname": colony })).await?;
                 session
-                    .rows(&labels, &["LABEL", "FILES"], |item| vec![item.name.clone(), item.files.to_string()])
+                    .print_rows(&labels, &["LABEL", "FILES"], |item| vec![item.name.clone(), item.files.to_string()])
             }
             Command::Ls { label } => {
                 let message = json!({ "colonyname": colony, "label": label });
-                let files: Vec<objects::FileData> = session.ask("getfilesmsg", key, message).await?;
-                session.rows(&files, &["NAME", "SIZE", "CHECKSUM"], |item| {
+                let files: Vec<objects::FileData> = session.request("getfilesmsg", key, message).await?;
+                session.print_rows(&files, &["NAME", "SIZE", "CHECKSUM"], |item| {
                     vec![item.name.clone(), item.size.to_string(), item.checksum.clone()]
                 })
             }
             Command::Info(file) => {
                 let files: Vec<objects::File> = files.request("getfilemsg", file.to_message()?).await?;
                 let headers = ["NAME", "SIZE", "ADDED", "SERVER", "BUCKET", "OBJECT", "FILEID"];
-                session.rows(&files, &headers, |item| {
+                session.print_rows(&files, &headers, |item| {
                     let location = &item.reference.s3object;
                     vec![
                         item.name.clone(),
@@ -240,11 +240,11 @@ impl SnapshotCommand {
         match self {
             Self::Create { label, snapshotname } => {
                 let message = json!({ "colonyname": colony, "label": normalize_label(&label), "name": snapshotname });
-                session.one(&session.ask::<objects::Snapshot>("createsnapshotmsg", key, message).await?)
+                session.print_object(&session.request::<objects::Snapshot>("createsnapshotmsg", key, message).await?)
             }
             Self::Download { snapshot, dir } => {
                 let store = S3Store::from_environment()?;
-                let snapshot: objects::Snapshot = session.ask("getsnapshotmsg", key, selector(snapshot)).await?;
+                let snapshot: objects::Snapshot = session.request("getsnapshotmsg", key, selector(snapshot)).await?;
                 for id in &snapshot.fileids {
                     let fetched =
                         files.fetch(&store, json!({ "fileid": id }), &dir, Some(&snapshot.label)).await;
@@ -255,8 +255,8 @@ impl SnapshotCommand {
             }
             Self::Ls => {
                 let message = json!({ "colonyname": colony });
-                let all: Vec<objects::Snapshot> = session.ask("getsnapshotsmsg", key, message).await?;
-                session.rows(&all, &["NAME", "LABEL", "FILES", "ADDED", "SNAPSHOTID"], |item| {
+                let all: Vec<objects::Snapshot> = session.request("getsnapshotsmsg", key, message).await?;
+                session.print_rows(&all, &["NAME", "LABEL", "FILES", "ADDED", "SNAPSHOTID"], |item| {
                     vec![
                         item.name.clone(),
                         item.label.clone(),
@@ -267,15 +267,15 @@ impl SnapshotCommand {
                 })
             }
             Self::Info(item) => {
-                session.one(&session.ask::<objects::Snapshot>("getsnapshotmsg", key, selector(item)).await?)
+                session.print_object(&session.request::<objects::Snapshot>("getsnapshotmsg", key, selector(item)).await?)
             }
             Self::Remove(item) => {
-                session.tell("removesnapshotmsg", key, selector(item)).await?;
+                session.send("removesnapshotmsg", key, selector(item)).await?;
                 info!("Snapshot removed");
                 Ok(())
             }
             Self::Removeall => {
-                session.tell("removeallsnapshotmsg", key, json!({ "colonyname": colony })).await?;
+                session.send("removeallsnapshotmsg", key, json!({ "colonyname": colony })).await?;
                 info!("Snapshots removed");
                 Ok(())
             }

@@ -9,8 +9,8 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, Uri, header};
 use quorate::client::ClientTls;
-use quorate_colonies_client::client::{Address, request};
-use quorate_colonies_client::session::{switch, trusting, variable};
+use quorate_colonies_client::client::{ServerAddress, request};
+use quorate_colonies_client::session::{bool_variable, client_tls, variable};
 use quorate_colonies_wire::objects::S3Object;
 use rusty_s3::actions::CreateMultipartUpload;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
@@ -38,9 +38,9 @@ impl S3Store {
             variable(name)
                 .with_context(|| format!("file content is stored in an S3-compatible object store; set {name}"))
         };
-        let is_enabled = |name| switch(name).map(Option::unwrap_or_default);
+        let is_enabled = |name| bool_variable(name).map(Option::unwrap_or_default);
         let endpoint = required("AWS_S3_ENDPOINT")?;
-        let tls = is_enabled("AWS_S3_TLS")?.then(|| trusting(is_enabled("AWS_S3_SKIPVERIFY")?)).transpose()?;
+        let tls = is_enabled("AWS_S3_TLS")?.then(|| client_tls(is_enabled("AWS_S3_SKIPVERIFY")?)).transpose()?;
         let url = format!("{}://{endpoint}", if tls.is_some() { "https" } else { "http" });
         let url = url.parse().ok().filter(|_| !endpoint.contains('/'));
         let url = url.with_context(|| format!("AWS_S3_ENDPOINT: {endpoint:?} must have the form HOST or HOST:PORT"))?;
@@ -150,7 +150,7 @@ impl S3Store {
     ) -> anyhow::Result<Response<Incoming>> {
         let url = action.sign(TIMEOUT);
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        let server = Address { host, port: url.port_or_known_default().unwrap_or_default() };
+        let server = ServerAddress { host, port: url.port_or_known_default().unwrap_or_default() };
         let path = url.as_str().parse::<Uri>()?.into_parts().path_and_query.context("the signed URL has no path")?;
         let http_request = Request::builder()
             .method(A::METHOD.to_str().parse::<Method>()?)

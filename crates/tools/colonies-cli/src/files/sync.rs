@@ -134,7 +134,7 @@ impl SyncDirArgs {
                 info!("Nothing to do");
             }
         } else if show_plan || self.dry || !self.yes || files.session.json {
-            files.session.rows(plan, &["ACTION", "FILE"], |step| {
+            files.session.print_rows(plan, &["ACTION", "FILE"], |step| {
                 vec![step.action.to_owned(), step.file.display().to_string()]
             })?;
         }
