@@ -68,7 +68,7 @@ pub struct MigrateArgs {
 /// Migration sources other than etcd.
 #[derive(Debug, Subcommand)]
 enum SourceSystem {
-    Colonies(quorate_colonies_postgres::Migrate),
+    Colonies(quorate_colonies_postgres::ColoniesMigrateArgs),
     Eventstore(crate::eventstore::EventStoreMigrateArgs),
 }
 

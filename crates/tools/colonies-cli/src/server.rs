@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use quorate::colonies as facade;
 use quorate_api_colonies::settings;
 use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, bool_variable, variable};
-use quorate_colonies_postgres::{Database, history};
+use quorate_colonies_postgres::{PostgresArgs, history};
 use quorate_colonies_wire::objects::{ServerInfo, Statistics};
 use quorate_command::memory;
 use quorate_command::process::{self, StopSignals};
@@ -110,7 +110,7 @@ pub struct StartArgs {
     #[arg(num_args = 0..=1, default_missing_value = "true")]
     console: Option<String>,
     #[command(flatten)]
-    database: Database,
+    database: PostgresArgs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -127,9 +127,9 @@ impl StartArgs {
         let target = if self.store == Some(HistoryStore::Postgres) {
             self.database.check()?;
             let is_timescale = bool_variable("COLONIES_DB_TIMESCALEDB")? == Some(true);
-            Some(history::Target { database: self.database, is_timescale })
+            Some(history::HistoryTarget { database: self.database, is_timescale })
         } else {
-            if self.database.is_named() && variable("COLONIES_DB_HOST").is_none() {
+            if self.database.is_configured() && variable("COLONIES_DB_HOST").is_none() {
                 info!("the --db... flags are ignored without --store postgres");
             }
             None
@@ -170,7 +170,7 @@ impl StartArgs {
     }
 }
 
-async fn serve(settings: &facade::Settings, target: Option<history::Target>) -> anyhow::Result<ExitCode> {
+async fn serve(settings: &facade::Settings, target: Option<history::HistoryTarget>) -> anyhow::Result<ExitCode> {
     let mut signals = StopSignals::install()?;
     let server = facade::Server::start(settings)?;
     info!(Name = settings.name, Port = settings.api_port, "Starting a Colonies server");
@@ -198,7 +198,7 @@ async fn serve(settings: &facade::Settings, target: Option<history::Target>) -> 
         _ = signals.next() => return Ok(signals.stop_with(server.shutdown()).await),
     }
     if let Some(target) = target {
-        tokio::spawn(history::write(server.history(), target));
+        tokio::spawn(history::export_loop(server.history(), target));
     }
     if server.member().handle().status().is_leader {
         info!("Colonies server came leader");

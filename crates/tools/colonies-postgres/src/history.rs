@@ -1,7 +1,8 @@
-//! Writes the history, while this server leads.
+//! Exports the history to PostgreSQL while this server is the leader.
 //!
-//! Invariant: rows and the position that they lead to are one transaction, which begins by locking that position. So each entry
-//! is written once, whoever believes to lead, and whenever a server or the database dies.
+//! Invariant: the rows and the new export position are written in one transaction, which starts by locking
+//! that position. Each entry is therefore written exactly once, even if several servers believe they are the
+//! leader, or a server or the database crashes.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,21 +14,23 @@ use serde_json::{Value, json};
 use tokio_postgres::{Client, Transaction};
 use tracing::{info, warn};
 
-use super::tables::{ATTRIBUTES, COLONIES, EXECUTORS, GRAPHS, LOGS, PROCESSES, STATISTICS, Table};
-use super::{Connection, Database, has_table};
+use super::tables::{ATTRIBUTES, COLONIES, EXECUTORS, GRAPHS, LOGS, PROCESSES, STATISTICS, TableSchema};
+use super::{PostgresConnection, PostgresArgs, has_table};
 
-/// Between two looks at the backlog, unless it has so many entries.
-const PAUSE: Duration = Duration::from_millis(100);
-const HURRY_ENTRIES: u64 = 500;
-const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
-/// A database that takes longer for one page is connected to anew.
-const TURN_TIMEOUT: Duration = Duration::from_secs(60);
-/// A leader that hangs lets go of the position; a commit is on the database's disk before the cluster hears of it.
-const TRANSACTION: &str = "SET LOCAL idle_in_transaction_session_timeout = '20s'; SET LOCAL lock_timeout = '30s'; \
+/// The interval between backlog checks. There is no pause while the backlog has at least `CATCH_UP_ENTRIES`
+/// entries.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const CATCH_UP_ENTRIES: u64 = 500;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The exporter reconnects if the database takes longer than this for one page.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Settings for every transaction. The timeouts make a hung leader release the position lock. Synchronous
+/// commit ensures that a commit is durable before the cluster is told about it.
+const TRANSACTION_SETTINGS: &str = "SET LOCAL idle_in_transaction_session_timeout = '20s'; SET LOCAL lock_timeout = '30s'; \
     SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'";
 
-/// The tables of the history, and the indexes of those that are made here.
-const WRITTEN: [(Table, &[&str]); 7] = [
+/// The history tables, with the indexes to create along with each table.
+const HISTORY_TABLES: [(TableSchema, &[&str]); 7] = [
     (PROCESSES, &["target_colony_name, state, submission_time", "end_time"]),
     (ATTRIBUTES, &["target_id"]),
     (GRAPHS, &["target_colony_name, state, submission_time"]),
@@ -37,54 +40,54 @@ const WRITTEN: [(Table, &[&str]); 7] = [
     (STATISTICS, &[]),
 ];
 
-/// Where the history goes.
-pub struct Target {
-    pub database: Database,
-    /// A table of logs that is made here is a hypertable of TimescaleDB.
+/// The destination of the history.
+pub struct HistoryTarget {
+    pub database: PostgresArgs,
+    /// Whether a newly created log table is made a TimescaleDB hypertable.
     pub is_timescale: bool,
 }
 
-struct Writer {
+struct HistoryExporter {
     history: HistoryBacklog,
-    target: Target,
-    connection: Option<Connection>,
-    /// The minute since 1970 whose statistics were written last.
-    counted: u64,
+    target: HistoryTarget,
+    connection: Option<PostgresConnection>,
+    /// The minute, counted from the Unix epoch, for which statistics were last written.
+    last_statistics_minute: u64,
 }
 
-/// Never returns. What fails is said once, and tried again.
-pub async fn write(history: HistoryBacklog, target: Target) {
-    let mut writer = Writer { history, target, connection: None, counted: 0 };
-    let mut said = None;
+/// Exports the history and never returns. A failure is logged once and retried.
+pub async fn export_loop(history: HistoryBacklog, target: HistoryTarget) {
+    let mut exporter = HistoryExporter { history, target, connection: None, last_statistics_minute: 0 };
+    let mut last_logged = None;
     loop {
-        let mut pause = if writer.history.measure() < HURRY_ENTRIES { PAUSE } else { Duration::ZERO };
-        if writer.history.is_writer() {
-            let turn = tokio::time::timeout(TURN_TIMEOUT, writer.turn()).await;
-            let outcome =
-                turn.context("PostgreSQL does not answer").flatten().map_err(|error| format!("{error:#}"));
-            match &outcome {
-                _ if said.as_ref() == Some(&outcome) => {}
-                Ok(()) => info!("The history is written to {:?}", writer.target.database),
-                Err(why) => warn!("The history waits in the cluster: {why}"),
+        let mut pause = if exporter.history.measure() < CATCH_UP_ENTRIES { POLL_INTERVAL } else { Duration::ZERO };
+        if exporter.history.is_writer() {
+            let attempt = tokio::time::timeout(EXPORT_TIMEOUT, exporter.export_once()).await;
+            let result =
+                attempt.context("PostgreSQL timed out").flatten().map_err(|error| format!("{error:#}"));
+            match &result {
+                _ if last_logged.as_ref() == Some(&result) => {}
+                Ok(()) => info!("Exporting the history to {:?}", exporter.target.database),
+                Err(reason) => warn!("Cannot export the history; it remains queued in the cluster: {reason}"),
             }
-            if said.insert(outcome).is_err() {
-                (writer.connection, pause) = (None, PAUSE_AFTER_FAILURE);
+            if last_logged.insert(result).is_err() {
+                (exporter.connection, pause) = (None, RETRY_INTERVAL);
             }
         } else {
-            (writer.connection, said, pause) = (None, None, PAUSE);
+            (exporter.connection, last_logged, pause) = (None, None, POLL_INTERVAL);
         }
         tokio::time::sleep(pause).await;
     }
 }
 
-impl Writer {
-    async fn turn(&mut self) -> anyhow::Result<()> {
+impl HistoryExporter {
+    async fn export_once(&mut self) -> anyhow::Result<()> {
         let client = match &mut self.connection {
             Some(connection) => &mut connection.client,
             none => {
                 let client = &mut none.insert(self.target.database.connect().await?).client;
                 let prepared = prepare(client, &self.history.cluster(), self.target.is_timescale).await;
-                prepared.context("cannot make its tables")?;
+                prepared.context("cannot create the history tables")?;
                 client
             }
         };
@@ -92,9 +95,9 @@ impl Writer {
             write_page(client, &self.history).await?;
         }
         let minute = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() / 60;
-        if minute != self.counted {
-            write_census(client, &self.history, &format_time(minute * 60_000_000_000)).await?;
-            self.counted = minute;
+        if minute != self.last_statistics_minute {
+            write_statistics(client, &self.history, &format_time(minute * 60_000_000_000)).await?;
+            self.last_statistics_minute = minute;
         }
         Ok(())
     }
@@ -102,14 +105,14 @@ impl Writer {
 
 async fn begin(client: &mut Client) -> anyhow::Result<Transaction<'_>> {
     let transaction = client.transaction().await?;
-    transaction.batch_execute(TRANSACTION).await?;
+    transaction.batch_execute(TRANSACTION_SETTINGS).await?;
     Ok(transaction)
 }
 
-/// Tables that are there stay as they are.
+/// Creates the missing tables. Existing history tables are not modified.
 async fn prepare(client: &mut Client, cluster: &str, is_timescale: bool) -> anyhow::Result<()> {
     let transaction = begin(client).await?;
-    for (table, indexes) in &WRITTEN {
+    for (table, indexes) in &HISTORY_TABLES {
         if !has_table(&transaction, table.name).await? {
             transaction.batch_execute(&table.create()).await?;
             for columns in *indexes {
@@ -130,11 +133,12 @@ async fn prepare(client: &mut Client, cluster: &str, is_timescale: bool) -> anyh
     Ok(transaction.commit().await?)
 }
 
-/// By days, as Colonies has them. Without the extension the history is worth more than its layout.
+/// Partitions the log table by day, as Colonies does. Without the extension the table stays unpartitioned,
+/// because exporting the history matters more than its layout.
 async fn partition_logs(transaction: &Transaction<'_>) -> anyhow::Result<()> {
     if transaction.query_opt("SELECT FROM pg_extension WHERE extname = 'timescaledb'", &[]).await?.is_none() {
         warn!(
-            "COLONIES_DB_TIMESCALEDB: the database lacks the extension timescaledb; {} is a plain table",
+            "COLONIES_DB_TIMESCALEDB: the timescaledb extension is not installed; {} is a plain table",
             LOGS.name
         );
         return Ok(());
@@ -150,11 +154,12 @@ async fn write_page(client: &mut Client, history: &HistoryBacklog) -> anyhow::Re
     let (transaction, cluster) = (begin(client).await?, history.cluster());
     let lock = "SELECT position, time_nanos FROM quorate_history WHERE cluster = $1 FOR UPDATE";
     let row = transaction.query_one(lock, &[&cluster]).await?;
-    let (position, at): (i64, i64) = (row.try_get(0)?, row.try_get(1)?);
-    let mark = HistoryMark { position: position.try_into()?, time_ns: at.cast_unsigned() };
+    let (position, time_nanos): (i64, i64) = (row.try_get(0)?, row.try_get(1)?);
+    let mark = HistoryMark { position: position.try_into()?, time_ns: time_nanos.cast_unsigned() };
     let HistoryPage { through, mark, missed, processes, graphs, logs } = history.page(mark).await?;
     if !processes.is_empty() {
-        // A process that was imported while it was open has left some here, under other ids.
+        // A process that was imported while unfinished already has attributes in this table, under different
+        // IDs.
         let ids: Vec<&String> = processes
             .iter()
             .filter(|process| !process.attributes.is_empty())
@@ -164,48 +169,49 @@ async fn write_page(client: &mut Client, history: &HistoryBacklog) -> anyhow::Re
     }
     let attributes = processes
         .iter()
-        .flat_map(|process| process.attributes.iter().map(|one| added(one, &process.endtime)))
+        .flat_map(|process| process.attributes.iter().map(|attribute| with_added_time(attribute, &process.endtime)))
         .collect();
     insert(&transaction, &PROCESSES, processes.iter().map(|process| json!(process)).collect()).await?;
     insert(&transaction, &ATTRIBUTES, attributes).await?;
     insert(&transaction, &GRAPHS, graphs.iter().map(|graph| json!(graph)).collect()).await?;
-    insert(&transaction, &LOGS, logs.iter().map(|log| added(log, &format_time(log.timestamp))).collect()).await?;
+    insert(&transaction, &LOGS, logs.iter().map(|log| with_added_time(log, &format_time(log.timestamp))).collect()).await?;
     let advance = "UPDATE quorate_history SET position = $2, time_nanos = $3 WHERE cluster = $1";
     transaction.execute(advance, &[&cluster, &i64::try_from(mark.position)?, &mark.time_ns.cast_signed()]).await?;
     transaction.commit().await?;
     if missed > 0 {
         warn!(
-            "The history lacks {missed} entries: more than COLONIES_HISTORY_BACKLOG had waited, \
-             or this database is another or an older one than was written to"
+            "The history is missing {missed} entries: the backlog exceeded COLONIES_HISTORY_BACKLOG, or \
+             this database is a different one or an older copy of the one written to before"
         );
     }
     Ok(history.mark_written(through).await?)
 }
 
-async fn write_census(client: &mut Client, history: &HistoryBacklog, minute: &str) -> anyhow::Result<()> {
+async fn write_statistics(client: &mut Client, history: &HistoryBacklog, minute: &str) -> anyhow::Result<()> {
     let (all, transaction) = (history.census().await?, begin(client).await?);
-    for census in all {
-        let mut statistics = added(&census.statistics, minute);
-        statistics["colonyname"] = json!(census.colony.name);
+    for snapshot in all {
+        let mut statistics = with_added_time(&snapshot.statistics, minute);
+        statistics["colonyname"] = json!(snapshot.colony.name);
         insert(&transaction, &STATISTICS, vec![statistics]).await?;
-        insert(&transaction, &COLONIES, vec![json!(census.colony)]).await?;
-        insert(&transaction, &EXECUTORS, census.executors.iter().map(|executor| json!(executor)).collect())
+        insert(&transaction, &COLONIES, vec![json!(snapshot.colony)]).await?;
+        insert(&transaction, &EXECUTORS, snapshot.executors.iter().map(|executor| json!(executor)).collect())
             .await?;
     }
     Ok(transaction.commit().await?)
 }
 
-/// An object with the time that its table wants to know.
-fn added(object: &impl Serialize, time: &str) -> Value {
+/// Serializes `object` and sets the `with_added_time` timestamp that its table requires.
+fn with_added_time(object: &impl Serialize, time: &str) -> Value {
     let mut object = json!(object);
     object["added"] = time.into();
     object
 }
 
-async fn insert(transaction: &Transaction<'_>, table: &Table, objects: Vec<Value>) -> anyhow::Result<()> {
-    /// A statement ends with the row that makes it longer.
+async fn insert(transaction: &Transaction<'_>, table: &TableSchema, objects: Vec<Value>) -> anyhow::Result<()> {
+    /// A statement ends with the first row that makes it exceed this size.
     const STATEMENT_BYTES: usize = 8 << 20;
-    /// Who makes a hypertable of a table has to add a time to its key.
+    /// The primary key is queried, because converting a table to a hypertable requires adding a time column
+    /// to it.
     const PRIMARY_KEY: &str = "SELECT string_agg(quote_ident(attname), ', ') FROM pg_index JOIN pg_attribute \
         ON attrelid = indrelid AND attnum = ANY(indkey) WHERE indrelid = $1::text::regclass AND indisprimary";
     if objects.is_empty() {

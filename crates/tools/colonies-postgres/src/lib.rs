@@ -1,6 +1,6 @@
-//! PostgreSQL, for those who have one: a long history is written to it, and what servers of Colonies kept in it is imported.
+//! Optional PostgreSQL integration: exports long-term history, and imports the database of a Colonies server.
 //!
-//! Invariant: the password is in no log and no error.
+//! Invariant: the password never appears in a log or an error.
 
 #![forbid(unsafe_code)]
 
@@ -22,42 +22,41 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio_postgres::{Client, GenericClient, NoTls};
 
-pub use migrate::Migrate;
+pub use migrate::ColoniesMigrateArgs;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The message by which a client asks for TLS: its length, and its code.
+/// The SSLRequest message: its length followed by its code.
 const SSL_REQUEST: u64 = 8 << 32 | 80_877_103;
 
-/// Where a database is, and who uses it.
+/// The address of a PostgreSQL database and the credentials for it.
 #[derive(Clone, Args)]
 #[command(next_help_heading = "PostgreSQL")]
-pub struct Database {
-    /// Host of the database
+pub struct PostgresArgs {
+    /// Database host
     #[arg(long, env = "COLONIES_DB_HOST", default_value = "localhost")]
     dbhost: String,
-    /// Its port
-    // Read once it is needed: in Kubernetes a service called colonies-db sets the variable to a URL.
-    /// Port of PostgreSQL.
+    /// Database port
+    // Parsed only when needed: in Kubernetes, a service named colonies-db sets this variable to a URL.
     #[arg(long, env = "COLONIES_DB_PORT", default_value = "5432")]
     dbport: String,
-    /// Its name
+    /// Database name
     #[arg(long, env = "COLONIES_DB_NAME", default_value = "postgres")]
     dbname: String,
-    /// Who signs in
+    /// Database user
     #[arg(long, env = "COLONIES_DB_USER", default_value = "postgres")]
     dbuser: String,
-    /// With this password
+    /// Database password
     #[arg(long, env = "COLONIES_DB_PASSWORD", hide_env_values = true)]
     dbpassword: Option<String>,
-    /// Whether the connection has TLS
+    /// TLS mode of the connection
     #[arg(long, env = "COLONIES_DB_SSLMODE", default_value = "disable")]
     dbsslmode: SslMode,
-    /// The CAs that verify-full trusts, in place of the system's
+    /// CA certificates for verify-full; defaults to the system's CAs
     #[arg(long, env = "COLONIES_DB_SSLROOTCERT", value_name = "FILE")]
     dbsslrootcert: Option<PathBuf>,
 }
 
-/// As PostgreSQL's own clients have them.
+/// The supported values of libpq's `sslmode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum SslMode {
     Disable,
@@ -65,25 +64,25 @@ enum SslMode {
     VerifyFull,
 }
 
-impl fmt::Debug for Database {
+impl fmt::Debug for PostgresArgs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}:{}/{}", self.dbuser, self.dbhost, self.dbport, self.dbname)
     }
 }
 
-/// Its socket is closed when it is dropped, whatever is under way.
-struct Connection {
+/// A database connection. Dropping it closes the socket, even if a statement is in progress.
+struct PostgresConnection {
     client: Client,
     _socket: JoinSet<()>,
 }
 
-impl Database {
-    /// Whether anybody has said where it is, or how to get in.
-    pub fn is_named(&self) -> bool {
+impl PostgresArgs {
+    /// Returns whether any connection setting differs from its default.
+    pub fn is_configured(&self) -> bool {
         self.dbpassword.is_some() || format!("{self:?}") != "postgres@localhost:5432/postgres"
     }
 
-    /// Finds what can never work, without a connection.
+    /// Validates the settings without connecting.
     pub fn check(&self) -> anyhow::Result<()> {
         self.port().and(self.tls()).map(drop)
     }
@@ -92,36 +91,36 @@ impl Database {
         self.dbport
             .parse()
             .ok()
-            .with_context(|| format!("--dbport, COLONIES_DB_PORT: {:?} is no port", self.dbport))
+            .with_context(|| format!("--dbport, COLONIES_DB_PORT: {:?} is not a valid port", self.dbport))
     }
 
     fn tls(&self) -> anyhow::Result<Option<ClientTls>> {
         Ok(match (self.dbsslmode, &self.dbsslrootcert) {
             (SslMode::VerifyFull, Some(file)) => Some(ClientTls::new().ca_file(file)),
-            (_, Some(_)) => anyhow::bail!("--dbsslrootcert needs --dbsslmode verify-full"),
+            (_, Some(_)) => anyhow::bail!("--dbsslrootcert requires --dbsslmode verify-full"),
             (SslMode::Disable, None) => None,
             (mode, None) => Some(client_tls(mode == SslMode::Require)?),
         })
     }
 
-    async fn connect(&self) -> anyhow::Result<Connection> {
+    async fn connect(&self) -> anyhow::Result<PostgresConnection> {
         let connecting = async {
             let mut stream = TcpStream::connect((self.dbhost.as_str(), self.port()?)).await?;
             stream.set_nodelay(true)?;
-            let Some(tls) = self.tls()? else { return self.sign_in(stream).await };
+            let Some(tls) = self.tls()? else { return self.authenticate(stream).await };
             stream.write_u64(SSL_REQUEST).await?;
-            ensure!(stream.read_u8().await? == b'S', "it has no TLS");
-            self.sign_in(tls.secure_for("postgresql", &self.dbhost, stream).await?).await
+            ensure!(stream.read_u8().await? == b'S', "the server does not support TLS");
+            self.authenticate(tls.secure_for("postgresql", &self.dbhost, stream).await?).await
         };
         let connected =
-            tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.context("it does not answer").flatten();
+            tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.context("the connection timed out").flatten();
         connected.with_context(|| format!("cannot connect to PostgreSQL as {self:?}"))
     }
 
-    async fn sign_in(
+    async fn authenticate(
         &self,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    ) -> anyhow::Result<Connection> {
+    ) -> anyhow::Result<PostgresConnection> {
         let mut config = tokio_postgres::Config::new();
         config.user(&self.dbuser).dbname(&self.dbname).application_name("quorate");
         if let Some(password) = &self.dbpassword {
@@ -129,9 +128,9 @@ impl Database {
         }
         let (client, connection) = config.connect_raw(stream, NoTls).await?;
         let mut socket = JoinSet::new();
-        // Its error is that of the next statement as well.
+        // A connection error also fails the next statement, so it can be dropped here.
         socket.spawn(async move { drop(connection.await) });
-        Ok(Connection { client, _socket: socket })
+        Ok(PostgresConnection { client, _socket: socket })
     }
 }
 

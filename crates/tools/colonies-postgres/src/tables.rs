@@ -1,18 +1,19 @@
-//! The tables that servers of Colonies 1.9 have, and which field of an object each column holds. Rows travel as JSON.
+//! The table schemas of Colonies 1.9, and the mapping between columns and object fields. Rows are transferred
+//! as JSON.
 //!
-//! Invariant: whatever a client has put into an object, the database takes the row that is made of it.
+//! Invariant: the database accepts the row built from any object, whatever a client has stored in it.
 
-use Kind::{Bigint, Boolean, Bytes, Cpu, Float, Integer, Json, Scoped, Text, Texts, Time};
+use ColumnType::{Bigint, Boolean, Bytes, Cpu, Float, Integer, Json, Scoped, Text, Texts, Time};
 use anyhow::Context as _;
 use quorate_colonies_wire::{cpu_millis, cpu_text, memory_bytes, memory_text};
 use serde_json::{Value, json};
 
-/// Longer texts are cut: a statement has at most 1 GiB.
+/// Longer strings are truncated, because a statement is limited to 1 GiB.
 const TEXT_BYTES_MAX: usize = 64 << 20;
 
-/// How a field stands in its column.
+/// The encoding of a field in its column.
 #[derive(Clone, Copy)]
-enum Kind {
+enum ColumnType {
     Text,
     Texts,
     Integer,
@@ -20,25 +21,27 @@ enum Kind {
     Float,
     Boolean,
     Time,
-    /// As the text of its JSON.
+    /// Serialized JSON text.
     Json,
-    /// With the name of its colony and a colon before it.
+    /// A name prefixed with the colony name and a colon.
     Scoped,
-    /// In thousandths of a processor.
+    /// A CPU amount in millicores.
     Cpu,
-    /// An amount of memory.
+    /// An amount of memory in bytes.
     Bytes,
 }
 
-pub struct Table {
+/// The schema of one table.
+pub struct TableSchema {
     pub name: &'static str,
-    /// Its primary key; empty: it has none.
+    /// The primary key, or an empty string if there is none.
     pub key: &'static str,
-    /// Each with a JSON pointer to its field. Of tables that are only read, those that are needed.
-    columns: &'static [(&'static str, Kind, &'static str)],
+    /// The columns, each with a JSON pointer to its field. Tables that are only read list only the columns
+    /// that are needed.
+    columns: &'static [(&'static str, ColumnType, &'static str)],
 }
 
-impl Kind {
+impl ColumnType {
     fn sql(self) -> &'static str {
         match self {
             Text | Json | Scoped => "text",
@@ -52,40 +55,41 @@ impl Kind {
     }
 }
 
-/// PostgreSQL has no text with a zero in it.
+/// Truncates `text` and replaces NUL characters, which PostgreSQL does not allow in text.
 fn storable(text: &str) -> Value {
-    let cut = String::from_utf8_lossy(&text.as_bytes()[..text.len().min(TEXT_BYTES_MAX)]);
-    cut.replace('\0', "\u{fffd}").into()
+    let truncated = String::from_utf8_lossy(&text.as_bytes()[..text.len().min(TEXT_BYTES_MAX)]);
+    truncated.replace('\0', "\u{fffd}").into()
 }
 
-/// Empty for what is none.
+/// Returns the string in `value`, or an empty string if it is not a string.
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-impl Table {
-    fn each(&self, part: impl Fn(&str, Kind) -> String) -> String {
-        self.columns.iter().map(|(name, kind, _)| part(name, *kind)).collect::<Vec<_>>().join(", ")
+impl TableSchema {
+    fn join_columns(&self, format_column: impl Fn(&str, ColumnType) -> String) -> String {
+        self.columns.iter().map(|(name, kind, _)| format_column(name, *kind)).collect::<Vec<_>>().join(", ")
     }
 
-    /// The statement that makes it.
+    /// Returns the CREATE TABLE statement.
     pub fn create(&self) -> String {
         let key = if self.key.is_empty() { String::new() } else { format!(", PRIMARY KEY ({})", self.key) };
         format!(
             "CREATE TABLE {} ({}{key})",
             self.name,
-            self.each(|name, kind| format!("{name} {}", kind.sql()))
+            self.join_columns(|name, kind| format!("{name} {}", kind.sql()))
         )
     }
 
-    /// The statement that adds a JSON array of rows, in place of those with the same keys. `primary_key`: the one that it has now.
+    /// Returns the statement that upserts a JSON array of rows. `primary_key` is the table's actual primary
+    /// key in the database.
     pub fn insert(&self, primary_key: Option<&str>) -> String {
-        let (Self { name, key, .. }, columns) = (self, self.each(|name, _| name.to_owned()));
+        let (Self { name, key, .. }, columns) = (self, self.join_columns(|name, _| name.to_owned()));
         let rows = format!("{columns} FROM json_populate_recordset(NULL::{name}, $1::text::json)");
         if key.is_empty() {
             return format!("INSERT INTO {name} ({columns}) SELECT {rows}");
         }
-        let changes = self.each(|name, _| format!("{name} = excluded.{name}"));
+        let changes = self.join_columns(|name, _| format!("{name} = excluded.{name}"));
         let unique = primary_key.unwrap_or(key);
         format!(
             "INSERT INTO {name} ({columns}) SELECT DISTINCT ON ({key}) {rows} \
@@ -93,12 +97,12 @@ impl Table {
         )
     }
 
-    /// The row of an object.
+    /// Converts an object to a row.
     pub fn row(&self, object: &Value) -> Value {
         let bigint = |number: u64| json!(i64::try_from(number).unwrap_or(i64::MAX));
         let cell = |kind, field: &Value| match kind {
             Text => storable(text(field)),
-            Texts => field.as_array().into_iter().flatten().map(|one| storable(text(one))).collect(),
+            Texts => field.as_array().into_iter().flatten().map(|item| storable(text(item))).collect(),
             Json => storable(&field.to_string()),
             Scoped => storable(&format!("{}:{}", text(&object["colonyname"]), text(field))),
             Integer => json!(field.as_i64().unwrap_or(0).clamp(i32::MIN.into(), i32::MAX.into())),
@@ -110,43 +114,43 @@ impl Table {
         };
         self.columns
             .iter()
-            .map(|(name, kind, at)| (*name, cell(*kind, object.pointer(at).unwrap_or(&Value::Null))))
+            .map(|(name, kind, pointer)| (*name, cell(*kind, object.pointer(pointer).unwrap_or(&Value::Null))))
             .collect()
     }
 
-    /// The object of a row that was read in UTC.
+    /// Converts a row to an object. The row must have been read with the time zone set to UTC.
     pub fn object(&self, row: &Value) -> anyhow::Result<Value> {
         let mut object = json!({});
-        for (name, kind, at) in self.columns {
+        for (name, kind, pointer) in self.columns {
             let cell = &row[name];
             let field = match kind {
                 _ if cell.is_null() => continue,
                 Json if cell == "" => continue,
-                Json => serde_json::from_str(text(cell)).with_context(|| format!("its {name} is no JSON"))?,
+                Json => serde_json::from_str(text(cell)).with_context(|| format!("column {name} is not valid JSON"))?,
                 Scoped => unscoped(cell, &row["colony_name"]).into(),
                 Cpu => cpu_text(cell.as_u64().unwrap_or(0)).into(),
                 Bytes => memory_text(cell.as_u64().unwrap_or(0)).into(),
                 Time if !text(cell).contains(['+', 'Z']) => format!("{}Z", text(cell)).into(),
                 _ => cell.clone(),
             };
-            *at.split('/').skip(1).fold(&mut object, |above, step| &mut above[step]) = field;
+            *pointer.split('/').skip(1).fold(&mut object, |parent, segment| &mut parent[segment]) = field;
         }
         Ok(object)
     }
 }
 
-/// A name without that of its colony before it.
+/// Removes the colony prefix from a name.
 pub fn unscoped<'a>(name: &'a Value, colony: &Value) -> &'a str {
     text(name).strip_prefix(text(colony)).and_then(|rest| rest.strip_prefix(':')).unwrap_or(text(name))
 }
 
-pub const COLONIES: Table = Table {
+pub const COLONIES: TableSchema = TableSchema {
     name: "prod_colonies",
     key: "name",
     columns: &[("name", Text, "/name"), ("colony_id", Text, "/colonyid")],
 };
 
-pub const USERS: Table = Table {
+pub const USERS: TableSchema = TableSchema {
     name: "prod_users",
     key: "name",
     columns: &[
@@ -158,7 +162,7 @@ pub const USERS: Table = Table {
     ],
 };
 
-pub const LOCATIONS: Table = Table {
+pub const LOCATIONS: TableSchema = TableSchema {
     name: "prod_locations",
     key: "name",
     columns: &[
@@ -171,7 +175,7 @@ pub const LOCATIONS: Table = Table {
     ],
 };
 
-pub const EXECUTORS: Table = Table {
+pub const EXECUTORS: TableSchema = TableSchema {
     name: "prod_executors",
     key: "name",
     columns: &[
@@ -197,7 +201,7 @@ pub const EXECUTORS: Table = Table {
     ],
 };
 
-pub const FUNCTIONS: Table = Table {
+pub const FUNCTIONS: TableSchema = TableSchema {
     name: "prod_functions",
     key: "function_id",
     columns: &[
@@ -217,7 +221,7 @@ pub const FUNCTIONS: Table = Table {
     ],
 };
 
-pub const FILES: Table = Table {
+pub const FILES: TableSchema = TableSchema {
     name: "prod_files",
     key: "file_id",
     columns: &[
@@ -243,7 +247,7 @@ pub const FILES: Table = Table {
     ],
 };
 
-pub const SNAPSHOTS: Table = Table {
+pub const SNAPSHOTS: TableSchema = TableSchema {
     name: "prod_snapshots",
     key: "snapshot_id",
     columns: &[
@@ -256,12 +260,12 @@ pub const SNAPSHOTS: Table = Table {
     ],
 };
 
-pub const DEFINITIONS: Table =
-    Table { name: "prod_blueprintdefinitions", key: "id", columns: &[("data", Json, "")] };
+pub const DEFINITIONS: TableSchema =
+    TableSchema { name: "prod_blueprintdefinitions", key: "id", columns: &[("data", Json, "")] };
 
-pub const BLUEPRINTS: Table = Table { name: "prod_blueprints", key: "id", columns: &[("data", Json, "")] };
+pub const BLUEPRINTS: TableSchema = TableSchema { name: "prod_blueprints", key: "id", columns: &[("data", Json, "")] };
 
-pub const CHANGES: Table = Table {
+pub const CHANGES: TableSchema = TableSchema {
     name: "prod_blueprint_history",
     key: "id",
     columns: &[
@@ -279,7 +283,7 @@ pub const CHANGES: Table = Table {
     ],
 };
 
-pub const PROCESSES: Table = Table {
+pub const PROCESSES: TableSchema = TableSchema {
     name: "prod_processes",
     key: "process_id",
     columns: &[
@@ -333,7 +337,7 @@ pub const PROCESSES: Table = Table {
     ],
 };
 
-pub const ATTRIBUTES: Table = Table {
+pub const ATTRIBUTES: TableSchema = TableSchema {
     name: "prod_attributes",
     key: "attribute_id",
     columns: &[
@@ -349,7 +353,7 @@ pub const ATTRIBUTES: Table = Table {
     ],
 };
 
-pub const GRAPHS: Table = Table {
+pub const GRAPHS: TableSchema = TableSchema {
     name: "prod_processgraphs",
     key: "processgraph_id",
     columns: &[
@@ -365,7 +369,7 @@ pub const GRAPHS: Table = Table {
     ],
 };
 
-pub const LOGS: Table = Table {
+pub const LOGS: TableSchema = TableSchema {
     name: "prod_logs",
     key: "",
     columns: &[
@@ -378,7 +382,7 @@ pub const LOGS: Table = Table {
     ],
 };
 
-pub const GENERATORS: Table = Table {
+pub const GENERATORS: TableSchema = TableSchema {
     name: "prod_generators",
     key: "generator_id",
     columns: &[
@@ -394,7 +398,7 @@ pub const GENERATORS: Table = Table {
     ],
 };
 
-pub const ARGUMENTS: Table = Table {
+pub const ARGUMENTS: TableSchema = TableSchema {
     name: "prod_generatorargs",
     key: "generatorarg_id",
     columns: &[
@@ -404,7 +408,7 @@ pub const ARGUMENTS: Table = Table {
     ],
 };
 
-pub const CRONS: Table = Table {
+pub const CRONS: TableSchema = TableSchema {
     name: "prod_crons",
     key: "cron_id",
     columns: &[
@@ -424,8 +428,8 @@ pub const CRONS: Table = Table {
     ],
 };
 
-/// Colonies has no such table.
-pub const STATISTICS: Table = Table {
+/// A Quorate extension: Colonies has no statistics table.
+pub const STATISTICS: TableSchema = TableSchema {
     name: "prod_statistics",
     key: "colony_name, added",
     columns: &[
@@ -452,7 +456,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_column_can_hold_is_made_to_fit() {
+    fn out_of_range_values_are_made_storable() {
         let conditions = json!({ "cpu": "18446744073709551615m", "gpu": { "mem": "much" } });
         let spec = json!({ "maxretries": i64::MAX, "args": ["\0"], "conditions": conditions });
         let row = PROCESSES.row(&json!({ "errors": ["a\0"], "spec": spec }));
@@ -461,9 +465,9 @@ mod tests {
     }
 
     #[test]
-    fn names_with_colons_come_back() {
+    fn names_with_colons_round_trip() {
         let row = EXECUTORS.row(&json!({ "colonyname": "a:b", "executorname": "c:d" }));
         assert_eq!(row["name"], "a:b:c:d");
-        assert_eq!(EXECUTORS.object(&row).expect("an object")["executorname"], "c:d");
+        assert_eq!(EXECUTORS.object(&row).expect("the row is valid")["executorname"], "c:d");
     }
 }
