@@ -10,7 +10,7 @@ use anyhow::{Context as _, anyhow, bail};
 use clap::Parser;
 use http_body_util::{BodyExt as _, Limited};
 use quorate_admin::backup::PATH;
-use quorate_command::remote::{self, Remote};
+use quorate_command::remote::{self, RemoteCluster};
 use quorate_command::{command_line, print, process};
 
 /// The maximum length of an error response body that is read.
@@ -47,7 +47,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
 }
 
 fn save(args: &BackupArgs, temp_path: &Path) -> anyhow::Result<ExitCode> {
-    let (mut from, target) = (Remote::parse(&args.from).context("--from")?, args.file.display());
+    let (mut from, target) = (RemoteCluster::parse(&args.from).context("--from")?, args.file.display());
     let mut file = private_file(temp_path).with_context(|| format!("cannot create {}", temp_path.display()))?;
     let fetched = process::runtime()?.block_on(fetch(&mut from, &mut file));
     fetched.with_context(|| format!("cannot back up {} to {target}", from.host()))?;
@@ -62,7 +62,7 @@ fn save(args: &BackupArgs, temp_path: &Path) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn fetch(from: &mut Remote, file: &mut File) -> anyhow::Result<()> {
+async fn fetch(from: &mut RemoteCluster, file: &mut File) -> anyhow::Result<()> {
     let mut channel = from.connect().await?;
     let (head, mut body) = channel.post(PATH).await.map_err(|error| anyhow!(error))?.into_parts();
     if !head.status.is_success() {

@@ -101,7 +101,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
     match run(command, &options) {
         Ok(status) => status,
         Err(error) => {
-            error!("{}", print::causes(&error));
+            error!("{}", print::error_chain(&error));
             ExitCode::FAILURE
         }
     }
@@ -138,7 +138,7 @@ fn run(command: Command, options: &GlobalOptions) -> anyhow::Result<ExitCode> {
             Command::Config => security::config(options),
             Command::Version => {
                 let version = serde_json::json!({ "version": env!("CARGO_PKG_VERSION") });
-                session::print_json_or_text(options.json, &version, version::own() + "\n")
+                session::print_json_or_text(options.json, &version, version::quorate_line() + "\n")
             }
         }
     });

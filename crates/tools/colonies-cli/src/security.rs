@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use quorate_colonies_client::session::{GlobalOptions, print_json_or_text, variable};
 use quorate_colonies_wire::{PrivateKey, KeyError};
-use quorate_command::table::Table;
+use quorate_command::table::TextTable;
 use serde_json::json;
 use tracing::info;
 
@@ -111,7 +111,7 @@ const VARIABLES: [&str; 15] = [
 
 /// Prints the values of the environment variables.
 pub fn config(options: &GlobalOptions) -> anyhow::Result<()> {
-    let (mut table, mut set) = (Table::new(&["VARIABLE", "VALUE"]), json!({}));
+    let (mut table, mut set) = (TextTable::new(&["VARIABLE", "VALUE"]), json!({}));
     for name in VARIABLES {
         let value = match variable(name) {
             None => "(not set)".to_owned(),

@@ -165,7 +165,7 @@ impl StartArgs {
             quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
         start.notes.iter().for_each(|note| info!("{note}"));
         process::raise_open_files();
-        memory::give_back();
+        memory::start_trimming();
         process::runtime()?.block_on(serve(&start.settings, target))
     }
 }

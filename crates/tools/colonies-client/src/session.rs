@@ -9,7 +9,7 @@ use quorate::client::ClientTls;
 use quorate_colonies_wire::PrivateKey;
 use quorate_colonies_wire::objects::Log;
 use quorate_command::print::write;
-use quorate_command::table::Table;
+use quorate_command::table::TextTable;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -163,7 +163,7 @@ impl ClientSession {
         headers: &[&str],
         row: impl Fn(&T) -> Vec<String>,
     ) -> anyhow::Result<()> {
-        let mut table = Table::new(headers);
+        let mut table = TextTable::new(headers);
         items.iter().for_each(|item| table.row(row(item)));
         self.print_json_or_text(&items, table)
     }
@@ -201,14 +201,14 @@ pub fn print_json_or_text<T: Serialize>(json: bool, object: &T, text: impl Displ
     write(text.as_bytes())
 }
 
-fn field_table(value: &Value) -> Table {
-    let mut table = Table::new(&["FIELD", "VALUE"]);
+fn field_table(value: &Value) -> TextTable {
+    let mut table = TextTable::new(&["FIELD", "VALUE"]);
     add_fields("", value, &mut table);
     table
 }
 
 /// Adds the fields of `value` to `table`, naming nested fields by their dotted path.
-fn add_fields(prefix: &str, value: &Value, table: &mut Table) {
+fn add_fields(prefix: &str, value: &Value, table: &mut TextTable) {
     match value {
         Value::Object(all) if !all.is_empty() => {
             for (name, value) in all {

@@ -1,5 +1,5 @@
-//! The support code that the commands of the `quorate` binary share: argument parsing, output, logger installation, signal
-//! handling and process limits.
+//! The support code that the commands of the `quorate` binary share: argument parsing, output, logger
+//! installation, signal handling and process limits.
 //!
 //! Much of it changes the whole process, so libraries that applications embed must not depend on this crate.
 
@@ -7,7 +7,7 @@
 
 pub mod command_line;
 pub mod logging;
-#[allow(unsafe_code, reason = "the C library's allocator is told to give memory back")]
+#[allow(unsafe_code, reason = "calls the C allocator to release free memory")]
 pub mod memory;
 pub mod print;
 pub mod process;

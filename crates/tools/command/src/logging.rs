@@ -1,23 +1,24 @@
-//! The process's log. This is the only place that installs one for the whole process; libraries only emit events.
+//! Process-wide logging. This is the only place that installs a global subscriber; libraries only emit
+//! events.
 
 use quorate_server::settings::{Notice, Severity};
 use tracing::level_filters::LevelFilter;
 
 pub use quorate_logging::{Format, Settings};
 
-/// Installs the process's log.
+/// Installs the global log subscriber.
 pub fn install(settings: &Settings) -> anyhow::Result<()> {
     let log = quorate_logging::dispatch(settings)?;
-    tracing::dispatcher::set_global_default(log).map_err(|_| anyhow::anyhow!("a log is installed already"))
+    tracing::dispatcher::set_global_default(log).map_err(|_| anyhow::anyhow!("a global logger is already installed"))
 }
 
-/// A log on standard error alone.
+/// Returns settings that log only to standard error.
 pub fn on_stderr(level: LevelFilter, format: Format) -> Settings {
     Settings { level, format, outputs: vec!["stderr".to_owned()], rotation: None }
 }
 
-/// Logs what was to be said about the settings.
-pub fn tell<'a>(notices: impl IntoIterator<Item = &'a Notice>) {
+/// Logs the notices collected while reading the settings.
+pub fn log_notices<'a>(notices: impl IntoIterator<Item = &'a Notice>) {
     for Notice { severity, text } in notices {
         match severity {
             Severity::Info => tracing::info!("{text}"),

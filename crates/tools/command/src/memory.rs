@@ -1,71 +1,77 @@
-//! Memory that large answers took goes back to the system.
+//! Returns the memory used by large responses to the operating system.
 //!
-//! The C library keeps what was freed for the next allocation, and what large answers were made of is in so many pieces that most
-//! of it stays for good. So buffers of [`MAPPED_FROM_BYTES`] and more are mapped each for itself, and go back when they are
-//! freed; the rest is given back, rather while the process has little to do, for that takes the allocator's locks. This is for programs
-//! that are ours alone: an embedding one decides on its allocator itself.
+//! The C allocator retains freed memory for later allocations, and large responses fragment the heap so much
+//! that most of it is never released. Buffers of at least [`MMAP_THRESHOLD_BYTES`] are therefore mapped
+//! individually and unmapped when freed. The rest is trimmed periodically, preferably while the process is
+//! idle, because trimming takes the allocator's locks. Only our own binary does this; an embedding program
+//! configures its allocator itself.
 
 use std::time::Duration;
 
-/// The C library raises this bound by itself to the size of what is freed, unless it is set.
-const MAPPED_FROM_BYTES: libc::c_int = 1 << 20;
-/// Free memory at the end of a heap that stays there: each page that goes back and is taken again costs a fault.
-const KEPT_BYTES: libc::c_int = 8 << 20;
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// It has little to do while it takes less of one core than this.
+/// The mmap threshold. Unless it is set explicitly, the C library raises it to the size of freed blocks.
+const MMAP_THRESHOLD_BYTES: libc::c_int = 1 << 20;
+/// The free memory retained at the top of a heap, because each page that is released and reused costs a page
+/// fault.
+const TOP_PAD_BYTES: libc::c_int = 8 << 20;
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The process counts as idle while it uses less than this percentage of one core.
 const BUSY_PERCENT: u32 = 20;
-/// Grown by less than this since memory was last given back, the process keeps what it has,
-const GROWN_BYTES_MIN: u64 = 32 << 20;
-/// or by less than this while it is busy: each thread may have to wait some milliseconds for memory then.
-const GROWN_BYTES_BUSY: u64 = 256 << 20;
+/// The growth since the last trim that triggers a trim while the process is idle.
+const IDLE_GROWTH_BYTES: u64 = 32 << 20;
+/// The growth that triggers a trim while the process is busy. A trim may block each thread's allocations for
+/// a few milliseconds.
+const BUSY_GROWTH_BYTES: u64 = 256 << 20;
 
-/// Sees to it for as long as the process runs.
-pub fn give_back() {
-    // SAFETY: they set numbers of the allocator, which takes its own lock for that.
+/// Configures the allocator and starts a thread that trims the heap for the lifetime of the process.
+pub fn start_trimming() {
+    // SAFETY: these calls only set allocator parameters, and the allocator takes its own lock to do so.
     unsafe {
-        libc::mallopt(libc::M_MMAP_THRESHOLD, MAPPED_FROM_BYTES);
-        libc::mallopt(libc::M_TOP_PAD, KEPT_BYTES);
+        libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES);
+        libc::mallopt(libc::M_TOP_PAD, TOP_PAD_BYTES);
     }
     let started = std::thread::Builder::new().name("quorate-sim-allocator".to_owned()).spawn(|| {
-        let mut keeper = Keeper::default();
+        let mut policy = TrimPolicy::default();
         loop {
             let before = cpu_time();
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(CHECK_INTERVAL);
             let Some((resident, busy)) = resident_bytes().zip(cpu_time().checked_sub(before)) else {
                 continue;
             };
-            if keeper.is_due(resident, busy) {
-                // SAFETY: it gives back pages that hold nothing, under the allocator's own locks.
+            if policy.is_due(resident, busy) {
+                // SAFETY: the call only releases unused pages, under the allocator's own locks.
                 unsafe { libc::malloc_trim(0) };
-                keeper.kept = resident_bytes().unwrap_or(resident);
-                tracing::debug!(before = resident, after = keeper.kept, "free memory was given back");
+                policy.baseline_bytes = resident_bytes().unwrap_or(resident);
+                tracing::debug!(before = resident, after = policy.baseline_bytes, "released free memory to the operating system");
             }
         }
     });
     if let Err(error) = started {
-        tracing::warn!(%error, "memory that is free stays with the process: no thread gives it back");
+        tracing::warn!(%error, "cannot start the memory trimming thread; free memory will not be released to the operating \
+             system");
     }
 }
 
-/// Decides when.
+/// Decides when to trim the heap.
 #[derive(Default)]
-struct Keeper {
-    /// What was resident when memory was last given back.
-    kept: u64,
+struct TrimPolicy {
+    /// The lowest resident set size since the last trim.
+    baseline_bytes: u64,
 }
 
-impl Keeper {
-    /// With so much resident, after `busy` on processors since the last look.
+impl TrimPolicy {
+    /// Returns whether to trim, given the resident set size in bytes and the CPU time used since the last
+    /// check.
     fn is_due(&mut self, resident: u64, busy: Duration) -> bool {
-        self.kept = self.kept.min(resident);
-        let rests = busy * 100 < LOOK_EVERY * BUSY_PERCENT;
-        resident - self.kept >= if rests { GROWN_BYTES_MIN } else { GROWN_BYTES_BUSY }
+        self.baseline_bytes = self.baseline_bytes.min(resident);
+        let is_idle = busy * 100 < CHECK_INTERVAL * BUSY_PERCENT;
+        resident - self.baseline_bytes >= if is_idle { IDLE_GROWTH_BYTES } else { BUSY_GROWTH_BYTES }
     }
 }
 
-/// What all threads of the process took of processors so far.
+/// Returns the total CPU time used by all threads of the process.
 fn cpu_time() -> Duration {
-    // SAFETY: numbers alone are in it, for which zeros are good, and the call writes nothing but them.
+    // SAFETY: `rusage` contains only integers, for which zero is valid, and the call writes only to that
+    // struct.
     let usage = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
         libc::getrusage(libc::RUSAGE_SELF, &raw mut usage);
@@ -90,16 +96,16 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn memory_is_given_back_once_it_grew_and_sooner_while_the_process_rests() {
-        let (rest, work) = (Duration::from_millis(100), Duration::from_secs(3));
-        let mut keeper = Keeper { kept: 50 * MIB };
-        assert!(!keeper.is_due(60 * MIB, rest), "hardly more than before");
-        assert!(!keeper.is_due(200 * MIB, work), "busy");
-        assert!(keeper.is_due(200 * MIB, rest));
-        assert!(keeper.is_due(900 * MIB, work), "busy, but it is much");
-        keeper.kept = 800 * MIB;
-        assert!(!keeper.is_due(800 * MIB, rest), "all of that is in use");
-        assert!(!keeper.is_due(40 * MIB, rest));
-        assert!(keeper.is_due(90 * MIB, rest), "it had become less by itself");
+    fn heap_is_trimmed_after_growth_and_sooner_when_idle() {
+        let (idle, work) = (Duration::from_millis(100), Duration::from_secs(3));
+        let mut policy = TrimPolicy { baseline_bytes: 50 * MIB };
+        assert!(!policy.is_due(60 * MIB, idle), "too little growth");
+        assert!(!policy.is_due(200 * MIB, work), "busy");
+        assert!(policy.is_due(200 * MIB, idle));
+        assert!(policy.is_due(900 * MIB, work), "large growth triggers a trim even when busy");
+        policy.baseline_bytes = 800 * MIB;
+        assert!(!policy.is_due(800 * MIB, idle), "all resident memory is in use");
+        assert!(!policy.is_due(40 * MIB, idle));
+        assert!(policy.is_due(90 * MIB, idle), "the baseline follows a shrinking resident set");
     }
 }

@@ -1,41 +1,41 @@
-//! Text for standard output that ends a command, and errors as people read them.
+//! Prints a command's final output, and formats errors for people.
 //!
-//! Whoever reads may stop in the middle, as `head` does: that is no failure, and nothing panics.
+//! The reader may close the pipe early, as `head` does. That is not a failure and never causes a panic.
 
 use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
 
-/// An error and its causes. A cause that was told already, in the words of what it led to, is not told again.
-pub fn causes(error: &anyhow::Error) -> String {
-    let mut told = String::new();
+/// Formats an error and its causes on one line, omitting any cause whose text is already included.
+pub fn error_chain(error: &anyhow::Error) -> String {
+    let mut message = String::new();
     for cause in error.chain().map(ToString::to_string).filter(|cause| !cause.is_empty()) {
-        if told.is_empty() {
-            told = cause;
-        } else if !told.contains(&cause) {
-            told = format!("{told}: {cause}");
+        if message.is_empty() {
+            message = cause;
+        } else if !message.contains(&cause) {
+            message = format!("{message}: {cause}");
         }
     }
-    told
+    message
 }
 
-/// Prints `text` as it is.
+/// Prints `text` unchanged.
 pub fn text(text: &str) -> ExitCode {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            eprintln!("quorate: can't write to standard output: {error}");
+            eprintln!("quorate: cannot write to standard output: {error}");
             ExitCode::FAILURE
         }
         _ => ExitCode::SUCCESS,
     }
 }
 
-/// Prints `line` and a line's end.
+/// Prints `line` followed by a newline.
 pub fn line(line: &str) -> ExitCode {
     text(&format!("{line}\n"))
 }
 
-/// Writes to standard output; unlike `print!` it does not panic where the reader has gone.
+/// Writes to standard output. Unlike `print!`, it does not panic if the reader has closed the pipe.
 pub fn write(bytes: &[u8]) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     out.write_all(bytes)?;
@@ -47,14 +47,14 @@ pub fn write(bytes: &[u8]) -> anyhow::Result<()> {
 mod tests {
     use anyhow::Context as _;
 
-    use super::causes;
+    use super::error_chain;
 
     #[test]
-    fn each_cause_is_told_once() {
-        let refused = || std::io::Error::from(std::io::ErrorKind::PermissionDenied);
-        let within = anyhow::Error::from(refused()).context(format!("the folder x: {}", refused()));
-        assert_eq!(causes(&within), "the folder x: permission denied");
-        let apart = Err::<(), _>(refused()).context("the folder x").expect_err("an error");
-        assert_eq!(causes(&apart), "the folder x: permission denied");
+    fn each_cause_is_printed_once() {
+        let denied = || std::io::Error::from(std::io::ErrorKind::PermissionDenied);
+        let repeated = anyhow::Error::from(denied()).context(format!("directory x: {}", denied()));
+        assert_eq!(error_chain(&repeated), "directory x: permission denied");
+        let distinct = Err::<(), _>(denied()).context("directory x").expect_err("the result is an error");
+        assert_eq!(error_chain(&distinct), "directory x: permission denied");
     }
 }

@@ -1,4 +1,5 @@
-//! What a serving process does whatever it serves: it waits for signals, says when it is ready, and stops cleanly.
+//! Process handling shared by all server commands: signals, resource limits, readiness notification and
+//! graceful shutdown.
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -9,14 +10,14 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{debug, error, info, warn};
 
-/// The signals that ask the process to end.
+/// Listeners for the signals that request shutdown.
 pub struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl StopSignals {
-    /// Takes the signals over. Needs a tokio runtime.
+    /// Installs the signal handlers. Must be called within a tokio runtime.
     pub fn install() -> anyhow::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?,
@@ -24,7 +25,7 @@ impl StopSignals {
         })
     }
 
-    /// Waits for the next of them, and returns its name.
+    /// Waits for the next signal and returns its name.
     pub async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
@@ -32,19 +33,19 @@ impl StopSignals {
         }
     }
 
-    /// Runs a clean stop to its end; another signal ends the process at once.
+    /// Runs the graceful shutdown `stop` to completion. A further signal exits the process immediately.
     pub async fn stop_with(&mut self, stop: impl Future<Output = ()>) -> ExitCode {
         tokio::select! {
             () = stop => ExitCode::SUCCESS,
             name = self.next() => {
-                warn!("received {name} again; leaving at once");
+                warn!("received {name} during shutdown; exiting immediately");
                 std::process::exit(1);
             }
         }
     }
 }
 
-/// The runtime of the main thread; members bring their own threads.
+/// Builds the main thread's runtime. Members start their own threads.
 pub fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -52,18 +53,18 @@ pub fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
         .context("cannot start the main runtime")
 }
 
-/// Readies the process for serving, and runs `work` on the main thread.
+/// Prepares the process for serving, and runs `work` on the main thread.
 pub fn serve(
     work: impl AsyncFnOnce(&mut StopSignals) -> anyhow::Result<ExitCode>,
 ) -> anyhow::Result<ExitCode> {
     raise_open_files();
-    crate::memory::give_back();
+    crate::memory::start_trimming();
     runtime()?.block_on(async { work(&mut StopSignals::install()?).await })
 }
 
-/// The exit status of a member that stopped by itself, which is logged. As etcd's: who restarts what failed must not restart a
-/// member that was removed.
-pub fn status_of(stopped: &quorate::MemberStopped) -> ExitCode {
+/// Logs why a member stopped on its own, and returns the exit status. As in etcd, a removed member exits
+/// successfully, so that a supervisor does not restart it.
+pub fn report_stopped(stopped: &quorate::MemberStopped) -> ExitCode {
     if stopped.removed {
         info!("{stopped}");
         return ExitCode::SUCCESS;
@@ -72,31 +73,31 @@ pub fn status_of(stopped: &quorate::MemberStopped) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Lifts this process's limit on open files to what it may have, as etcd's runtime does: what a shell gives by default is
-/// for programs that fear `select`, and too little for a server's clients.
+/// Raises the soft limit on open files to the hard limit, as etcd's Go runtime does. The usual default exists
+/// to protect programs that use `select`, and is too low for a server with many clients.
 pub fn raise_open_files() {
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
-        debug!(open_files = shown(limit.maximum), "the limit on open files is what it may be");
+        debug!(open_files = format_limit(limit.maximum), "the open file limit is already at its maximum");
         return;
     }
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
     match setrlimit(Resource::Nofile, raised) {
         Ok(()) => debug!(
-            from = shown(limit.current),
-            to = shown(limit.maximum),
-            "raised the limit on open files to the hard one"
+            from = format_limit(limit.current),
+            to = format_limit(limit.maximum),
+            "raised the open file limit to the hard limit"
         ),
         Err(error) => debug!(
-            open_files = shown(limit.current),
-            hard = shown(limit.maximum),
+            open_files = format_limit(limit.current),
+            hard = format_limit(limit.maximum),
             %error,
-            "the limit on open files stays as it was"
+            "cannot raise the open file limit"
         ),
     }
 }
 
-/// The right to lock memory: its number in Linux.
+/// The number of the Linux capability that permits locking memory.
 const CAP_IPC_LOCK: u32 = 14;
 
 fn has_capability(number: u32) -> bool {
@@ -106,32 +107,33 @@ fn has_capability(number: u32) -> bool {
     effective & (1 << number) != 0
 }
 
-/// Keeps what this process touches in memory, now and later, from being swapped out.
+/// Prevents all memory that this process touches, currently or later, from being swapped out.
 pub fn lock_memory() -> anyhow::Result<()> {
-    let may = has_capability(CAP_IPC_LOCK);
+    let has_ipc_lock = has_capability(CAP_IPC_LOCK);
     let limit = getrlimit(Resource::Memlock).current;
-    // Beyond a limit the system gives no memory at all any more, which no program survives.
+    // With a finite limit, every allocation would fail once the limit is reached, which would kill the
+    // process.
     anyhow::ensure!(
-        may || limit.is_none(),
-        "memory-mlock: this process may lock {} bytes of memory alone: give it CAP_IPC_LOCK, or no limit (ulimit -l unlimited, \
-         LimitMEMLOCK=infinity)",
-        shown(limit)
+        has_ipc_lock || limit.is_none(),
+        "memory-mlock: this process may lock only {} bytes of memory; grant it CAP_IPC_LOCK or remove \
+         the limit (ulimit -l unlimited, LimitMEMLOCK=infinity)",
+        format_limit(limit)
     );
-    quorate_disk::lock_memory().context("memory-mlock: the system does not lock this process's memory")?;
-    info!("this process's memory is not swapped out");
+    quorate_disk::lock_memory().context("memory-mlock: cannot lock the process memory")?;
+    info!("locked the process memory against swapping");
     Ok(())
 }
 
-fn shown(limit: Option<u64>) -> String {
+fn format_limit(limit: Option<u64>) -> String {
     limit.map_or_else(|| "unlimited".to_owned(), |limit| limit.to_string())
 }
 
-/// Tells systemd that the service is up, if it asked to be told.
+/// Notifies systemd that the service is ready, if `NOTIFY_SOCKET` is set.
 pub fn notify_ready() {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     match send_ready(&path) {
-        Ok(()) => info!("told systemd that the member is ready"),
-        Err(error) => warn!("cannot tell systemd at {}: {error}", path.display()),
+        Ok(()) => info!("notified systemd that the member is ready"),
+        Err(error) => warn!("cannot notify systemd at {}: {error}", path.display()),
     }
 }
 
@@ -143,7 +145,7 @@ fn send_ready(path: &std::ffi::OsStr) -> std::io::Result<()> {
     UnixDatagram::unbound()?.send_to_addr(b"READY=1", &address).map(drop)
 }
 
-/// The environment, without what is not UTF-8.
+/// Returns the environment variables, skipping those that are not valid UTF-8.
 pub fn variables() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)))
 }

@@ -1,6 +1,7 @@
-//! A running cluster, named by one text as clients of Event Store write it: `esdb://admin:secret@a:2113,b:2113?tlsCaFile=ca.crt`.
+//! Parses an Event Store style connection string, such as
+//! `esdb://admin:secret@a:2113,b:2113?tlsCaFile=ca.crt`, and connects to that cluster.
 //!
-//! Invariant: the password is in no error.
+//! Invariant: no error message contains the password.
 
 use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
@@ -9,43 +10,42 @@ use hyper::header::HeaderValue;
 use percent_encoding::percent_decode_str;
 use quorate::client::{Channel, ClientTls};
 
-/// How such a text is written, for pages of help.
-pub const HELP: &str = "\
-A URL is SCHEME://[USER:PASSWORD@]HOST:PORT[,HOST:PORT...][?OPTION=VALUE&...]
-  schemes  http, https; esdb, kurrentdb and kdb, which have TLS unless tls=false
+/// The connection string syntax, for help pages.
+pub const HELP: &str = "URL syntax: SCHEME://[USER:PASSWORD@]HOST:PORT[,HOST:PORT...][?OPTION=VALUE&...]
+  schemes  http, https; esdb, kurrentdb and kdb, which use TLS unless tls=false
   options  tls, tlsCaFile, tlsVerifyCert, userCertFile, userKeyFile";
 
-/// Where the members are, and who asks them.
+/// The addresses of a cluster's members, and the credentials for connecting to them.
 #[derive(Debug)]
-pub struct Remote {
-    /// `host:port`; the one that is asked comes first.
+pub struct RemoteCluster {
+    /// The members as `host:port`. The first one receives requests.
     hosts: Vec<String>,
     tls: Option<ClientTls>,
     authorization: Option<HeaderValue>,
 }
 
-fn decoded(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-/// What the options say of TLS.
-fn tls_of(query: &str, mut has_tls: bool) -> anyhow::Result<Option<ClientTls>> {
+/// Builds the TLS settings from the options in `query`.
+fn parse_tls_options(query: &str, mut has_tls: bool) -> anyhow::Result<Option<ClientTls>> {
     let (mut verifies, mut ca, mut cert, mut key) = (true, None, None, None);
     for option in query.split('&').filter(|option| !option.is_empty()) {
         let (name, value) = option.split_once('=').unwrap_or((option, ""));
-        let truth =
-            || value.to_ascii_lowercase().parse::<bool>().with_context(|| format!("the option {name}"));
+        let parse_bool =
+            || value.to_ascii_lowercase().parse::<bool>().with_context(|| format!("option {name} must be true or false"));
         match name.to_ascii_lowercase().as_str() {
-            "tls" => has_tls = truth()?,
-            "tlsverifycert" => verifies = truth()?,
-            "tlscafile" => ca = Some(decoded(value)),
-            "usercertfile" => cert = Some(decoded(value)),
-            "userkeyfile" => key = Some(decoded(value)),
-            _ => bail!("the option {name} has no meaning here\n{HELP}"),
+            "tls" => has_tls = parse_bool()?,
+            "tlsverifycert" => verifies = parse_bool()?,
+            "tlscafile" => ca = Some(percent_decode(value)),
+            "usercertfile" => cert = Some(percent_decode(value)),
+            "userkeyfile" => key = Some(percent_decode(value)),
+            _ => bail!("unsupported option {name}\n{HELP}"),
         }
     }
     if !has_tls {
-        ensure!(ca.or(cert).or(key).is_none(), "it names files for TLS, and has no TLS");
+        ensure!(ca.or(cert).or(key).is_none(), "the URL names TLS files, but TLS is disabled");
         return Ok(None);
     }
     let tls = match ca {
@@ -56,18 +56,18 @@ fn tls_of(query: &str, mut has_tls: bool) -> anyhow::Result<Option<ClientTls>> {
     Ok(Some(match (cert, key) {
         (Some(cert), Some(key)) => tls.certificate_files(cert, key),
         (None, None) => tls,
-        _ => bail!("userCertFile and userKeyFile belong together"),
+        _ => bail!("userCertFile and userKeyFile must be set together"),
     }))
 }
 
-impl Remote {
+impl RemoteCluster {
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let (scheme, rest) = text.split_once("://").unwrap_or_default();
         let (has_tls, port) = match scheme.trim_end_matches("+discover") {
             "http" => (false, 80),
             "https" => (true, 443),
             "esdb" | "kurrentdb" | "kdb" => (true, 2113),
-            _ => bail!("it does not begin with a scheme that is known here\n{HELP}"),
+            _ => bail!("the URL has a missing or unsupported scheme\n{HELP}"),
         };
         let (user, rest) = rest.rsplit_once('@').map_or((None, rest), |(user, rest)| (Some(user), rest));
         ensure!(user.is_none_or(|user| user.contains(':')), "the user has no password: write USER:PASSWORD@");
@@ -79,15 +79,15 @@ impl Remote {
                 format!("{host}:{port}")
             }
         };
-        let authorization = user.map(|user| format!("Basic {}", STANDARD.encode(decoded(user))).parse());
+        let authorization = user.map(|user| format!("Basic {}", STANDARD.encode(percent_decode(user))).parse());
         Ok(Self {
             hosts: hosts.trim_end_matches('/').split(',').map(with_port).collect(),
-            tls: tls_of(query, has_tls)?,
+            tls: parse_tls_options(query, has_tls)?,
             authorization: authorization.transpose()?,
         })
     }
 
-    /// The member that is asked.
+    /// Returns the member that receives requests.
     pub fn host(&self) -> &str {
         &self.hosts[0]
     }
@@ -96,21 +96,21 @@ impl Remote {
         &self.hosts
     }
 
-    /// Another member is asked from now on.
-    pub fn move_on(&mut self) {
+    /// Switches to the next member for subsequent requests.
+    pub fn rotate_host(&mut self) {
         self.hosts.rotate_left(1);
     }
 
-    /// Connects to the first member that can be reached.
+    /// Connects to the first reachable member.
     pub async fn connect(&mut self) -> Result<Channel, quorate::client::Error> {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
-        let (tls, mut left) = (self.tls.clone().unwrap_or_default(), self.hosts.len());
+        let (tls, mut remaining) = (self.tls.clone().unwrap_or_default(), self.hosts.len());
         loop {
-            left -= 1;
+            remaining -= 1;
             match Channel::open(&format!("{scheme}://{}", self.host()), &tls, self.authorization.clone())
                 .await
             {
-                Err(_) if left > 0 => self.move_on(),
+                Err(_) if remaining > 0 => self.rotate_host(),
                 opened => return opened,
             }
         }
@@ -122,8 +122,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connection_strings_are_read_and_errors_keep_the_password_to_themselves() {
-        let remote = Remote::parse("esdb+discover://a:b%40c@one,[::1],two:7/?TLS=False").expect("it is one");
+    fn connection_strings_are_parsed_and_errors_omit_the_password() {
+        let remote = RemoteCluster::parse("esdb+discover://a:b%40c@one,[::1],two:7/?TLS=False").expect("the connection string is valid");
         assert_eq!(remote.hosts, ["one:2113", "[::1]:2113", "two:7"]);
         assert_eq!(
             (remote.tls, remote.authorization),
@@ -131,7 +131,7 @@ mod tests {
         );
         for bad in ["a:secret@h", "kdb://secret@h", "kdb://a:?secret@h?x=1", "http://a:secret@h?tlsCaFile=c"]
         {
-            assert!(!format!("{:#}", Remote::parse(bad).expect_err(bad)).contains("secret"), "{bad}");
+            assert!(!format!("{:#}", RemoteCluster::parse(bad).expect_err(bad)).contains("secret"), "{bad}");
         }
     }
 }

@@ -1,32 +1,32 @@
-//! Tables for people: a frame, a head, and rows.
+//! Text tables with a frame, a header row and data rows.
 
 use std::fmt;
 
-/// A table whose columns are as wide as they have to be.
+/// A table whose columns are sized to fit their widest cell.
 #[derive(Debug)]
-pub struct Table {
+pub struct TextTable {
     rows: Vec<Vec<String>>,
 }
 
-impl Table {
-    /// A table with these column heads.
+impl TextTable {
+    /// Creates a table with the given column headers.
     #[must_use]
-    pub fn new(heads: &[&str]) -> Self {
-        Self { rows: vec![heads.iter().map(|&head| head.to_owned()).collect()] }
+    pub fn new(headers: &[&str]) -> Self {
+        Self { rows: vec![headers.iter().map(|&header| header.to_owned()).collect()] }
     }
 
-    /// Adds a row. Control characters are shown as escapes, so that no cell breaks the frame.
+    /// Adds a row. Control characters are escaped, so that no cell can break the frame.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         let plain = |cell: String| -> String {
-            let shown =
+            let escape =
                 |char: char| if char.is_control() { char.escape_default().to_string() } else { char.into() };
-            cell.chars().map(shown).collect()
+            cell.chars().map(escape).collect()
         };
         self.rows.push(cells.into_iter().map(plain).collect());
     }
 }
 
-impl fmt::Display for Table {
+impl fmt::Display for TextTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let columns = self.rows[0].len();
         let width = |column: usize| {
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn columns_fit_their_widest_cell() {
-        let mut table = Table::new(&["NAME", "PORT"]);
+        let mut table = TextTable::new(&["NAME", "PORT"]);
         table.row(["größer als".to_owned(), "1".to_owned()]);
         table.row(["a\nb".to_owned(), String::new()]);
         let expected = "\
@@ -65,6 +65,6 @@ mod tests {
 +------------+------+
 ";
         assert_eq!(table.to_string(), expected);
-        assert_eq!(Table::new(&["A"]).to_string(), "+---+\n| A |\n+---+\n");
+        assert_eq!(TextTable::new(&["A"]).to_string(), "+---+\n| A |\n+---+\n");
     }
 }

@@ -1,9 +1,9 @@
-//! What `quorate version` and `quorate server --version` print.
+//! The output of `quorate version` and `quorate server --version`.
 
-/// The etcd version whose interface is served; tools parse the line that carries it.
+/// The etcd version whose API is implemented. Tools parse the line that contains it.
 pub use quorate_api_etcd3::ETCD_VERSION;
 
-/// Four lines in etcd's form, then our own.
+/// Returns four lines in etcd's format, followed by the Quorate version.
 #[must_use]
 pub fn text() -> String {
     format!(
@@ -11,17 +11,17 @@ pub fn text() -> String {
          Go OS/Arch: {}/{}\n{}",
         std::env::consts::OS,
         go_architecture(std::env::consts::ARCH),
-        own(),
+        quorate_line(),
     )
 }
 
-/// That last line alone, for the commands that do not stand in for etcd.
+/// Returns only the Quorate version line, for commands that do not emulate etcd.
 #[must_use]
-pub fn own() -> String {
+pub fn quorate_line() -> String {
     format!("Quorate Version: {}", env!("CARGO_PKG_VERSION"))
 }
 
-/// Go's name of a processor architecture.
+/// Returns Go's name for a processor architecture.
 fn go_architecture(rust: &str) -> &str {
     match rust {
         "x86_64" => "amd64",
@@ -34,7 +34,7 @@ fn go_architecture(rust: &str) -> &str {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_lines_are_where_tools_look_for_them() {
+    fn version_lines_are_in_etcd_order() {
         let text = super::text();
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "etcd Version: 3.7.1");

@@ -134,7 +134,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
 /// etcdctl's lines, which scripts look at, then the program's own.
 fn version() -> String {
     let api = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(api, _)| api);
-    format!("etcdctl version: {ETCD_VERSION}\nAPI version: {api}\n{}\n", quorate_command::version::own())
+    format!("etcdctl version: {ETCD_VERSION}\nAPI version: {api}\n{}\n", quorate_command::version::quorate_line())
 }
 
 fn run(ctl: Ctl) -> anyhow::Result<ExitCode> {
@@ -181,7 +181,7 @@ fn run(ctl: Ctl) -> anyhow::Result<ExitCode> {
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory as _;
-    use quorate_command::command_line::parse_as_go_does;
+    use quorate_command::command_line::parse_with_go_booleans;
 
     use super::*;
 
@@ -191,7 +191,7 @@ mod tests {
     }
 
     fn read(line: &str) -> Result<Ctl, clap::Error> {
-        parse_as_go_does(line.split(' ').collect())
+        parse_with_go_booleans(line.split(' ').collect())
     }
 
     #[test]

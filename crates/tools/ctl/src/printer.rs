@@ -4,7 +4,7 @@ use anyhow::{anyhow, bail};
 use clap::{Args, ValueEnum};
 use quorate::client::{KeyValue, ResponseHeader};
 use quorate_command::print::write;
-use quorate_command::table::Table;
+use quorate_command::table::TextTable;
 use serde_json::Value;
 
 use super::connection::{Lookup, variable};
@@ -83,7 +83,7 @@ impl Printer {
         if self.output != Output::Table {
             return rows.into_iter().try_for_each(|row| self.line(row.join(", ")));
         }
-        let mut table = Table::new(&heads);
+        let mut table = TextTable::new(&heads);
         rows.into_iter().for_each(|row| table.row(row));
         write(table.to_string().as_bytes())
     }

@@ -78,7 +78,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
         }
     };
     run(&environment).unwrap_or_else(|error| {
-        eprintln!("quorate balsa: {}", print::causes(&error));
+        eprintln!("quorate balsa: {}", print::error_chain(&error));
         ExitCode::FAILURE
     })
 }

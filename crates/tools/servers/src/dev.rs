@@ -82,7 +82,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
         }
     };
     run(&options).unwrap_or_else(|error| {
-        eprintln!("quorate dev: {}", print::causes(&error));
+        eprintln!("quorate dev: {}", print::error_chain(&error));
         ExitCode::FAILURE
     })
 }

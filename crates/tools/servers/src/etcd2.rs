@@ -37,7 +37,7 @@ pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
         }
     };
     run(&values, &config, chosen).unwrap_or_else(|error| {
-        error!("the machine stops: {}", print::causes(&error));
+        error!("the machine stops: {}", print::error_chain(&error));
         ExitCode::FAILURE
     })
 }
@@ -47,7 +47,7 @@ fn run(values: &FlagValues, config: &Config, chosen: Option<Notice>) -> anyhow::
         eprintln!("quorate etcd2: {error}");
         return Ok(ExitCode::FAILURE);
     }
-    logging::tell(chosen.iter().chain(values.notices()));
+    logging::log_notices(chosen.iter().chain(values.notices()));
     let traces = quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
     if values.bool("f") || values.bool("force") {
         warn!("starting afresh, as asked: what {} holds is removed", config.data_dir.display());

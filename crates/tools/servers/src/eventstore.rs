@@ -28,7 +28,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
     };
     let mut start = match read(arguments, process::variables(), &read_file) {
         Ok(Command::Help) => return print::text(&page()),
-        Ok(Command::Version) => return print::line(&quorate_command::version::own()),
+        Ok(Command::Version) => return print::line(&quorate_command::version::quorate_line()),
         Ok(Command::WhatIf(text)) => return print::text(&text),
         Ok(Command::Start(start)) => start,
         Err(problem) => {
@@ -39,7 +39,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
     match run(&mut start) {
         Ok(status) => status,
         Err(error) => {
-            error!("the node stops: {}", print::causes(&error));
+            error!("the node stops: {}", print::error_chain(&error));
             ExitCode::FAILURE
         }
     }
@@ -62,7 +62,7 @@ fn install_log(start: &EventStoreStartup) -> anyhow::Result<()> {
 
 fn run(start: &mut EventStoreStartup) -> anyhow::Result<ExitCode> {
     if let Err(error) = install_log(start) {
-        eprintln!("quorate eventstore: {}", print::causes(&error));
+        eprintln!("quorate eventstore: {}", print::error_chain(&error));
         return Ok(ExitCode::FAILURE);
     }
     start.settings.traces =
@@ -74,7 +74,7 @@ fn run(start: &mut EventStoreStartup) -> anyhow::Result<ExitCode> {
         }
     }
     process::raise_open_files();
-    memory::give_back();
+    memory::start_trimming();
     process::runtime()?.block_on(serve(&start.settings))
 }
 

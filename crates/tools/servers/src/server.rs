@@ -34,7 +34,7 @@ pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
         }
     };
     run(settings, chosen).unwrap_or_else(|error| {
-        error!("the member stops: {}", print::causes(&error));
+        error!("the member stops: {}", print::error_chain(&error));
         ExitCode::FAILURE
     })
 }
@@ -44,7 +44,7 @@ fn run(settings: Settings, chosen: Option<Notice>) -> anyhow::Result<ExitCode> {
         eprintln!("quorate server: {error}");
         return Ok(ExitCode::FAILURE);
     }
-    logging::tell(settings.notices.iter().chain(&chosen));
+    logging::log_notices(settings.notices.iter().chain(&chosen));
     let name = settings.config.name().to_owned();
     process::serve(async |signals| {
         if settings.lock_memory {
@@ -84,7 +84,7 @@ fn run(settings: Settings, chosen: Option<Notice>) -> anyhow::Result<ExitCode> {
         tokio::select! {
             signal = signals.next() => info!("received {signal}; stopping"),
             stopped = server.stopped() => {
-                let status = process::status_of(&stopped);
+                let status = process::report_stopped(&stopped);
                 signals.stop_with(server.shutdown()).await;
                 return Ok(status);
             }

@@ -55,7 +55,7 @@ pub fn main(file: &Path, values: &FlagValues) -> ExitCode {
         return refuse(&error.to_string());
     }
     run(&settings).unwrap_or_else(|error| {
-        error!("the member stops: {}", print::causes(&error));
+        error!("the member stops: {}", print::error_chain(&error));
         ExitCode::FAILURE
     })
 }
@@ -79,7 +79,7 @@ fn run(settings: &Settings) -> anyhow::Result<ExitCode> {
             signal = signals.next() => info!("received {signal}; stopping"),
             stopped = server.stopped() => {
                 signals.stop_with(server.stop()).await;
-                return Ok(process::status_of(&stopped));
+                return Ok(process::report_stopped(&stopped));
             }
         }
         let status = signals.stop_with(server.stop()).await;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate::client::{Client, Member, StatusResponse};
-use quorate_command::print::causes;
+use quorate_command::print::error_chain;
 use quorate_ctl::{self as ctl, Settings};
 
 use super::DoctorReport;
@@ -83,7 +83,7 @@ async fn check_endpoints(urls: Vec<String>, settings: &Settings, findings: &mut 
         match response {
             Ok(metrics) => leaders.extend(metrics.value("etcd_server_has_leader")),
             Err(error) => {
-                findings.add(Problem, "endpoint", causes(&error), "check that the member is running, and read its log")
+                findings.add(Problem, "endpoint", error_chain(&error), "check that the member is running, and read its log")
             }
         }
     }
@@ -116,7 +116,7 @@ fn check_members(all: &[MemberReport], findings: &mut DoctorReport) {
             Err(error) => {
                 let advice = "start the member and read its log; if it is permanently lost, remove it ('quorate \
                      ctl member remove', or DELETE /admin/node/HOST:PORT)";
-                findings.add(Problem, "member", format!("{name}: {}", causes(error)), advice);
+                findings.add(Problem, "member", format!("{name}: {}", error_chain(error)), advice);
                 continue;
             }
         }
@@ -128,7 +128,7 @@ fn check_members(all: &[MemberReport], findings: &mut DoctorReport) {
             Err(error) => {
                 let advice = "its sync latency, clock, peers and certificate were not checked: run 'quorate \
                      doctor machine' on its host";
-                findings.add(Warning, "metrics", format!("{name}: {}", causes(error)), advice);
+                findings.add(Warning, "metrics", format!("{name}: {}", error_chain(error)), advice);
             }
         }
     }

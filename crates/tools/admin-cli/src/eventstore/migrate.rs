@@ -11,7 +11,7 @@ use clap::Args;
 use prost::Message as _;
 use quorate::client::Channel;
 use quorate_api_eventstore::is_importable;
-use quorate_command::remote::{self, Remote};
+use quorate_command::remote::{self, RemoteCluster};
 use quorate_command::{print, process};
 use quorate_eventstore_wire::eventstore::Empty;
 use quorate_eventstore_wire::eventstore::quorate::imports_client::ImportsClient;
@@ -92,18 +92,18 @@ fn is_retryable(error: &anyhow::Error) -> bool {
 impl EventStoreMigrateArgs {
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let (from, to) =
-            (Remote::parse(&self.from).context("--from")?, Remote::parse(&self.to).context("--to")?);
+            (RemoteCluster::parse(&self.from).context("--from")?, RemoteCluster::parse(&self.to).context("--to")?);
         let mut migration = Migration { from, to, attempts_left: 0, last_report_at: Instant::now() };
         let runtime = process::runtime()?;
         loop {
             match runtime.block_on(migration.attempt(self.groups)) {
                 Ok(report) => return print::write(report.as_bytes()).map(|()| ExitCode::SUCCESS),
                 Err(error) if migration.attempts_left == 0 || !is_retryable(&error) => return Err(error),
-                Err(error) => eprintln!("retrying {}", print::causes(&error)),
+                Err(error) => eprintln!("retrying {}", print::error_chain(&error)),
             }
             migration.attempts_left -= 1;
-            migration.from.move_on();
-            migration.to.move_on();
+            migration.from.rotate_host();
+            migration.to.rotate_host();
             std::thread::sleep(ATTEMPT_PAUSE);
         }
     }
@@ -111,8 +111,8 @@ impl EventStoreMigrateArgs {
 
 /// The state of a migration across attempts.
 struct Migration {
-    from: Remote,
-    to: Remote,
+    from: RemoteCluster,
+    to: RemoteCluster,
     /// The number of retries left. It is zero until the first batch is imported, because an error before that
     /// is unlikely to be transient.
     attempts_left: u32,

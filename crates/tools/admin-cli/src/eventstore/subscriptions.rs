@@ -3,7 +3,7 @@
 use anyhow::bail;
 use quorate::client::Channel;
 use quorate_api_eventstore::is_importable;
-use quorate_command::remote::Remote;
+use quorate_command::remote::RemoteCluster;
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::group_options::stream_options::RevisionOption;
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::group_options::{
     StreamOption, StreamOptions,
@@ -22,7 +22,7 @@ use tonic::Code;
 use super::migrate::MigrationRpcError;
 
 /// Creates each subscription that can be migrated, and returns one report line per subscription.
-pub(super) async fn migrate_subscriptions(from: &mut Remote, target: Channel) -> anyhow::Result<String> {
+pub(super) async fn migrate_subscriptions(from: &mut RemoteCluster, target: Channel) -> anyhow::Result<String> {
     let (mut target, mut report) = (Client::new(target), String::new());
     for subscription in list(from).await? {
         let name = format!("{}::{}", subscription.event_source, subscription.group_name);
@@ -49,11 +49,11 @@ pub(super) async fn migrate_subscriptions(from: &mut Remote, target: Channel) ->
 }
 
 /// Lists the subscriptions of the source cluster. Only its leader knows them.
-async fn list(from: &mut Remote) -> anyhow::Result<Vec<SubscriptionInfo>> {
+async fn list(from: &mut RemoteCluster) -> anyhow::Result<Vec<SubscriptionInfo>> {
     for _ in 0..from.hosts().len() {
         let options = list_req::Options { list_option: Some(ListOption::ListAllSubscriptions(Empty {})) };
         match Client::new(from.connect().await?).list(ListReq { options: Some(options) }).await {
-            Err(status) if status.metadata().contains_key("leader-endpoint-host") => from.move_on(),
+            Err(status) if status.metadata().contains_key("leader-endpoint-host") => from.rotate_host(),
             listed => return Ok(listed.map_err(MigrationRpcError::from_source)?.into_inner().subscriptions),
         }
     }
