@@ -6,7 +6,7 @@ use anyhow::{anyhow, bail};
 use clap::{Parser, Subcommand};
 use quorate::client::{Client, Member, StatusResponse};
 use quorate_command::{command_line, process};
-use quorate_ctl::{self as ctl, Connection, Form, Output, Printer, environment};
+use quorate_ctl::{self as ctl, ConnectionArgs, OutputArgs, OutputFormat, Printer, environment};
 use serde_json::{Value, json};
 
 /// Show an overview of a cluster.
@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 #[command(name = "quorate-cluster", bin_name = "quorate cluster", disable_help_subcommand = true)]
 pub struct ClusterArgs {
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
     #[command(flatten)]
-    form: Form,
+    form: OutputArgs,
     #[command(subcommand)]
     command: Command,
 }
@@ -35,8 +35,8 @@ pub fn main(arguments: &[String]) -> ExitCode {
 fn run(cluster: &ClusterArgs) -> anyhow::Result<ExitCode> {
     let Command::Info = cluster.command;
     let settings = cluster.connection.resolve(&environment)?;
-    let mut out = cluster.form.printer(&environment, Output::Table)?;
-    if matches!(out.output(), Output::Simple | Output::Fields) {
+    let mut out = cluster.form.printer(&environment, OutputFormat::Table)?;
+    if matches!(out.output(), OutputFormat::Simple | OutputFormat::Fields) {
         bail!("this command supports only table and JSON output; use --output table or --output json");
     }
     process::runtime()?.block_on(async {
@@ -46,7 +46,7 @@ fn run(cluster: &ClusterArgs) -> anyhow::Result<ExitCode> {
             let status = tokio::time::timeout(settings.dial_timeout, status(&client, &member)).await;
             MemberRow { member, status: status.ok().and_then(Result::ok) }
         };
-        let mut rows = ctl::each(members, fetch_row).await;
+        let mut rows = ctl::query_concurrently(members, fetch_row).await;
         rows.sort_by(|left, right| left.member.name.cmp(&right.member.name));
         print(&rows, &mut out)?;
         Ok(ExitCode::SUCCESS)
@@ -115,7 +115,7 @@ fn ports(urls: &[String]) -> String {
 fn print(rows: &[MemberRow], out: &mut Printer) -> anyhow::Result<()> {
     let leader = leader(rows);
     let is_leader = |row: &MemberRow| leader == Some(row.member.id);
-    if out.output() == Output::Json {
+    if out.output() == OutputFormat::Json {
         let members: Vec<Value> = rows.iter().map(|row| to_json(row, is_leader(row))).collect();
         return out.json(&json!({ "members": members }));
     }

@@ -111,7 +111,7 @@ fn tree() -> Command {
                     text("log-level", "LEVEL", "debug, info, warn or error").default_value("warn"),
                 ])
                 .after_help(dev::USAGE),
-            named(ctl::Ctl::command(), "ctl"),
+            named(ctl::CtlArgs::command(), "ctl"),
             named(gateway::Gateway::command(), "gateway"),
             named(doctor::DoctorArgs::command(), "doctor"),
             named(cluster::ClusterArgs::command(), "cluster"),

@@ -1,4 +1,4 @@
-//! The state of the members at the endpoints, each asked by itself and all at the same time.
+//! `ctl endpoint`: queries each endpoint individually, all of them concurrently.
 
 use std::time::Instant;
 
@@ -7,105 +7,106 @@ use clap::{Args, Subcommand};
 use quorate::client::{Client, Error, ErrorKind, HashKvResponse, StatusResponse};
 use serde_json::json;
 
-use super::json::{self, Object};
-use super::printer::{Output, Printer};
+use super::json::{self, JsonObjectBuilder};
+use super::printer::{OutputFormat, Printer};
 
-/// A key to read for its own sake.
-const KEY_OF_HEALTH: &str = "health";
+/// The key that the health check reads. Its value does not matter.
+const HEALTH_KEY: &str = "health";
 
 #[derive(Debug, Subcommand)]
-pub enum Endpoint {
-    /// Version, size, role and place in the log.
-    Status(All),
-    /// Whether each can serve a linearizable read, and how long that takes.
-    Health(All),
-    /// Hash of the keys: at equal revisions all members have the same.
+pub enum EndpointCommand {
+    /// Show each endpoint's version, database size, role and log position.
+    Status(EndpointSelection),
+    /// Check that each endpoint can serve a linearizable read, and show the latency.
+    Health(EndpointSelection),
+    /// Print a hash of the keys; all members have the same hash at the same revision.
     Hashkv {
-        /// As of this revision; 0: the newest.
+        /// Revision to hash at; 0 means the latest.
         #[arg(long, default_value_t = 0)]
         rev: i64,
         #[command(flatten)]
-        all: All,
+        all: EndpointSelection,
     },
 }
 
 #[derive(Debug, Args)]
-pub struct All {
-    /// Ask all members of the cluster, at the client URLs that they announce.
+pub struct EndpointSelection {
+    /// Query all members of the cluster at their advertised client URLs.
     #[arg(long)]
     cluster: bool,
 }
 
-impl All {
-    /// The endpoints to ask.
+impl EndpointSelection {
+    /// Returns the endpoints to query.
     async fn endpoints(&self, client: &Client) -> anyhow::Result<Vec<String>> {
         if !self.cluster {
             return Ok(client.endpoints());
         }
         let members = client.member_list().await?.members;
         let urls: Vec<String> = members.into_iter().flat_map(|member| member.client_ur_ls).collect();
-        ensure!(!urls.is_empty(), "the members announce no client URLs");
+        ensure!(!urls.is_empty(), "no member advertises a client URL");
         Ok(urls)
     }
 
-    /// Asks all of them at once; each endpoint with its answer.
-    pub async fn ask<T>(
+    /// Queries all endpoints concurrently, and returns each endpoint with its response.
+    pub async fn query_all<T>(
         &self,
         client: &Client,
-        ask: impl AsyncFn(&str) -> T,
+        query: impl AsyncFn(&str) -> T,
     ) -> anyhow::Result<Vec<(String, T)>> {
         let endpoints = self.endpoints(client).await?;
-        let answers = each(&endpoints, |endpoint| ask(endpoint)).await;
-        Ok(endpoints.into_iter().zip(answers).collect())
+        let responses = query_concurrently(&endpoints, |endpoint| query(endpoint)).await;
+        Ok(endpoints.into_iter().zip(responses).collect())
     }
 
-    /// Asks all of them, says of those that failed to do `what` why, and prints what the others answered.
-    pub async fn show<T>(
+    /// Queries all endpoints and prints the responses. Each failure is reported using the description from
+    /// `action`.
+    pub async fn query_and_print<T>(
         &self,
         client: &Client,
-        what: impl Fn(&str) -> String,
-        ask: impl AsyncFn(&str) -> Result<T, Error>,
+        action: impl Fn(&str) -> String,
+        query: impl AsyncFn(&str) -> Result<T, Error>,
         print: impl FnOnce(&[(String, T)]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let answers = self.ask(client, ask).await?;
-        let (asked, mut found) = (answers.len(), Vec::new());
-        for (endpoint, answer) in answers {
-            match answer {
-                Ok(answer) => found.push((endpoint, answer)),
-                Err(error) => eprintln!("Failed to {} ({})", what(&endpoint), error.message()),
+        let responses = self.query_all(client, query).await?;
+        let (total, mut succeeded) = (responses.len(), Vec::new());
+        for (endpoint, response) in responses {
+            match response {
+                Ok(response) => succeeded.push((endpoint, response)),
+                Err(error) => eprintln!("Failed to {} ({})", action(&endpoint), error.message()),
             }
         }
-        print(&found)?;
-        ensure!(found.len() == asked, "{} of {asked} endpoints did not answer", asked - found.len());
+        print(&succeeded)?;
+        ensure!(succeeded.len() == total, "{} of {total} endpoints did not respond", total - succeeded.len());
         Ok(())
     }
 }
 
-/// Asks all at the same time; the answers are in the order of those asked.
-pub async fn each<W, F: Future>(whom: impl IntoIterator<Item = W>, ask: impl Fn(W) -> F) -> Vec<F::Output> {
-    futures_util::future::join_all(whom.into_iter().map(ask)).await
+/// Runs `query` on all targets concurrently, and returns the results in the order of the targets.
+pub async fn query_concurrently<W, F: Future>(targets: impl IntoIterator<Item = W>, query: impl Fn(W) -> F) -> Vec<F::Output> {
+    futures_util::future::join_all(targets.into_iter().map(query)).await
 }
 
-impl Endpoint {
+impl EndpointCommand {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
         match self {
             Self::Status(all) => {
-                let what = |at: &str| format!("get the status of endpoint {at}");
-                all.show(client, what, async |at| client.status(at).await, |found| print_status(found, out))
+                let action = |address: &str| format!("get the status of endpoint {address}");
+                all.query_and_print(client, action, async |address| client.status(address).await, |succeeded| print_status(succeeded, out))
                     .await
             }
             Self::Health(all) => health(&all, client, out).await,
             Self::Hashkv { rev, all } => {
-                let what = |at: &str| format!("get the hash of endpoint {at}");
-                let ask = async |at: &str| client.hash_kv(at, rev).await;
-                all.show(client, what, ask, |found| print_hashes(found, out)).await
+                let action = |address: &str| format!("get the hash of endpoint {address}");
+                let query = async |address: &str| client.hash_kv(address, rev).await;
+                all.query_and_print(client, action, query, |succeeded| print_hashes(succeeded, out)).await
             }
         }
     }
 }
 
-/// A number of bytes for people: three digits, decimal units.
-pub fn human(bytes: i64) -> String {
+/// Formats a byte count with at most three digits and a decimal unit.
+pub fn format_bytes(bytes: i64) -> String {
     const UNITS: [&str; 6] = ["B", "kB", "MB", "GB", "TB", "PB"];
     let mut size = bytes as f64;
     let mut unit = 0;
@@ -117,16 +118,16 @@ pub fn human(bytes: i64) -> String {
     format!("{size:.digits$} {}", UNITS[unit])
 }
 
-/// The part of a member's store that would be free after defragmentation, in percent.
-fn not_in_use(status: &StatusResponse) -> i64 {
+/// Returns the percentage of a member's database that defragmentation would free.
+fn unused_percent(status: &StatusResponse) -> i64 {
     match status.db_size {
-        // Older members say so of an empty store.
+        // Older members report size 0 for an empty store.
         0 => 0,
         size => 100 - status.db_size_in_use.saturating_mul(100) / size,
     }
 }
 
-fn print_status(answers: &[(String, StatusResponse)], out: &mut Printer) -> anyhow::Result<()> {
+fn print_status(responses: &[(String, StatusResponse)], out: &mut Printer) -> anyhow::Result<()> {
     let columns = |(endpoint, status): &(String, StatusResponse)| {
         let id = status.header.map_or(0, |header| header.member_id);
         let downgrade = status.downgrade_info.clone().unwrap_or_default();
@@ -135,10 +136,10 @@ fn print_status(answers: &[(String, StatusResponse)], out: &mut Printer) -> anyh
             format!("{id:x}"),
             status.version.clone(),
             status.storage_version.clone(),
-            human(status.db_size),
-            human(status.db_size_in_use),
-            format!("{}%", not_in_use(status)),
-            human(status.db_size_quota),
+            format_bytes(status.db_size),
+            format_bytes(status.db_size_in_use),
+            format!("{}%", unused_percent(status)),
+            format_bytes(status.db_size_quota),
             (status.leader == id).to_string(),
             status.is_learner.to_string(),
             status.raft_term.to_string(),
@@ -150,12 +151,12 @@ fn print_status(answers: &[(String, StatusResponse)], out: &mut Printer) -> anyh
         ]
     };
     match out.output() {
-        Output::Json => {
-            let all = answers.iter().map(|(at, of)| json!({ "Endpoint": at, "Status": json::status(of) }));
+        OutputFormat::Json => {
+            let all = responses.iter().map(|(address, response)| json!({ "Endpoint": address, "Status": json::status(response) }));
             out.json(&all.collect())
         }
-        Output::Table | Output::Simple => {
-            let heads = [
+        OutputFormat::Table | OutputFormat::Simple => {
+            let headers = [
                 "ENDPOINT",
                 "ID",
                 "VERSION",
@@ -173,49 +174,49 @@ fn print_status(answers: &[(String, StatusResponse)], out: &mut Printer) -> anyh
                 "DOWNGRADE TARGET VERSION",
                 "DOWNGRADE ENABLED",
             ];
-            out.rows(heads, answers.iter().map(columns))
+            out.rows(headers, responses.iter().map(columns))
         }
-        Output::Fields => {
-            out.fields(|fields| answers.iter().for_each(|(endpoint, status)| fields.status(endpoint, status)))
+        OutputFormat::Fields => {
+            out.fields(|fields| responses.iter().for_each(|(endpoint, status)| fields.status(endpoint, status)))
         }
     }
 }
 
-fn print_hashes(answers: &[(String, HashKvResponse)], out: &mut Printer) -> anyhow::Result<()> {
+fn print_hashes(responses: &[(String, HashKvResponse)], out: &mut Printer) -> anyhow::Result<()> {
     match out.output() {
-        Output::Json => {
-            let one = |(endpoint, answer): &(String, HashKvResponse)| {
-                let hash = json::with_header(answer.header.as_ref())
-                    .some("hash", answer.hash)
-                    .some("compact_revision", answer.compact_revision)
-                    .some("hash_revision", answer.hash_revision)
-                    .end();
+        OutputFormat::Json => {
+            let to_json = |(endpoint, response): &(String, HashKvResponse)| {
+                let hash = json::with_header(response.header.as_ref())
+                    .field_if_set("hash", response.hash)
+                    .field_if_set("compact_revision", response.compact_revision)
+                    .field_if_set("hash_revision", response.hash_revision)
+                    .finish();
                 json!({ "Endpoint": endpoint, "HashKV": hash })
             };
-            out.json(&answers.iter().map(one).collect())
+            out.json(&responses.iter().map(to_json).collect())
         }
-        Output::Table | Output::Simple => {
-            let rows = answers.iter().map(|(endpoint, answer)| {
-                [endpoint.clone(), answer.hash.to_string(), answer.hash_revision.to_string()]
+        OutputFormat::Table | OutputFormat::Simple => {
+            let rows = responses.iter().map(|(endpoint, response)| {
+                [endpoint.clone(), response.hash.to_string(), response.hash_revision.to_string()]
             });
             out.rows(["ENDPOINT", "HASH", "HASH REVISION"], rows)
         }
-        Output::Fields => {
-            out.fields(|fields| answers.iter().for_each(|(endpoint, answer)| fields.hash(endpoint, answer)))
+        OutputFormat::Fields => {
+            out.fields(|fields| responses.iter().for_each(|(endpoint, response)| fields.hash(endpoint, response)))
         }
     }
 }
 
-/// Reads a key, and looks for alarms.
+/// Checks an endpoint's health by reading a key and listing the alarms.
 async fn probe(client: &Client, endpoint: &str) -> Result<(), String> {
-    let alone = client.at(endpoint).map_err(|error| error.message().to_owned())?;
-    match alone.get(KEY_OF_HEALTH).await {
+    let pinned = client.at(endpoint).map_err(|error| error.message().to_owned())?;
+    match pinned.get(HEALTH_KEY).await {
         Ok(_) => {}
-        // Who is told that the key is not theirs has been answered by a quorum.
+        // A permission error still shows that a quorum responded.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
         Err(error) => return Err(error.message().to_owned()),
     }
-    let alarms = alone.alarm_list().await.map_err(|error| error.message().to_owned())?;
+    let alarms = pinned.alarm_list().await.map_err(|error| error.message().to_owned())?;
     if alarms.alarms.is_empty() {
         return Ok(());
     }
@@ -223,52 +224,52 @@ async fn probe(client: &Client, endpoint: &str) -> Result<(), String> {
     Err(format!("Active Alarm(s): {}", names.join(", ")))
 }
 
-async fn health(all: &All, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-    let ask = async |endpoint: &str| {
+async fn health(all: &EndpointSelection, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
+    let query = async |endpoint: &str| {
         let start = Instant::now();
         (probe(client, endpoint).await, start.elapsed())
     };
-    let answers = all.ask(client, ask).await?;
+    let responses = all.query_all(client, query).await?;
     match out.output() {
-        Output::Json => {
-            let one = |(endpoint, (outcome, took)): &(String, (Result<(), String>, _))| {
-                Object::default()
-                    .always("endpoint", endpoint.as_str())
-                    .always("health", outcome.is_ok())
-                    .always("took", format!("{took:?}"))
-                    .some("error", outcome.as_ref().err().cloned())
-                    .end()
+        OutputFormat::Json => {
+            let to_json = |(endpoint, (result, took)): &(String, (Result<(), String>, _))| {
+                JsonObjectBuilder::default()
+                    .field("endpoint", endpoint.as_str())
+                    .field("health", result.is_ok())
+                    .field("took", format!("{took:?}"))
+                    .field_if_set("error", result.as_ref().err().cloned())
+                    .finish()
             };
-            out.json(&answers.iter().map(one).collect())?;
+            out.json(&responses.iter().map(to_json).collect())?;
         }
-        Output::Table => {
-            let rows = answers.iter().map(|(endpoint, (outcome, took))| {
-                let why = outcome.clone().err().unwrap_or_default();
-                [endpoint.clone(), outcome.is_ok().to_string(), format!("{took:?}"), why]
+        OutputFormat::Table => {
+            let rows = responses.iter().map(|(endpoint, (result, took))| {
+                let reason = result.clone().err().unwrap_or_default();
+                [endpoint.clone(), result.is_ok().to_string(), format!("{took:?}"), reason]
             });
             out.rows(["ENDPOINT", "HEALTH", "TOOK", "ERROR"], rows)?;
         }
-        Output::Fields => out.fields(|fields| {
-            for (endpoint, (outcome, took)) in &answers {
+        OutputFormat::Fields => out.fields(|fields| {
+            for (endpoint, (result, took)) in &responses {
                 fields.quoted("Endpoint", endpoint);
-                fields.field("Health", outcome.is_ok());
+                fields.field("Health", result.is_ok());
                 fields.field("Took", format_args!("{took:?}"));
-                fields.field("Error", outcome.as_ref().err().map_or("", String::as_str));
-                fields.gap();
+                fields.field("Error", result.as_ref().err().map_or("", String::as_str));
+                fields.blank_line();
             }
         })?,
-        Output::Simple => {
-            for (endpoint, (outcome, took)) in &answers {
-                match outcome {
+        OutputFormat::Simple => {
+            for (endpoint, (result, took)) in &responses {
+                match result {
                     Ok(()) => out.line(format!(
                         "{endpoint} is healthy: successfully committed proposal: took = {took:?}"
                     ))?,
-                    Err(why) => eprintln!("{endpoint} is unhealthy: failed to commit proposal: {why}"),
+                    Err(reason) => eprintln!("{endpoint} is unhealthy: failed to commit proposal: {reason}"),
                 }
             }
         }
     }
-    ensure!(answers.iter().all(|(_, (outcome, _))| outcome.is_ok()), "unhealthy cluster");
+    ensure!(responses.iter().all(|(_, (result, _))| result.is_ok()), "unhealthy cluster");
     Ok(())
 }
 
@@ -278,10 +279,10 @@ mod tests {
 
     #[test]
     fn sizes_have_decimal_units() {
-        for (bytes, shown) in
+        for (bytes, expected) in
             [(0, "0 B"), (999, "999 B"), (1000, "1.0 kB"), (20_480, "20 kB"), (2_500_000, "2.5 MB")]
         {
-            assert_eq!(human(bytes), shown);
+            assert_eq!(format_bytes(bytes), expected);
         }
     }
 }

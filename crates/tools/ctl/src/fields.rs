@@ -1,4 +1,4 @@
-//! Answers as `--output fields` prints them: a line for each field with etcdctl's names, texts in quotes.
+//! Formats responses for `--output fields`: one line per field, with etcdctl's names and quoted strings.
 
 use std::fmt::{Display, Write as _};
 
@@ -10,19 +10,19 @@ use quorate::client::{
 
 use super::maintenance::alarm_name;
 
-/// Lines under construction.
-pub struct Fields {
+/// A builder for `--output fields` text.
+pub struct FieldsWriter {
     text: String,
-    /// Ids as hexadecimal digits.
+    /// Whether IDs are printed in hexadecimal.
     hex: bool,
 }
 
-impl Fields {
+impl FieldsWriter {
     pub fn new(hex: bool) -> Self {
         Self { text: String::new(), hex }
     }
 
-    pub fn end(self) -> String {
+    pub fn finish(self) -> String {
         self.text
     }
 
@@ -42,8 +42,8 @@ impl Fields {
         if self.hex { self.field(name, format_args!("{id:016x}")) } else { self.field(name, id) }
     }
 
-    /// What comes after one of several answers.
-    pub fn gap(&mut self) {
+    /// Writes the blank line that separates responses.
+    pub fn blank_line(&mut self) {
         self.text.push('\n');
     }
 
@@ -51,89 +51,89 @@ impl Fields {
         let header = header.copied().unwrap_or_default();
         self.id("ClusterID", header.cluster_id);
         self.id("MemberID", header.member_id);
-        // Answers about members have none.
+        // Membership responses have no revision.
         if header.revision > 0 {
             self.field("Revision", header.revision);
         }
         self.field("RaftTerm", header.raft_term);
     }
 
-    fn key_value(&mut self, before: &str, kv: &KeyValue) {
-        self.quoted(&format!("{before}Key"), &kv.key);
-        self.field(&format!("{before}CreateRevision"), kv.create_revision);
-        self.field(&format!("{before}ModRevision"), kv.mod_revision);
-        self.field(&format!("{before}Version"), kv.version);
-        self.quoted(&format!("{before}Value"), &kv.value);
-        self.lease(&format!("{before}Lease"), kv.lease);
+    fn key_value(&mut self, prefix: &str, kv: &KeyValue) {
+        self.quoted(&format!("{prefix}Key"), &kv.key);
+        self.field(&format!("{prefix}CreateRevision"), kv.create_revision);
+        self.field(&format!("{prefix}ModRevision"), kv.mod_revision);
+        self.field(&format!("{prefix}Version"), kv.version);
+        self.quoted(&format!("{prefix}Value"), &kv.value);
+        self.lease(&format!("{prefix}Lease"), kv.lease);
     }
 
-    pub fn range(&mut self, answer: &RangeResponse) {
-        self.header(answer.header.as_ref());
-        answer.kvs.iter().for_each(|kv| self.key_value("", kv));
-        self.field("More", answer.more);
-        self.field("Count", answer.count);
+    pub fn range(&mut self, response: &RangeResponse) {
+        self.header(response.header.as_ref());
+        response.kvs.iter().for_each(|kv| self.key_value("", kv));
+        self.field("More", response.more);
+        self.field("Count", response.count);
     }
 
-    pub fn put(&mut self, answer: &PutResponse) {
-        self.header(answer.header.as_ref());
-        answer.prev_kv.iter().for_each(|kv| self.key_value("Prev", kv));
+    pub fn put(&mut self, response: &PutResponse) {
+        self.header(response.header.as_ref());
+        response.prev_kv.iter().for_each(|kv| self.key_value("Prev", kv));
     }
 
-    pub fn delete(&mut self, answer: &DeleteRangeResponse) {
-        self.header(answer.header.as_ref());
-        self.field("Deleted", answer.deleted);
-        answer.prev_kvs.iter().for_each(|kv| self.key_value("Prev", kv));
+    pub fn delete(&mut self, response: &DeleteRangeResponse) {
+        self.header(response.header.as_ref());
+        self.field("Deleted", response.deleted);
+        response.prev_kvs.iter().for_each(|kv| self.key_value("Prev", kv));
     }
 
-    pub fn txn(&mut self, answer: &TxnResponse) {
-        self.header(answer.header.as_ref());
-        self.field("Succeeded", answer.succeeded);
-        for response in &answer.responses {
-            match response {
-                OpResponse::Get(answer) => self.range(answer),
-                OpResponse::Put(answer) => self.put(answer),
-                OpResponse::Delete(answer) => self.delete(answer),
-                OpResponse::Txn(answer) => self.txn(answer),
+    pub fn txn(&mut self, response: &TxnResponse) {
+        self.header(response.header.as_ref());
+        self.field("Succeeded", response.succeeded);
+        for op_response in &response.responses {
+            match op_response {
+                OpResponse::Get(response) => self.range(response),
+                OpResponse::Put(response) => self.put(response),
+                OpResponse::Delete(response) => self.delete(response),
+                OpResponse::Txn(response) => self.txn(response),
             }
         }
     }
 
-    pub fn watch(&mut self, answer: &WatchResponse) {
-        self.header(answer.header.as_ref());
-        for event in &answer.events {
+    pub fn watch(&mut self, response: &WatchResponse) {
+        self.header(response.header.as_ref());
+        for event in &response.events {
             self.field("Type", if event.kind == EventKind::Put { "PUT" } else { "DELETE" });
             event.previous.iter().for_each(|kv| self.key_value("Prev", kv));
             self.key_value("", &event.kv);
         }
     }
 
-    /// A lease that was granted, or kept alive.
+    /// Writes the fields of a lease grant or renewal.
     pub fn lease_with_ttl(&mut self, header: Option<&ResponseHeader>, id: i64, ttl_seconds: i64) {
         self.header(header);
         self.lease("ID", id);
         self.field("TTL", ttl_seconds);
     }
 
-    pub fn time_to_live(&mut self, answer: &LeaseTimeToLiveResponse) {
-        self.lease_with_ttl(answer.header.as_ref(), answer.id, answer.ttl);
-        self.field("GrantedTTL", answer.granted_ttl);
-        answer.keys.iter().for_each(|key| self.quoted("Key", key));
+    pub fn time_to_live(&mut self, response: &LeaseTimeToLiveResponse) {
+        self.lease_with_ttl(response.header.as_ref(), response.id, response.ttl);
+        self.field("GrantedTTL", response.granted_ttl);
+        response.keys.iter().for_each(|key| self.quoted("Key", key));
     }
 
-    pub fn leases(&mut self, answer: &LeaseLeasesResponse) {
-        self.header(answer.header.as_ref());
-        answer.leases.iter().for_each(|lease| self.lease("ID", lease.id));
+    pub fn leases(&mut self, response: &LeaseLeasesResponse) {
+        self.header(response.header.as_ref());
+        response.leases.iter().for_each(|lease| self.lease("ID", lease.id));
     }
 
-    pub fn members(&mut self, answer: &MemberListResponse) {
-        self.header(answer.header.as_ref());
-        for member in &answer.members {
+    pub fn members(&mut self, response: &MemberListResponse) {
+        self.header(response.header.as_ref());
+        for member in &response.members {
             self.id("ID", member.id);
             self.quoted("Name", &member.name);
             member.peer_ur_ls.iter().for_each(|url| self.quoted("PeerURL", url));
             member.client_ur_ls.iter().for_each(|url| self.quoted("ClientURL", url));
             self.field("IsLearner", member.is_learner);
-            self.gap();
+            self.blank_line();
         }
     }
 
@@ -154,26 +154,26 @@ impl Fields {
         let downgrade = status.downgrade_info.clone().unwrap_or_default();
         self.quoted("DowngradeTargetVersion", &downgrade.target_version);
         self.field("DowngradeEnabled", downgrade.enabled);
-        self.gap();
+        self.blank_line();
     }
 
-    pub fn hash(&mut self, endpoint: &str, answer: &HashKvResponse) {
-        self.header(answer.header.as_ref());
+    pub fn hash(&mut self, endpoint: &str, response: &HashKvResponse) {
+        self.header(response.header.as_ref());
         self.quoted("Endpoint", endpoint);
-        self.field("Hash", answer.hash);
-        self.field("HashRevision", answer.hash_revision);
-        self.gap();
+        self.field("Hash", response.hash);
+        self.field("HashRevision", response.hash_revision);
+        self.blank_line();
     }
 
-    pub fn role(&mut self, answer: &RoleGetResponse) {
-        self.header(answer.header.as_ref());
-        for permission in &answer.permissions {
+    pub fn role(&mut self, response: &RoleGetResponse) {
+        self.header(response.header.as_ref());
+        for permission in &response.permissions {
             let access = match permission.access {
                 Access::Read => "READ",
                 Access::Write => "WRITE",
                 Access::ReadWrite => "READWRITE",
             };
-            // The space is etcdctl's.
+            // etcdctl prints this extra space too.
             self.field("PermType", format_args!(" {access}"));
             self.quoted("Key", &permission.key);
             self.quoted("RangeEnd", &permission.range_end);
@@ -191,12 +191,12 @@ impl Fields {
         for alarm in alarms {
             self.id("MemberID", alarm.member_id);
             self.field("AlarmType", alarm_name(alarm));
-            self.gap();
+            self.blank_line();
         }
     }
 }
 
-/// Bytes in quotes, as Go writes them: what can be printed as it is, the rest escaped.
+/// Quotes bytes as Go's `%q` does: printable characters unchanged, everything else escaped.
 fn quoted(bytes: &[u8]) -> String {
     let mut out = String::from('"');
     for chunk in bytes.utf8_chunks() {
@@ -226,7 +226,7 @@ fn quoted(bytes: &[u8]) -> String {
 }
 
 fn is_printable(char: char) -> bool {
-    // Behind a letter, a mark that goes onto it is printable, too.
+    // Prefix a letter, so that `escape_debug` treats combining marks as printable too.
     !char.is_whitespace() && ['a', char].iter().collect::<String>().escape_debug().count() == 2
 }
 
@@ -235,15 +235,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_quoted_as_go_quotes_them() {
-        for (bytes, shown) in [
+    fn strings_are_quoted_as_in_go() {
+        for (bytes, expected) in [
             (&b"a b"[..], r#""a b""#),
             (b"\"\\\n\x00\x7f", r#""\"\\\n\x00\x7f""#),
             ("gr\u{fc}n\u{a0}\u{e000}".as_bytes(), "\"gr\u{fc}n\\u00a0\\ue000\""),
             (b"\xff\xc3", r#""\xff\xc3""#),
             ("\u{1f600}".as_bytes(), "\"\u{1f600}\""),
         ] {
-            assert_eq!(quoted(bytes), shown);
+            assert_eq!(quoted(bytes), expected);
         }
     }
 
@@ -258,11 +258,11 @@ mod tests {
             lease: 0x1a,
         };
         let header = Some(ResponseHeader { cluster_id: 10, member_id: 11, revision: 3, raft_term: 2 });
-        let mut fields = Fields::new(true);
+        let mut fields = FieldsWriter::new(true);
         fields.range(&RangeResponse { header, kvs: vec![kv], more: false, count: 1 });
         let expected = "\"ClusterID\" : a\n\"MemberID\" : b\n\"Revision\" : 3\n\"RaftTerm\" : 2\n\"Key\" : \"k\"\n\
                         \"CreateRevision\" : 2\n\"ModRevision\" : 3\n\"Version\" : 2\n\"Value\" : \"v\\n\"\n\
                         \"Lease\" : 000000000000001a\n\"More\" : false\n\"Count\" : 1\n";
-        assert_eq!(fields.end(), expected);
+        assert_eq!(fields.finish(), expected);
     }
 }

@@ -1,4 +1,5 @@
-//! Answers as JSON with etcdctl's names: keys and values in base64, and what is zero or empty left away.
+//! Formats responses as etcdctl's JSON: keys and values are base64-encoded, and zero or empty fields are
+//! omitted.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,21 +9,21 @@ use quorate::client::{
 };
 use serde_json::{Map, Value, json};
 
-/// An object under construction, without what is zero, empty, false or missing.
+/// A builder for a JSON object that can omit zero, empty, false and null fields.
 #[derive(Default)]
-pub struct Object(Map<String, Value>);
+pub struct JsonObjectBuilder(Map<String, Value>);
 
-impl Object {
-    /// A field that is always there.
-    pub fn always(mut self, name: &str, value: impl Into<Value>) -> Self {
+impl JsonObjectBuilder {
+    /// Adds a field unconditionally.
+    pub fn field(mut self, name: &str, value: impl Into<Value>) -> Self {
         self.0.insert(name.to_owned(), value.into());
         self
     }
 
-    /// A field that is there if it says something.
-    pub fn some(self, name: &str, value: impl Into<Value>) -> Self {
+    /// Adds a field unless its value is zero, empty, false or null.
+    pub fn field_if_set(self, name: &str, value: impl Into<Value>) -> Self {
         let value = value.into();
-        let nothing = match &value {
+        let is_default = match &value {
             Value::Null => true,
             Value::Bool(value) => !value,
             Value::Number(number) => number.as_i64() == Some(0) || number.as_u64() == Some(0),
@@ -30,10 +31,10 @@ impl Object {
             Value::Array(items) => items.is_empty(),
             Value::Object(_) => false,
         };
-        if nothing { self } else { self.always(name, value) }
+        if is_default { self } else { self.field(name, value) }
     }
 
-    pub fn end(self) -> Value {
+    pub fn finish(self) -> Value {
         Value::Object(self.0)
     }
 }
@@ -42,115 +43,115 @@ pub fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// An object that begins with the header of an answer, if it has one.
-pub fn with_header(of: Option<&ResponseHeader>) -> Object {
-    Object::default().some("header", of.is_some().then(|| with_header_fields(of).end()))
+/// Starts an object with the response header, if there is one.
+pub fn with_header(response_header: Option<&ResponseHeader>) -> JsonObjectBuilder {
+    JsonObjectBuilder::default().field_if_set("header", response_header.is_some().then(|| with_header_fields(response_header).finish()))
 }
 
-/// An answer that has its header's fields among its own, as etcdctl shows those of leases.
-pub fn with_header_fields(of: Option<&ResponseHeader>) -> Object {
-    let header = of.copied().unwrap_or_default();
-    Object::default()
-        .some("cluster_id", header.cluster_id)
-        .some("member_id", header.member_id)
-        .some("revision", header.revision)
-        .some("raft_term", header.raft_term)
+/// Starts an object with the header's fields inlined, as etcdctl prints lease responses.
+pub fn with_header_fields(response_header: Option<&ResponseHeader>) -> JsonObjectBuilder {
+    let header = response_header.copied().unwrap_or_default();
+    JsonObjectBuilder::default()
+        .field_if_set("cluster_id", header.cluster_id)
+        .field_if_set("member_id", header.member_id)
+        .field_if_set("revision", header.revision)
+        .field_if_set("raft_term", header.raft_term)
 }
 
 pub fn key_value(kv: &KeyValue) -> Value {
-    Object::default()
-        .some("key", base64(&kv.key))
-        .some("create_revision", kv.create_revision)
-        .some("mod_revision", kv.mod_revision)
-        .some("version", kv.version)
-        .some("value", base64(&kv.value))
-        .some("lease", kv.lease)
-        .end()
+    JsonObjectBuilder::default()
+        .field_if_set("key", base64(&kv.key))
+        .field_if_set("create_revision", kv.create_revision)
+        .field_if_set("mod_revision", kv.mod_revision)
+        .field_if_set("version", kv.version)
+        .field_if_set("value", base64(&kv.value))
+        .field_if_set("lease", kv.lease)
+        .finish()
 }
 
-pub fn range(answer: &RangeResponse) -> Value {
-    with_header(answer.header.as_ref())
-        .some("kvs", answer.kvs.iter().map(key_value).collect::<Vec<_>>())
-        .some("more", answer.more)
-        .some("count", answer.count)
-        .end()
+pub fn range(response: &RangeResponse) -> Value {
+    with_header(response.header.as_ref())
+        .field_if_set("kvs", response.kvs.iter().map(key_value).collect::<Vec<_>>())
+        .field_if_set("more", response.more)
+        .field_if_set("count", response.count)
+        .finish()
 }
 
-pub fn put(answer: &PutResponse) -> Value {
-    with_header(answer.header.as_ref()).some("prev_kv", answer.prev_kv.as_ref().map(key_value)).end()
+pub fn put(response: &PutResponse) -> Value {
+    with_header(response.header.as_ref()).field_if_set("prev_kv", response.prev_kv.as_ref().map(key_value)).finish()
 }
 
-pub fn delete(answer: &DeleteRangeResponse) -> Value {
-    with_header(answer.header.as_ref())
-        .some("deleted", answer.deleted)
-        .some("prev_kvs", answer.prev_kvs.iter().map(key_value).collect::<Vec<_>>())
-        .end()
+pub fn delete(response: &DeleteRangeResponse) -> Value {
+    with_header(response.header.as_ref())
+        .field_if_set("deleted", response.deleted)
+        .field_if_set("prev_kvs", response.prev_kvs.iter().map(key_value).collect::<Vec<_>>())
+        .finish()
 }
 
-pub fn txn(answer: &TxnResponse) -> Value {
-    let response = |response: &OpResponse| {
-        let (name, inner) = match response {
-            OpResponse::Get(answer) => ("ResponseRange", range(answer)),
-            OpResponse::Put(answer) => ("ResponsePut", put(answer)),
-            OpResponse::Delete(answer) => ("ResponseDeleteRange", delete(answer)),
-            OpResponse::Txn(answer) => ("ResponseTxn", txn(answer)),
+pub fn txn(reply: &TxnResponse) -> Value {
+    let op_response = |op_response: &OpResponse| {
+        let (name, inner) = match op_response {
+            OpResponse::Get(reply) => ("ResponseRange", range(reply)),
+            OpResponse::Put(reply) => ("ResponsePut", put(reply)),
+            OpResponse::Delete(reply) => ("ResponseDeleteRange", delete(reply)),
+            OpResponse::Txn(reply) => ("ResponseTxn", txn(reply)),
         };
         json!({ "Response": { name: inner } })
     };
-    with_header(answer.header.as_ref())
-        .some("succeeded", answer.succeeded)
-        .some("responses", answer.responses.iter().map(response).collect::<Vec<_>>())
-        .end()
+    with_header(reply.header.as_ref())
+        .field_if_set("succeeded", reply.succeeded)
+        .field_if_set("responses", reply.responses.iter().map(op_response).collect::<Vec<_>>())
+        .finish()
 }
 
 fn event(event: &Event) -> Value {
-    Object::default()
-        .some("type", u8::from(event.kind == EventKind::Delete))
-        .always("kv", key_value(&event.kv))
-        .some("prev_kv", event.previous.as_ref().map(key_value))
-        .end()
+    JsonObjectBuilder::default()
+        .field_if_set("type", u8::from(event.kind == EventKind::Delete))
+        .field("kv", key_value(&event.kv))
+        .field_if_set("prev_kv", event.previous.as_ref().map(key_value))
+        .finish()
 }
 
-pub fn watch(answer: &WatchResponse) -> Value {
+pub fn watch(response: &WatchResponse) -> Value {
     json!({
-        "Header": { "revision": answer.revision },
-        "Events": answer.events.iter().map(event).collect::<Vec<_>>(),
+        "Header": { "revision": response.revision },
+        "Events": response.events.iter().map(event).collect::<Vec<_>>(),
     })
 }
 
 pub fn member(member: &Member) -> Value {
-    Object::default()
-        .always("ID", member.id)
-        .some("name", member.name.as_str())
-        .some("peerURLs", member.peer_ur_ls.clone())
-        .some("clientURLs", member.client_ur_ls.clone())
-        .some("isLearner", member.is_learner)
-        .end()
+    JsonObjectBuilder::default()
+        .field("ID", member.id)
+        .field_if_set("name", member.name.as_str())
+        .field_if_set("peerURLs", member.peer_ur_ls.clone())
+        .field_if_set("clientURLs", member.client_ur_ls.clone())
+        .field_if_set("isLearner", member.is_learner)
+        .finish()
 }
 
-pub fn members(of: Option<&ResponseHeader>, members: &[Member]) -> Object {
-    with_header(of).some("members", members.iter().map(member).collect::<Vec<_>>())
+pub fn members(response_header: Option<&ResponseHeader>, members: &[Member]) -> JsonObjectBuilder {
+    with_header(response_header).field_if_set("members", members.iter().map(member).collect::<Vec<_>>())
 }
 
-pub fn status(answer: &StatusResponse) -> Value {
-    with_header(answer.header.as_ref())
-        .some("version", answer.version.as_str())
-        .some("dbSize", answer.db_size)
-        .some("leader", answer.leader)
-        .some("raftIndex", answer.raft_index)
-        .some("raftTerm", answer.raft_term)
-        .some("raftAppliedIndex", answer.raft_applied_index)
-        .some("errors", answer.errors.clone())
-        .some("dbSizeInUse", answer.db_size_in_use)
-        .some("isLearner", answer.is_learner)
-        .some("storageVersion", answer.storage_version.as_str())
-        .some("dbSizeQuota", answer.db_size_quota)
-        .some("downgradeInfo", answer.downgrade_info.as_ref().map(downgrade))
-        .end()
+pub fn status(response: &StatusResponse) -> Value {
+    with_header(response.header.as_ref())
+        .field_if_set("version", response.version.as_str())
+        .field_if_set("dbSize", response.db_size)
+        .field_if_set("leader", response.leader)
+        .field_if_set("raftIndex", response.raft_index)
+        .field_if_set("raftTerm", response.raft_term)
+        .field_if_set("raftAppliedIndex", response.raft_applied_index)
+        .field_if_set("errors", response.errors.clone())
+        .field_if_set("dbSizeInUse", response.db_size_in_use)
+        .field_if_set("isLearner", response.is_learner)
+        .field_if_set("storageVersion", response.storage_version.as_str())
+        .field_if_set("dbSizeQuota", response.db_size_quota)
+        .field_if_set("downgradeInfo", response.downgrade_info.as_ref().map(downgrade))
+        .finish()
 }
 
 fn downgrade(info: &DowngradeInfo) -> Value {
-    Object::default().some("enabled", info.enabled).some("targetVersion", info.target_version.as_str()).end()
+    JsonObjectBuilder::default().field_if_set("enabled", info.enabled).field_if_set("targetVersion", info.target_version.as_str()).finish()
 }
 
 #[cfg(test)]
@@ -158,8 +159,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_etcdctls_and_zeros_are_left_away() {
-        let answer = RangeResponse {
+    fn names_match_etcdctl_and_zero_values_are_omitted() {
+        let response = RangeResponse {
             header: Some(ResponseHeader { cluster_id: 1, member_id: 2, revision: 4, raft_term: 0 }),
             kvs: vec![KeyValue {
                 key: "a".into(),
@@ -173,7 +174,7 @@ mod tests {
             count: 1,
         };
         let expected = r#"{"header":{"cluster_id":1,"member_id":2,"revision":4},"kvs":[{"key":"YQ==","create_revision":2,"mod_revision":3,"version":2,"value":"Mg=="}],"count":1}"#;
-        assert_eq!(range(&answer), serde_json::from_str::<Value>(expected).expect("JSON"));
+        assert_eq!(range(&response), serde_json::from_str::<Value>(expected).expect("JSON"));
         assert_eq!(delete(&DeleteRangeResponse::default()), json!({}));
     }
 }

@@ -1,4 +1,4 @@
-//! Reading, writing and deleting keys, and forgetting their history.
+//! The `get`, `put`, `del` and `compaction` commands.
 
 use std::io::Read as _;
 
@@ -9,32 +9,32 @@ use quorate::client::{
     RangeResponse, SortBy,
 };
 
-use super::printer::{Output, Printer};
+use super::printer::{OutputFormat, Printer};
 use super::{json, lease};
 
-/// Which keys.
+/// The arguments that select a key or a range of keys.
 #[derive(Debug, Args)]
-pub struct Which {
+pub struct KeySelector {
     key: String,
-    /// Where the range ends: keys below this one; just the one key without it.
+    /// Exclusive end of the range; omit it to select only KEY.
     #[arg(conflicts_with_all = ["prefix", "from_key"])]
     range_end: Option<String>,
-    /// All keys that start with KEY.
+    /// Select all keys that start with KEY.
     #[arg(long, conflicts_with = "from_key")]
     prefix: bool,
-    /// All keys from KEY on.
+    /// Select all keys greater than or equal to KEY.
     #[arg(long)]
     from_key: bool,
 }
 
-impl Which {
+impl KeySelector {
     fn keys(&self) -> Keys {
-        chosen(&self.key, self.range_end.as_deref(), self.prefix, self.from_key)
+        select_keys(&self.key, self.range_end.as_deref(), self.prefix, self.from_key)
     }
 }
 
-/// The keys that a command line names: by a key and an end, `--prefix` or `--from-key`.
-pub fn chosen(key: &str, end: Option<&str>, prefix: bool, from_key: bool) -> Keys {
+/// Returns the keys selected by a key together with a range end, `--prefix` or `--from-key`.
+pub fn select_keys(key: &str, end: Option<&str>, prefix: bool, from_key: bool) -> Keys {
     match end {
         Some(end) => Keys::range(key, end),
         None if prefix => Keys::prefix(key),
@@ -45,14 +45,14 @@ pub fn chosen(key: &str, end: Option<&str>, prefix: bool, from_key: bool) -> Key
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 #[value(rename_all = "UPPER")]
-enum Order {
+enum SortOrder {
     Ascend,
     Descend,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 #[value(rename_all = "UPPER")]
-enum Target {
+enum SortTarget {
     Create,
     Key,
     Modify,
@@ -62,55 +62,55 @@ enum Target {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Consistency {
-    /// Linearizable: all that was acknowledged before.
+    /// Linearizable: reflects every write acknowledged before the read.
     L,
-    /// Serializable: what the asked member has.
+    /// Serializable: reads the member's local state, which may be stale.
     S,
 }
 
 #[derive(Debug, Args)]
-pub struct Get {
+pub struct GetArgs {
     #[command(flatten)]
-    which: Which,
-    /// At most so many keys; 0: all.
+    selector: KeySelector,
+    /// Maximum number of keys; 0 means no limit.
     #[arg(long, default_value_t = 0)]
     limit: i64,
-    /// Order of the keys.
+    /// Sort order.
     #[arg(long, ignore_case = true)]
-    order: Option<Order>,
-    /// What the order goes by.
+    order: Option<SortOrder>,
+    /// Field to sort by.
     #[arg(long, ignore_case = true)]
-    sort_by: Option<Target>,
-    /// As of this revision; 0: the newest.
+    sort_by: Option<SortTarget>,
+    /// Revision to read at; 0 means the latest.
     #[arg(long, default_value_t = 0)]
     rev: i64,
-    /// Only keys that were last changed at this revision or later.
+    /// Minimum modification revision.
     #[arg(long, default_value_t = 0)]
     min_mod_rev: i64,
-    /// Or at this one or earlier; 0: any.
+    /// Maximum modification revision; 0 means no limit.
     #[arg(long, default_value_t = 0)]
     max_mod_rev: i64,
-    /// Only keys that were made at this revision or later.
+    /// Minimum creation revision.
     #[arg(long, default_value_t = 0)]
     min_create_rev: i64,
-    /// Or at this one or earlier; 0: any.
+    /// Maximum creation revision; 0 means no limit.
     #[arg(long, default_value_t = 0)]
     max_create_rev: i64,
-    /// Whether the answer has to hold all that was acknowledged before.
+    /// Read consistency.
     #[arg(long, default_value = "l", ignore_case = true)]
     consistency: Consistency,
-    /// Keys without their values.
+    /// Print only the keys.
     #[arg(long)]
     keys_only: bool,
-    /// Only how many keys there are.
+    /// Print only the number of keys.
     #[arg(long)]
     count_only: bool,
-    /// Values without their keys; for --output simple.
+    /// Print only the values; requires --output simple.
     #[arg(long, conflicts_with = "keys_only")]
     print_value_only: bool,
 }
 
-impl Get {
+impl GetArgs {
     fn options(&self) -> RangeOptions {
         let mut options = RangeOptions::new()
             .limit(self.limit)
@@ -118,16 +118,16 @@ impl Get {
             .mod_revisions(self.min_mod_rev, self.max_mod_rev)
             .create_revisions(self.min_create_rev, self.max_create_rev);
         if self.order.is_some() || self.sort_by.is_some() {
-            let by = match self.sort_by.unwrap_or(Target::Key) {
-                Target::Create => SortBy::CreateRevision,
-                Target::Key => SortBy::Key,
-                Target::Modify => SortBy::ModRevision,
-                Target::Value => SortBy::Value,
-                Target::Version => SortBy::Version,
+            let by = match self.sort_by.unwrap_or(SortTarget::Key) {
+                SortTarget::Create => SortBy::CreateRevision,
+                SortTarget::Key => SortBy::Key,
+                SortTarget::Modify => SortBy::ModRevision,
+                SortTarget::Value => SortBy::Value,
+                SortTarget::Version => SortBy::Version,
             };
-            options = match self.order.unwrap_or(Order::Ascend) {
-                Order::Ascend => options.ascending(by),
-                Order::Descend => options.descending(by),
+            options = match self.order.unwrap_or(SortOrder::Ascend) {
+                SortOrder::Ascend => options.ascending(by),
+                SortOrder::Descend => options.descending(by),
             };
         }
         if self.consistency == Consistency::S {
@@ -139,64 +139,65 @@ impl Get {
         if self.count_only { options.count_only() } else { options }
     }
 
-    /// As a part of a transaction.
+    /// Converts the command to a transaction operation.
     pub fn op(&self) -> anyhow::Result<Op> {
         if self.print_value_only || self.consistency == Consistency::S {
-            bail!("--print-value-only and --consistency have no meaning inside a transaction");
+            bail!("--print-value-only and --consistency are not supported inside a transaction");
         }
-        Ok(Op::get_with(self.which.keys(), self.options()))
+        Ok(Op::get_with(self.selector.keys(), self.options()))
     }
 
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-        if self.print_value_only && out.output() != Output::Simple {
-            bail!("--print-value-only is for --output simple");
+        if self.print_value_only && out.output() != OutputFormat::Simple {
+            bail!("--print-value-only requires --output simple");
         }
-        let answer = client.range(self.which.keys(), self.options()).await?;
+        let response = client.range(self.selector.keys(), self.options()).await?;
         match out.output() {
-            Output::Json => out.json(&json::range(&answer)),
-            Output::Fields => out.fields(|fields| fields.range(&answer)),
-            _ if self.count_only => out.line(answer.count.to_string()),
-            Output::Table => out.rows(HEADS, answer.kvs.iter().map(cells)),
-            Output::Simple if self.print_value_only => answer.kvs.iter().try_for_each(|kv| out.value(kv)),
-            Output::Simple => print_range(&answer, out),
+            OutputFormat::Json => out.json(&json::range(&response)),
+            OutputFormat::Fields => out.fields(|fields| fields.range(&response)),
+            _ if self.count_only => out.line(response.count.to_string()),
+            OutputFormat::Table => out.rows(HEADERS, response.kvs.iter().map(cells)),
+            OutputFormat::Simple if self.print_value_only => response.kvs.iter().try_for_each(|kv| out.value(kv)),
+            OutputFormat::Simple => print_range(&response, out),
         }
     }
 }
 
-pub fn print_range(answer: &RangeResponse, out: &mut Printer) -> anyhow::Result<()> {
-    answer.kvs.iter().try_for_each(|kv| out.key_and_value(kv))
+pub fn print_range(response: &RangeResponse, out: &mut Printer) -> anyhow::Result<()> {
+    response.kvs.iter().try_for_each(|kv| out.key_and_value(kv))
 }
 
-const HEADS: [&str; 6] = ["KEY", "VALUE", "CREATED AT", "CHANGED AT", "VERSION", "LEASE"];
+const HEADERS: [&str; 6] = ["KEY", "VALUE", "CREATED AT", "CHANGED AT", "VERSION", "LEASE"];
 
 fn cells(kv: &KeyValue) -> [String; 6] {
     let [key, value] = [&kv.key, &kv.value].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
-    let lease = if kv.lease == 0 { String::new() } else { lease::shown(kv.lease) };
+    let lease = if kv.lease == 0 { String::new() } else { lease::format_id(kv.lease) };
     [key, value, kv.create_revision.to_string(), kv.mod_revision.to_string(), kv.version.to_string(), lease]
 }
 
 /// Write a key.
 ///
-/// A value that starts with '-' comes after '--': put KEY -- -1. Without VALUE it is read from standard input.
+/// To write a value that starts with '-', put it after '--': put KEY -- -1. If VALUE is omitted, it is read
+/// from standard input.
 #[derive(Debug, Args)]
-pub struct Put {
+pub struct PutArgs {
     key: String,
     value: Option<String>,
-    /// The key is deleted with this lease.
+    /// Attach the key to this lease, so that it is deleted when the lease ends.
     #[arg(long, value_name = "ID", value_parser = lease::id, default_value = "0")]
     lease: i64,
-    /// Print what was there before.
+    /// Print the previous key and value.
     #[arg(long)]
     prev_kv: bool,
-    /// Keep the value that the key has.
+    /// Keep the key's current value.
     #[arg(long, conflicts_with = "value")]
     ignore_value: bool,
-    /// Keep the lease that the key has.
+    /// Keep the key's current lease.
     #[arg(long, conflicts_with = "lease")]
     ignore_lease: bool,
 }
 
-impl Put {
+impl PutArgs {
     fn options(&self) -> PutOptions {
         let mut options = PutOptions::new().lease(self.lease);
         if self.prev_kv {
@@ -208,7 +209,8 @@ impl Put {
         if self.ignore_lease { options.keep_lease() } else { options }
     }
 
-    /// As a part of a transaction, where the value can't come from standard input.
+    /// Converts the command to a transaction operation. The value cannot come from standard input in this
+    /// case.
     pub fn op(&self) -> anyhow::Result<Op> {
         match &self.value {
             Some(value) => Ok(Op::put_with(&self.key, value, self.options())),
@@ -227,65 +229,65 @@ impl Put {
                 value
             }
         };
-        let answer = client.put_with(&self.key, value, self.options()).await?;
+        let response = client.put_with(&self.key, value, self.options()).await?;
         match out.output() {
-            Output::Json => out.json(&json::put(&answer)),
-            Output::Fields => out.fields(|fields| fields.put(&answer)),
-            _ => print_put(&answer, out),
+            OutputFormat::Json => out.json(&json::put(&response)),
+            OutputFormat::Fields => out.fields(|fields| fields.put(&response)),
+            _ => print_put(&response, out),
         }
     }
 }
 
-pub fn print_put(answer: &PutResponse, out: &mut Printer) -> anyhow::Result<()> {
+pub fn print_put(response: &PutResponse, out: &mut Printer) -> anyhow::Result<()> {
     out.line("OK")?;
-    answer.prev_kv.iter().try_for_each(|kv| out.key_and_value(kv))
+    response.prev_kv.iter().try_for_each(|kv| out.key_and_value(kv))
 }
 
 #[derive(Debug, Args)]
-pub struct Del {
+pub struct DelArgs {
     #[command(flatten)]
-    which: Which,
-    /// Print what was deleted.
+    selector: KeySelector,
+    /// Print the deleted keys and values.
     #[arg(long)]
     prev_kv: bool,
 }
 
-impl Del {
+impl DelArgs {
     fn options(&self) -> DeleteOptions {
         if self.prev_kv { DeleteOptions::new().previous() } else { DeleteOptions::new() }
     }
 
-    /// As a part of a transaction.
+    /// Converts the command to a transaction operation.
     pub fn op(&self) -> Op {
-        Op::delete_with(self.which.keys(), self.options())
+        Op::delete_with(self.selector.keys(), self.options())
     }
 
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-        let answer = client.delete_with(self.which.keys(), self.options()).await?;
+        let response = client.delete_with(self.selector.keys(), self.options()).await?;
         match out.output() {
-            Output::Json => out.json(&json::delete(&answer)),
-            Output::Fields => out.fields(|fields| fields.delete(&answer)),
-            _ => print_delete(&answer, out),
+            OutputFormat::Json => out.json(&json::delete(&response)),
+            OutputFormat::Fields => out.fields(|fields| fields.delete(&response)),
+            _ => print_delete(&response, out),
         }
     }
 }
 
-pub fn print_delete(answer: &DeleteRangeResponse, out: &mut Printer) -> anyhow::Result<()> {
-    out.line(answer.deleted.to_string())?;
-    answer.prev_kvs.iter().try_for_each(|kv| out.key_and_value(kv))
+pub fn print_delete(response: &DeleteRangeResponse, out: &mut Printer) -> anyhow::Result<()> {
+    out.line(response.deleted.to_string())?;
+    response.prev_kvs.iter().try_for_each(|kv| out.key_and_value(kv))
 }
 
 #[derive(Debug, Args)]
-pub struct Compaction {
+pub struct CompactionArgs {
     revision: i64,
-    /// Wait until the space is free.
+    /// Wait until the old revisions have been physically removed.
     #[arg(long)]
     physical: bool,
 }
 
-impl Compaction {
+impl CompactionArgs {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-        let answer = client.compact(self.revision, self.physical).await?;
-        out.done(format!("compacted revision {}", self.revision), answer.header.as_ref())
+        let response = client.compact(self.revision, self.physical).await?;
+        out.acknowledge(format!("compacted revision {}", self.revision), response.header.as_ref())
     }
 }

@@ -1,14 +1,16 @@
-//! `quorate ctl`: keys, leases, locks, members and their care, from the command line.
+//! `quorate ctl`: a command-line client for keys, leases, locks, membership and maintenance.
 //!
-//! Names, options and the lines of `--output simple` are etcdctl's where it has them, so that scripts and habits go on
-//! working. Invariant: what can't be shown in the form that was asked for is refused before anything is done.
+//! Command names, options and the `--output simple` format match etcdctl wherever it has an equivalent, so
+//! that existing scripts continue to work.
+//!
+//! Invariant: a command that does not support the requested output format fails before it has any effect.
 
 #![forbid(unsafe_code)]
 
 mod connection;
 mod endpoint;
 mod fields;
-mod held;
+mod concurrency;
 mod json;
 mod keys;
 mod lease;
@@ -25,102 +27,103 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-pub use connection::{Connection, Settings, environment};
-pub use endpoint::each;
-pub use printer::{Form, Output, Printer};
+pub use connection::{ConnectionArgs, ConnectionSettings, environment};
+pub use endpoint::query_concurrently;
+pub use printer::{OutputArgs, OutputFormat, Printer};
 use quorate_command::command_line::command;
 use quorate_command::print::write;
 use quorate_command::process;
 use quorate_command::version::ETCD_VERSION;
 
-/// Read and write keys, hold leases and locks, and look after the members of a cluster.
+/// Read and write keys, hold leases and locks, and manage the members of a cluster.
 ///
-/// It speaks etcd v3, to members of Quorate and to anything else that does.
+/// This command uses the etcd v3 API, and works with Quorate and any other server that implements it.
 #[derive(Debug, Parser)]
 #[command(name = "quorate-ctl", bin_name = "quorate ctl", disable_help_subcommand = true)]
 #[command(
-    after_help = "Options can come from the environment: QUORATE_ENDPOINTS or ETCDCTL_ENDPOINTS and so on, \
-    QUORATE_OUTPUT or ETCDCTL_WRITE_OUT. An option wins over QUORATE_..., and that over ETCDCTL_...."
+    after_help = "Options can also be set in the environment: QUORATE_ENDPOINTS or ETCDCTL_ENDPOINTS and so on, \
+         QUORATE_OUTPUT or ETCDCTL_WRITE_OUT. A flag takes precedence over QUORATE_..., which takes \
+         precedence over ETCDCTL_...."
 )]
-pub struct Ctl {
+pub struct CtlArgs {
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
     #[command(flatten)]
-    form: Form,
+    form: OutputArgs,
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Read a key, or the keys of a range.
-    Get(keys::Get),
+    /// Read a key or a range of keys.
+    Get(keys::GetArgs),
     /// Write a key.
-    Put(keys::Put),
-    /// Delete a key, or the keys of a range.
-    Del(keys::Del),
-    /// Carry out a transaction that is read from standard input.
-    Txn(txn::Txn),
-    /// Print the changes of a key, or of the keys of a range, as they happen.
-    Watch(watch::Watch),
-    /// Forget the history before a revision.
+    Put(keys::PutArgs),
+    /// Delete a key or a range of keys.
+    Del(keys::DelArgs),
+    /// Execute a transaction read from standard input.
+    Txn(txn::TxnArgs),
+    /// Watch a key or a range of keys, and print changes as they happen.
+    Watch(watch::WatchArgs),
+    /// Compact the history before a revision.
     #[command(visible_alias = "compact")]
-    Compaction(keys::Compaction),
-    /// Grant leases, keep them alive, look at them, end them.
+    Compaction(keys::CompactionArgs),
+    /// Grant, renew, inspect and revoke leases.
     #[command(subcommand)]
-    Lease(lease::Lease),
-    /// Take a lock and hold it: while a command runs, or until interrupted. Or list locks, or take one away.
-    Lock(held::Lock),
-    /// Stand for election and lead until interrupted, or listen to who leads.
-    Elect(held::Elect),
-    /// The members of the cluster, and changing them.
+    Lease(lease::LeaseCommand),
+    /// Hold a lock while a command runs or until interrupted; also list or forcibly release locks.
+    Lock(concurrency::LockArgs),
+    /// Campaign in an election and lead until interrupted, or observe the leader.
+    Elect(concurrency::ElectArgs),
+    /// List and change the members of the cluster.
     #[command(subcommand)]
-    Member(member::Member),
-    /// Hand leadership to another member.
-    MoveLeader(member::MoveLeader),
-    /// The state of the members at the endpoints.
+    Member(member::MemberCommand),
+    /// Transfer leadership to another member.
+    MoveLeader(member::MoveLeaderArgs),
+    /// Check the status and health of endpoints.
     #[command(subcommand)]
-    Endpoint(endpoint::Endpoint),
-    /// Alarms: what keeps the cluster from serving everything.
+    Endpoint(endpoint::EndpointCommand),
+    /// List and disarm alarms.
     #[command(subcommand)]
-    Alarm(maintenance::Alarm),
-    /// Save all keys to a file, and look at such a file.
+    Alarm(maintenance::AlarmCommand),
+    /// Save all keys to a snapshot file, or inspect such a file.
     #[command(subcommand)]
-    Snapshot(snapshot::Snapshot),
-    /// Whether the cluster asks its clients who they are.
+    Snapshot(snapshot::SnapshotCommand),
+    /// Enable or disable authentication.
     #[command(subcommand)]
-    Auth(users::Auth),
-    /// Users, their passwords and roles.
+    Auth(users::AuthCommand),
+    /// Manage users, their passwords and their roles.
     #[command(subcommand)]
-    User(users::User),
-    /// Roles and what they allow.
+    User(users::UserCommand),
+    /// Manage roles and their permissions.
     #[command(subcommand)]
-    Role(users::Role),
-    /// Ask members to defragment; Quorate's have no need to.
-    Defrag(maintenance::Defrag),
-    /// The versions of etcdctl and of the API that this command stands in for, and its own.
+    Role(users::RoleCommand),
+    /// Defragment members; Quorate members do not need this.
+    Defrag(maintenance::DefragArgs),
+    /// Print the emulated etcdctl and API versions, and the Quorate version.
     Version,
 }
 
 impl Command {
-    /// What it prints with `--output table`, if that is a table.
+    /// Returns whether the command supports `--output table`.
     fn has_table(&self) -> bool {
         match self {
-            Self::Get(_) | Self::Endpoint(_) | Self::Snapshot(snapshot::Snapshot::Status { .. }) => true,
-            Self::Member(member::Member::List) | Self::Lease(lease::Lease::List) => true,
-            Self::Alarm(maintenance::Alarm::List) => true,
+            Self::Get(_) | Self::Endpoint(_) | Self::Snapshot(snapshot::SnapshotCommand::Status { .. }) => true,
+            Self::Member(member::MemberCommand::List) | Self::Lease(lease::LeaseCommand::List) => true,
+            Self::Alarm(maintenance::AlarmCommand::List) => true,
             Self::Lock(command) => command.has_table(),
             _ => false,
         }
     }
 
-    /// Whether its answer is shown with `--output fields`: where etcdctl shows it.
+    /// Returns whether the command supports `--output fields`, which it does wherever etcdctl does.
     fn has_fields(&self) -> bool {
         match self {
             Self::Get(_) | Self::Put(_) | Self::Del(_) | Self::Txn(_) | Self::Watch(_) => true,
             Self::Compaction(_) | Self::Lease(_) | Self::Endpoint(_) | Self::Alarm(_) | Self::Role(_) => true,
-            Self::Member(member::Member::List) => true,
-            Self::User(user) => !matches!(user, users::User::Get { detail: false, .. } | users::User::List),
+            Self::Member(member::MemberCommand::List) => true,
+            Self::User(user) => !matches!(user, users::UserCommand::Get { detail: false, .. } | users::UserCommand::List),
             _ => false,
         }
     }
@@ -131,29 +134,29 @@ pub fn main(arguments: &[String]) -> ExitCode {
     command("quorate ctl", arguments, run)
 }
 
-/// etcdctl's lines, which scripts look at, then the program's own.
+/// Returns etcdctl's version lines, which scripts parse, followed by the Quorate version.
 fn version() -> String {
     let api = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(api, _)| api);
     format!("etcdctl version: {ETCD_VERSION}\nAPI version: {api}\n{}\n", quorate_command::version::quorate_line())
 }
 
-fn run(ctl: Ctl) -> anyhow::Result<ExitCode> {
-    let Ctl { connection, form, command } = ctl;
+fn run(ctl: CtlArgs) -> anyhow::Result<ExitCode> {
+    let CtlArgs { connection, form, command } = ctl;
     if matches!(command, Command::Version) {
         write(version().as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
     let settings = connection.resolve(&environment)?;
-    let mut out = form.printer(&environment, Output::Simple)?;
-    if out.output() == Output::Table && !command.has_table() {
-        anyhow::bail!("this command prints no table; use --output simple or --output json");
+    let mut out = form.printer(&environment, OutputFormat::Simple)?;
+    if out.output() == OutputFormat::Table && !command.has_table() {
+        anyhow::bail!("this command does not support table output; use --output simple or --output json");
     }
-    if out.output() == Output::Fields && !command.has_fields() {
-        anyhow::bail!("this command prints no fields; use --output simple or --output json");
+    if out.output() == OutputFormat::Fields && !command.has_fields() {
+        anyhow::bail!("this command does not support fields output; use --output simple or --output json");
     }
     process::runtime()?.block_on(async {
         let client = settings.client()?;
-        let done = match command {
+        let result = match command {
             Command::Get(get) => get.run(&client, &mut out).await,
             Command::Put(put) => put.run(&client, &mut out).await,
             Command::Del(del) => del.run(&client, &mut out).await,
@@ -174,7 +177,7 @@ fn run(ctl: Ctl) -> anyhow::Result<ExitCode> {
             Command::Defrag(defrag) => defrag.run(&client, &mut out).await,
             Command::Version => Ok(()),
         };
-        done.map(|()| ExitCode::SUCCESS)
+        result.map(|()| ExitCode::SUCCESS)
     })
 }
 
@@ -186,24 +189,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_definition_of_the_command_line_is_sound() {
-        Ctl::command().debug_assert();
+    fn clap_definition_is_valid() {
+        CtlArgs::command().debug_assert();
     }
 
-    fn read(line: &str) -> Result<Ctl, clap::Error> {
+    fn read(line: &str) -> Result<CtlArgs, clap::Error> {
         parse_with_go_booleans(line.split(' ').collect())
     }
 
     #[test]
-    fn a_switch_may_say_true_or_false() {
-        let meant = |line| format!("{:?}", read(line).expect(line));
-        assert_eq!(meant("ctl get k --prefix=true --keys-only=false"), meant("ctl get k --prefix"));
-        assert!(meant("ctl put k -- --prev-kv=true").contains("--prev-kv=true"));
+    fn boolean_flags_accept_explicit_values() {
+        let parsed = |line| format!("{:?}", read(line).expect(line));
+        assert_eq!(parsed("ctl get k --prefix=true --keys-only=false"), parsed("ctl get k --prefix"));
+        assert!(parsed("ctl put k -- --prev-kv=true").contains("--prev-kv=true"));
         assert!(read("ctl get k --prefix=perhaps").is_err());
     }
 
     #[test]
-    fn etcdctls_spellings_are_understood() {
+    fn etcdctl_command_lines_are_accepted() {
         for line in [
             "ctl --endpoints=a:1,b:1 get k",
             "ctl get k --endpoints a:1 --prefix -w json",

@@ -1,4 +1,4 @@
-//! Looking at locks, and taking them away.
+//! `ctl lock ls` and `ctl lock unlock`: list locks and release them by force.
 
 use anyhow::bail;
 use clap::Subcommand;
@@ -8,19 +8,19 @@ use serde_json::json;
 
 use super::json;
 use super::lease;
-use super::printer::{Output, Printer};
+use super::printer::{OutputFormat, Printer};
 
 #[derive(Debug, Subcommand)]
 pub enum LockAction {
-    /// The locks that are held, and by whom: those whose names begin with PREFIX.
+    /// List the held locks whose names start with PREFIX, with their holders.
     Ls {
         #[arg(default_value = "")]
         prefix: String,
     },
-    /// Take a lock away from its holder. Commits under its fencing token fail from then on.
+    /// Forcibly release a lock. Commits that use its fencing token fail afterwards.
     Unlock {
         name: String,
-        /// Only if this lease holds it, as 'ls' shows it.
+        /// Release the lock only if this lease holds it, as shown by 'ls'.
         #[arg(long, value_parser = lease::id)]
         lease: Option<i64>,
     },
@@ -30,14 +30,14 @@ impl LockAction {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
         let storage = Cluster::new(client.clone());
         match self {
-            Self::Ls { prefix } => show(&list_locks(&storage, prefix.as_bytes()).await?, out),
+            Self::Ls { prefix } => print_locks(&list_locks(&storage, prefix.as_bytes()).await?, out),
             Self::Unlock { name, lease } => unlock(&storage, &name, lease, out).await,
         }
     }
 }
 
-fn show(locks: &[LockState], out: &mut Printer) -> anyhow::Result<()> {
-    if out.output() == Output::Json {
+fn print_locks(locks: &[LockState], out: &mut Printer) -> anyhow::Result<()> {
+    if out.output() == OutputFormat::Json {
         return out.json(&json!({ "locks": locks.iter().map(as_json).collect::<Vec<_>>() }));
     }
     out.rows(["NAME", "OWNER", "LEASE", "TOKEN", "SECONDS LEFT", "WAITING"], locks.iter().map(cells))
@@ -48,7 +48,7 @@ fn cells(lock: &LockState) -> [String; 6] {
     [
         text(&lock.name),
         text(&lock.holder.owner),
-        lease::shown(lock.holder.lease),
+        lease::format_id(lock.holder.lease),
         lock.holder.token.number().to_string(),
         lock.seconds_left.map_or_else(|| "ended".to_owned(), |seconds| seconds.to_string()),
         lock.waiting.to_string(),
@@ -67,22 +67,23 @@ fn as_json(lock: &LockState) -> serde_json::Value {
 }
 
 async fn unlock(storage: &Cluster, name: &str, lease: Option<i64>, out: &mut Printer) -> anyhow::Result<()> {
-    let Some(found) = inspect_lock(storage, name.as_bytes()).await? else {
-        bail!("nobody holds the lock {name:?}");
+    let Some(state) = inspect_lock(storage, name.as_bytes()).await? else {
+        bail!("the lock {name:?} is not held");
     };
-    if let Some(lease) = lease.filter(|lease| *lease != found.holder.lease) {
+    if let Some(lease) = lease.filter(|lease| *lease != state.holder.lease) {
         bail!(
-            "the lock {name:?} is held by lease {}, not {}; nothing was done",
-            lease::shown(found.holder.lease),
-            lease::shown(lease)
+            "the lock {name:?} is held by lease {}, not {}; it was not released",
+            lease::format_id(state.holder.lease),
+            lease::format_id(lease)
         );
     }
-    // From whom it was shown to be held, and nobody else: another may have it by now.
-    match force_unlock(storage, name.as_bytes(), Some(&found.holder.token)).await? {
+    // Release only the holder that was just inspected, because another client may have acquired the lock
+    // since.
+    match force_unlock(storage, name.as_bytes(), Some(&state.holder.token)).await? {
         Some(holder) => {
-            let text = format!("lock {name} taken from lease {}", lease::shown(holder.lease));
-            out.either(text, &as_json(&found))
+            let text = format!("lock {name} taken from lease {}", lease::format_id(holder.lease));
+            out.line_or_json(text, &as_json(&state))
         }
-        None => bail!("the lock {name:?} changed hands meanwhile; look again with 'lock ls'"),
+        None => bail!("the holder of the lock {name:?} changed concurrently; check again with 'lock ls'"),
     }
 }

@@ -1,22 +1,22 @@
-//! Alarms, and defragmentation, which is not needed here.
+//! The `ctl alarm` and `ctl defrag` commands. Quorate members do not need defragmentation.
 
 use clap::{Args, Subcommand};
 use quorate::client::{Alarm as Kind, AlarmMember, AlarmResponse, Client};
 use serde_json::json;
 
-use super::endpoint::All;
+use super::endpoint::EndpointSelection;
 use super::json;
-use super::printer::{Output, Printer};
+use super::printer::{OutputFormat, Printer};
 
 #[derive(Debug, Subcommand)]
-pub enum Alarm {
-    /// The alarms that are on.
+pub enum AlarmCommand {
+    /// List the active alarms.
     List,
-    /// Turn all alarms off. What raised them raises them again, if it has not been mended.
+    /// Disarm all alarms. An alarm is raised again if its cause has not been fixed.
     Disarm,
 }
 
-/// etcd's numbers of alarms.
+/// The values of etcd's `AlarmType`.
 const NO_SPACE: i32 = 1;
 const CORRUPT: i32 = 2;
 
@@ -28,65 +28,66 @@ pub fn alarm_name(alarm: &AlarmMember) -> &'static str {
     }
 }
 
-impl Alarm {
+impl AlarmCommand {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-        let mut answer = client.alarm_list().await?;
+        let mut response = client.alarm_list().await?;
         if matches!(self, Self::Disarm) {
             let mut disarmed = Vec::new();
-            for alarm in std::mem::take(&mut answer.alarms) {
+            for alarm in std::mem::take(&mut response.alarms) {
                 let kind = match alarm.alarm {
                     NO_SPACE => Kind::NoSpace,
                     CORRUPT => Kind::Corrupt,
-                    other => anyhow::bail!("alarm {other} of member {:x} is not known here", alarm.member_id),
+                    other => anyhow::bail!("unknown alarm type {other} on member {:x}", alarm.member_id),
                 };
-                let one = client.alarm_disarm(alarm.member_id, kind).await?;
-                disarmed.extend(one.alarms);
-                answer.header = one.header;
+                let result = client.alarm_disarm(alarm.member_id, kind).await?;
+                disarmed.extend(result.alarms);
+                response.header = result.header;
             }
-            answer.alarms = disarmed;
+            response.alarms = disarmed;
         }
-        print(&answer, out)
+        print(&response, out)
     }
 }
 
-fn print(answer: &AlarmResponse, out: &mut Printer) -> anyhow::Result<()> {
-    let alarms = &answer.alarms;
+fn print(response: &AlarmResponse, out: &mut Printer) -> anyhow::Result<()> {
+    let alarms = &response.alarms;
     match out.output() {
-        Output::Json => {
+        OutputFormat::Json => {
             let all = alarms.iter().map(|alarm| json!({ "memberID": alarm.member_id, "alarm": alarm.alarm }));
-            out.json(&json::with_header(answer.header.as_ref()).some("alarms", all.collect::<Vec<_>>()).end())
+            out.json(&json::with_header(response.header.as_ref()).field_if_set("alarms", all.collect::<Vec<_>>()).finish())
         }
-        Output::Fields => out.fields(|fields| fields.alarms(answer.header.as_ref(), alarms)),
-        Output::Table => {
+        OutputFormat::Fields => out.fields(|fields| fields.alarms(response.header.as_ref(), alarms)),
+        OutputFormat::Table => {
             let cells =
                 |alarm: &AlarmMember| [format!("{:x}", alarm.member_id), alarm_name(alarm).to_owned()];
             out.rows(["MEMBER", "ALARM"], alarms.iter().map(cells))
         }
-        Output::Simple => alarms.iter().try_for_each(|alarm| {
+        OutputFormat::Simple => alarms.iter().try_for_each(|alarm| {
             out.line(format!("memberID:{} alarm:{}", alarm.member_id, alarm_name(alarm)))
         }),
     }
 }
 
-/// Ask members to defragment; Quorate's have no need to.
+/// Defragment members; Quorate members do not need this.
 ///
-/// A member of Quorate gives space back by itself, while it serves: it answers at once and does nothing.
+/// A Quorate member reclaims space automatically while serving, so it responds immediately without doing
+/// anything.
 #[derive(Debug, Args)]
-pub struct Defrag {
+pub struct DefragArgs {
     #[command(flatten)]
-    all: All,
+    all: EndpointSelection,
 }
 
-impl Defrag {
+impl DefragArgs {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-        let print = |found: &[(String, ())]| {
-            found.iter().try_for_each(|(at, ())| {
-                out.either(format!("Finished defragmenting etcd member[{at}]"), &json!({ "Endpoint": at }))
+        let print = |succeeded: &[(String, ())]| {
+            succeeded.iter().try_for_each(|(endpoint, ())| {
+                out.line_or_json(format!("Finished defragmenting etcd member[{endpoint}]"), &json!({ "Endpoint": endpoint }))
             })
         };
-        let what = |at: &str| format!("defragment etcd member[{at}]");
-        self.all.show(client, what, async |at| client.defragment(at).await, print).await?;
-        eprintln!("(A member of Quorate gives space back by itself: there was nothing to do there.)");
+        let action = |endpoint: &str| format!("defragment etcd member[{endpoint}]");
+        self.all.query_and_print(client, action, async |endpoint| client.defragment(endpoint).await, print).await?;
+        eprintln!("(Quorate members reclaim space automatically, so this has no effect on them.)");
         Ok(())
     }
 }

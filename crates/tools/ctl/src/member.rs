@@ -1,4 +1,4 @@
-//! The members of the cluster, and changing them.
+//! The `ctl member` and `ctl move-leader` commands.
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
@@ -6,21 +6,21 @@ use quorate::client::{Client, Member as Info, MemberUpdated};
 use serde_json::json;
 
 use super::json;
-use super::printer::{Output, Printer};
+use super::printer::{OutputFormat, Printer};
 
-/// A member's id as it is given: hexadecimal.
+/// Parses a hexadecimal member ID.
 fn id(text: &str) -> Result<u64, String> {
     let digits = text.strip_prefix("0x").unwrap_or(text);
-    u64::from_str_radix(digits, 16).map_err(|_| "must be a member's id, in hexadecimal".to_owned())
+    u64::from_str_radix(digits, 16).map_err(|_| "must be a member ID in hexadecimal".to_owned())
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Member {
-    /// All members.
+pub enum MemberCommand {
+    /// List all members.
     List,
-    /// Add a member; start it afterwards, with the settings that are printed.
-    Add(Add),
-    /// Remove a member for good.
+    /// Add a member, and print the settings to start it with.
+    Add(AddMemberArgs),
+    /// Permanently remove a member.
     Remove {
         #[arg(value_parser = id)]
         id: u64,
@@ -29,11 +29,11 @@ pub enum Member {
     Update {
         #[arg(value_parser = id)]
         id: u64,
-        /// Where the other members reach it.
+        /// Peer URLs at which the other members reach this member.
         #[arg(long, required = true, value_delimiter = ',', value_name = "URL,...")]
         peer_urls: Vec<String>,
     },
-    /// Make a learner that has caught up a voter.
+    /// Promote a learner that has caught up to a voter.
     Promote {
         #[arg(value_parser = id)]
         id: u64,
@@ -41,34 +41,34 @@ pub enum Member {
 }
 
 #[derive(Debug, Args)]
-pub struct Add {
+pub struct AddMemberArgs {
     name: String,
-    /// Where the other members will reach it.
+    /// Peer URLs at which the other members will reach the new member.
     #[arg(long, required = true, value_delimiter = ',', value_name = "URL,...")]
     peer_urls: Vec<String>,
-    /// As a learner, which catches up first and has no vote.
+    /// Add the member as a learner, which replicates the log but does not vote.
     #[arg(long)]
     learner: bool,
 }
 
-impl Member {
+impl MemberCommand {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
         match self {
             Self::List => list(client, out).await,
             Self::Add(add) => add.run(client, out).await,
-            Self::Remove { id } => changed(id, "removed from", &client.member_remove(id).await?, out),
+            Self::Remove { id } => print_change(id, "removed from", &client.member_remove(id).await?, out),
             Self::Update { id, peer_urls } => {
-                changed(id, "updated in", &client.member_update(id, peer_urls).await?, out)
+                print_change(id, "updated in", &client.member_update(id, peer_urls).await?, out)
             }
-            Self::Promote { id } => changed(id, "promoted in", &client.member_promote(id).await?, out),
+            Self::Promote { id } => print_change(id, "promoted in", &client.member_promote(id).await?, out),
         }
     }
 }
 
-fn changed(id: u64, how: &str, answer: &MemberUpdated, out: &mut Printer) -> anyhow::Result<()> {
-    let cluster = answer.header.map_or(0, |header| header.cluster_id);
-    let json = json::members(answer.header.as_ref(), &answer.members).end();
-    out.either(format!("Member {id:16x} {how} cluster {cluster:16x}"), &json)
+fn print_change(id: u64, action: &str, response: &MemberUpdated, out: &mut Printer) -> anyhow::Result<()> {
+    let cluster = response.header.map_or(0, |header| header.cluster_id);
+    let json = json::members(response.header.as_ref(), &response.members).finish();
+    out.line_or_json(format!("Member {id:16x} {action} cluster {cluster:16x}"), &json)
 }
 
 fn columns(member: &Info) -> [String; 6] {
@@ -84,37 +84,37 @@ fn columns(member: &Info) -> [String; 6] {
 }
 
 async fn list(client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-    let answer = client.member_list().await?;
+    let response = client.member_list().await?;
     match out.output() {
-        Output::Json => out.json(&json::members(answer.header.as_ref(), &answer.members).end()),
-        Output::Fields => out.fields(|fields| fields.members(&answer)),
-        Output::Table | Output::Simple => {
-            let heads = ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
-            out.rows(heads, answer.members.iter().map(columns))
+        OutputFormat::Json => out.json(&json::members(response.header.as_ref(), &response.members).finish()),
+        OutputFormat::Fields => out.fields(|fields| fields.members(&response)),
+        OutputFormat::Table | OutputFormat::Simple => {
+            let headers = ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
+            out.rows(headers, response.members.iter().map(columns))
         }
     }
 }
 
-impl Add {
+impl AddMemberArgs {
     async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-        let answer = client.member_add(self.peer_urls.clone(), self.learner).await?;
-        let added = answer.member.context("the answer does not name the member that was added")?;
-        if out.output() == Output::Json {
-            let members = json::members(answer.header.as_ref(), &answer.members);
-            return out.json(&members.always("member", json::member(&added)).end());
+        let response = client.member_add(self.peer_urls.clone(), self.learner).await?;
+        let added = response.member.context("the response does not include the added member")?;
+        if out.output() == OutputFormat::Json {
+            let members = json::members(response.header.as_ref(), &response.members);
+            return out.json(&members.field("member", json::member(&added)).finish());
         }
-        let cluster = answer.header.map_or(0, |header| header.cluster_id);
+        let cluster = response.header.map_or(0, |header| header.cluster_id);
         out.line(format!("Member {:16x} added to cluster {cluster:16x}\n", added.id))?;
         let name =
             |member: &Info| if member.id == added.id { self.name.clone() } else { member.name.clone() };
-        let places: Vec<String> = answer
+        let initial_cluster: Vec<String> = response
             .members
             .iter()
             .flat_map(|member| member.peer_ur_ls.iter().map(|url| format!("{}={url}", name(member))))
             .collect();
         for (variable, text) in [
             ("ETCD_NAME", self.name.as_str()),
-            ("ETCD_INITIAL_CLUSTER", &places.join(",")),
+            ("ETCD_INITIAL_CLUSTER", &initial_cluster.join(",")),
             ("ETCD_INITIAL_ADVERTISE_PEER_URLS", &self.peer_urls.join(",")),
             ("ETCD_INITIAL_CLUSTER_STATE", "existing"),
         ] {
@@ -124,19 +124,19 @@ impl Add {
     }
 }
 
-/// Hand leadership to another member.
+/// Transfer leadership to another member.
 #[derive(Debug, Args)]
-pub struct MoveLeader {
-    /// The member that is to lead.
+pub struct MoveLeaderArgs {
+    /// ID of the new leader.
     #[arg(value_parser = id)]
     id: u64,
 }
 
-impl MoveLeader {
+impl MoveLeaderArgs {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
         let from = client.status(&client.leader_endpoint().await?).await?.leader;
         client.move_leader(self.id).await?;
         let line = format!("Leadership transferred from {from:x} to {:x}", self.id);
-        out.either(line, &json!({ "from": from, "to": self.id }))
+        out.line_or_json(line, &json!({ "from": from, "to": self.id }))
     }
 }

@@ -1,4 +1,4 @@
-//! What commands print, and where to.
+//! Output formats, and the printer that writes them to standard output.
 
 use anyhow::{anyhow, bail};
 use clap::{Args, ValueEnum};
@@ -7,60 +7,60 @@ use quorate_command::print::write;
 use quorate_command::table::TextTable;
 use serde_json::Value;
 
-use super::connection::{Lookup, variable};
-use super::fields::Fields;
+use super::connection::{EnvLookup, variable};
+use super::fields::FieldsWriter;
 use super::json;
 
-/// The form of what is printed.
+/// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Output {
-    /// Lines, as etcdctl prints them.
+pub enum OutputFormat {
+    /// Plain lines, as etcdctl prints them.
     Simple,
-    /// One JSON value for each answer, with etcdctl's names.
+    /// One JSON value per response, with etcdctl's field names.
     Json,
-    /// A table, where there is something to put in rows.
+    /// A table, for commands with tabular results.
     Table,
-    /// A line for each field, with etcdctl's names.
+    /// One line per field, with etcdctl's field names.
     Fields,
 }
 
-/// The options for it.
+/// The flags that control the output.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Output")]
-pub struct Form {
-    /// How to print what comes back [default: simple].
-    #[arg(short = 'w', long, visible_alias = "write-out", global = true, value_enum, value_name = "FORM")]
-    output: Option<Output>,
-    /// Print the bytes of keys and values as \xNN (--output simple), or ids in hexadecimal digits (--output fields).
+pub struct OutputArgs {
+    /// Output format [default: simple].
+    #[arg(short = 'w', long, visible_alias = "write-out", global = true, value_enum, value_name = "FORMAT")]
+    output: Option<OutputFormat>,
+    /// Print keys and values as \xNN bytes (--output simple), or IDs in hexadecimal (--output fields).
     #[arg(long, global = true)]
     hex: bool,
 }
 
-impl Form {
-    /// A printer on standard output, for the options and the environment.
-    pub fn printer(&self, lookup: Lookup<'_>, default: Output) -> anyhow::Result<Printer> {
+impl OutputArgs {
+    /// Creates a printer for the format selected by the flags, the environment, or `default`.
+    pub fn printer(&self, lookup: EnvLookup<'_>, default: OutputFormat) -> anyhow::Result<Printer> {
         let output = match (self.output, variable(lookup, "OUTPUT", "WRITE_OUT")) {
-            (None, Some((name, text))) => Output::from_str(&text, false)
+            (None, Some((name, text))) => OutputFormat::from_str(&text, false)
                 .map_err(|_| anyhow!("{name}={text}: must be one of simple, json, table, fields"))?,
-            (given, _) => given.unwrap_or(default),
+            (flag, _) => flag.unwrap_or(default),
         };
-        if self.hex && !matches!(output, Output::Simple | Output::Fields) {
-            bail!("--hex is for --output simple and --output fields");
+        if self.hex && !matches!(output, OutputFormat::Simple | OutputFormat::Fields) {
+            bail!("--hex requires --output simple or --output fields");
         }
         Ok(Printer { output, hex: self.hex })
     }
 }
 
-/// Prints to standard output. Its errors are those of writing there.
+/// Prints results in the selected format. Its methods fail only if writing to standard output fails.
 #[derive(Debug)]
 pub struct Printer {
-    output: Output,
+    output: OutputFormat,
     hex: bool,
 }
 
 impl Printer {
     #[must_use]
-    pub fn output(&self) -> Output {
+    pub fn output(&self) -> OutputFormat {
         self.output
     }
 
@@ -74,42 +74,42 @@ impl Printer {
         self.line(value.to_string())
     }
 
-    /// Rows as a table where that is asked for; else a line for each, with commas between its cells.
+    /// Writes rows as a table with `--output table`, and otherwise as lines of comma-separated cells.
     pub fn rows<const N: usize>(
         &mut self,
-        heads: [&str; N],
+        headers: [&str; N],
         rows: impl IntoIterator<Item = [String; N]>,
     ) -> anyhow::Result<()> {
-        if self.output != Output::Table {
+        if self.output != OutputFormat::Table {
             return rows.into_iter().try_for_each(|row| self.line(row.join(", ")));
         }
-        let mut table = TextTable::new(&heads);
+        let mut table = TextTable::new(&headers);
         rows.into_iter().for_each(|row| table.row(row));
         write(table.to_string().as_bytes())
     }
 
-    /// Writes the fields of an answer.
-    pub fn fields(&mut self, fill: impl FnOnce(&mut Fields)) -> anyhow::Result<()> {
-        let mut fields = Fields::new(self.hex);
+    /// Writes the fields of a response.
+    pub fn fields(&mut self, fill: impl FnOnce(&mut FieldsWriter)) -> anyhow::Result<()> {
+        let mut fields = FieldsWriter::new(self.hex);
         fill(&mut fields);
-        write(fields.end().as_bytes())
+        write(fields.finish().as_bytes())
     }
 
-    /// Writes what was done, where the answer has nothing but its header.
-    pub fn done(&mut self, line: impl AsRef<str>, header: Option<&ResponseHeader>) -> anyhow::Result<()> {
+    /// Reports the success of a request whose response contains only a header.
+    pub fn acknowledge(&mut self, line: impl AsRef<str>, header: Option<&ResponseHeader>) -> anyhow::Result<()> {
         match self.output {
-            Output::Fields => self.fields(|fields| fields.header(header)),
-            Output::Json => self.json(&json::with_header(header).end()),
-            Output::Simple | Output::Table => self.line(line),
+            OutputFormat::Fields => self.fields(|fields| fields.header(header)),
+            OutputFormat::Json => self.json(&json::with_header(header).finish()),
+            OutputFormat::Simple | OutputFormat::Table => self.line(line),
         }
     }
 
-    /// Writes a line for people, or its JSON.
-    pub fn either(&mut self, line: impl AsRef<str>, json: &Value) -> anyhow::Result<()> {
-        if self.output == Output::Json { self.json(json) } else { self.line(line) }
+    /// Writes `json` with `--output json`, and `line` otherwise.
+    pub fn line_or_json(&mut self, line: impl AsRef<str>, json: &Value) -> anyhow::Result<()> {
+        if self.output == OutputFormat::Json { self.json(json) } else { self.line(line) }
     }
 
-    /// A key or a value as it is shown, and the end of its line.
+    /// Appends a key or value to `into`, hex-escaped if requested, followed by a newline.
     fn field(&self, bytes: &[u8], into: &mut Vec<u8>) {
         if self.hex {
             into.extend(bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()));
@@ -119,7 +119,7 @@ impl Printer {
         into.push(b'\n');
     }
 
-    /// Writes a key's line and its value's.
+    /// Writes a key and its value on separate lines.
     pub fn key_and_value(&mut self, kv: &KeyValue) -> anyhow::Result<()> {
         let mut text = Vec::with_capacity(kv.key.len() + kv.value.len() + 2);
         self.field(&kv.key, &mut text);
@@ -127,7 +127,7 @@ impl Printer {
         write(&text)
     }
 
-    /// Writes the line of a value.
+    /// Writes only the value.
     pub fn value(&mut self, kv: &KeyValue) -> anyhow::Result<()> {
         let mut text = Vec::with_capacity(kv.value.len() + 1);
         self.field(&kv.value, &mut text);
@@ -140,25 +140,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_form_comes_from_the_option_then_from_the_environment() {
+    fn format_flag_overrides_the_environment() {
         let lookup = |name: &str| (name == "ETCDCTL_WRITE_OUT").then(|| "json".to_owned());
-        let form = Form { output: None, hex: false };
-        assert_eq!(form.printer(&lookup, Output::Simple).expect("fine").output(), Output::Json);
-        let form = Form { output: Some(Output::Table), hex: false };
-        assert_eq!(form.printer(&lookup, Output::Simple).expect("fine").output(), Output::Table);
-        let form = Form { output: None, hex: true };
-        assert!(form.printer(&lookup, Output::Simple).is_err(), "hex and JSON");
-        assert_eq!(form.printer(&|_| None, Output::Simple).expect("fine").output(), Output::Simple);
+        let form = OutputArgs { output: None, hex: false };
+        assert_eq!(form.printer(&lookup, OutputFormat::Simple).expect("valid options").output(), OutputFormat::Json);
+        let form = OutputArgs { output: Some(OutputFormat::Table), hex: false };
+        assert_eq!(form.printer(&lookup, OutputFormat::Simple).expect("valid options").output(), OutputFormat::Table);
+        let form = OutputArgs { output: None, hex: true };
+        assert!(form.printer(&lookup, OutputFormat::Simple).is_err(), "--hex is rejected with JSON output");
+        assert_eq!(form.printer(&|_| None, OutputFormat::Simple).expect("valid options").output(), OutputFormat::Simple);
     }
 
     #[test]
-    fn bytes_are_shown_as_they_are_or_in_hex() {
-        let shown = |hex| {
+    fn bytes_are_printed_raw_or_in_hex() {
+        let formatted = |hex| {
             let mut text = Vec::new();
-            Printer { output: Output::Simple, hex }.field(b"a\xff", &mut text);
+            Printer { output: OutputFormat::Simple, hex }.field(b"a\xff", &mut text);
             text
         };
-        assert_eq!(shown(false), b"a\xff\n");
-        assert_eq!(shown(true), b"\\x61\\xff\n");
+        assert_eq!(formatted(false), b"a\xff\n");
+        assert_eq!(formatted(true), b"\\x61\\xff\n");
     }
 }

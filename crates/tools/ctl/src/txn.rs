@@ -1,4 +1,5 @@
-//! Transactions, in etcdctl's notation: comparisons, what is done if they hold, what if not; an empty line between.
+//! `ctl txn`: parses a transaction in etcdctl's notation, which is comparisons, success operations and
+//! failure operations, separated by empty lines.
 
 use std::io::{BufRead, IsTerminal as _};
 
@@ -6,89 +7,91 @@ use anyhow::{Context as _, bail};
 use clap::{Args, Parser};
 use quorate::client::{Client, Compare, Is, Op, OpResponse, TxnResponse};
 
-use super::printer::{Output, Printer};
+use super::printer::{OutputFormat, Printer};
 use super::{json, keys, lease};
 
-/// Carry out a transaction that is read from standard input.
+/// Execute a transaction read from standard input.
 ///
-/// Three blocks, each ended by an empty line: comparisons such as 'mod("key") > "0"' (of version, create, mod, value or
-/// lease; with =, !=, < or >), the operations if all hold, and those if not: get, put and del with their options.
+/// The input has three blocks, each ended by an empty line. The first holds comparisons such as 'mod("key") >
+/// "0"' (on version, create, mod, value or lease; with =, !=, < or >). The second holds the operations to run
+/// if all comparisons succeed, and the third those to run otherwise. Operations are get, put and del, with
+/// their usual options.
 #[derive(Debug, Args)]
-pub struct Txn {
-    /// Say what is read next.
+pub struct TxnArgs {
+    /// Prompt for each block.
     #[arg(short, long)]
     interactive: bool,
 }
 
-/// A line with an operation.
+/// One operation line.
 #[derive(Parser)]
 #[command(no_binary_name = true, disable_help_flag = true, disable_help_subcommand = true)]
-enum Operation {
-    Get(keys::Get),
-    Put(keys::Put),
-    Del(keys::Del),
+enum TxnOperation {
+    Get(keys::GetArgs),
+    Put(keys::PutArgs),
+    Del(keys::DelArgs),
 }
 
-impl Txn {
+impl TxnArgs {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-        let mut lines = Lines { input: std::io::stdin().lock(), number: 0 };
+        let mut lines = LineReader { input: std::io::stdin().lock(), number: 0 };
         let prompt = self.interactive || std::io::stdin().is_terminal();
         let txn = read(&mut lines, |text| {
             if prompt {
                 eprintln!("{text}")
             }
         })?;
-        let answer = client.txn(txn).await?;
+        let reply = client.txn(txn).await?;
         match out.output() {
-            Output::Json => out.json(&json::txn(&answer)),
-            Output::Fields => out.fields(|fields| fields.txn(&answer)),
-            _ => print(&answer, out),
+            OutputFormat::Json => out.json(&json::txn(&reply)),
+            OutputFormat::Fields => out.fields(|fields| fields.txn(&reply)),
+            _ => print(&reply, out),
         }
     }
 }
 
-fn print(answer: &TxnResponse, out: &mut Printer) -> anyhow::Result<()> {
-    out.line(if answer.succeeded { "SUCCESS" } else { "FAILURE" })?;
-    for response in &answer.responses {
+fn print(reply: &TxnResponse, out: &mut Printer) -> anyhow::Result<()> {
+    out.line(if reply.succeeded { "SUCCESS" } else { "FAILURE" })?;
+    for response in &reply.responses {
         out.line("")?;
         match response {
-            OpResponse::Get(answer) => keys::print_range(answer, out)?,
-            OpResponse::Put(answer) => keys::print_put(answer, out)?,
-            OpResponse::Delete(answer) => keys::print_delete(answer, out)?,
-            OpResponse::Txn(answer) => print(answer, out)?,
+            OpResponse::Get(reply) => keys::print_range(reply, out)?,
+            OpResponse::Put(reply) => keys::print_put(reply, out)?,
+            OpResponse::Delete(reply) => keys::print_delete(reply, out)?,
+            OpResponse::Txn(reply) => print(reply, out)?,
         }
     }
     Ok(())
 }
 
-struct Lines<R> {
+struct LineReader<R> {
     input: R,
     number: usize,
 }
 
-impl<R: BufRead> Lines<R> {
-    /// The lines of a block, read by `parse`; it ends with an empty line, or with the input.
+impl<R: BufRead> LineReader<R> {
+    /// Parses the lines of one block with `parse`. A block ends at an empty line or at the end of the input.
     fn block<T>(&mut self, parse: impl Fn(&str) -> anyhow::Result<T>) -> anyhow::Result<Vec<T>> {
-        let mut found = Vec::new();
+        let mut parsed = Vec::new();
         loop {
             let mut line = String::new();
             let read = self.input.read_line(&mut line).context("cannot read the transaction")?;
             self.number += 1;
             let line = line.trim();
             if read == 0 || line.is_empty() {
-                return Ok(found);
+                return Ok(parsed);
             }
-            found.push(parse(line).with_context(|| format!("line {}: {line}", self.number))?);
+            parsed.push(parse(line).with_context(|| format!("line {}: {line}", self.number))?);
         }
     }
 }
 
-fn read<R: BufRead>(lines: &mut Lines<R>, say: impl Fn(&str)) -> anyhow::Result<quorate::client::Txn> {
-    say("compares:");
+fn read<R: BufRead>(lines: &mut LineReader<R>, prompt: impl Fn(&str)) -> anyhow::Result<quorate::client::Txn> {
+    prompt("compares:");
     let compares = lines.block(compare)?;
-    say("success requests (get, put, del):");
+    prompt("success requests (get, put, del):");
     let success = lines.block(operation)?;
-    say("failure requests (get, put, del):");
+    prompt("failure requests (get, put, del):");
     let failure = lines.block(operation)?;
     if success.is_empty() && failure.is_empty() {
         bail!("the transaction has no operation");
@@ -97,10 +100,10 @@ fn read<R: BufRead>(lines: &mut Lines<R>, say: impl Fn(&str)) -> anyhow::Result<
 }
 
 fn operation(line: &str) -> anyhow::Result<Op> {
-    match Operation::try_parse_from(words(line)?) {
-        Ok(Operation::Get(get)) => get.op(),
-        Ok(Operation::Put(put)) => put.op(),
-        Ok(Operation::Del(del)) => Ok(del.op()),
+    match TxnOperation::try_parse_from(words(line)?) {
+        Ok(TxnOperation::Get(get)) => get.op(),
+        Ok(TxnOperation::Put(put)) => put.op(),
+        Ok(TxnOperation::Del(del)) => Ok(del.op()),
         Err(error) => {
             let text = error.to_string();
             bail!("{}", text.lines().next().unwrap_or_default().trim_start_matches("error: "))
@@ -108,80 +111,80 @@ fn operation(line: &str) -> anyhow::Result<Op> {
     }
 }
 
-/// `target("key") operator "operand"`
+/// Parses a comparison of the form `target("key") operator "operand"`.
 fn compare(line: &str) -> anyhow::Result<Compare> {
-    let form = || "a comparison has the form mod(\"key\") > \"0\"";
-    let (target, rest) = line.split_once('(').with_context(form)?;
-    let (key, rest) = word(rest)?.with_context(form)?;
-    let rest = rest.trim_start().strip_prefix(')').with_context(form)?.trim_start();
-    let end = rest.find(|char: char| !"=!<>".contains(char)).with_context(form)?;
-    let is = match &rest[..end] {
+    let syntax_hint = || "a comparison has the form mod(\"key\") > \"0\"";
+    let (target, rest) = line.split_once('(').with_context(syntax_hint)?;
+    let (key, rest) = word(rest)?.with_context(syntax_hint)?;
+    let rest = rest.trim_start().strip_prefix(')').with_context(syntax_hint)?.trim_start();
+    let end = rest.find(|char: char| !"=!<>".contains(char)).with_context(syntax_hint)?;
+    let operator = match &rest[..end] {
         "=" | "==" => Is::Equal,
         "!=" => Is::NotEqual,
         "<" => Is::Less,
         ">" => Is::Greater,
-        other => bail!("{other:?} is none of =, !=, <, >"),
+        other => bail!("{other:?} is not one of =, !=, <, >"),
     };
-    let (operand, rest) = word(&rest[end..])?.with_context(form)?;
+    let (operand, rest) = word(&rest[end..])?.with_context(syntax_hint)?;
     if !rest.trim().is_empty() {
-        bail!("there is something after the comparison: {rest}");
+        bail!("unexpected text after the comparison: {rest}");
     }
-    let number = || operand.parse::<i64>().with_context(|| format!("{operand:?} is no number"));
+    let number = || operand.parse::<i64>().with_context(|| format!("{operand:?} is not a number"));
     Ok(match target.trim().to_ascii_lowercase().as_str() {
-        "ver" | "version" => Compare::version(key, is, number()?),
-        "c" | "create" => Compare::create_revision(key, is, number()?),
-        "m" | "mod" => Compare::mod_revision(key, is, number()?),
-        "val" | "value" => Compare::value(key, is, operand),
-        "lease" => Compare::lease(key, is, lease::id(&operand).map_err(anyhow::Error::msg)?),
-        other => bail!("{other:?} is none of version, create, mod, value, lease"),
+        "ver" | "version" => Compare::version(key, operator, number()?),
+        "c" | "create" => Compare::create_revision(key, operator, number()?),
+        "m" | "mod" => Compare::mod_revision(key, operator, number()?),
+        "val" | "value" => Compare::value(key, operator, operand),
+        "lease" => Compare::lease(key, operator, lease::id(&operand).map_err(anyhow::Error::msg)?),
+        other => bail!("{other:?} is not one of version, create, mod, value, lease"),
     })
 }
 
 fn words(line: &str) -> anyhow::Result<Vec<String>> {
-    let mut found = Vec::new();
+    let mut parsed = Vec::new();
     let mut rest = line;
     while let Some((next, after)) = word(rest)? {
-        found.push(next);
+        parsed.push(next);
         rest = after;
     }
-    Ok(found)
+    Ok(parsed)
 }
 
-/// The next word and what follows it. Double quotes hold spaces and escapes (`\n`, `\t`, `\r`, `\\`, `\"`, `\xNN`),
-/// single quotes hold everything as it is. Outside of quotes a word ends at a space or at ')'.
+/// Returns the next word and the remaining text. Double quotes allow spaces and escapes (`\n`, `\t`, `\r`,
+/// `\\`, `\"`, `\xNN`); single quotes are literal. Outside quotes, a word ends at whitespace or ')'.
 fn word(text: &str) -> anyhow::Result<Option<(String, &str)>> {
     let text = text.trim_start();
     if text.is_empty() {
         return Ok(None);
     }
-    let mut found = String::new();
+    let mut parsed = String::new();
     let mut rest = text.char_indices();
     let mut quote = None;
-    while let Some((at, char)) = rest.next() {
+    while let Some((offset, char)) = rest.next() {
         match (quote, char) {
             (None, '"' | '\'') => quote = Some(char),
-            (None, char) if char.is_whitespace() || char == ')' => return Ok(Some((found, &text[at..]))),
+            (None, char) if char.is_whitespace() || char == ')' => return Ok(Some((parsed, &text[offset..]))),
             (Some(open), char) if char == open => quote = None,
             (Some('"'), '\\') => match rest.next().map(|(_, char)| char) {
-                Some('n') => found.push('\n'),
-                Some('t') => found.push('\t'),
-                Some('r') => found.push('\r'),
-                Some(char @ ('\\' | '"' | '\'')) => found.push(char),
+                Some('n') => parsed.push('\n'),
+                Some('t') => parsed.push('\t'),
+                Some('r') => parsed.push('\r'),
+                Some(char @ ('\\' | '"' | '\'')) => parsed.push(char),
                 Some('x') => {
                     let digits: String = rest.by_ref().take(2).map(|(_, char)| char).collect();
                     match u8::from_str_radix(&digits, 16) {
-                        Ok(byte) if byte.is_ascii() => found.push(char::from(byte)),
-                        _ => bail!("\\x{digits} is no ASCII character"),
+                        Ok(byte) if byte.is_ascii() => parsed.push(char::from(byte)),
+                        _ => bail!("\\x{digits} is not an ASCII character"),
                     }
                 }
-                other => bail!("\\{} is no escape", other.map_or(String::new(), |char| char.to_string())),
+                other => bail!("\\{} is not a valid escape sequence", other.map_or(String::new(), |char| char.to_string())),
             },
-            (_, char) => found.push(char),
+            (_, char) => parsed.push(char),
         }
     }
     match quote {
         Some(open) => bail!("a quote {open} is not closed"),
-        None => Ok(Some((found, ""))),
+        None => Ok(Some((parsed, ""))),
     }
 }
 
@@ -190,7 +193,7 @@ mod tests {
     use super::*;
 
     fn transaction(text: &str) -> anyhow::Result<quorate::client::Txn> {
-        read(&mut Lines { input: text.as_bytes(), number: 0 }, |_| {})
+        read(&mut LineReader { input: text.as_bytes(), number: 0 }, |_| {})
     }
 
     #[test]
@@ -198,7 +201,7 @@ mod tests {
         let read = transaction(
             "value(\"b\") = \"3\"\nmod('a b') > 1\nlease(k) != 1a\n\nput k \"hello \\\"you\\\"\\n\" --prev-kv\nget b --prefix\n\ndel z\n\n",
         )
-        .expect("fine");
+        .expect("valid transaction");
         let expected = quorate::client::Txn::new()
             .when([
                 Compare::value("b", Is::Equal, "3"),
@@ -212,23 +215,23 @@ mod tests {
             .or_else([Op::delete("z")]);
         assert_eq!(read, expected);
         let unconditional = quorate::client::Txn::new().and_then([Op::put("k", "")]);
-        assert_eq!(transaction("\nput k ''").expect("fine"), unconditional, "the input may end early");
+        assert_eq!(transaction("\nput k ''").expect("valid transaction"), unconditional, "the input may end early");
     }
 
     #[test]
-    fn mistakes_name_the_line() {
+    fn errors_name_the_line() {
         for (text, expected) in [
             ("", "the transaction has no operation"),
-            ("frob(\"k\") = \"1\"\n", "line 1: frob(\"k\") = \"1\": \"frob\" is none of version"),
-            ("mod(\"k\") = \"x\"\n", "\"x\" is no number"),
-            ("mod(\"k\") => \"1\"\n", "\"=>\" is none of"),
+            ("frob(\"k\") = \"1\"\n", "line 1: frob(\"k\") = \"1\": \"frob\" is not one of version"),
+            ("mod(\"k\") = \"x\"\n", "\"x\" is not a number"),
+            ("mod(\"k\") => \"1\"\n", "\"=>\" is not one of"),
             ("mod(\"k\")\n", "a comparison has the form"),
             ("mod \"k\" > 1\n", "a comparison has the form"),
             ("mod(\"k) > 1\n", "is not closed"),
             ("\nput k\n", "line 2: put k: put \"k\" needs a value"),
             ("\n\nfly k\n", "line 3: fly k: unrecognized subcommand 'fly'"),
-            ("\nput k \"\\q\"\n", "\\q is no escape"),
-            ("\nget k --print-value-only\n", "no meaning inside a transaction"),
+            ("\nput k \"\\q\"\n", "\\q is not a valid escape sequence"),
+            ("\nget k --print-value-only\n", "not supported inside a transaction"),
         ] {
             let error = format!("{:#}", transaction(text).expect_err(text));
             assert!(error.contains(expected), "{text:?}: {error}");

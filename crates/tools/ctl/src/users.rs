@@ -1,4 +1,4 @@
-//! Users, roles, and whether the cluster asks who its clients are.
+//! The `ctl auth`, `ctl user` and `ctl role` commands.
 
 use std::io::IsTerminal as _;
 
@@ -9,23 +9,23 @@ use quorate::client::{
 };
 use serde_json::json;
 
-use super::json::{self, Object};
-use super::{Output, Printer};
+use super::json::{self, JsonObjectBuilder};
+use super::{OutputFormat, Printer};
 
 const ROOT: &str = "root";
 
-/// Whether the cluster asks its clients who they are.
+/// Enable or disable authentication.
 #[derive(Debug, Subcommand)]
-pub enum Auth {
-    /// Ask from now on. A user `root` has to be there.
+pub enum AuthCommand {
+    /// Enable authentication. The user `root` must exist.
     Enable,
-    /// Ask no more.
+    /// Disable authentication.
     Disable,
-    /// Tell whether it does.
+    /// Show whether authentication is enabled.
     Status,
 }
 
-impl Auth {
+impl AuthCommand {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
         match self {
             Self::Enable => {
@@ -39,29 +39,29 @@ impl Auth {
                     }
                     other => other?,
                 };
-                out.either("Authentication Enabled", &json!({ "enabled": true }))
+                out.line_or_json("Authentication Enabled", &json!({ "enabled": true }))
             }
             Self::Disable => {
                 client.auth_disable().await?;
-                out.either("Authentication Disabled", &json!({ "enabled": false }))
+                out.line_or_json("Authentication Disabled", &json!({ "enabled": false }))
             }
             Self::Status => {
                 let AuthStatusResponse { header, enabled, auth_revision } = client.auth_status().await?;
                 let text = format!("Authentication Status: {enabled}\nAuthRevision: {auth_revision}");
                 let json = json::with_header(header.as_ref());
-                out.either(text, &json.some("enabled", enabled).some("authRevision", auth_revision).end())
+                out.line_or_json(text, &json.field_if_set("enabled", enabled).field_if_set("authRevision", auth_revision).finish())
             }
         }
     }
 }
 
-/// A password for a user: from the command line, or a line of standard input.
+/// A user's new password, from the command line or from a line of standard input.
 #[derive(Debug, Args)]
 pub struct NewPassword {
-    /// The password; without it, it is read from standard input.
+    /// The new password; if omitted, it is read from standard input.
     #[arg(long, value_name = "PASSWORD")]
     new_user_password: Option<String>,
-    /// With false, a terminal is not asked for it.
+    /// Set to false to suppress the password prompt on a terminal.
     #[arg(long, default_value_t = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set)]
     interactive: bool,
 }
@@ -72,28 +72,28 @@ impl NewPassword {
             return Ok(password);
         }
         if self.interactive && std::io::stdin().is_terminal() {
-            eprintln!("Password (shown as it is typed):");
+            eprintln!("Password (input is echoed):");
         }
         let mut line = String::new();
-        std::io::stdin().read_line(&mut line).context("reading the password")?;
+        std::io::stdin().read_line(&mut line).context("cannot read the password")?;
         let password = line.trim_end_matches(['\r', '\n']);
         if password.is_empty() {
-            bail!("there is no password on standard input");
+            bail!("no password was provided on standard input");
         }
         Ok(password.to_owned())
     }
 }
 
-/// Users, their passwords and roles.
+/// Manage users, their passwords and their roles.
 #[derive(Debug, Subcommand)]
-pub enum User {
+pub enum UserCommand {
     /// Add a user.
     Add {
         /// `NAME` or `NAME:PASSWORD`.
         name: String,
         #[command(flatten)]
         password: NewPassword,
-        /// The user gets in by its certificate alone.
+        /// Create a user who can authenticate only with a client certificate.
         #[arg(long, conflicts_with = "new_user_password")]
         no_password: bool,
     },
@@ -102,7 +102,7 @@ pub enum User {
     /// Show a user's roles.
     Get {
         name: String,
-        /// What each of them allows, too.
+        /// Also show the permissions of each role.
         #[arg(long)]
         detail: bool,
     },
@@ -116,11 +116,11 @@ pub enum User {
     },
     /// Grant a role to a user.
     GrantRole { user: String, role: String },
-    /// Take a role from a user.
+    /// Revoke a role from a user.
     RevokeRole { user: String, role: String },
 }
 
-impl User {
+impl UserCommand {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
         match self {
             Self::Add { name, password, no_password } => {
@@ -130,43 +130,43 @@ impl User {
                     None => (name.as_str(), Some(password.get()?)),
                 };
                 let header = client.user_add(name, password.as_deref()).await?;
-                out.done(format!("User {name} created"), header.as_ref())
+                out.acknowledge(format!("User {name} created"), header.as_ref())
             }
             Self::Delete { name } => {
                 let header = client.user_delete(&name).await?;
-                out.done(format!("User {name} deleted"), header.as_ref())
+                out.acknowledge(format!("User {name} deleted"), header.as_ref())
             }
             Self::Get { name, detail } => {
-                let answer = client.user_get(&name).await?;
+                let response = client.user_get(&name).await?;
                 if detail {
-                    return with_roles(&name, &answer.roles, client, out).await;
+                    return print_user_detail(&name, &response.roles, client, out).await;
                 }
-                let shown: String = answer.roles.iter().map(|role| format!(" {role}")).collect();
-                let json = json::with_header(answer.header.as_ref());
-                out.either(format!("User: {name}\nRoles:{shown}"), &json.some("roles", answer.roles).end())
+                let role_list: String = response.roles.iter().map(|role| format!(" {role}")).collect();
+                let json = json::with_header(response.header.as_ref());
+                out.line_or_json(format!("User: {name}\nRoles:{role_list}"), &json.field_if_set("roles", response.roles).finish())
             }
             Self::List => {
-                let answer = client.user_list().await?;
-                list("users", answer.header.as_ref(), answer.users, out)
+                let response = client.user_list().await?;
+                list("users", response.header.as_ref(), response.users, out)
             }
             Self::Passwd { name, password } => {
                 let header = client.user_change_password(&name, &password.get()?).await?;
-                out.done("Password updated", header.as_ref())
+                out.acknowledge("Password updated", header.as_ref())
             }
             Self::GrantRole { user, role } => {
                 let header = client.user_grant_role(&user, &role).await?;
-                out.done(format!("Role {role} is granted to user {user}"), header.as_ref())
+                out.acknowledge(format!("Role {role} is granted to user {user}"), header.as_ref())
             }
             Self::RevokeRole { user, role } => {
                 let header = client.user_revoke_role(&user, &role).await?;
-                out.done(format!("Role {role} is revoked from user {user}"), header.as_ref())
+                out.acknowledge(format!("Role {role} is revoked from user {user}"), header.as_ref())
             }
         }
     }
 }
 
-/// The user, then what each of its roles allows.
-async fn with_roles(name: &str, roles: &[String], client: &Client, out: &mut Printer) -> anyhow::Result<()> {
+/// Prints the user, followed by the permissions of each of the user's roles.
+async fn print_user_detail(name: &str, roles: &[String], client: &Client, out: &mut Printer) -> anyhow::Result<()> {
     out.line(format!("User: {name}"))?;
     for role in roles {
         out.line("")?;
@@ -176,133 +176,133 @@ async fn with_roles(name: &str, roles: &[String], client: &Client, out: &mut Pri
 }
 
 fn list(
-    what: &str,
+    json_key: &str,
     header: Option<&ResponseHeader>,
     names: Vec<String>,
     out: &mut Printer,
 ) -> anyhow::Result<()> {
     match out.output() {
-        Output::Json => out.json(&json::with_header(header).some(what, names).end()),
-        Output::Fields => out.fields(|fields| fields.roles(header, &names)),
+        OutputFormat::Json => out.json(&json::with_header(header).field_if_set(json_key, names).finish()),
+        OutputFormat::Fields => out.fields(|fields| fields.roles(header, &names)),
         _ => names.iter().try_for_each(|name| out.line(name)),
     }
 }
 
-/// What a permission allows.
+/// The type of access that a permission grants.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum Allowed {
+pub enum PermissionType {
     Read,
     Write,
     Readwrite,
 }
 
-/// The keys of a permission.
+/// The keys that a permission covers.
 #[derive(Debug, Args)]
-pub struct Range {
+pub struct PermissionRange {
     key: String,
-    /// Up to before this key.
+    /// Exclusive end of the range.
     #[arg(conflicts_with_all = ["prefix", "from_key"])]
     end: Option<String>,
-    /// All keys that begin with KEY.
+    /// Select all keys that start with KEY.
     #[arg(long, conflicts_with = "from_key")]
     prefix: bool,
-    /// All keys from KEY on.
+    /// Select all keys greater than or equal to KEY.
     #[arg(long)]
     from_key: bool,
 }
 
-impl Range {
+impl PermissionRange {
     fn keys(&self) -> Keys {
-        super::keys::chosen(&self.key, self.end.as_deref(), self.prefix, self.from_key)
+        super::keys::select_keys(&self.key, self.end.as_deref(), self.prefix, self.from_key)
     }
 }
 
-/// Roles and what they allow.
+/// Manage roles and their permissions.
 #[derive(Debug, Subcommand)]
-pub enum Role {
+pub enum RoleCommand {
     /// Add a role.
     Add { name: String },
-    /// Delete a role, and take it from all users.
+    /// Delete a role, and revoke it from all users.
     Delete { name: String },
-    /// Show what a role allows.
+    /// Show the permissions of a role.
     Get { name: String },
     /// List all roles.
     List,
-    /// Allow a role access to keys.
+    /// Grant a role access to keys.
     GrantPermission {
         role: String,
-        access: Allowed,
+        access: PermissionType,
         #[command(flatten)]
-        range: Range,
+        range: PermissionRange,
     },
-    /// Take back what was granted for exactly these keys.
+    /// Revoke the permission for exactly these keys.
     RevokePermission {
         role: String,
         #[command(flatten)]
-        range: Range,
+        range: PermissionRange,
     },
 }
 
-impl Role {
+impl RoleCommand {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-        let done = |name: &str, how: &str| format!("Role {name} {how}");
+        let message = |name: &str, action: &str| format!("Role {name} {action}");
         let (line, header) = match self {
-            Self::Add { name } => (done(&name, "created"), client.role_add(&name).await?),
-            Self::Delete { name } => (done(&name, "deleted"), client.role_delete(&name).await?),
+            Self::Add { name } => (message(&name, "created"), client.role_add(&name).await?),
+            Self::Delete { name } => (message(&name, "deleted"), client.role_delete(&name).await?),
             Self::Get { name } => return print_role(&name, &client.role_get(&name).await?, out),
             Self::List => {
-                let answer = client.role_list().await?;
-                return list("roles", answer.header.as_ref(), answer.roles, out);
+                let response = client.role_list().await?;
+                return list("roles", response.header.as_ref(), response.roles, out);
             }
             Self::GrantPermission { role, access, range } => {
                 let access = match access {
-                    Allowed::Read => Access::Read,
-                    Allowed::Write => Access::Write,
-                    Allowed::Readwrite => Access::ReadWrite,
+                    PermissionType::Read => Access::Read,
+                    PermissionType::Write => Access::Write,
+                    PermissionType::Readwrite => Access::ReadWrite,
                 };
                 let header = client.role_grant_permission(&role, access, range.keys()).await?;
-                (done(&role, "updated"), header)
+                (message(&role, "updated"), header)
             }
             Self::RevokePermission { role, range } => {
                 let header = client.role_revoke_permission(&role, range.keys()).await?;
                 let key = &range.key;
-                let what = match &range.end {
+                let target = match &range.end {
                     Some(end) => format!("range [{key}, {end})"),
                     None if range.from_key => format!("range [{key}, <open ended>"),
                     None if range.prefix => format!("prefix {key}"),
                     None => format!("key {key}"),
                 };
-                (format!("Permission of {what} is revoked from role {role}"), header)
+                (format!("Permission of {target} is revoked from role {role}"), header)
             }
         };
-        out.done(line, header.as_ref())
+        out.acknowledge(line, header.as_ref())
     }
 }
 
-fn print_role(name: &str, answer: &RoleGetResponse, out: &mut Printer) -> anyhow::Result<()> {
-    let permissions = &answer.permissions;
+fn print_role(name: &str, response: &RoleGetResponse, out: &mut Printer) -> anyhow::Result<()> {
+    let permissions = &response.permissions;
     match out.output() {
-        Output::Fields => out.fields(|fields| fields.role(answer)),
-        Output::Json => {
-            let json = json::with_header(answer.header.as_ref());
-            out.json(&json.some("perm", permissions.iter().map(described).collect::<Vec<_>>()).end())
+        OutputFormat::Fields => out.fields(|fields| fields.role(response)),
+        OutputFormat::Json => {
+            let json = json::with_header(response.header.as_ref());
+            out.json(&json.field_if_set("perm", permissions.iter().map(permission_json).collect::<Vec<_>>()).finish())
         }
-        Output::Simple | Output::Table => out.line(shown(name, permissions)),
+        OutputFormat::Simple | OutputFormat::Table => out.line(format_role(name, permissions)),
     }
 }
 
-fn described(permission: &Permission) -> serde_json::Value {
+fn permission_json(permission: &Permission) -> serde_json::Value {
     let access = match permission.access {
         Access::Read => 0,
         Access::Write => 1,
         Access::ReadWrite => 2,
     };
     let (key, end) = (json::base64(&permission.key), json::base64(&permission.range_end));
-    Object::default().some("permType", access).some("key", key).some("range_end", end).end()
+    JsonObjectBuilder::default().field_if_set("permType", access).field_if_set("key", key).field_if_set("range_end", end).finish()
 }
 
-/// etcdctl's lines for a role.
-fn shown(name: &str, permissions: &[Permission]) -> String {
+/// Formats a role as etcdctl does.
+fn format_role(name: &str, permissions: &[Permission]) -> String {
     let range = |permission: &Permission| {
         let (key, end) =
             (String::from_utf8_lossy(&permission.key), String::from_utf8_lossy(&permission.range_end));
@@ -315,8 +315,8 @@ fn shown(name: &str, permissions: &[Permission]) -> String {
             _ => format!("\n\t[{key}, {end})"),
         }
     };
-    let ranges = |not: Access| -> String {
-        permissions.iter().filter(|permission| permission.access != not).map(range).collect()
+    let ranges = |excluded: Access| -> String {
+        permissions.iter().filter(|permission| permission.access != excluded).map(range).collect()
     };
     format!("Role {name}\nKV Read:{}\nKV Write:{}", ranges(Access::Write), ranges(Access::Read))
 }
@@ -326,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_role_is_shown_as_by_etcdctl() {
+    fn role_is_formatted_as_in_etcdctl() {
         let permission = |access, key: &'static str, end: &'static str| Permission {
             access,
             key: key.into(),
@@ -338,7 +338,7 @@ mod tests {
             permission(Access::ReadWrite, "c/", "c0"),
         ];
         assert_eq!(
-            shown("r", &all),
+            format_role("r", &all),
             "Role r\nKV Read:\n\ta\n\t[c/, c0) (prefix c/)\nKV Write:\n\t[b, <open ended>\n\t[c/, c0) (prefix c/)"
         );
     }

@@ -1,41 +1,41 @@
-//! Watching keys, with a command for each event if wanted.
+//! `ctl watch`: prints changes to keys, and optionally runs a command for each event.
 
 use anyhow::{Context as _, bail};
 use clap::Args;
 use quorate::client::{Client, Event, EventKind, WatchOptions};
 
-use super::printer::{Output, Printer};
+use super::printer::{OutputFormat, Printer};
 use super::{json, keys};
 
-/// Print the changes of a key, or of the keys of a range, as they happen.
+/// Watch a key or a range of keys, and print changes as they happen.
 ///
-/// It goes on with another member where one fails, without a gap. A command after '--' is run for each change, with
-/// ETCD_WATCH_KEY, ETCD_WATCH_VALUE, ETCD_WATCH_EVENT_TYPE and ETCD_WATCH_REVISION.
+/// If a member fails, the watch resumes on another member without missing events. A command after '--' is run
+/// for each change, with ETCD_WATCH_KEY, ETCD_WATCH_VALUE, ETCD_WATCH_EVENT_TYPE and ETCD_WATCH_REVISION set.
 #[derive(Debug, Args)]
-pub struct Watch {
+pub struct WatchArgs {
     key: String,
-    /// Where the range ends: keys below this one; just the one key without it.
+    /// Exclusive end of the range; omit it to watch only KEY.
     #[arg(conflicts_with = "prefix")]
     range_end: Option<String>,
-    /// All keys that start with KEY.
+    /// Watch all keys that start with KEY.
     #[arg(long)]
     prefix: bool,
-    /// From this revision on, past ones included; 0: from now on.
+    /// Revision to start at, which may be in the past; 0 watches only future changes.
     #[arg(long, default_value_t = 0)]
     rev: i64,
-    /// With what was there before.
+    /// Also print the previous key and value.
     #[arg(long)]
     prev_kv: bool,
-    /// A sign from time to time that all is well.
+    /// Print periodic progress notifications.
     #[arg(long)]
     progress_notify: bool,
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
 }
 
-impl Watch {
+impl WatchArgs {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-        let keys = keys::chosen(&self.key, self.range_end.as_deref(), self.prefix, false);
+        let keys = keys::select_keys(&self.key, self.range_end.as_deref(), self.prefix, false);
         let mut options = WatchOptions::new().start_revision(self.rev);
         if self.prev_kv {
             options = options.previous();
@@ -47,15 +47,15 @@ impl Watch {
         while let Some(response) = watch.next().await {
             let response = response.context("the watch was canceled")?;
             match out.output() {
-                Output::Json => out.json(&json::watch(&response))?,
-                Output::Fields => out.fields(|fields| fields.watch(&response))?,
+                OutputFormat::Json => out.json(&json::watch(&response))?,
+                OutputFormat::Fields => out.fields(|fields| fields.watch(&response))?,
                 _ if response.is_progress() => {
                     out.line(format!("progress notify: {}", response.revision))?;
                 }
                 _ => {}
             }
             for event in &response.events {
-                if !matches!(out.output(), Output::Json | Output::Fields) {
+                if !matches!(out.output(), OutputFormat::Json | OutputFormat::Fields) {
                     print(event, out)?;
                 }
                 self.execute(event, response.revision).await?;
@@ -92,6 +92,6 @@ fn name(kind: EventKind) -> &'static str {
 
 fn print(event: &Event, out: &mut Printer) -> anyhow::Result<()> {
     out.line(name(event.kind))?;
-    event.previous.iter().try_for_each(|before| out.key_and_value(before))?;
+    event.previous.iter().try_for_each(|previous| out.key_and_value(previous))?;
     out.key_and_value(&event.kv)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate::client::{Client, Member, StatusResponse};
 use quorate_command::print::error_chain;
-use quorate_ctl::{self as ctl, Settings};
+use quorate_ctl::{self as ctl, ConnectionSettings};
 
 use super::DoctorReport;
 use super::Severity::{self, Problem, Warning};
@@ -30,7 +30,7 @@ pub(super) struct MemberReport {
     pub metrics: anyhow::Result<MetricsPage>,
 }
 
-pub(super) async fn examine(settings: &Settings) -> anyhow::Result<DoctorReport> {
+pub(super) async fn examine(settings: &ConnectionSettings) -> anyhow::Result<DoctorReport> {
     let client = settings.client()?;
     let mut findings = DoctorReport::default();
     let members = match client.member_list_local().await {
@@ -53,7 +53,7 @@ pub(super) async fn examine(settings: &Settings) -> anyhow::Result<DoctorReport>
             return Ok(findings);
         }
     };
-    let mut reports = ctl::each(members, |member| query_member(client.clone(), settings.clone(), member)).await;
+    let mut reports = ctl::query_concurrently(members, |member| query_member(client.clone(), settings.clone(), member)).await;
     reports.sort_by_key(MemberReport::name);
     let quorum_error = client.member_list().await.err();
     let observed = quorum_error.as_ref().map_or("a majority follows a leader".to_owned(), ToString::to_string);
@@ -73,8 +73,8 @@ fn check_nodes(all: &[MemberReport], findings: &mut DoctorReport) {
 
 /// Reports the endpoints that do not even serve metrics. Returns true if other endpoints do and none of them
 /// has a leader.
-async fn check_endpoints(urls: Vec<String>, settings: &Settings, findings: &mut DoctorReport) -> bool {
-    let responses = ctl::each(urls, |url| {
+async fn check_endpoints(urls: Vec<String>, settings: &ConnectionSettings, findings: &mut DoctorReport) -> bool {
+    let responses = ctl::query_concurrently(urls, |url| {
         let settings = settings.clone();
         async move { MetricsPage::fetch_from_member(&url, &settings).await.map_err(|error| error.context(url)) }
     });
@@ -90,7 +90,7 @@ async fn check_endpoints(urls: Vec<String>, settings: &Settings, findings: &mut 
     leaders.contains(&0.0) && !leaders.contains(&1.0)
 }
 
-async fn query_member(client: Client, settings: Settings, member: Member) -> MemberReport {
+async fn query_member(client: Client, settings: ConnectionSettings, member: Member) -> MemberReport {
     let url = member.client_ur_ls.first().map_or("", String::as_str);
     let (status, metrics) = tokio::join!(status(&client, &member), MetricsPage::fetch_from_member(url, &settings));
     MemberReport { member, status, metrics }

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http_body_util::Full;
 use hyper::{Request, Uri, header};
-use quorate_ctl::Settings;
+use quorate_ctl::ConnectionSettings;
 use quorate_http::{read_body, send};
 use tokio::net::TcpStream;
 
@@ -25,20 +25,20 @@ pub struct MetricsPage {
 
 impl MetricsPage {
     /// Fetches the metrics from an etcd client port. That page needs no password, so none is sent.
-    pub async fn fetch_from_member(url: &str, settings: &Settings) -> anyhow::Result<Self> {
+    pub async fn fetch_from_member(url: &str, settings: &ConnectionSettings) -> anyhow::Result<Self> {
         let mut settings = settings.clone();
         settings.user = None;
         Self::fetch(url, "/metrics", &settings).await
     }
 
     /// Fetches the page at `path`, which is usually `/metrics`.
-    pub async fn fetch(url: &str, path: &str, settings: &Settings) -> anyhow::Result<Self> {
+    pub async fn fetch(url: &str, path: &str, settings: &ConnectionSettings) -> anyhow::Result<Self> {
         let timeout = settings.command_timeout;
         let fetched = tokio::time::timeout(timeout, Self::get(url, path, settings)).await;
         fetched.unwrap_or_else(|_| anyhow::bail!("no response within {timeout:?}"))
     }
 
-    async fn get(url: &str, path: &str, settings: &Settings) -> anyhow::Result<Self> {
+    async fn get(url: &str, path: &str, settings: &ConnectionSettings) -> anyhow::Result<Self> {
         let uri: Uri = url.parse()?;
         let authority = uri.authority().context("the URL has no host")?;
         let mut request = Request::get(path).header(header::HOST, authority.as_str());

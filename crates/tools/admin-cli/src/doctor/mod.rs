@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Parser, Subcommand};
 use quorate_command::{command_line, print, process};
-use quorate_ctl::{Connection, environment};
+use quorate_ctl::{ConnectionArgs, environment};
 use serde::Serialize;
 
 const FULL_DISK: &str = "add disk space, or delete keys and compact: see 'A full disk' in docs/operations.md";
@@ -45,7 +45,7 @@ enum Command {
     Machine(machine::MachineArgs),
     /// Check all members through their etcd or Event Store client ports: quorum, hosts, lag, quota, sync
     /// latency, clocks, certificates, versions.
-    Cluster(Connection),
+    Cluster(ConnectionArgs),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -3,7 +3,7 @@
 
 use anyhow::Context as _;
 use quorate::client::{Member, StatusResponse};
-use quorate_ctl::{self as ctl, Settings};
+use quorate_ctl::{self as ctl, ConnectionSettings};
 use serde::Deserialize;
 
 use super::cluster::MemberReport;
@@ -25,17 +25,17 @@ struct GossipNode {
 }
 
 /// Queries all nodes listed by the first of `urls` that serves gossip. Returns `None` if none does.
-pub(super) async fn query_nodes(urls: &[String], settings: &Settings) -> Option<Vec<MemberReport>> {
+pub(super) async fn query_nodes(urls: &[String], settings: &ConnectionSettings) -> Option<Vec<MemberReport>> {
     for url in urls {
         let Ok(page) = MetricsPage::fetch(url, "/gossip", settings).await else { continue };
         let Ok(GossipResponse { members }) = serde_json::from_str(&page.text) else { continue };
         let scheme = url.split("://").next().unwrap_or_default();
-        return Some(ctl::each(members, |node| query_node(node, scheme.to_owned(), settings.clone())).await);
+        return Some(ctl::query_concurrently(members, |node| query_node(node, scheme.to_owned(), settings.clone())).await);
     }
     None
 }
 
-async fn query_node(node: GossipNode, scheme: String, settings: Settings) -> MemberReport {
+async fn query_node(node: GossipNode, scheme: String, settings: ConnectionSettings) -> MemberReport {
     let name = format!("{}:{}", node.http_end_point_ip, node.http_end_point_port);
     let metrics = MetricsPage::fetch(&format!("{scheme}://{name}"), "/metrics", &settings).await;
     let local_series = metrics.iter().flat_map(|page| page.series_by_label("etcd_network_active_peers", "Local")).next();
