@@ -1,8 +1,8 @@
 //! Output to the systemd journal, through `tracing-journald`.
 //!
-//! That layer is not installed directly, for two reasons. It keeps an event's fields out of `MESSAGE`, so `journalctl` would not
-//! show them and `--log-format` would have no effect. It also blocks without a timeout if journald hangs. Formatted lines are
-//! therefore passed to a thread that owns the layer.
+//! That layer is not installed directly, for two reasons. It keeps an event's fields out of `MESSAGE`, so
+//! `journalctl` would not show them and `--log-format` would have no effect. It also blocks without a timeout
+//! if journald hangs. Formatted lines are therefore passed to a thread that owns the layer.
 
 use std::io::{self, Write};
 use std::sync::mpsc::{self, SyncSender};
@@ -14,12 +14,12 @@ use tracing_journald::{Priority, PriorityMappings};
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 
-/// What `log-outputs` calls it, as in etcd.
+/// The name of this output in `log-outputs`, as in etcd.
 pub(crate) const OUTPUT: &str = "systemd/journal";
 pub(crate) const SOCKET: &str = "/run/systemd/journal/socket";
 /// Lines are dropped while this many are waiting to be sent.
 const QUEUED_LINES_MAX: usize = 256;
-/// A journal that hangs costs lines, not the member.
+/// The send timeout. If the journal hangs, lines are dropped so that the member does not block.
 const SEND_TIMEOUT: Duration = Duration::from_millis(50);
 
 pub(crate) struct Journal {
@@ -44,7 +44,8 @@ impl Journal {
         let layer = tracing_journald::layer()?
             .with_syslog_identifier("quorate".to_owned())
             .with_priority_mappings(priorities);
-        // An unfiltered subscriber would raise the process-wide maximum level, which makes disabled events more expensive.
+        // An unfiltered subscriber would raise the process-wide maximum level, which makes disabled events
+        // more expensive.
         Self::spawn(Dispatch::new(tracing_subscriber::registry().with(level).with(layer)))
     }
 
@@ -67,21 +68,21 @@ fn emit(line: QueuedLine) {
     }
 }
 
-pub(crate) struct Entry<'a>(&'a Journal, Level);
+pub(crate) struct JournalWriter<'a>(&'a Journal, Level);
 
 impl<'a> MakeWriter<'a> for Journal {
-    type Writer = Entry<'a>;
+    type Writer = JournalWriter<'a>;
 
-    fn make_writer(&'a self) -> Entry<'a> {
-        Entry(self, Level::INFO)
+    fn make_writer(&'a self) -> JournalWriter<'a> {
+        JournalWriter(self, Level::INFO)
     }
 
-    fn make_writer_for(&'a self, event: &Metadata<'_>) -> Entry<'a> {
-        Entry(self, *event.level())
+    fn make_writer_for(&'a self, event: &Metadata<'_>) -> JournalWriter<'a> {
+        JournalWriter(self, *event.level())
     }
 }
 
-impl Write for Entry<'_> {
+impl Write for JournalWriter<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let (sent, completion) = mpsc::sync_channel(0);
         let text = String::from_utf8_lossy(line.trim_ascii_end()).into_owned();
@@ -121,8 +122,8 @@ mod tests {
         let journald = tracing_subscriber::fmt().with_ansi(false).without_time().with_target(false);
         let journald = journald.with_writer(move || BlockingOutput(output.clone())).finish();
         let journal = Journal::spawn(journald.into()).expect("the thread starts");
-        Entry(&journal, Level::WARN).write_all(b"first peer=2\n").expect("the line is queued");
-        Entry(&journal, Level::ERROR).write_all(b"second\n").expect("the line is queued");
+        JournalWriter(&journal, Level::WARN).write_all(b"first peer=2\n").expect("the line is queued");
+        JournalWriter(&journal, Level::ERROR).write_all(b"second\n").expect("the line is queued");
         drop(journal);
         assert_eq!(received.iter().take(2).collect::<String>(), " WARN first peer=2\nERROR second\n");
     }

@@ -1,7 +1,8 @@
-//! A log: one line an event, as JSON or as text, to the outputs that it is given.
+//! Logging: one line per event, as JSON or text, written to the configured outputs.
 //!
-//! Nothing here is global. A server's threads log to where the thread that started it did, so [`dispatch`] and
-//! `tracing::dispatcher::with_default` give a server a log of its own; a process may install one for all of it.
+//! This module installs nothing globally. A server's threads inherit the dispatcher of the thread that
+//! started the server, so [`dispatch`] with `tracing::dispatcher::with_default` gives each server its own
+//! log. A process can also install one dispatcher globally.
 
 #![forbid(unsafe_code)]
 
@@ -27,53 +28,64 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::journal::Journal;
 use crate::log_file::LogFile;
-pub use crate::log_file::{Rotation, RotationError};
+pub use crate::log_file::{LogRotation, RotationError};
 
-/// How a line looks.
+/// The format of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
+    /// One JSON object per line.
     Json,
+    /// Human-readable text.
     Console,
-    /// As clients and servers of Colonies write: the level, and for how many seconds the process runs.
+    /// The format of the Colonies client and server: the level, followed by the seconds since the process
+    /// started.
     Elapsed,
 }
 
-/// What is logged, how, and where to.
+/// The log level, format and outputs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
+    /// The most verbose level that is logged.
     pub level: LevelFilter,
+    /// The format of each line.
     pub format: Format,
-    /// `default`, `stderr`, `stdout`, `systemd/journal`, or the path of a file that is appended to.
+    /// The outputs. Each is `default`, `stderr`, `stdout`, `systemd/journal`, or the path of a file to append
+    /// to.
     pub outputs: Vec<String>,
-    /// Of the one output that is a file.
-    pub rotation: Option<Rotation>,
+    /// The rotation policy, which applies when the only output is a file.
+    pub rotation: Option<LogRotation>,
 }
 
-/// An output that can't be opened.
+/// An error from opening a log output.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
+    /// The file or socket at `path` cannot be opened.
     #[error("log-outputs: cannot open {path}: {source}")]
     Output { path: PathBuf, source: io::Error },
 }
 
-/// A log that is not installed anywhere yet.
+/// Opens the outputs and returns a dispatcher that writes to them. The caller must install it.
+///
+/// # Errors
+/// Returns [`LogError::Output`] if a file or the journal socket cannot be opened. Check the path and its
+/// permissions.
 pub fn dispatch(settings: &Settings) -> Result<Dispatch, LogError> {
     let outputs = Outputs::open(&settings.outputs, settings.rotation)?;
     let layer =
-        tracing_subscriber::fmt::layer().event_format(Lines::new(settings.format)).with_writer(outputs);
+        tracing_subscriber::fmt::layer().event_format(LineFormatter::new(settings.format)).with_writer(outputs);
     let wants_journal = settings.outputs.iter().any(|name| name == journal::OUTPUT);
     let journal = wants_journal.then(|| Journal::open(settings.level)).transpose();
     let journal = journal.map_err(|source| LogError::Output { path: journal::SOCKET.into(), source })?;
-    let lines = Lines { is_stamped: false, ..Lines::new(settings.format) };
-    let journal = journal.map(|to| tracing_subscriber::fmt::layer().event_format(lines).with_writer(to));
-    // Libraries speak up from warnings on; their details are not ours to explain.
+    let formatter = LineFormatter { has_time_and_level: false, ..LineFormatter::new(settings.format) };
+    let journal = journal.map(|writer| tracing_subscriber::fmt::layer().event_format(formatter).with_writer(writer));
+    // Third-party libraries log only warnings and errors. Their details would not help an operator.
     let filter = Targets::new()
         .with_default(settings.level.min(LevelFilter::WARN))
         .with_target("quorate", settings.level);
     Ok(Dispatch::new(tracing_subscriber::registry().with(filter).with(layer).with(journal)))
 }
 
-/// All outputs of the log; a line goes to each.
+/// The log outputs. Every line is written to all of them.
 #[derive(Clone)]
 struct Outputs(Arc<Mutex<Vec<Output>>>);
 
@@ -84,7 +96,7 @@ enum Output {
 }
 
 impl Outputs {
-    fn open(names: &[String], rotation: Option<Rotation>) -> Result<Self, LogError> {
+    fn open(names: &[String], rotation: Option<LogRotation>) -> Result<Self, LogError> {
         let mut outputs = Vec::new();
         for name in names {
             outputs.push(match name.as_str() {
@@ -104,7 +116,7 @@ impl Outputs {
 impl Write for &Outputs {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         for output in self.0.lock().unwrap_or_else(PoisonError::into_inner).iter_mut() {
-            // A log that can't be written must not stop the member; the other outputs get the line all the same.
+            // A failed write must not stop the member or keep the line from the other outputs.
             let _ = match output {
                 Output::Stderr => io::stderr().write_all(line),
                 Output::Stdout => io::stdout().write_all(line),
@@ -127,20 +139,20 @@ impl<'a> MakeWriter<'a> for Outputs {
     }
 }
 
-struct Lines {
+struct LineFormatter {
     format: Format,
     start: Instant,
-    /// Text begins with time and level. The journal keeps those beside it.
-    is_stamped: bool,
+    /// Whether text lines begin with the time and level. The journal stores those in separate fields.
+    has_time_and_level: bool,
 }
 
-impl Lines {
+impl LineFormatter {
     fn new(format: Format) -> Self {
-        Self { format, start: Instant::now(), is_stamped: true }
+        Self { format, start: Instant::now(), has_time_and_level: true }
     }
 }
 
-impl<S, N> FormatEvent<S, N> for Lines
+impl<S, N> FormatEvent<S, N> for LineFormatter
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -148,24 +160,24 @@ where
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time))?;
-        let mut fields = Fields::default();
+        let mut fields = EventFields::default();
         event.record(&mut fields);
         let level = event.metadata().level().as_str().to_ascii_lowercase();
         let target = event.metadata().target();
         match self.format {
             Format::Json => {
-                let head =
+                let header =
                     [("level", level), ("ts", time), ("logger", target.to_owned()), ("msg", fields.message)];
                 let mut line = Map::new();
-                line.extend(head.map(|(name, value)| (name.to_owned(), Value::String(value))));
-                line.extend(fields.others.into_iter().filter(|(name, _)| !HEAD.contains(&name.as_str())));
+                line.extend(header.map(|(name, value)| (name.to_owned(), Value::String(value))));
+                line.extend(fields.others.into_iter().filter(|(name, _)| !RESERVED_KEYS.contains(&name.as_str())));
                 writeln!(out, "{}", Value::Object(line))
             }
             Format::Console => {
-                if self.is_stamped {
+                if self.has_time_and_level {
                     write!(out, "{time} {level:<5} ")?;
                 }
-                // Which of our modules speaks is of use to those who debug.
+                // The module name is useful only for debugging and for messages from other libraries.
                 if *event.metadata().level() > LevelFilter::INFO || !target.starts_with("quorate") {
                     write!(out, "{target}: ")?;
                 }
@@ -194,17 +206,17 @@ where
     }
 }
 
-/// Names at the head of a line, which no field may take.
-const HEAD: [&str; 4] = ["level", "ts", "logger", "msg"];
+/// The keys at the start of every JSON line. Event fields with these names are dropped.
+const RESERVED_KEYS: [&str; 4] = ["level", "ts", "logger", "msg"];
 
 #[derive(Default)]
-struct Fields {
+struct EventFields {
     message: String,
     others: Map<String, Value>,
 }
 
-impl Fields {
-    fn put(&mut self, field: &Field, value: Value) {
+impl EventFields {
+    fn record_value(&mut self, field: &Field, value: Value) {
         if field.name() == "message" {
             self.message = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         } else {
@@ -213,29 +225,29 @@ impl Fields {
     }
 }
 
-impl Visit for Fields {
+impl Visit for EventFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.put(field, Value::String(format!("{value:?}")));
+        self.record_value(field, Value::String(format!("{value:?}")));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.put(field, Value::String(value.to_owned()));
+        self.record_value(field, Value::String(value.to_owned()));
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.put(field, Value::from(value));
+        self.record_value(field, Value::from(value));
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.put(field, Value::from(value));
+        self.record_value(field, Value::from(value));
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.put(field, Value::from(value));
+        self.record_value(field, Value::from(value));
     }
 
     fn record_f64(&mut self, field: &Field, value: f64) {
-        self.put(field, Value::from(value));
+        self.record_value(field, Value::from(value));
     }
 }
 
@@ -243,11 +255,11 @@ impl Visit for Fields {
 mod tests {
     use super::*;
 
-    fn logged(format: Format) -> String {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("log");
+    fn log_one_event(format: Format) -> String {
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
+        let path = dir.path().join("log");
         let outputs = Outputs::open(&[path.display().to_string()], None).expect("opens");
-        let layer = tracing_subscriber::fmt::layer().event_format(Lines::new(format)).with_writer(outputs);
+        let layer = tracing_subscriber::fmt::layer().event_format(LineFormatter::new(format)).with_writer(outputs);
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
             tracing::warn!(target: "quorate_test", size_bytes = 7_u64, path = %"/a\"b", msg = "not the message", "all is {}", "well");
         });
@@ -255,8 +267,8 @@ mod tests {
     }
 
     #[test]
-    fn a_json_line_parses_and_keeps_its_head() {
-        let line: Value = serde_json::from_str(&logged(Format::Json)).expect("one JSON object");
+    fn json_line_parses_and_reserved_keys_are_not_overwritten() {
+        let line: Value = serde_json::from_str(&log_one_event(Format::Json)).expect("the line is one JSON object");
         assert_eq!(line["level"], "warn");
         assert_eq!(line["msg"], "all is well");
         assert_eq!(line["logger"], "quorate_test");
@@ -266,24 +278,24 @@ mod tests {
     }
 
     #[test]
-    fn a_console_line_is_one_line() {
-        let line = logged(Format::Console);
+    fn console_format_writes_one_line_per_event() {
+        let line = log_one_event(Format::Console);
         assert_eq!(line.matches('\n').count(), 1);
         assert!(line.contains("warn  all is well"), "{line}");
         assert!(line.contains("size_bytes=7"), "{line}");
     }
 
     #[test]
-    fn a_line_may_say_for_how_long_the_process_runs() {
-        let line = logged(Format::Elapsed);
+    fn elapsed_format_shows_seconds_since_start() {
+        let line = log_one_event(Format::Elapsed);
         assert!(line.starts_with("WARN[0000] all is well   "), "{line}");
         assert!(line.contains(" size_bytes=7"), "{line}");
     }
 
     #[test]
-    fn an_output_that_cannot_be_opened_is_named() {
+    fn error_names_the_output_that_cannot_be_opened() {
         let error =
-            Outputs::open(&["/no/such/folder/log".to_owned()], None).err().expect("refused").to_string();
-        assert!(error.starts_with("log-outputs: cannot open /no/such/folder/log: "), "{error}");
+            Outputs::open(&["/no/such/dir/log".to_owned()], None).err().expect("refused").to_string();
+        assert!(error.starts_with("log-outputs: cannot open /no/such/dir/log: "), "{error}");
     }
 }

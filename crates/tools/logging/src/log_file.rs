@@ -1,6 +1,7 @@
-//! A file that the log goes to, and its rotation by size, as etcd's flags ask for it.
+//! A log file with size-based rotation, configured by etcd's flags.
 //!
-//! Invariant: a line is in one file, whole; where a rotation fails, the log goes on in the file that is there.
+//! Invariants: a line is never split across files. If a rotation fails, logging continues in the current
+//! file.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -18,36 +19,39 @@ use serde::Deserialize;
 
 const MEGABYTE: u64 = 1 << 20;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// What etcd takes for a size of zero.
+/// The size limit that etcd uses when `maxsize` is zero.
 const MEGABYTES_DEFAULT: u64 = 100;
-/// The time in the name of an old file: 2006-01-02T15-04-05.000
+/// The length of the timestamp in a rotated file's name, such as `2006-01-02T15-04-05.000`.
 const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
-/// When a file is full, and which old ones are kept.
+/// The log rotation policy: when a file is rotated and which rotated files are retained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rotation {
+pub struct LogRotation {
     bytes_max: u64,
-    /// Older ones are removed; `None`: never for their age.
+    /// Rotated files older than this are removed. `None` means no age limit.
     age_max: Option<Duration>,
-    /// More of them are removed; `None`: any number stays.
+    /// The maximum number of rotated files to retain. `None` means no limit.
     backups_max: Option<usize>,
 }
 
-/// Why `log-rotation-config-json` can't be used.
+/// An error in the log rotation settings.
 #[derive(Debug, thiserror::Error)]
 pub enum RotationError {
+    /// The JSON is malformed or has an unknown field.
     #[error("log-rotation-config-json: {0}")]
     Json(#[from] serde_json::Error),
-    #[error("log-rotation-config-json: {0:?} is not supported yet; leave it away or false")]
+    /// The named option is enabled but not supported.
+    #[error("log-rotation-config-json: {0:?} is not supported yet; omit it or set it to false")]
     NotSupportedYet(&'static str),
-    #[error("enable-log-rotation: log-outputs has to be the path of one file")]
+    /// `log-outputs` is not the path of exactly one file.
+    #[error("enable-log-rotation: log-outputs must be the path of exactly one file")]
     NotOneFile,
 }
 
-/// etcd's names; 0 stands for its default.
+/// The JSON of `log-rotation-config-json`, with etcd's field names. A value of 0 selects etcd's default.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Given {
+struct RotationJson {
     maxsize: u64,
     maxage: u32,
     maxbackups: usize,
@@ -55,12 +59,16 @@ struct Given {
     compress: bool,
 }
 
-impl Rotation {
-    /// Reads etcd's JSON, for these outputs.
+impl LogRotation {
+    /// Parses the value of `log-rotation-config-json` and checks that `outputs` can be rotated.
+    ///
+    /// # Errors
+    /// Returns a [`RotationError`] if the JSON is invalid, it enables an unsupported option, or `outputs` is
+    /// not exactly one file. Correct the setting named in the message.
     pub fn parse(text: &str, outputs: &[String]) -> Result<Self, RotationError> {
-        let given: Given = serde_json::from_str(text)?;
-        for (name, asked) in [("localtime", given.localtime), ("compress", given.compress)] {
-            if asked {
+        let json: RotationJson = serde_json::from_str(text)?;
+        for (name, enabled) in [("localtime", json.localtime), ("compress", json.compress)] {
+            if enabled {
                 return Err(RotationError::NotSupportedYet(name));
             }
         }
@@ -68,40 +76,41 @@ impl Rotation {
         if !one_file {
             return Err(RotationError::NotOneFile);
         }
-        let megabytes = if given.maxsize == 0 { MEGABYTES_DEFAULT } else { given.maxsize };
+        let megabytes = if json.maxsize == 0 { MEGABYTES_DEFAULT } else { json.maxsize };
         Ok(Self {
             bytes_max: megabytes.saturating_mul(MEGABYTE),
-            age_max: (given.maxage > 0).then(|| DAY.saturating_mul(given.maxage)),
-            backups_max: (given.maxbackups > 0).then_some(given.maxbackups),
+            age_max: (json.maxage > 0).then(|| DAY.saturating_mul(json.maxage)),
+            backups_max: (json.maxbackups > 0).then_some(json.maxbackups),
         })
     }
 }
 
-/// The open file.
+/// An open log file.
 #[derive(Debug)]
 pub struct LogFile {
     path: PathBuf,
     file: File,
     bytes: u64,
-    rotation: Option<Rotation>,
+    rotation: Option<LogRotation>,
 }
 
 impl LogFile {
-    /// Opens a file to append to.
-    pub fn open(path: &Path, rotation: Option<Rotation>) -> io::Result<Self> {
-        let file = append_to(path)?;
+    /// Opens the file for appending, creating it if necessary.
+    pub fn open(path: &Path, rotation: Option<LogRotation>) -> io::Result<Self> {
+        let file = open_for_append(path)?;
         let bytes = file.metadata()?.len();
         Ok(Self { path: path.to_owned(), file, bytes, rotation })
     }
 
-    /// Writes a line; where the file would be too long with it, to a new one.
+    /// Writes a line, rotating first if the line would exceed the size limit.
     pub fn write_line(&mut self, line: &[u8]) -> io::Result<()> {
         let added = u64::try_from(line.len()).unwrap_or(u64::MAX);
         if let Some(rotation) = self.rotation
             && self.bytes > 0
             && self.bytes.saturating_add(added) > rotation.bytes_max
         {
-            // Where it fails, the next try comes when as much again was written.
+            // Reset the count first, so that a failed rotation is retried only after another full file's
+            // worth of output.
             self.bytes = 0;
             if let Err(error) = self.rotate(rotation) {
                 let _ = writeln!(self.file, "cannot rotate {}: {error}", self.path.display());
@@ -112,9 +121,9 @@ impl LogFile {
         Ok(())
     }
 
-    /// Has `file-rotate` rename the file and prune old ones. Lines are not written through it, because it discards them after a
-    /// failed rotation.
-    fn rotate(&mut self, rotation: Rotation) -> io::Result<()> {
+    /// Has `file-rotate` rename the file and prune old ones. Lines are not written through it, because it
+    /// discards them after a failed rotation.
+    fn rotate(&mut self, rotation: LogRotation) -> io::Result<()> {
         // If the file was deleted there is nothing to rename, and the library may panic.
         let rotated = match self.path.try_exists()? {
             true => {
@@ -122,12 +131,12 @@ impl LogFile {
             }
             false => Ok(()),
         };
-        self.file = append_to(&self.path)?;
+        self.file = open_for_append(&self.path)?;
         rotated
     }
 }
 
-fn append_to(path: &Path) -> io::Result<File> {
+fn open_for_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(path)
 }
 
@@ -150,7 +159,7 @@ impl Representation for RotationTime {
 }
 
 /// etcd's scheme: a rotated file is named `NAME-TIME.EXT`, and files are pruned by both count and age.
-impl SuffixScheme for Rotation {
+impl SuffixScheme for LogRotation {
     type Repr = RotationTime;
 
     fn rotate_file(
@@ -191,98 +200,98 @@ impl SuffixScheme for Rotation {
 mod tests {
     use super::*;
 
-    fn rotation(bytes_max: u64) -> Rotation {
-        Rotation { bytes_max, age_max: None, backups_max: None }
+    fn rotation(bytes_max: u64) -> LogRotation {
+        LogRotation { bytes_max, age_max: None, backups_max: None }
     }
 
-    fn files(folder: &Path) -> Vec<String> {
-        let mut names: Vec<String> = fs::read_dir(folder)
-            .expect("a folder")
-            .map(|entry| entry.expect("an entry").file_name().into_string().expect("UTF-8"))
+    fn files(dir: &Path) -> Vec<String> {
+        let mut names: Vec<String> = fs::read_dir(dir)
+            .expect("the directory is readable")
+            .map(|entry| entry.expect("the directory entry is readable").file_name().into_string().expect("UTF-8"))
             .collect();
         names.sort();
         names
     }
 
     #[test]
-    fn a_full_file_makes_room_for_the_next_and_no_line_is_lost() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("q.log");
+    fn full_file_is_rotated_without_losing_lines() {
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
+        let path = dir.path().join("q.log");
         let mut log = LogFile::open(&path, Some(rotation(25))).expect("opens");
         for number in 0..5 {
             log.write_line(format!("line {number}....\n").as_bytes()).expect("written");
         }
-        let names = files(folder.path());
+        let names = files(dir.path());
         assert_eq!(names.len(), 3, "{names:?}");
-        let text = |name: &String| fs::read_to_string(folder.path().join(name)).expect("readable");
+        let text = |name: &String| fs::read_to_string(dir.path().join(name)).expect("readable");
         assert_eq!(text(&names[0]), "line 0....\nline 1....\n");
         assert_eq!(text(&names[1]), "line 2....\nline 3....\n");
         assert_eq!(names[2], "q.log");
         assert_eq!(text(&names[2]), "line 4....\n");
-        // Found again, it goes on where it was.
+        // After reopening, the existing file size counts toward the limit.
         drop(log);
         let mut log = LogFile::open(&path, Some(rotation(25))).expect("opens");
         log.write_line(b"one line too long\n").expect("written");
-        assert_eq!(files(folder.path()).len(), 4);
+        assert_eq!(files(dir.path()).len(), 4);
     }
 
     #[test]
-    fn old_files_are_removed_by_number_and_by_age_and_others_stay() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn backups_are_removed_by_count_and_age_and_other_files_remain() {
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let old = (Utc::now() - 3 * DAY).format(TIME_FORMAT);
-        let ours = format!("q-{old}.log");
+        let old_backup = format!("q-{old}.log");
         let others = ["q-notes.log", "q.txt", "p-2001-01-01T00-00-00.000.log"];
-        for name in others.iter().chain([&ours.as_str()]) {
-            fs::write(folder.path().join(name), "x").expect("written");
+        for name in others.iter().chain([&old_backup.as_str()]) {
+            fs::write(dir.path().join(name), "x").expect("written");
         }
-        let aged = Rotation { age_max: Some(2 * DAY), ..rotation(5) };
-        let mut log = LogFile::open(&folder.path().join("q.log"), Some(aged)).expect("opens");
+        let aged = LogRotation { age_max: Some(2 * DAY), ..rotation(5) };
+        let mut log = LogFile::open(&dir.path().join("q.log"), Some(aged)).expect("opens");
         log.write_line(b"12345\n").expect("written");
-        assert!(folder.path().join(&ours).exists(), "nothing was rotated yet");
+        assert!(dir.path().join(&old_backup).exists(), "nothing was rotated yet");
         log.write_line(b"67890\n").expect("written");
-        assert!(!folder.path().join(&ours).exists(), "it was too old");
-        log.rotation = Some(Rotation { backups_max: Some(1), ..rotation(5) });
+        assert!(!dir.path().join(&old_backup).exists(), "the file exceeded the age limit");
+        log.rotation = Some(LogRotation { backups_max: Some(1), ..rotation(5) });
         for _ in 0..3 {
             log.write_line(b"more\n").expect("written");
         }
-        let names = files(folder.path());
+        let names = files(dir.path());
         assert_eq!(names.iter().filter(|name| name.starts_with("q-2")).count(), 1, "{names:?}");
-        assert!(others.iter().all(|other| names.iter().any(|name| name == other)), "{names:?}");
+        assert!(others.iter().all(|b| names.iter().any(|name| name == b)), "{names:?}");
     }
 
     #[test]
-    fn a_file_that_somebody_took_away_is_made_anew() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("q.log");
+    fn externally_removed_file_is_recreated() {
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
+        let path = dir.path().join("q.log");
         let mut log = LogFile::open(&path, Some(rotation(5))).expect("opens");
         log.write_line(b"first\n").expect("written");
         fs::remove_file(&path).expect("removed");
-        log.write_line(b"second\n").expect("the log goes on");
+        log.write_line(b"second\n").expect("logging continues");
         assert_eq!(fs::read_to_string(&path).expect("readable"), "second\n");
     }
 
     #[test]
-    fn a_rotation_that_fails_does_not_stop_the_log() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (inner, moved) = (folder.path().join("inner"), folder.path().join("moved"));
+    fn failed_rotation_does_not_stop_logging() {
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
+        let (inner, moved) = (dir.path().join("inner"), dir.path().join("moved"));
         fs::create_dir(&inner).expect("made");
         let mut log = LogFile::open(&inner.join("q.log"), Some(rotation(5))).expect("opens");
         log.write_line(b"first\n").expect("written");
         fs::rename(&inner, &moved).expect("moved");
-        log.write_line(b"second\n").expect("the log goes on");
+        log.write_line(b"second\n").expect("logging continues");
         let text = fs::read_to_string(moved.join("q.log")).expect("readable");
         assert!(text.starts_with("first\ncannot rotate ") && text.ends_with("second\n"), "{text}");
     }
 
     #[test]
-    fn etcds_json_is_understood_and_what_is_not_there_is_refused() {
+    fn etcd_rotation_json_is_parsed_and_unsupported_options_are_rejected() {
         let file = ["/var/log/q.log".to_owned()];
-        let parse = |text: &str| Rotation::parse(text, &file);
+        let parse = |text: &str| LogRotation::parse(text, &file);
         let default =
             parse(r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#);
         assert_eq!(default.expect("fine"), rotation(100 * MEGABYTE));
-        let own = parse(r#"{"maxsize": 1, "maxage": 7, "maxbackups": 3}"#).expect("fine");
-        assert_eq!(own, Rotation { bytes_max: MEGABYTE, age_max: Some(7 * DAY), backups_max: Some(3) });
+        let custom = parse(r#"{"maxsize": 1, "maxage": 7, "maxbackups": 3}"#).expect("fine");
+        assert_eq!(custom, LogRotation { bytes_max: MEGABYTE, age_max: Some(7 * DAY), backups_max: Some(3) });
         for (text, expected) in [
             ("{", "log-rotation-config-json: EOF"),
             (r#"{"maxsize": -1}"#, "log-rotation-config-json: invalid value"),
@@ -293,7 +302,7 @@ mod tests {
             assert!(error.contains(expected), "{error}");
         }
         for outputs in [vec![], vec!["stderr".to_owned()], vec!["a".to_owned(), "b".to_owned()]] {
-            assert!(matches!(Rotation::parse("{}", &outputs), Err(RotationError::NotOneFile)), "{outputs:?}");
+            assert!(matches!(LogRotation::parse("{}", &outputs), Err(RotationError::NotOneFile)), "{outputs:?}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_logging::{self as logging, Format, Rotation, RotationError};
+use quorate_logging::{self as logging, Format, LogRotation, RotationError};
 use quorate_member::InitialState;
 use quorate_net::listener::WebRules;
 use quorate_server::validation::ConfigError;
@@ -229,7 +229,7 @@ fn log_settings(values: &FlagValues) -> Result<logging::Settings, RotationError>
     let format = if values.text("log-format") == "console" { Format::Console } else { Format::Json };
     let outputs = values.list("log-outputs");
     let rotation = match values.bool("enable-log-rotation") {
-        true => Some(Rotation::parse(&values.text("log-rotation-config-json"), &outputs)?),
+        true => Some(LogRotation::parse(&values.text("log-rotation-config-json"), &outputs)?),
         false => None,
     };
     Ok(logging::Settings { level, format, outputs, rotation })
