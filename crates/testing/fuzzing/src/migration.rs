@@ -4,7 +4,7 @@
 //! snapshots and the log are recomputed first.
 
 use prost::Message;
-use quorate_migrate::Source;
+use quorate_migrate::ImportedTree;
 
 use crate::dir_image::{self, NamedFile};
 use crate::{FuzzOutcome, files::FIX_CHECKSUMS, files::with_each_flag};
@@ -48,7 +48,7 @@ pub fn etcd_data_dir(input: &[u8]) -> FuzzOutcome {
 }
 
 /// Checks that each node's parent directory precedes it.
-fn check(source: &Source) {
+fn check(source: &ImportedTree) {
     let mut directories = std::collections::BTreeSet::from([b"".as_slice()]);
     for node in &source.nodes {
         let end = node.path.iter().rposition(|byte| *byte == b'/').expect("a path begins with a slash");

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Parser, Subcommand, ValueEnum};
-use quorate_api_etcd3::migrate::{TargetCommand, ImportForm, Kind, NewMember, Source, MigrationTarget, MigrationStats, migrate, read};
+use quorate_api_etcd3::migrate::{TargetCommand, ImportForm, EtcdVersion, NewMember, ImportedTree, MigrationTarget, MigrationStats, migrate, read};
 use quorate_command::{command_line, print};
 
 /// Convert the data directory of a stopped etcd into a Quorate data directory.
@@ -107,10 +107,10 @@ fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
 }
 
 impl MigrateArgs {
-    fn target(&self, data_dir: PathBuf, kind: Kind) -> anyhow::Result<MigrationTarget> {
+    fn target(&self, data_dir: PathBuf, kind: EtcdVersion) -> anyhow::Result<MigrationTarget> {
         let command = match (self.command, kind) {
-            (Some(CommandName::Etcd2), _) | (None, Kind::V04) => TargetCommand::Etcd2,
-            (Some(CommandName::Server), _) | (None, Kind::V2) => TargetCommand::Server,
+            (Some(CommandName::Etcd2), _) | (None, EtcdVersion::V04) => TargetCommand::Etcd2,
+            (Some(CommandName::Server), _) | (None, EtcdVersion::V2) => TargetCommand::Server,
         };
         let name = match (&self.name, command) {
             (Some(name), _) => name.clone(),
@@ -130,7 +130,7 @@ impl MigrateArgs {
     }
 }
 
-fn describe_source(source: &Source, from: &Path) -> String {
+fn describe_source(source: &ImportedTree, from: &Path) -> String {
     let log = source.log;
     let mut text = format!(
         "read     {} ({}): {} nodes, last change at index {}\n         the log ends at entry {} of term \
@@ -150,7 +150,7 @@ fn describe_source(source: &Source, from: &Path) -> String {
     text
 }
 
-fn describe_result(source: &Source, target: &MigrationTarget, written: MigrationStats) -> String {
+fn describe_result(source: &ImportedTree, target: &MigrationTarget, written: MigrationStats) -> String {
     let dir = target.member.data_dir.display();
     let mut text = String::new();
     if !matches!(target.form, ImportForm::Keys { .. }) {

@@ -98,7 +98,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
         return restore_from_backup(args, &target);
     }
     let keys = if is_dir {
-        etcd3::folder(from, args.wal_dir.as_deref())?
+        etcd3::open_data_dir(from, args.wal_dir.as_deref())?
     } else {
         ensure!(args.wal_dir.is_none(), "--wal-dir applies only to a data directory, but {} is a file", from.display());
         etcd3::snapshot(from, !args.skip_hash_check)?

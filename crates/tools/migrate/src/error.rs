@@ -1,63 +1,63 @@
-//! Why a folder can't be read.
+//! Errors from reading an etcd data directory.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why a data folder can't be read.
+/// An error from reading an etcd data directory or snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(
-        "{folder} holds no data of an etcd: neither member/wal (2.x and 3.x) nor log or snapshot (0.4) is there",
-        folder = .folder.display()
+        "{dir} contains no etcd data: it has neither member/wal (2.x and 3.x) nor log or snapshot (0.4)",
+        dir = .folder.display()
     )]
-    NoData { folder: PathBuf },
-    #[error("{folder} is a folder of Quorate's own; there is nothing to migrate", folder = .folder.display())]
-    OwnFolder { folder: PathBuf },
-    #[error("{file} is locked: an etcd still runs on this folder; stop it first", file = .file.display())]
+    NoData { dir: PathBuf },
+    #[error("{dir} is already a Quorate data directory; there is nothing to migrate", dir = .folder.display())]
+    AlreadyMigrated { dir: PathBuf },
+    #[error("{file} is locked: etcd is still running on this directory; stop it first", file = .file.display())]
     InUse { file: PathBuf },
     #[error("{what} {path}: {source}", path = .path.display())]
     Io { what: &'static str, path: PathBuf, source: io::Error },
-    #[error("{file} is damaged at byte {offset}: {fault}", file = .file.display())]
-    Damaged { file: PathBuf, offset: u64, fault: Fault },
+    #[error("{file} is corrupt at byte {offset}: {fault}", file = .file.display())]
+    Corrupt { file: PathBuf, offset: u64, fault: Corruption },
     #[error("{file}: {fault}", file = .file.display())]
     Database { file: PathBuf, fault: quorate_bolt::Error },
-    #[error("{file} has no keys: it is a database, but not of etcd 3", file = .file.display())]
+    #[error("{file} has no key bucket: it is a bbolt database, but not one of etcd 3", file = .file.display())]
     NoBucket { file: PathBuf },
-    #[error("{folder} holds no keys of an etcd 3: member/snap/db is not there", folder = .folder.display())]
-    NoKeys { folder: PathBuf },
+    #[error("{dir} contains no etcd 3 keys: member/snap/db does not exist", dir = .folder.display())]
+    NoKeys { dir: PathBuf },
     #[error(
-        "{file} may lack the last changes ({missing} entries of the log are not marked as applied): that etcd was killed, or \
-         refused the last requests. Start it once more, put a key, and stop it with SIGTERM; or take a snapshot from it \
-         while it runs (etcdctl snapshot save)",
+        "{file} may be missing the latest changes ({missing} log entries are not marked as applied): \
+         etcd was killed, or it rejected the last requests. Start it again, put a key, and stop it with \
+         SIGTERM; or take a snapshot while it is running (etcdctl snapshot save)",
         file = .file.display()
     )]
-    Behind { file: PathBuf, missing: usize },
-    #[error("the log lacks {what}: {detail}")]
+    DatabaseBehindLog { file: PathBuf, missing: usize },
+    #[error("the log is missing {what}: {detail}")]
     Incomplete { what: &'static str, detail: String },
 }
 
-/// What is wrong with bytes.
+/// The way in which data is corrupt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
-    #[error("the checksum is {found:08x}, not {expected:08x}")]
-    Checksum { found: u32, expected: u32 },
-    #[error("{what} ends too early")]
-    Short { what: &'static str },
-    #[error("{what} can't be understood: {why}")]
-    Malformed { what: &'static str, why: String },
-    #[error("entry {found} follows after entry {last}: those between are missing")]
-    Gap { last: u64, found: u64 },
-    #[error("the command {name:?} is not known")]
+pub enum Corruption {
+    #[error("the checksum is {actual:08x}, not {expected:08x}")]
+    Checksum { actual: u32, expected: u32 },
+    #[error("{what} is truncated")]
+    Truncated { what: &'static str },
+    #[error("{what} is malformed: {reason}")]
+    Malformed { what: &'static str, reason: String },
+    #[error("entry {actual} follows entry {last}: the entries in between are missing")]
+    Gap { last: u64, actual: u64 },
+    #[error("unknown command {name:?}")]
     UnknownCommand { name: String },
 }
 
-impl Fault {
-    pub(crate) fn malformed(what: &'static str, why: impl ToString) -> Self {
-        Self::Malformed { what, why: why.to_string() }
+impl Corruption {
+    pub(crate) fn malformed(what: &'static str, reason: impl ToString) -> Self {
+        Self::Malformed { what, reason: reason.to_string() }
     }
 
     pub(crate) fn at(self, file: &Path, offset: u64) -> Error {
-        Error::Damaged { file: file.to_owned(), offset, fault: self }
+        Error::Corrupt { file: file.to_owned(), offset, fault: self }
     }
 }
 

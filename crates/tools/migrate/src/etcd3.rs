@@ -1,7 +1,8 @@
-//! The keys of etcd 3: from a snapshot, or from the data folder of a stopped one.
+//! Reads etcd 3 keys from a snapshot, or from the data directory of a stopped member.
 //!
-//! Changes come one by one, in the order of their revisions: a large database is never in memory. A folder's database lags
-//! behind its log where that etcd was killed; then it is refused, for nothing that was acknowledged may be left out.
+//! Changes are streamed in revision order, so a large database is never held in memory. If etcd was killed,
+//! its database may lag behind its log. Such a directory is rejected, because no acknowledged write may be
+//! omitted.
 
 mod members;
 
@@ -19,72 +20,73 @@ use quorate_etcd3_wire::authpb;
 use quorate_etcd3_wire::etcdserverpb::{CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest};
 use quorate_etcd3_wire::mvccpb::KeyValue;
 
-use crate::error::{Error, Fault};
+use crate::error::{Error, Corruption};
 use crate::etcd2::{in_use, wal};
 
-pub use members::{Member, Owner, has_log, last_revision};
+pub use members::{Etcd3Member, WalOwner, has_log, last_revision};
 
-/// One change of one key.
+/// One change to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct KeyChange {
     pub revision: u64,
-    /// Its number within the revision.
+    /// The sub-revision, which orders the changes within a revision.
     pub sub: u32,
     pub key: Bytes,
-    /// `None`: the key was deleted.
-    pub put: Option<Version>,
+    /// The new state of the key, or `None` if it was deleted.
+    pub put: Option<KeyVersion>,
 }
 
-/// What a change made of a key.
+/// The state of a key after a put.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Version {
+pub struct KeyVersion {
     pub create: u64,
     pub version: u64,
-    /// 0: none. It may have ended since.
+    /// The lease ID, or 0 for none. The lease may have ended since.
     pub lease: i64,
     pub value: Bytes,
 }
 
-/// Who may do what.
+/// The users, roles and authentication state.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Access {
-    /// Clients are asked who they are.
+pub struct AuthState {
+    /// Whether authentication is enabled.
     pub enabled: bool,
     pub users: Vec<authpb::User>,
     pub roles: Vec<authpb::Role>,
 }
 
-/// What an etcd 3 had.
+/// An open etcd 3 database, with a cursor over its changes.
 #[derive(Debug)]
-pub struct Keys {
+pub struct Etcd3Data {
     file: PathBuf,
     database: Database<FileSource>,
     changes: TreeCursor,
-    /// Ids and TTLs in seconds.
+    /// The leases, as pairs of ID and TTL in seconds.
     pub leases: Vec<(i64, i64)>,
-    /// What was superseded at or before this revision may be missing.
+    /// The compaction revision. Versions superseded at or before it may be missing.
     pub compacted: u64,
-    pub access: Access,
-    /// Of the cluster that it was of, in the order of their names.
-    pub members: Vec<Member>,
-    /// Whose folder it is; `None` for a snapshot.
-    pub owner: Option<Owner>,
-    /// What a person should know of what is not among them, a sentence each.
+    pub access: AuthState,
+    /// The members of the source cluster, sorted by name.
+    pub members: Vec<Etcd3Member>,
+    /// The member that owns the data directory, or `None` for a snapshot.
+    pub owner: Option<WalOwner>,
+    /// Warnings for the user about skipped data, one sentence each.
     pub notes: Vec<String>,
 }
 
-/// An entry of the log, as far as it tells whether it changed what the database has. A request of the v2 API is none of these.
+/// The part of a log entry that shows whether it modifies the database. A v2 API request matches none of the
+/// variants.
 #[derive(Clone, PartialEq, Message)]
-struct Request {
+struct RaftRequest {
     #[prost(
-        oneof = "Changing",
+        oneof = "Mutation",
         tags = "4, 5, 6, 7, 8, 9, 1000, 1011, 1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, 1204"
     )]
-    changing: Option<Changing>,
+    mutation: Option<Mutation>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
-enum Changing {
+enum Mutation {
     #[prost(bytes = "bytes", tag = "4")]
     Put(Bytes),
     #[prost(bytes = "bytes", tag = "5")]
@@ -121,49 +123,51 @@ enum Changing {
     RoleRevokePermission(Bytes),
 }
 
-/// Of an entry: a command, not a change of the members.
+/// The entry type of a command, as opposed to a membership change.
 const ENTRY_NORMAL: i32 = 0;
 
-/// Opens what `etcdctl snapshot save` wrote. With `check` false its checksum may be missing or wrong.
-pub fn snapshot(file: &Path, check: bool) -> Result<Keys, Error> {
+/// Opens a file written by `etcdctl snapshot save`. If `check` is false, its checksum may be missing or
+/// wrong.
+pub fn snapshot(file: &Path, check: bool) -> Result<Etcd3Data, Error> {
     let database = snapshot::open(file, check).map_err(Error::database(file))?;
-    Keys::new(file, database)
+    Etcd3Data::new(file, database)
 }
 
-/// Where the keys of a data folder are.
-fn database_of(folder: &Path) -> PathBuf {
-    let member = folder.join("member");
-    let member = if member.is_dir() { member } else { folder.to_owned() };
+/// Returns the path of the database within a data directory.
+fn database_path(dir: &Path) -> PathBuf {
+    let member = dir.join("member");
+    let member = if member.is_dir() { member } else { dir.to_owned() };
     member.join("snap").join("db")
 }
 
-/// Opens the data folder of a stopped etcd 3. `wal` is where its log is, if it was kept elsewhere.
-pub fn folder(folder: &Path, wal: Option<&Path>) -> Result<Keys, Error> {
-    let file = database_of(folder);
+/// Opens the data directory of a stopped etcd 3. `wal` is the WAL directory, if etcd used a separate one.
+pub fn open_data_dir(dir: &Path, wal: Option<&Path>) -> Result<Etcd3Data, Error> {
+    let file = database_path(dir);
     if !file.is_file() {
-        return Err(Error::NoKeys { folder: folder.to_owned() });
+        return Err(Error::NoKeys { dir: dir.to_owned() });
     }
-    let own = file.parent().and_then(Path::parent).unwrap_or(folder).join("wal");
-    let wal_folder = wal.unwrap_or(&own);
-    in_use::check(wal_folder)?;
+    let default_wal = file.parent().and_then(Path::parent).unwrap_or(dir).join("wal");
+    let wal_dir = wal.unwrap_or(&default_wal);
+    in_use::check(wal_dir)?;
     let database = snapshot::open(&file, false).map_err(Error::database(&file))?;
-    let mut keys = Keys::new(&file, database)?;
+    let mut keys = Etcd3Data::new(&file, database)?;
     let applied = keys.number(CONSISTENT_INDEX)?;
-    let log = wal::read(wal_folder, applied, &mut keys.notes)?;
+    let log = wal::read(wal_dir, applied, &mut keys.notes)?;
     keys.owner = log.owner;
-    let is_missing = |request: Request| request.changing.is_some_and(|change| !keys.show(&change));
+    let is_missing = |request: RaftRequest| request.mutation.is_some_and(|change| !keys.reflects(&change));
     let missing = log.entries.iter().filter(|entry| {
         entry.index > applied
             && entry.kind == ENTRY_NORMAL
-            && Request::decode(&entry.data[..]).is_ok_and(is_missing)
+            && RaftRequest::decode(&entry.data[..]).is_ok_and(is_missing)
     });
     match missing.count() {
         0 => Ok(keys),
-        missing => Err(Error::Behind { file, missing }),
+        missing => Err(Error::DatabaseBehindLog { file, missing }),
     }
 }
 
-/// All values of a small bucket, each decoded as `what`; none where there is no such bucket.
+/// Decodes all values of a small bucket, or returns none if the bucket does not exist. `what` names a value
+/// in error messages.
 fn values<T, E: ToString>(
     database: &Database<FileSource>,
     file: &Path,
@@ -171,27 +175,27 @@ fn values<T, E: ToString>(
     what: &'static str,
     decode: impl Fn(Bytes) -> Result<T, E>,
 ) -> Result<Vec<T>, Error> {
-    let (mut all, damaged) = (Vec::new(), Error::database(file));
-    let Some(bucket) = database.bucket(bucket.as_bytes()).map_err(&damaged)? else { return Ok(all) };
-    let mut walk = TreeCursor::new(bucket);
-    while let Some(entry) = walk.next(database).map_err(&damaged)? {
-        all.push(decode(entry.value).map_err(|error| Fault::malformed(what, error).at(file, 0))?);
+    let (mut all, to_error) = (Vec::new(), Error::database(file));
+    let Some(bucket) = database.bucket(bucket.as_bytes()).map_err(&to_error)? else { return Ok(all) };
+    let mut cursor = TreeCursor::new(bucket);
+    while let Some(entry) = cursor.next(database).map_err(&to_error)? {
+        all.push(decode(entry.value).map_err(|error| Corruption::malformed(what, error).at(file, 0))?);
     }
     Ok(all)
 }
 
-/// From the first change on.
+/// Returns a cursor at the first change.
 fn changes(database: &Database<FileSource>, file: &Path) -> Result<TreeCursor, Error> {
     let changes = database.bucket(KEYS.as_bytes()).map_err(Error::database(file))?;
     changes.map(TreeCursor::new).ok_or_else(|| Error::NoBucket { file: file.to_owned() })
 }
 
-impl Keys {
+impl Etcd3Data {
     fn new(file: &Path, database: Database<FileSource>) -> Result<Self, Error> {
         let changes = changes(&database, file)?;
         let leases = values(&database, file, LEASES, "a lease", Lease::decode)?;
         let leases = leases.into_iter().map(|lease| (lease.id, lease.ttl)).collect();
-        let access = Access {
+        let access = AuthState {
             enabled: false,
             users: values(&database, file, USERS, "a user", Message::decode)?,
             roles: values(&database, file, ROLES, "a role", Message::decode)?,
@@ -215,25 +219,26 @@ impl Keys {
         Ok(keys)
     }
 
-    /// Whether they show by themselves that a change was made. etcd 3.4 keeps these without the index of their entries.
-    fn show(&self, change: &Changing) -> bool {
-        let has_lease = |wanted| self.leases.iter().any(|(id, _)| *id == wanted);
+    /// Returns whether the database already reflects `change`. etcd 3.4 persists these changes without
+    /// advancing its consistent index.
+    fn reflects(&self, change: &Mutation) -> bool {
+        let has_lease = |lease_id| self.leases.iter().any(|(id, _)| *id == lease_id);
         match change {
-            Changing::Compaction(CompactionRequest { revision, .. }) => *revision <= self.compacted as i64,
-            Changing::LeaseGrant(LeaseGrantRequest { id, .. }) => has_lease(*id),
-            Changing::LeaseRevoke(LeaseRevokeRequest { id }) => !has_lease(*id),
-            Changing::AuthEnable(_) => self.access.enabled,
+            Mutation::Compaction(CompactionRequest { revision, .. }) => *revision <= self.compacted as i64,
+            Mutation::LeaseGrant(LeaseGrantRequest { id, .. }) => has_lease(*id),
+            Mutation::LeaseRevoke(LeaseRevokeRequest { id }) => !has_lease(*id),
+            Mutation::AuthEnable(_) => self.access.enabled,
             _ => false,
         }
     }
 
     fn entry(&self, bucket: &str, name: &[u8]) -> Result<Option<Bytes>, Error> {
-        let damaged = Error::database(&self.file);
-        let Some(bucket) = self.database.bucket(bucket.as_bytes()).map_err(&damaged)? else {
+        let to_error = Error::database(&self.file);
+        let Some(bucket) = self.database.bucket(bucket.as_bytes()).map_err(&to_error)? else {
             return Ok(None);
         };
-        let mut walk = TreeCursor::new(bucket);
-        while let Some(entry) = walk.next(&self.database).map_err(&damaged)? {
+        let mut cursor = TreeCursor::new(bucket);
+        while let Some(entry) = cursor.next(&self.database).map_err(&to_error)? {
             if entry.key == name {
                 return Ok(Some(entry.value));
             }
@@ -241,37 +246,37 @@ impl Keys {
         Ok(None)
     }
 
-    /// A number of the bucket [`META`]; 0 where it is not there.
+    /// Returns an integer from the [`META`] bucket, or 0 if it is absent.
     fn number(&self, name: &'static [u8]) -> Result<u64, Error> {
         let value = self.entry(META, name)?;
         Ok(value.and_then(|value| Some(u64::from_be_bytes(*value.first_chunk()?))).unwrap_or(0))
     }
 
-    /// Begins with the first change again.
+    /// Moves the cursor back to the first change.
     pub fn rewind(&mut self) -> Result<(), Error> {
         self.changes = changes(&self.database, &self.file)?;
         Ok(())
     }
 
-    /// The next change. `None`: that was the last.
-    pub fn next_change(&mut self) -> Result<Option<Change>, Error> {
+    /// Returns the next change, or `None` after the last one.
+    pub fn next_change(&mut self) -> Result<Option<KeyChange>, Error> {
         let entry = self.changes.next(&self.database).map_err(Error::database(&self.file))?;
         let Some(entry) = entry else { return Ok(None) };
-        let malformed = |what, why: String| Fault::malformed(what, why).at(&self.file, 0);
-        let place = RevisionKey::read(&entry.key).ok_or_else(|| {
+        let malformed = |what, why: String| Corruption::malformed(what, why).at(&self.file, 0);
+        let revision_key = RevisionKey::read(&entry.key).ok_or_else(|| {
             malformed("a revision", format!("{:02x?}", &entry.key[..entry.key.len().min(18)]))
         })?;
         let number =
             |what, number: i64| u64::try_from(number).map_err(|error| malformed(what, error.to_string()));
-        let sub = u32::try_from(place.sub).map_err(|error| malformed("a revision", error.to_string()))?;
+        let sub = u32::try_from(revision_key.sub).map_err(|error| malformed("a revision", error.to_string()))?;
         let kv = KeyValue::decode(entry.value).map_err(|error| malformed("a key", error.to_string()))?;
-        let put = if place.is_delete {
+        let put = if revision_key.is_delete {
             None
         } else {
             let (create, version) =
                 (number("a revision", kv.create_revision)?, number("a version", kv.version)?);
-            Some(Version { create, version, lease: kv.lease, value: kv.value })
+            Some(KeyVersion { create, version, lease: kv.lease, value: kv.value })
         };
-        Ok(Some(Change { revision: place.main, sub, key: kv.key, put }))
+        Ok(Some(KeyChange { revision: revision_key.main, sub, key: kv.key, put }))
     }
 }

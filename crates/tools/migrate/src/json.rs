@@ -1,31 +1,31 @@
-//! A store as JSON: what a snapshot of any etcd holds of it.
+//! Parses the JSON form of the v2 store, which snapshots of all etcd versions contain.
 //!
-//! Invariant: how deep objects nest is looked at before they are parsed, and they are parsed on a stack that is large
-//! enough for that.
+//! Invariant: the nesting depth is checked before parsing, and parsing runs on a stack that is large enough
+//! for that depth.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use crate::error::Fault;
-use crate::replay::Store;
-use crate::{Node, moment};
+use crate::error::Corruption;
+use crate::replay::V2Store;
+use crate::{TreeNode, timestamp};
 
-/// A path of Quorate has 1024 parts at most, and each is two objects.
+/// A Quorate path has at most 1024 components, and each takes two levels of JSON objects.
 const NESTING_MAX: usize = 4096;
-/// More than that nesting takes, without optimisation, too.
+/// A stack size that suffices for the maximum nesting, even in unoptimized builds.
 const STACK_BYTES: usize = 256 << 20;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Saved {
-    root: SavedNode,
+struct StoreJson {
+    root: NodeJson,
     current_index: u64,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct SavedNode {
+struct NodeJson {
     created_index: u64,
     modified_index: u64,
     expire_time: String,
@@ -34,30 +34,30 @@ struct SavedNode {
     children: Option<BTreeMap<String, Self>>,
 }
 
-/// Reads a store. `fixed`: as for [`Store::new`].
-pub(crate) fn store(json: &[u8], fixed: &[&'static [u8]]) -> Result<Store, Fault> {
+/// Parses a store. `fixed` has the same meaning as in [`V2Store::new`].
+pub(crate) fn store(json: &[u8], fixed: &[&'static [u8]]) -> Result<V2Store, Corruption> {
     let depth = nesting(json);
     if depth > NESTING_MAX {
-        let why = format!("it nests {depth} deep; at most {NESTING_MAX} can be read");
-        return Err(Fault::malformed("the store", why));
+        let reason = format!("its nesting depth is {depth}, but the limit is {NESTING_MAX}");
+        return Err(Corruption::malformed("the store", reason));
     }
     std::thread::scope(|scope| {
         let parsing = std::thread::Builder::new()
             .stack_size(STACK_BYTES)
             .spawn_scoped(scope, || parse(json, fixed))
-            .map_err(|error| Fault::malformed("the store", format!("no thread to parse it on: {error}")))?;
+            .map_err(|error| Corruption::malformed("the store", format!("cannot start the parser thread: {error}")))?;
         parsing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
-fn parse(json: &[u8], fixed: &[&'static [u8]]) -> Result<Store, Fault> {
+fn parse(json: &[u8], fixed: &[&'static [u8]]) -> Result<V2Store, Corruption> {
     let mut reader = serde_json::Deserializer::from_slice(json);
     reader.disable_recursion_limit();
-    let malformed = |error: &dyn std::fmt::Display| Fault::malformed("the store", error);
-    let saved = Saved::deserialize(&mut reader).map_err(|error| malformed(&error))?;
+    let malformed = |error: &dyn std::fmt::Display| Corruption::malformed("the store", error);
+    let saved = StoreJson::deserialize(&mut reader).map_err(|error| malformed(&error))?;
     reader.end().map_err(|error| malformed(&error))?;
-    let mut store = Store::new(fixed);
-    let Some(children) = saved.root.children else { return Err(malformed(&"its root is no directory")) };
+    let mut store = V2Store::new(fixed);
+    let Some(children) = saved.root.children else { return Err(malformed(&"its root is not a directory")) };
     for (name, child) in children {
         restore(&mut store, b"", &name, child)?;
     }
@@ -65,22 +65,22 @@ fn parse(json: &[u8], fixed: &[&'static [u8]]) -> Result<Store, Fault> {
     Ok(store)
 }
 
-fn restore(store: &mut Store, parent: &[u8], name: &str, node: SavedNode) -> Result<(), Fault> {
+fn restore(store: &mut V2Store, parent: &[u8], name: &str, node: NodeJson) -> Result<(), Corruption> {
     if name.is_empty() || name.contains('/') || matches!(name, "." | "..") {
-        return Err(Fault::malformed("the store", format!("{name:?} can't be the name of a node")));
+        return Err(Corruption::malformed("the store", format!("{name:?} is not a valid node name")));
     }
     let path = [parent, b"/", name.as_bytes()].concat();
-    let expires = moment::parse(&node.expire_time).map_err(|why| Fault::malformed("an expiration", why))?;
+    let expires = timestamp::parse(&node.expire_time).map_err(|reason| Corruption::malformed("an expiration", reason))?;
     let value = node.children.is_none().then(|| node.value.into_bytes());
     let (created, modified) = (node.created_index, node.modified_index);
-    store.restore(Node { path: path.clone(), value, created, modified, expires });
+    store.restore(TreeNode { path: path.clone(), value, created, modified, expires });
     for (name, child) in node.children.into_iter().flatten() {
         restore(store, &path, &name, child)?;
     }
     Ok(())
 }
 
-/// How deep objects and lists nest, strings aside.
+/// Returns the maximum nesting depth of objects and arrays, ignoring the content of strings.
 fn nesting(json: &[u8]) -> usize {
     let (mut depth, mut deepest) = (0usize, 0);
     let (mut in_string, mut escaped) = (false, false);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_is_read_however_deep_it_is() {
+    fn deeply_nested_store_is_parsed() {
         let mut text = node("null");
         for _ in 0..1000 {
             text = node(&format!("{{\"d\":{text}}}"));
@@ -128,19 +128,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_store_is_told() {
+    fn invalid_store_json_is_reported() {
         let deep = format!("{}{}", "[".repeat(5000), "]".repeat(5000));
         for (json, expected) in [
             (String::new(), "EOF"),
             (saved("3"), "invalid type"),
-            (saved(&node("null")), "its root is no directory"),
-            (saved(&node(&format!("{{\"a/b\":{}}}", node("null")))), "\"a/b\" can't be the name"),
+            (saved(&node("null")), "its root is not a directory"),
+            (saved(&node(&format!("{{\"a/b\":{}}}", node("null")))), "\"a/b\" is not a valid node name"),
             (saved(&node("{}")).replace("\"CurrentIndex\":7", "\"CurrentIndex\":-7"), "invalid value"),
             (format!("{}x", saved(&node("{}"))), "trailing characters"),
-            (deep, "nests 5000 deep"),
+            (deep, "nesting depth is 5000"),
         ] {
-            let told = store(json.as_bytes(), &[]).expect_err("refused").to_string();
-            assert!(told.contains(expected), "{json}: {told}");
+            let message = store(json.as_bytes(), &[]).expect_err("refused").to_string();
+            assert!(message.contains(expected), "{json}: {message}");
         }
         assert_eq!(nesting(br#"{"a[[[\"[[":[1,{}]}"#), 3, "brackets in strings do not count");
     }

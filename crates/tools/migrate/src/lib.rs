@@ -1,13 +1,16 @@
-//! Reads what a stopped etcd left in its data folder: the tree of 0.4, and that of the v2 API of 2.x and 3.x. The keys of
-//! 3.x, and its snapshots, are [`etcd3`]'s.
+//! Reads the data directory of a stopped etcd: the key tree of 0.4, and the v2 API tree of 2.x and 3.x.
+//! [`etcd3`] reads v3 keys and snapshots.
 //!
-//! [`read`] finds out which of them a folder is of, loads its newest snapshot, does what the log says beyond that as
-//! that etcd would have done it, and gives the tree as it stands then: every node with the indexes that created and
-//! modified it and the moment at which it expires, and the index of the last change.
+//! [`read`] detects the etcd version, loads the newest snapshot, and replays the rest of the log as that etcd
+//! would have. The result is the final tree, with each node's created index, modified index and expiration
+//! time, and the index of the last change.
 //!
-//! Invariants: nothing in the folder is changed; what is read was checked first wherever the format has a checksum; bytes
-//! that make no sense are an error with file and offset, never a panic, and are never passed over, but for what a crash
-//! may leave at the end of a log.
+//! Invariants:
+//!
+//! - The directory is never modified.
+//! - Data is verified before use wherever the format has a checksum.
+//! - Invalid bytes cause an error with file and offset, never a panic. They are never skipped, except for a
+//!   torn write at the end of a log.
 
 #![forbid(unsafe_code)]
 
@@ -16,36 +19,36 @@ mod etcd04;
 mod etcd2;
 pub mod etcd3;
 mod json;
-mod moment;
+mod timestamp;
 mod replay;
 
 use std::path::Path;
 
-pub use error::{Error, Fault};
+pub use error::{Error, Corruption};
 
-/// A node of the tree, as clients know its path.
+/// A node of the tree, under the path that clients see.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
-    /// Starts with a slash; never the root.
+pub struct TreeNode {
+    /// The path, which starts with a slash and is never the root.
     pub path: Vec<u8>,
-    /// `None`: a directory.
+    /// The value, or `None` for a directory.
     pub value: Option<Vec<u8>>,
     pub created: u64,
     pub modified: u64,
-    /// Nanoseconds since 1970.
+    /// The expiration time in nanoseconds since the Unix epoch.
     pub expires: Option<u64>,
 }
 
-/// The etcd that a folder is of.
+/// The etcd version that wrote a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// 0.3 and 0.4.
+pub enum EtcdVersion {
+    /// etcd 0.3 or 0.4.
     V04,
-    /// 2.x, and 3.x with what its v2 API wrote.
+    /// etcd 2.x, or the v2 API data of etcd 3.x.
     V2,
 }
 
-impl std::fmt::Display for Kind {
+impl std::fmt::Display for EtcdVersion {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::V04 => "etcd 0.4",
@@ -54,48 +57,50 @@ impl std::fmt::Display for Kind {
     }
 }
 
-/// What was read.
+/// The tree read from an etcd data directory.
 #[derive(Clone, Debug)]
-pub struct Source {
-    pub kind: Kind,
-    /// In the order of paths: each after the directory that it is in. What the cluster noted of its own members is not
-    /// among them.
-    pub nodes: Vec<Node>,
-    /// That of the last change.
+pub struct ImportedTree {
+    pub kind: EtcdVersion,
+    /// The nodes sorted by path, so each follows its parent directory. The cluster's own membership records
+    /// are excluded.
+    pub nodes: Vec<TreeNode>,
+    /// The etcd index of the last change.
     pub index: u64,
-    pub log: Log,
-    /// What a person should know of what was passed over, a sentence each.
+    pub log: LogExtent,
+    /// Warnings for the user about skipped data, one sentence each.
     pub notes: Vec<String>,
 }
 
-/// How far the log went: of several machines' folders, the one with the greatest term, then index, has everything that
-/// was acknowledged.
+/// The extent of a member's log. Among the members of a cluster, the one with the highest term, then the
+/// highest index, has every acknowledged write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Log {
-    /// The log index that the snapshot stands for; 0: there was none.
+pub struct LogExtent {
+    /// The last log index covered by the snapshot, or 0 if there is no snapshot.
     pub snapshot: u64,
-    /// Of the last entry.
+    /// The term of the last entry.
     pub term: u64,
     pub index: u64,
-    /// How far the machine had noted entries as committed. What follows was taken, too: it may have been acknowledged.
+    /// The commit index that the member had recorded. Later entries are imported too, because they may have
+    /// been acknowledged.
     pub committed: u64,
 }
 
-/// Reads the data folder of a stopped etcd. `wal` is where the log is, if it was kept elsewhere (2.x, 3.x).
-pub fn read(folder: &Path, wal: Option<&Path>) -> Result<Source, Error> {
-    let is_there = |name: &str| folder.join(name).exists();
-    if is_there("protocol") || is_there("store-1") {
-        return Err(Error::OwnFolder { folder: folder.to_owned() });
+/// Reads the data directory of a stopped etcd. `wal` is the WAL directory, if etcd 2.x or 3.x used a separate
+/// one.
+pub fn read(dir: &Path, wal: Option<&Path>) -> Result<ImportedTree, Error> {
+    let exists = |name: &str| dir.join(name).exists();
+    if exists("protocol") || exists("store-1") {
+        return Err(Error::AlreadyMigrated { dir: dir.to_owned() });
     }
-    let with_member = folder.join("member");
-    if with_member.is_dir() {
-        return etcd2::read(&with_member, wal);
+    let member_dir = dir.join("member");
+    if member_dir.is_dir() {
+        return etcd2::read(&member_dir, wal);
     }
-    if wal.is_some() || folder.join("wal").is_dir() || folder.join("snap").is_dir() {
-        return etcd2::read(folder, wal);
+    if wal.is_some() || dir.join("wal").is_dir() || dir.join("snap").is_dir() {
+        return etcd2::read(dir, wal);
     }
-    if is_there("log") || folder.join("snapshot").is_dir() {
-        return etcd04::read(folder);
+    if exists("log") || dir.join("snapshot").is_dir() {
+        return etcd04::read(dir);
     }
-    Err(Error::NoData { folder: folder.to_owned() })
+    Err(Error::NoData { dir: dir.to_owned() })
 }

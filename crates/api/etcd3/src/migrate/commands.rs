@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_ids::{TreeIndex, WallTime};
-use quorate_migrate::{Node, Source};
+use quorate_migrate::{TreeNode, ImportedTree};
 use quorate_models::ModelId;
 use quorate_models::keys::{self, Op, Put, Txn};
 use quorate_models::tree::{self, IMPORTED_PER_COMMAND_MAX, ImportedNode, Path};
@@ -32,7 +32,7 @@ pub(super) struct ImportCommands {
 
 impl ImportCommands {
     /// Builds the commands for `source`. `now` is in nanoseconds since the Unix epoch.
-    pub fn new(source: &Source, form: &ImportForm, now: u64) -> Result<Self, MigrateError> {
+    pub fn new(source: &ImportedTree, form: &ImportForm, now: u64) -> Result<Self, MigrateError> {
         let mut prepared = Self { tree: None, keys: Vec::new(), stats: MigrationStats::default() };
         if let ImportForm::Tree | ImportForm::Both { .. } = form {
             let nodes = source.nodes.iter().map(to_imported_node).collect::<Result<Vec<_>, _>>()?;
@@ -63,7 +63,7 @@ impl ImportCommands {
 
     /// Adds a key for each file that has not expired. A file that expires, by its own TTL or that of an
     /// ancestor directory, gets its own lease.
-    fn add_keys(&mut self, nodes: &[Node], prefix: &[u8], now: u64) {
+    fn add_keys(&mut self, nodes: &[TreeNode], prefix: &[u8], now: u64) {
         // For each directory, the earliest expiration among itself and its ancestors.
         let mut dir_expirations: BTreeMap<&[u8], u64> = BTreeMap::new();
         let mut puts = Vec::new();
@@ -128,7 +128,7 @@ fn chunks<T>(items: Vec<T>, count_max: usize, bytes_of: impl Fn(&T) -> usize) ->
     all
 }
 
-fn to_imported_node(node: &Node) -> Result<ImportedNode, MigrateError> {
+fn to_imported_node(node: &TreeNode) -> Result<ImportedNode, MigrateError> {
     let import_error =
         |reason: String| MigrateError::Node { path: String::from_utf8_lossy(&node.path).into_owned(), reason };
     let path = Path::clean(&node.path).map_err(|error| import_error(error.to_string()))?;
@@ -149,15 +149,15 @@ mod tests {
     use quorate_models::staged::COMMAND_BYTES_MAX;
 
     use super::*;
-    use quorate_migrate::{Kind, Log};
+    use quorate_migrate::{EtcdVersion, LogExtent};
 
-    fn node(path: &str, value: Option<&str>, expires: Option<u64>) -> Node {
+    fn node(path: &str, value: Option<&str>, expires: Option<u64>) -> TreeNode {
         let value = value.map(|value| value.as_bytes().to_vec());
-        Node { path: path.into(), value, created: 1, modified: 2, expires }
+        TreeNode { path: path.into(), value, created: 1, modified: 2, expires }
     }
 
-    fn source(nodes: Vec<Node>) -> Source {
-        Source { kind: Kind::V2, nodes, index: 9, log: Log::default(), notes: Vec::new() }
+    fn source(nodes: Vec<TreeNode>) -> ImportedTree {
+        ImportedTree { kind: EtcdVersion::V2, nodes, index: 9, log: LogExtent::default(), notes: Vec::new() }
     }
 
     const SECOND: u64 = NANOS_PER_SECOND;

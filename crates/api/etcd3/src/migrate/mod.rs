@@ -29,7 +29,7 @@ pub use self::restore::{RestoreStats, RevisionOptions, restore, restore_in_place
 pub use self::takeover::TakeoverError;
 pub(crate) use self::takeover::take_over;
 pub use quorate_member::{BACKUP_MAGIC, Backup, BackupError};
-pub use quorate_migrate::{Error as ReadError, Kind, Log, Node, Source, etcd3, read};
+pub use quorate_migrate::{Error as ReadError, EtcdVersion, LogExtent, TreeNode, ImportedTree, etcd3, read};
 
 /// The subcommand that will be run on the new data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +143,7 @@ impl MigrateError {
 /// # Errors
 /// Returns a [`MigrateError`] if the target is invalid or already has data, a node cannot be imported, or I/O
 /// fails. No new data directory exists then, so fix the cause and call it again.
-pub fn migrate(source: &Source, target: &MigrationTarget) -> Result<MigrationStats, MigrateError> {
+pub fn migrate(source: &ImportedTree, target: &MigrationTarget) -> Result<MigrationStats, MigrateError> {
     target.member.check()?;
     let prepared = ImportCommands::new(source, &target.form, now_unix_nanos())?;
     create_data_dir(&target.member, IdSource::Settings, &mut prepared.commands().map(Ok), &|dir| {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_ids::Revision;
-use quorate_migrate::etcd3::{Access, Change, Keys};
+use quorate_migrate::etcd3::{AuthState, KeyChange, Etcd3Data};
 use quorate_models::ModelId;
 use quorate_models::accounts::{UsersChange, UsersState};
 use quorate_models::keys::{
@@ -57,7 +57,7 @@ pub struct RestoreStats {
 /// Returns a [`MigrateError`] if the settings are invalid, the directory is not empty, the data cannot be
 /// read or imported, or I/O fails. A partial data directory is never left in place, so fix the cause and call
 /// it again.
-pub fn restore(keys: Keys, new_member: &NewMember, revisions: RevisionOptions) -> Result<RestoreStats, MigrateError> {
+pub fn restore(keys: Etcd3Data, new_member: &NewMember, revisions: RevisionOptions) -> Result<RestoreStats, MigrateError> {
     new_member.check()?;
     import(keys, revisions, |ids, commands| create_data_dir(new_member, ids, commands, &|_| Ok(())))
 }
@@ -70,7 +70,7 @@ pub fn restore(keys: Keys, new_member: &NewMember, revisions: RevisionOptions) -
 /// The same as for [`restore`]. [`MigrateError::NotEmpty`] means that the directory already contains a
 /// Quorate member's data.
 pub fn restore_in_place(
-    keys: Keys,
+    keys: Etcd3Data,
     new_member: &NewMember,
     wal_dir: Option<&Path>,
     revisions: RevisionOptions,
@@ -86,7 +86,7 @@ pub fn restore_in_place(
 /// The data is read twice. The first pass computes the digest and detects anything that cannot be imported
 /// before anything is written.
 pub(super) fn import(
-    mut keys: Keys,
+    mut keys: Etcd3Data,
     revisions: RevisionOptions,
     bootstrap: impl FnOnce(IdSource, &mut CommandStream<'_>) -> Result<(), MigrateError>,
 ) -> Result<RestoreStats, MigrateError> {
@@ -103,10 +103,10 @@ pub(super) fn import(
     Ok(stats)
 }
 
-struct ChangeIter<'a>(&'a mut Keys);
+struct ChangeIter<'a>(&'a mut Etcd3Data);
 
 impl Iterator for ChangeIter<'_> {
-    type Item = Result<Change, ReadError>;
+    type Item = Result<KeyChange, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.0.next_change().transpose()
@@ -114,7 +114,7 @@ impl Iterator for ChangeIter<'_> {
 }
 
 /// Returns the commands that create the roles and users, and then enable authentication if it was enabled.
-fn build_auth_commands(access: &Access) -> Result<Vec<Command>, MigrateError> {
+fn build_auth_commands(access: &AuthState) -> Result<Vec<Command>, MigrateError> {
     let import_error = |kind: &str, name: &[u8], reason: String| {
         let path = format!("{kind} {}", String::from_utf8_lossy(name));
         MigrateError::Node { path, reason }
@@ -174,7 +174,7 @@ impl Iterator for ImportCommandIter<'_> {
 }
 
 impl<'a> ImportCommandIter<'a> {
-    fn new(keys: &'a mut Keys, auth_commands: Vec<Command>, revisions: RevisionOptions) -> Result<Self, MigrateError> {
+    fn new(keys: &'a mut Etcd3Data, auth_commands: Vec<Command>, revisions: RevisionOptions) -> Result<Self, MigrateError> {
         keys.rewind()?;
         let (leases, compacted) = (keys.leases.clone(), keys.compacted);
         let (users, roles, auth_enabled) = (keys.access.users.len(), keys.access.roles.len(), keys.access.enabled);
@@ -230,7 +230,7 @@ impl<'a> ImportCommandIter<'a> {
     }
 }
 
-fn to_imported_change(change: Change) -> ImportedChange {
+fn to_imported_change(change: KeyChange) -> ImportedChange {
     let put = change.put.map(|put| ImportedPut {
         create_revision: Revision(put.create),
         version: put.version,

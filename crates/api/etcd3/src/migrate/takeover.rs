@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use quorate_migrate::etcd3::{self, Keys, Member};
+use quorate_migrate::etcd3::{self, Etcd3Data, Etcd3Member};
 use quorate_server::data_dir::{DataDirError, DataDirContents, detect_contents, other_kind};
 use quorate_server::url::Url;
 
@@ -105,7 +105,7 @@ fn migrate_etcd3(validated: &ValidatedConfig, data_dir: &Path, wal_dir: Option<&
     let unusable = |source| unusable(data_dir, source);
     // `--wal-dir` may have been added for Quorate, in which case etcd's log is in its default location.
     let etcd_wal_dir = wal_dir.filter(|wal_dir| etcd3::has_log(wal_dir));
-    let keys = etcd3::folder(data_dir, etcd_wal_dir).map_err(|error| unusable(error.into()))?;
+    let keys = etcd3::open_data_dir(data_dir, etcd_wal_dir).map_err(|error| unusable(error.into()))?;
     let owner = keys.owner.unwrap_or_default();
     let Some(etcd_member) = keys.members.iter().find(|member| member.id == owner.member).cloned() else {
         return Err(TakeoverError::Removed { dir: dir() });
@@ -141,7 +141,7 @@ fn migrate_etcd3(validated: &ValidatedConfig, data_dir: &Path, wal_dir: Option<&
 
 fn import_keys(
     validated: &ValidatedConfig,
-    keys: Keys,
+    keys: Etcd3Data,
     new_member: &NewMember,
     wal_dir: Option<&Path>,
     etcd_wal_dir: Option<&Path>,
@@ -162,7 +162,7 @@ fn import_keys(
 
 /// Returns the peer URLs recorded in etcd's member list, so that they need not be repeated in the flags.
 /// Falls back to the advertised URLs.
-fn peer_urls(validated: &ValidatedConfig, etcd_member: &Member) -> String {
+fn peer_urls(validated: &ValidatedConfig, etcd_member: &Etcd3Member) -> String {
     let is_usable = |url: &String| matches!(Url::parse(url), Ok(Url::Tcp { .. }));
     if !etcd_member.peer_urls.is_empty() && etcd_member.peer_urls.iter().all(is_usable) {
         return etcd_member.peer_urls.join(",");
@@ -172,14 +172,14 @@ fn peer_urls(validated: &ValidatedConfig, etcd_member: &Member) -> String {
 }
 
 /// Returns the `quorate restore` commands to run on each machine of a cluster.
-fn restore_command_lines(members: &[Member], validated: &ValidatedConfig, data_dir: &Path, wal_dir: Option<&Path>) -> String {
+fn restore_command_lines(members: &[Etcd3Member], validated: &ValidatedConfig, data_dir: &Path, wal_dir: Option<&Path>) -> String {
     let dir = data_dir.display();
     let started = || members.iter().filter(|member| !member.name.is_empty());
     let cluster =
         started().flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
     let cluster = cluster.collect::<Vec<_>>().join(",");
     let wal_dir = wal_dir.map(|wal_dir| format!(" --wal-dir {}", wal_dir.display())).unwrap_or_default();
-    let command = |member: &Member| {
+    let command = |member: &Etcd3Member| {
         let (name, urls) = (&member.name, member.peer_urls.join(","));
         format!(
             "on {name}: quorate restore {dir} --data-dir {dir}{wal_dir} --name {name} --initial-cluster {cluster} \

@@ -1,12 +1,13 @@
-//! What the commands of etcd 0.4's log do to the tree, the cluster's own commands included: they take indexes, too.
+//! Applies the commands of an etcd 0.4 log to the tree. Cluster management commands are included, because
+//! they consume indexes too.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::error::Fault;
-use crate::moment;
-use crate::replay::{Conditions, NameStyle, Store, Write, clean};
+use crate::error::Corruption;
+use crate::timestamp;
+use crate::replay::{Preconditions, NameStyle, V2Store, WriteArgs, normalize_path};
 
 const MACHINES: &[u8] = b"/_etcd/machines";
 const STANDBYS: &[u8] = b"/_etcd/standbys";
@@ -14,10 +15,10 @@ const CONFIG: &[u8] = b"/_etcd/config";
 const ACTIVE_SIZE_DEFAULT: u64 = 9;
 const ACTIVE_SIZE_MIN: u64 = 3;
 
-/// A change of a key. Commands have some of these.
+/// The fields of a key command. Each command uses a subset of them.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Change {
+struct KeyCommand {
     key: String,
     value: String,
     dir: bool,
@@ -28,25 +29,25 @@ struct Change {
     prev_index: u64,
 }
 
-impl Change {
-    fn write(&self) -> Result<Write, Fault> {
+impl KeyCommand {
+    fn write(&self) -> Result<WriteArgs, Corruption> {
         let expires = self.expire_time.as_deref().map_or(Ok(None), expiration)?;
-        Ok(Write { value: self.value.clone().into_bytes(), dir: self.dir, expires, refresh: false })
+        Ok(WriteArgs { value: self.value.clone().into_bytes(), dir: self.dir, expires, refresh: false })
     }
 
-    fn conditions(&self) -> Conditions {
-        Conditions { value: self.prev_value.clone().into_bytes(), index: self.prev_index }
+    fn conditions(&self) -> Preconditions {
+        Preconditions { value: self.prev_value.clone().into_bytes(), index: self.prev_index }
     }
 }
 
 #[derive(Deserialize)]
-struct Sync {
+struct SyncCommand {
     time: String,
 }
 
-/// A machine that joins or leaves. The URLs have other names in `etcd:v2:join`.
+/// A machine that joins or leaves. The URL fields have different names in `etcd:v2:join`.
 #[derive(Deserialize)]
-struct Member {
+struct MachineCommand {
     name: String,
     #[serde(alias = "raftURL", rename = "peerURL", default)]
     peer_url: String,
@@ -55,59 +56,59 @@ struct Member {
 }
 
 #[derive(Deserialize)]
-struct SetConfig {
+struct SetConfigCommand {
     config: serde_json::Map<String, serde_json::Value>,
 }
 
-/// What decides about machines beside the tree: the settings of versions that did not keep them there.
+/// The cluster settings of versions that did not store them in the tree.
 #[derive(Debug, Default)]
-pub(crate) struct Machines {
+pub(crate) struct LegacyClusterConfig {
     active_size: Option<u64>,
 }
 
-fn read<T: DeserializeOwned>(command: &[u8]) -> Result<T, Fault> {
-    serde_json::from_slice(command).map_err(|error| Fault::malformed("a command", error))
+fn read<T: DeserializeOwned>(command: &[u8]) -> Result<T, Corruption> {
+    serde_json::from_slice(command).map_err(|error| Corruption::malformed("a command", error))
 }
 
-fn expiration(text: &str) -> Result<Option<u64>, Fault> {
-    moment::parse(text).map_err(|why| Fault::malformed("a moment", why))
+fn expiration(text: &str) -> Result<Option<u64>, Corruption> {
+    timestamp::parse(text).map_err(|reason| Corruption::malformed("a timestamp", reason))
 }
 
-/// Does what a command did.
+/// Applies one command to the store.
 pub(crate) fn apply(
-    store: &mut Store,
-    machines: &mut Machines,
+    store: &mut V2Store,
+    legacy_config: &mut LegacyClusterConfig,
     name: &str,
     command: &[u8],
-) -> Result<(), Fault> {
+) -> Result<(), Corruption> {
     match name {
         "raft:nop" | "raft:join" | "raft:leave" | "etcd:get" => {}
         "etcd:sync" => {
-            if let Some(until) = expiration(&read::<Sync>(command)?.time)? {
+            if let Some(until) = expiration(&read::<SyncCommand>(command)?.time)? {
                 store.expire(until);
             }
         }
-        "etcd:join" => join(store, machines, &read(command)?, false),
-        "etcd:v2:join" => join(store, machines, &read(command)?, true),
+        "etcd:join" => join(store, legacy_config, &read(command)?, false),
+        "etcd:v2:join" => join(store, legacy_config, &read(command)?, true),
         "etcd:remove" | "etcd:v2:remove" => {
-            let path = of(MACHINES, &read::<Member>(command)?.name);
+            let path = child_path(MACHINES, &read::<MachineCommand>(command)?.name);
             store.delete(&path, false, false);
         }
-        "etcd:demote" => demote(store, &read::<Member>(command)?.name),
-        "etcd:setClusterConfig" => set_config(store, machines, command)?,
+        "etcd:demote" => demote(store, &read::<MachineCommand>(command)?.name),
+        "etcd:setClusterConfig" => set_config(store, legacy_config, command)?,
         "etcd:set"
         | "etcd:create"
         | "etcd:update"
         | "etcd:delete"
         | "etcd:compareAndSwap"
         | "etcd:compareAndDelete" => change(store, name, &read(command)?)?,
-        _ => return Err(Fault::UnknownCommand { name: name.to_owned() }),
+        _ => return Err(Corruption::UnknownCommand { name: name.to_owned() }),
     }
     Ok(())
 }
 
-fn change(store: &mut Store, name: &str, change: &Change) -> Result<(), Fault> {
-    let path = clean(change.key.as_bytes());
+fn change(store: &mut V2Store, name: &str, change: &KeyCommand) -> Result<(), Corruption> {
+    let path = normalize_path(change.key.as_bytes());
     match name {
         "etcd:set" => store.set(path, change.write()?),
         "etcd:create" if change.unique => store.create_in_order(&path, NameStyle::Plain, change.write()?),
@@ -120,73 +121,74 @@ fn change(store: &mut Store, name: &str, change: &Change) -> Result<(), Fault> {
     Ok(())
 }
 
-fn of(directory: &[u8], name: &str) -> Vec<u8> {
-    clean(&[directory, b"/", name.as_bytes()].concat())
+fn child_path(directory: &[u8], name: &str) -> Vec<u8> {
+    normalize_path(&[directory, b"/", name.as_bytes()].concat())
 }
 
-/// The value of a machine's file: a form, its keys in order.
-fn registration(member: &Member) -> Write {
+/// Returns the value of a machine's node: a URL-encoded form with sorted keys.
+fn registration(member: &MachineCommand) -> WriteArgs {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
     let encoded = |text: &str| utf8_percent_encode(text, ESCAPED).to_string().replace("%20", "+");
     let value = format!("etcd={}&raft={}", encoded(&member.client_url), encoded(&member.peer_url));
-    Write { value: value.into_bytes(), ..Write::default() }
+    WriteArgs { value: value.into_bytes(), ..WriteArgs::default() }
 }
 
-/// The peer URL in a machine's file, as it is written there.
+/// Returns the peer URL from a machine's node, still URL-encoded.
 fn raft_url(value: &[u8]) -> &[u8] {
     let mut parts = value.split(|byte| *byte == b'&');
     parts.find_map(|part| part.strip_prefix(b"raft=")).unwrap_or_default()
 }
 
-fn join(store: &mut Store, machines: &Machines, member: &Member, may_stand_by: bool) {
-    let path = of(MACHINES, &member.name);
+fn join(store: &mut V2Store, legacy_config: &LegacyClusterConfig, member: &MachineCommand, may_stand_by: bool) {
+    let path = child_path(MACHINES, &member.name);
     let write = registration(member);
-    let own = raft_url(&write.value).to_vec();
-    if let Some(known) = store.value(&path) {
-        if raft_url(known) != own {
-            // It keeps the client URL that it came with first.
-            let kept =
-                known.split(|byte| *byte == b'&').find(|part| part.starts_with(b"etcd=")).unwrap_or_default();
-            let value = [kept, b"&raft=", &own].concat();
-            store.update(&path, Write { value, ..Write::default() });
+    let peer_url = raft_url(&write.value).to_vec();
+    if let Some(registered) = store.value(&path) {
+        if raft_url(registered) != peer_url {
+            // The machine keeps the client URL with which it first joined.
+            let client_part =
+                registered.split(|byte| *byte == b'&').find(|part| part.starts_with(b"etcd=")).unwrap_or_default();
+            let value = [client_part, b"&raft=", &peer_url].concat();
+            store.update(&path, WriteArgs { value, ..WriteArgs::default() });
         }
         return;
     }
-    let others: Vec<&[u8]> = store.below(MACHINES).filter_map(|path| store.value(path)).collect();
-    if others.iter().any(|value| raft_url(value) == own) {
+    let others: Vec<&[u8]> = store.descendants(MACHINES).filter_map(|path| store.value(path)).collect();
+    if others.iter().any(|value| raft_url(value) == peer_url) {
         return;
     }
-    let active_size = machines.active_size.or_else(|| configured(store)).unwrap_or(ACTIVE_SIZE_DEFAULT);
+    let active_size = legacy_config.active_size.or_else(|| configured_active_size(store)).unwrap_or(ACTIVE_SIZE_DEFAULT);
     if !others.is_empty() && others.len() as u64 >= active_size {
         if may_stand_by {
-            store.create(of(STANDBYS, &member.name), write);
+            store.create(child_path(STANDBYS, &member.name), write);
         }
         return;
     }
     if may_stand_by {
-        store.delete(&of(STANDBYS, &member.name), false, false);
+        store.delete(&child_path(STANDBYS, &member.name), false, false);
     }
     store.create(path, write);
 }
 
-fn demote(store: &mut Store, name: &str) {
-    let path = of(MACHINES, name);
+fn demote(store: &mut V2Store, name: &str) {
+    let path = child_path(MACHINES, name);
     let Some(value) = store.value(&path).map(<[u8]>::to_vec) else { return };
     store.delete(&path, false, false);
-    store.create(of(STANDBYS, name), Write { value, ..Write::default() });
+    store.create(child_path(STANDBYS, name), WriteArgs { value, ..WriteArgs::default() });
 }
 
-fn configured(store: &Store) -> Option<u64> {
+fn configured_active_size(store: &V2Store) -> Option<u64> {
     let config: serde_json::Value = serde_json::from_slice(store.value(CONFIG)?).ok()?;
     config.get("activeSize")?.as_u64()
 }
 
-/// 0.4 keeps the settings in the tree; what came before it kept them beside it, and called a delay otherwise.
-fn set_config(store: &mut Store, machines: &mut Machines, command: &[u8]) -> Result<(), Fault> {
-    let SetConfig { config } = read(command)?;
+/// Applies a cluster configuration. etcd 0.4 stores it in the tree; earlier versions stored it separately,
+/// and are recognized by their `promoteDelay` field.
+fn set_config(store: &mut V2Store, legacy_config: &mut LegacyClusterConfig, command: &[u8]) -> Result<(), Corruption> {
+    let SetConfigCommand { config } = read(command)?;
     if config.contains_key("promoteDelay") {
         let size = config.get("activeSize").and_then(serde_json::Value::as_u64);
-        machines.active_size = size.map(|size| size.max(ACTIVE_SIZE_MIN));
+        legacy_config.active_size = size.map(|size| size.max(ACTIVE_SIZE_MIN));
         return Ok(());
     }
     let number = |name: &str, default: f64, min: f64| {
@@ -198,6 +200,6 @@ fn set_config(store: &mut Store, machines: &mut Machines, command: &[u8]) -> Res
         number("removeDelay", 1800.0, 2.0),
         number("syncInterval", 5.0, 1.0)
     );
-    store.set(CONFIG.to_vec(), Write { value: value.into_bytes(), ..Write::default() });
+    store.set(CONFIG.to_vec(), WriteArgs { value: value.into_bytes(), ..WriteArgs::default() });
     Ok(())
 }

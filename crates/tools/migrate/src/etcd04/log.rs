@@ -1,19 +1,20 @@
-//! The file `log` of etcd 0.4: entries, each with its length before it as eight hexadecimal digits and a line's end.
+//! Reads etcd 0.4's `log` file. Each entry is preceded by its length, as eight hexadecimal digits and a
+//! newline.
 
 use std::path::Path;
 
 use prost::Message;
 
-use crate::error::{Error, Fault};
+use crate::error::{Error, Corruption};
 
-/// An entry, and where in the file it begins.
+/// A log entry and its offset in the file.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
+pub(crate) struct Etcd04Entry {
     pub offset: u64,
     pub index: u64,
     pub term: u64,
     pub name: String,
-    /// JSON.
+    /// The command as JSON.
     pub command: Vec<u8>,
 }
 
@@ -29,66 +30,67 @@ struct LogEntry {
     command: Option<Vec<u8>>,
 }
 
-/// Bytes of a length and its line's end.
+/// The size of a length prefix, including its newline.
 const LENGTH_BYTES: usize = 9;
 
-/// Reads the whole log. A last entry that a crash cut short is left out, and noted.
-pub(crate) fn read(file: &Path, notes: &mut Vec<String>) -> Result<Vec<Entry>, Error> {
+/// Reads the entire log. A final entry that a crash truncated is skipped, with a warning in `notes`.
+pub(crate) fn read(file: &Path, notes: &mut Vec<String>) -> Result<Vec<Etcd04Entry>, Error> {
     let bytes = match std::fs::read(file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
         Err(error) => return Err(Error::io("reading", file)(error)),
     };
-    let mut entries: Vec<Entry> = Vec::new();
-    let mut at = 0;
-    while at < bytes.len() {
-        let damaged = |fault: Fault| fault.at(file, at as u64);
-        let rest = &bytes[at..];
-        let Some(data) = whole(rest).map_err(damaged)? else {
-            if goes_on(rest, entries.last().map_or(0, |last| last.index)) {
-                return Err(damaged(Fault::Short { what: "an entry" }));
+    let mut entries: Vec<Etcd04Entry> = Vec::new();
+    let mut position = 0;
+    while position < bytes.len() {
+        let corrupt = |fault: Corruption| fault.at(file, position as u64);
+        let rest = &bytes[position..];
+        let Some(data) = complete_entry(rest).map_err(corrupt)? else {
+            if has_later_entry(rest, entries.last().map_or(0, |last| last.index)) {
+                return Err(corrupt(Corruption::Truncated { what: "an entry" }));
             }
             notes.push(format!(
-                "the last entry of {} was cut short at byte {at}: the machine stopped while it wrote it",
+                "the last entry of {} is truncated at byte {position}: the machine stopped while writing it",
                 file.display()
             ));
             break;
         };
-        let entry = LogEntry::decode(data).map_err(|error| damaged(Fault::malformed("an entry", error)))?;
+        let entry = LogEntry::decode(data).map_err(|error| corrupt(Corruption::malformed("an entry", error)))?;
         if let Some(last) = entries.last().filter(|last| entry.index != last.index + 1) {
-            return Err(damaged(Fault::Gap { last: last.index, found: entry.index }));
+            return Err(corrupt(Corruption::Gap { last: last.index, actual: entry.index }));
         }
-        entries.push(Entry {
-            offset: at as u64,
+        entries.push(Etcd04Entry {
+            offset: position as u64,
             index: entry.index,
             term: entry.term,
             name: entry.command_name,
             command: entry.command.unwrap_or_default(),
         });
-        at += LENGTH_BYTES + data.len();
+        position += LENGTH_BYTES + data.len();
     }
     Ok(entries)
 }
 
-/// The data of the entry that `rest` begins with; `None` where the file ends before the entry does.
-fn whole(rest: &[u8]) -> Result<Option<&[u8]>, Fault> {
+/// Returns the data of the entry at the start of `rest`, or `None` if the file ends within that entry.
+fn complete_entry(rest: &[u8]) -> Result<Option<&[u8]>, Corruption> {
     let Some((length, rest)) = rest.split_at_checked(LENGTH_BYTES) else { return Ok(None) };
     Ok(rest.get(..hex_line(length, "an entry's length")? as usize))
 }
 
-/// The number that is written as eight hexadecimal digits and a line's end.
-pub(super) fn hex_line(line: &[u8], what: &'static str) -> Result<u32, Fault> {
+/// Parses a number written as eight hexadecimal digits and a newline.
+pub(super) fn hex_line(line: &[u8], what: &'static str) -> Result<u32, Corruption> {
     let digits = std::str::from_utf8(line).ok().and_then(|text| text.strip_suffix('\n'));
     let number = digits.and_then(|digits| u32::from_str_radix(digits.trim_start(), 16).ok());
-    number.ok_or_else(|| Fault::malformed(what, "it is not eight hexadecimal digits and a line's end"))
+    number.ok_or_else(|| Corruption::malformed(what, "expected eight hexadecimal digits and a newline"))
 }
 
-/// Whether an entry with a greater index than `last` begins within: then what is before it was not the end of the log.
-fn goes_on(rest: &[u8], last: u64) -> bool {
-    let ends =
-        rest.iter().enumerate().skip(LENGTH_BYTES).filter(|(_, byte)| **byte == b'\n').map(|(at, _)| at);
-    ends.map(|at| &rest[at + 1 - LENGTH_BYTES..]).any(|rest| {
-        let data = whole(rest).ok().flatten().filter(|data| !data.is_empty());
+/// Returns whether `rest` contains an entry with an index greater than `last`, in which case the invalid data
+/// is not the end of the log.
+fn has_later_entry(rest: &[u8], last: u64) -> bool {
+    let newlines =
+        rest.iter().enumerate().skip(LENGTH_BYTES).filter(|(_, byte)| **byte == b'\n').map(|(position, _)| position);
+    newlines.map(|position| &rest[position + 1 - LENGTH_BYTES..]).any(|rest| {
+        let data = complete_entry(rest).ok().flatten().filter(|data| !data.is_empty());
         data.and_then(|data| LogEntry::decode(data).ok()).is_some_and(|entry| entry.index > last)
     })
 }

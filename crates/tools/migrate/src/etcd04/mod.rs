@@ -1,4 +1,4 @@
-//! The data folder of etcd 0.3 and 0.4: `log`, `conf`, and `snapshot/TERM_INDEX.ss`.
+//! Reads the data directory of etcd 0.3 and 0.4: `log`, `conf`, and `snapshot/TERM_INDEX.ss`.
 
 mod commands;
 mod log;
@@ -8,13 +8,14 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use self::commands::Machines;
-use crate::error::{Error, Fault};
-use crate::replay::Store;
-use crate::{Kind, Log, Source};
+use self::commands::LegacyClusterConfig;
+use crate::error::{Error, Corruption};
+use crate::replay::V2Store;
+use crate::{EtcdVersion, LogExtent, ImportedTree};
 
-/// Where the cluster noted its own machines; they are no machines of the cluster that the tree moves to.
-const OF_THE_CLUSTER: [&[u8]; 2] = [b"/_etcd/machines", b"/_etcd/standbys"];
+/// The directories in which the old cluster listed its machines. They are not imported, because the new
+/// cluster has different members.
+const MEMBERSHIP_DIRS: [&[u8]; 2] = [b"/_etcd/machines", b"/_etcd/standbys"];
 
 #[derive(Deserialize)]
 struct Conf {
@@ -22,45 +23,45 @@ struct Conf {
     commit_index: u64,
 }
 
-pub(crate) fn read(folder: &Path) -> Result<Source, Error> {
+pub(crate) fn read(dir: &Path) -> Result<ImportedTree, Error> {
     let mut notes = Vec::new();
-    let found = snapshot::newest(&folder.join("snapshot"), &mut notes)?;
-    let mut through = Log { committed: committed(&folder.join("conf"))?, ..Log::default() };
-    let mut store = match found {
-        None => Store::new(&[]),
-        Some(found) => {
-            (through.snapshot, through.term, through.index) = (found.index, found.term, found.index);
-            found.store
+    let loaded = snapshot::newest(&dir.join("snapshot"), &mut notes)?;
+    let mut extent = LogExtent { committed: committed(&dir.join("conf"))?, ..LogExtent::default() };
+    let mut store = match loaded {
+        None => V2Store::new(&[]),
+        Some(loaded) => {
+            (extent.snapshot, extent.term, extent.index) = (loaded.index, loaded.term, loaded.index);
+            loaded.store
         }
     };
-    let file = folder.join("log");
+    let file = dir.join("log");
     let entries = log::read(&file, &mut notes)?;
-    if let Some(first) = entries.first().filter(|first| first.index > through.snapshot + 1) {
+    if let Some(first) = entries.first().filter(|first| first.index > extent.snapshot + 1) {
         let detail = format!(
             "{} begins at entry {}, and the snapshot in {} ends at entry {}",
             file.display(),
             first.index,
-            folder.join("snapshot").display(),
-            through.snapshot
+            dir.join("snapshot").display(),
+            extent.snapshot
         );
         return Err(Error::Incomplete { what: "its beginning", detail });
     }
-    let mut machines = Machines::default();
-    for entry in entries.into_iter().filter(|entry| entry.index > through.snapshot) {
+    let mut machines = LegacyClusterConfig::default();
+    for entry in entries.into_iter().filter(|entry| entry.index > extent.snapshot) {
         commands::apply(&mut store, &mut machines, &entry.name, &entry.command)
             .map_err(|fault| fault.at(&file, entry.offset))?;
-        (through.term, through.index) = (entry.term, entry.index);
+        (extent.term, extent.index) = (entry.term, entry.index);
     }
-    let is_of_the_cluster = |path: &[u8]| {
-        OF_THE_CLUSTER
+    let is_membership = |path: &[u8]| {
+        MEMBERSHIP_DIRS
             .iter()
-            .any(|own| path.strip_prefix(*own).is_some_and(|rest| rest.is_empty() || rest[0] == b'/'))
+            .any(|prefix| path.strip_prefix(*prefix).is_some_and(|rest| rest.is_empty() || rest[0] == b'/'))
     };
-    let nodes = store.nodes(b"", is_of_the_cluster);
-    Ok(Source { kind: Kind::V04, nodes, index: store.index, log: through, notes })
+    let nodes = store.nodes(b"", is_membership);
+    Ok(ImportedTree { kind: EtcdVersion::V04, nodes, index: store.index, log: extent, notes })
 }
 
-/// How far the machine had noted entries as committed. It did so seldom.
+/// Returns the commit index that the machine had recorded, which it did only occasionally.
 fn committed(file: &Path) -> Result<u64, Error> {
     let text = match std::fs::read(file) {
         Ok(text) => text,
@@ -68,6 +69,6 @@ fn committed(file: &Path) -> Result<u64, Error> {
         Err(error) => return Err(Error::io("reading", file)(error)),
     };
     let conf: Conf =
-        serde_json::from_slice(&text).map_err(|error| Fault::malformed("the file", error).at(file, 0))?;
+        serde_json::from_slice(&text).map_err(|error| Corruption::malformed("the file", error).at(file, 0))?;
     Ok(conf.commit_index)
 }

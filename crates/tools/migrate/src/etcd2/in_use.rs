@@ -1,4 +1,4 @@
-//! A folder is read only while no etcd runs on it: a running one locks the files of its log.
+//! Detects a running etcd by the locks on its WAL files. A data directory is read only while etcd is stopped.
 
 use std::fs::{File, TryLockError};
 use std::path::Path;
@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use super::wal::files;
 use crate::error::Error;
 
-/// An error where an etcd runs on this log.
+/// Fails if an etcd process is using this WAL.
 pub(crate) fn check(wal: &Path) -> Result<(), Error> {
     for (_, _, path) in files(wal)? {
         let in_use = || Error::InUse { file: path.clone() };
@@ -17,10 +17,10 @@ pub(crate) fn check(wal: &Path) -> Result<(), Error> {
         match file.try_lock_shared() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(in_use()),
-            // A file system without locks has none that could be held.
+            // If the file system does not support locks, none can be held.
             Err(TryLockError::Error(_)) => {}
         }
-        // 3.x takes locks of the other kind; closing the file lets both go.
+        // etcd 3.x uses fcntl locks instead of flock. Closing the file releases both kinds.
         if let Err(Errno::ACCESS | Errno::AGAIN) = fcntl_lock(&file, FlockOperation::NonBlockingLockShared) {
             return Err(in_use());
         }

@@ -1,7 +1,7 @@
-//! The data folder of etcd 2.x, and of 3.x: `wal/SEQUENCE-INDEX.wal` and `snap/TERM-INDEX.snap`.
+//! Reads the v2 store from the data directory of etcd 2.x or 3.x: `wal/SEQUENCE-INDEX.wal` and
+//! `snap/TERM-INDEX.snap`.
 //!
-//! The tree of users is what the store has below `/1`; below `/0` the cluster notes its members, below `/2` users and
-//! roles.
+//! Client keys are stored under `/1`, the cluster's members under `/0`, and users and roles under `/2`.
 
 mod apply;
 pub(crate) mod in_use;
@@ -11,38 +11,38 @@ pub(crate) mod wal;
 
 use std::path::Path;
 
-use self::apply::Applier;
+use self::apply::V2Applier;
 use crate::error::Error;
-use crate::replay::Store;
-use crate::{Kind, Log, Source};
+use crate::replay::V2Store;
+use crate::{EtcdVersion, LogExtent, ImportedTree};
 
 const CLUSTER: &[u8] = b"/0";
-const USERS_TREE: &[u8] = b"/1";
+const CLIENT_TREE: &[u8] = b"/1";
 const AUTH: &[u8] = b"/2";
-const FIXED: [&[u8]; 2] = [CLUSTER, USERS_TREE];
+const FIXED: [&[u8]; 2] = [CLUSTER, CLIENT_TREE];
 
-/// Reads the folder that has `wal` and `snap`; `wal`: where the log is, if it is elsewhere.
-pub(crate) fn read(folder: &Path, wal: Option<&Path>) -> Result<Source, Error> {
+/// Reads the directory that contains `wal` and `snap`. `wal` is the WAL directory, if it is elsewhere.
+pub(crate) fn read(dir: &Path, wal: Option<&Path>) -> Result<ImportedTree, Error> {
     let mut notes = Vec::new();
-    let own = folder.join("wal");
-    let wal = wal.unwrap_or(&own);
+    let default_wal = dir.join("wal");
+    let wal = wal.unwrap_or(&default_wal);
     in_use::check(wal)?;
-    let found = snapshot::newest(&folder.join("snap"), &mut notes)?;
-    let (mut through, store) = match found {
-        None => (Log::default(), Store::new(&FIXED)),
-        Some(found) => {
-            (Log { snapshot: found.index, term: found.term, index: found.index, committed: 0 }, found.store)
+    let loaded = snapshot::newest(&dir.join("snap"), &mut notes)?;
+    let (mut extent, store) = match loaded {
+        None => (LogExtent::default(), V2Store::new(&FIXED)),
+        Some(loaded) => {
+            (LogExtent { snapshot: loaded.index, term: loaded.term, index: loaded.index, committed: 0 }, loaded.store)
         }
     };
-    let log = wal::read(wal, through.snapshot, &mut notes)?;
-    through.committed = log.committed.max(through.snapshot);
-    let mut applier = Applier::new(store);
-    applier.look_ahead(log.entries.iter().filter(|entry| entry.index > through.snapshot));
-    let mut last = through.snapshot;
-    for entry in log.entries.iter().filter(|entry| entry.index > through.snapshot) {
+    let log = wal::read(wal, extent.snapshot, &mut notes)?;
+    extent.committed = log.committed.max(extent.snapshot);
+    let mut applier = V2Applier::new(store);
+    applier.look_ahead(log.entries.iter().filter(|entry| entry.index > extent.snapshot));
+    let mut last = extent.snapshot;
+    for entry in log.entries.iter().filter(|entry| entry.index > extent.snapshot) {
         if entry.index != last + 1 {
             let detail = format!(
-                "entry {} in {} follows after entry {last}, where the snapshot or the log before it ends",
+                "entry {} in {} follows entry {last}, where the snapshot or the preceding log ends",
                 entry.index,
                 log.files[entry.file].display()
             );
@@ -50,13 +50,13 @@ pub(crate) fn read(folder: &Path, wal: Option<&Path>) -> Result<Source, Error> {
         }
         applier.apply(entry).map_err(|fault| fault.at(&log.files[entry.file], entry.offset))?;
         last = entry.index;
-        (through.term, through.index) = (entry.term, entry.index);
+        (extent.term, extent.index) = (entry.term, entry.index);
     }
     notes.extend(applier.notes());
     let store = applier.store;
-    if store.below(AUTH).next().is_some() {
-        notes.push("users and roles of the v2 API are not taken over; create them again".to_owned());
+    if store.descendants(AUTH).next().is_some() {
+        notes.push("users and roles of the v2 API are not imported; create them again".to_owned());
     }
-    let nodes = store.nodes(USERS_TREE, |_| false);
-    Ok(Source { kind: Kind::V2, nodes, index: store.index, log: through, notes })
+    let nodes = store.nodes(CLIENT_TREE, |_| false);
+    Ok(ImportedTree { kind: EtcdVersion::V2, nodes, index: store.index, log: extent, notes })
 }

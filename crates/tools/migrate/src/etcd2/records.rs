@@ -1,8 +1,9 @@
-//! The messages of etcd 2 and 3, as far as the tree needs them. Texts are bytes: Go does not look whether they are UTF-8.
+//! The subset of the etcd 2 and 3 protobuf messages that is needed to rebuild the tree. Strings are decoded
+//! as bytes, because Go does not validate UTF-8.
 
 use prost::Message;
 
-/// Of a log: what a frame holds.
+/// The content of a WAL frame.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Record {
     #[prost(int64, tag = "1")]
@@ -23,10 +24,10 @@ pub(crate) struct HardState {
     pub commit: u64,
 }
 
-/// A log entry.
+/// A Raft log entry.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Entry {
-    /// 0 a command, 1 and 2 a change of the members.
+    /// The entry type: 0 is a command; 1 and 2 are membership changes.
     #[prost(int32, tag = "1")]
     pub kind: i32,
     #[prost(uint64, tag = "2")]
@@ -41,7 +42,7 @@ pub(crate) struct Entry {
 pub(crate) struct ConfChange {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// 0 add a voter, 1 remove, 2 update, 3 add a learner.
+    /// The change type: 0 adds a voter, 1 removes a member, 2 updates a member, 3 adds a learner.
     #[prost(int32, tag = "2")]
     pub kind: i32,
     #[prost(uint64, tag = "3")]
@@ -50,7 +51,7 @@ pub(crate) struct ConfChange {
     pub context: Option<Vec<u8>>,
 }
 
-/// A request of the v2 API.
+/// A v2 API request.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Request {
     #[prost(uint64, tag = "1")]
@@ -69,19 +70,19 @@ pub(crate) struct Request {
     pub previous_index: u64,
     #[prost(bool, optional, tag = "8")]
     pub previous_exist: Option<bool>,
-    /// Nanoseconds since 1970; 0: never.
+    /// The expiration time in nanoseconds since the Unix epoch, or 0 for none.
     #[prost(int64, tag = "9")]
     pub expiration: i64,
     #[prost(bool, tag = "12")]
     pub recursive: bool,
-    /// Of a sync: what expired until then ends.
+    /// For a SYNC request, the time up to which nodes expire.
     #[prost(int64, tag = "15")]
     pub time: i64,
     #[prost(bool, optional, tag = "17")]
     pub refresh: Option<bool>,
 }
 
-/// What 3.x puts around its own requests.
+/// The envelope in which etcd 3.x stores its requests.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct InternalRequest {
     #[prost(message, optional, tag = "2")]

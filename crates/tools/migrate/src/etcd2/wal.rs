@@ -1,19 +1,19 @@
-//! The log of etcd 2 and 3: files of framed records, each with a CRC that goes on from the one before.
+//! Reads the WAL of etcd 2 and 3: files of framed records with chained CRCs.
 //!
-//! A frame: its length in the low 56 bits of eight bytes, in the high ones (if the highest is set) how many bytes of
-//! padding follow; the record; the padding. A length of 0 is the unused rest of a file. The first record of a file holds
-//! the CRC that the one before ended with.
+//! A frame consists of an eight-byte header, the record, and padding. The low 56 bits of the header are the
+//! record length; if the top bit is set, the high byte also holds the padding length. A length of 0 marks the
+//! unused remainder of a file. The first record of a file holds the final CRC of the previous file.
 
 use std::path::{Path, PathBuf};
 
 use prost::Message;
 
 use super::records::{self, HardState, Record};
-use crate::error::{Error, Fault};
-use crate::etcd3::Owner;
+use crate::error::{Error, Corruption};
+use crate::etcd3::WalOwner;
 
 const LENGTH_BYTES: usize = 8;
-/// What a disk writes as a whole: a record of which one such piece is still zeros was cut short by a crash.
+/// The unit that a disk writes atomically. A record with an all-zero sector was torn by a crash.
 const SECTOR_BYTES: usize = 512;
 
 mod kind {
@@ -24,10 +24,10 @@ mod kind {
     pub const SNAPSHOT: i64 = 5;
 }
 
-/// An entry, and where its record begins.
+/// A log entry and the location of its record.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
-    /// Its place in [`WholeLog::files`].
+pub(crate) struct WalEntry {
+    /// The index of its file in [`WalContents::files`].
     pub file: usize,
     pub offset: u64,
     pub index: u64,
@@ -36,42 +36,43 @@ pub(crate) struct Entry {
     pub data: Vec<u8>,
 }
 
-/// What was read of a log.
+/// The contents of a WAL.
 #[derive(Debug, Default)]
-pub(crate) struct WholeLog {
+pub(crate) struct WalContents {
     pub files: Vec<PathBuf>,
-    /// Without a gap, those that were overwritten left out.
-    pub entries: Vec<Entry>,
+    /// The entries without gaps. Entries that were overwritten are omitted.
+    pub entries: Vec<WalEntry>,
     pub committed: u64,
-    pub owner: Option<Owner>,
+    pub owner: Option<WalOwner>,
 }
 
-/// The files of a log in order: sequence number, index of the first entry, path.
-pub(crate) fn files(folder: &Path) -> Result<Vec<(u64, u64, PathBuf)>, Error> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder).map_err(Error::io("listing", folder))? {
-        let path = entry.map_err(Error::io("listing", folder))?.path();
+/// Returns the WAL files in order, as (sequence number, index of the first entry, path).
+pub(crate) fn files(dir: &Path) -> Result<Vec<(u64, u64, PathBuf)>, Error> {
+    let mut wal_files = Vec::new();
+    for entry in std::fs::read_dir(dir).map_err(Error::io("listing", dir))? {
+        let path = entry.map_err(Error::io("listing", dir))?.path();
         let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.strip_suffix(".wal"));
         let numbers = name.and_then(|name| {
             let (sequence, index) = name.split_once('-')?;
             Some((u64::from_str_radix(sequence, 16).ok()?, u64::from_str_radix(index, 16).ok()?))
         });
         if let Some((sequence, index)) = numbers {
-            found.push((sequence, index, path));
+            wal_files.push((sequence, index, path));
         }
     }
-    found.sort();
-    Ok(found)
+    wal_files.sort();
+    Ok(wal_files)
 }
 
-/// Reads what goes on from the entry `from`. What a crash cut short at the end is left out, and noted.
-pub(crate) fn read(folder: &Path, from: u64, notes: &mut Vec<String>) -> Result<WholeLog, Error> {
-    let all = files(folder)?;
-    // The newest file that begins at the entry after that, or before, has it and what follows.
+/// Reads the WAL files that hold the entries after index `from`. A torn record at the end is skipped, with a
+/// warning in `notes`.
+pub(crate) fn read(dir: &Path, from: u64, notes: &mut Vec<String>) -> Result<WalContents, Error> {
+    let all = files(dir)?;
+    // Start at the newest file that begins at or before the entry after `from`.
     let first = all.iter().rposition(|(_, index, _)| *index <= from + 1);
     let Some(first) = first else {
         let detail = match all.first() {
-            None => format!("{} has no file of a log", folder.display()),
+            None => format!("{} contains no WAL file", dir.display()),
             Some((_, index, file)) => {
                 format!("{} begins at entry {index}, after entry {from}", file.display())
             }
@@ -81,96 +82,99 @@ pub(crate) fn read(folder: &Path, from: u64, notes: &mut Vec<String>) -> Result<
     let all = &all[first..];
     for pair in all.windows(2) {
         if pair[1].0 != pair[0].0 + 1 {
-            let detail = format!("{} does not follow after {}", pair[1].2.display(), pair[0].2.display());
+            let detail = format!("{} does not directly follow {}", pair[1].2.display(), pair[0].2.display());
             return Err(Error::Incomplete { what: "a file", detail });
         }
     }
-    let mut reading = Reading { log: WholeLog::default(), crc: 0 };
-    for (place, (_, _, path)) in all.iter().enumerate() {
+    let mut reader = WalReader { log: WalContents::default(), crc: 0 };
+    for (file_index, (_, _, path)) in all.iter().enumerate() {
         let bytes = std::fs::read(path).map_err(Error::io("reading", path))?;
-        reading.log.files.push(path.clone());
-        let is_last = place + 1 == all.len();
-        if let Some(at) = reading.file(&bytes, path, is_last)? {
+        reader.log.files.push(path.clone());
+        let is_last = file_index + 1 == all.len();
+        if let Some(position) = reader.file(&bytes, path, is_last)? {
             notes.push(format!(
-                "the last record of {} was cut short at byte {at}: the machine stopped while it wrote it",
+                "the last record of {} is truncated at byte {position}: the member stopped while writing it",
                 path.display()
             ));
         }
     }
-    Ok(reading.log)
+    Ok(reader.log)
 }
 
-struct Reading {
-    log: WholeLog,
-    /// Of all data so far.
+/// The state of reading a WAL across its files.
+struct WalReader {
+    log: WalContents,
+    /// The running CRC of all data read so far.
     crc: u32,
 }
 
-/// A frame of a file.
-enum Frame<'a> {
+/// The result of reading one frame.
+enum WalFrame<'a> {
     Record {
         data: &'a [u8],
         end: usize,
     },
-    /// The rest is unused.
+    /// The remainder of the file is unused.
     End,
-    /// The file ends before the frame does.
-    Short,
+    /// The file ends within the frame.
+    Truncated,
 }
 
-fn frame(bytes: &[u8], at: usize) -> Frame<'_> {
-    let Some(length) = bytes.get(at..at + LENGTH_BYTES) else {
-        let rest = bytes.get(at..).unwrap_or_default();
-        return if rest.iter().all(|byte| *byte == 0) { Frame::End } else { Frame::Short };
+fn frame(bytes: &[u8], position: usize) -> WalFrame<'_> {
+    let Some(length) = bytes.get(position..position + LENGTH_BYTES) else {
+        let rest = bytes.get(position..).unwrap_or_default();
+        return if rest.iter().all(|byte| *byte == 0) { WalFrame::End } else { WalFrame::Truncated };
     };
-    let length = u64::from_le_bytes(length.try_into().expect("eight bytes"));
+    let length = u64::from_le_bytes(length.try_into().expect("the slice is eight bytes long"));
     if length == 0 {
-        return Frame::End;
+        return WalFrame::End;
     }
     let padding = if length >> 63 == 1 { (length >> 56) & 7 } else { 0 };
-    let start = at + LENGTH_BYTES;
+    let start = position + LENGTH_BYTES;
     let len = usize::try_from(length & ((1 << 56) - 1)).unwrap_or(usize::MAX);
     let end = start.saturating_add(len);
     match (bytes.get(start..end), end.saturating_add(padding as usize)) {
-        (Some(data), end) if end <= bytes.len() => Frame::Record { data, end },
-        _ => Frame::Short,
+        (Some(data), end) if end <= bytes.len() => WalFrame::Record { data, end },
+        _ => WalFrame::Truncated,
     }
 }
 
-/// Whether a crash may have left a frame that its file ends before: a file with room behind its records never does.
-fn may_be_short(bytes: &[u8]) -> bool {
+/// Returns whether a crash could explain a frame that extends past the end of the file. It cannot if the file
+/// has preallocated space after its records.
+fn may_be_truncated(bytes: &[u8]) -> bool {
     bytes.last_chunk::<LENGTH_BYTES>() != Some(&[0; LENGTH_BYTES])
 }
 
-/// Whether a crash may have left a record like this: a part of it was never written. `start` is where it lies. Where
-/// that is not its data but its beginning, it is no record.
-fn may_be_torn(data: &[u8], start: usize, fault: &Fault) -> bool {
-    let is_zeros = |piece: &[u8]| piece.iter().all(|byte| *byte == 0);
+/// Returns whether the record at offset `start` could be a torn write, with a sector that was never written.
+/// If the missing sector is the record's first, the record fails to decode instead of failing its checksum.
+fn may_be_torn(data: &[u8], start: usize, fault: &Corruption) -> bool {
+    let is_zeros = |sector: &[u8]| sector.iter().all(|byte| *byte == 0);
     let (first, rest) = data.split_at(data.len().min(SECTOR_BYTES - start % SECTOR_BYTES));
     match fault {
-        Fault::Checksum { .. } => {
+        Corruption::Checksum { .. } => {
             !data.is_empty() && (is_zeros(first) || rest.chunks(SECTOR_BYTES).any(is_zeros))
         }
         _ => is_zeros(first),
     }
 }
 
-/// How long a record is as etcd writes it: numbers stand there where they are 0, too.
+/// Returns the length of a record as etcd encodes it, which includes integer fields that are 0.
 fn record_len(record: &Record) -> usize {
     use prost::encoding::encoded_len_varint as len;
     let data = record.data.as_ref().map_or(0, |data| 1 + len(data.len() as u64) + data.len());
     2 + len(record.kind as u64) + len(u64::from(record.crc)) + data
 }
 
-/// Whether two records follow somewhere that belong together: then what is before them was not the end of the log.
-fn goes_on(bytes: &[u8], from: usize) -> bool {
-    let record = |at: usize| match frame(bytes, at) {
-        Frame::Record { data, end } => Record::decode(data).ok().map(|record| (record, end)),
-        Frame::End | Frame::Short => None,
+/// Returns whether two consecutive records with a valid CRC chain follow `from`, in which case the invalid
+/// data is not the end of the log.
+fn has_later_records(bytes: &[u8], from: usize) -> bool {
+    let record = |position: usize| match frame(bytes, position) {
+        WalFrame::Record { data, end } => Record::decode(data).ok().map(|record| (record, end)),
+        WalFrame::End | WalFrame::Truncated => None,
     };
-    // Padding lets every record begin at a multiple of eight.
-    (from.next_multiple_of(8)..bytes.len()).step_by(8).any(|at| {
-        let Some((first, next)) = record(at).filter(|(first, _)| first.data.is_some()) else { return false };
+    // Padding aligns every record to eight bytes.
+    (from.next_multiple_of(8)..bytes.len()).step_by(8).any(|position| {
+        let Some((first, next)) = record(position).filter(|(first, _)| first.data.is_some()) else { return false };
         record(next).is_some_and(|(second, _)| {
             let data = second.data.unwrap_or_default();
             !data.is_empty() && crc32c::crc32c_append(first.crc, &data) == second.crc
@@ -178,81 +182,81 @@ fn goes_on(bytes: &[u8], from: usize) -> bool {
     })
 }
 
-impl Reading {
-    /// Reads a file; where it was cut short, if that may be.
+impl WalReader {
+    /// Reads one file. Returns the offset of a torn final record, if there is one.
     fn file(&mut self, bytes: &[u8], path: &Path, is_last: bool) -> Result<Option<usize>, Error> {
-        let mut at = 0;
+        let mut position = 0;
         loop {
-            let damaged = |fault: Fault| fault.at(path, at as u64);
-            let (fault, may_be_torn) = match frame(bytes, at) {
-                Frame::End => return Ok(None),
-                Frame::Short => (Fault::Short { what: "a record" }, may_be_short(bytes)),
-                Frame::Record { data, end } => match self.record(data, at) {
+            let corrupt = |fault: Corruption| fault.at(path, position as u64);
+            let (fault, may_be_torn) = match frame(bytes, position) {
+                WalFrame::End => return Ok(None),
+                WalFrame::Truncated => (Corruption::Truncated { what: "a record" }, may_be_truncated(bytes)),
+                WalFrame::Record { data, end } => match self.record(data, position) {
                     Ok(()) => {
-                        at = end;
+                        position = end;
                         continue;
                     }
                     Err(fault) => {
-                        let may_be_torn = may_be_torn(data, at + LENGTH_BYTES, &fault);
+                        let may_be_torn = may_be_torn(data, position + LENGTH_BYTES, &fault);
                         (fault, may_be_torn)
                     }
                 },
             };
-            let is_torn = is_last && may_be_torn && !goes_on(bytes, at + LENGTH_BYTES);
-            return if is_torn { Ok(Some(at)) } else { Err(damaged(fault)) };
+            let is_torn = is_last && may_be_torn && !has_later_records(bytes, position + LENGTH_BYTES);
+            return if is_torn { Ok(Some(position)) } else { Err(corrupt(fault)) };
         }
     }
 
-    fn record(&mut self, bytes: &[u8], at: usize) -> Result<(), Fault> {
-        let record = Record::decode(bytes).map_err(|error| Fault::malformed("a record", error))?;
+    fn record(&mut self, bytes: &[u8], position: usize) -> Result<(), Corruption> {
+        let record = Record::decode(bytes).map_err(|error| Corruption::malformed("a record", error))?;
         if record_len(&record) != bytes.len() {
-            return Err(Fault::malformed("a record", "it has another length than its frame"));
+            return Err(Corruption::malformed("a record", "its length does not match its frame"));
         }
         let data = record.data.unwrap_or_default();
         if record.kind == kind::CRC {
             if self.crc != 0 && self.crc != record.crc {
-                return Err(Fault::Checksum { found: self.crc, expected: record.crc });
+                return Err(Corruption::Checksum { actual: self.crc, expected: record.crc });
             }
             self.crc = record.crc;
             return Ok(());
         }
         let crc = crc32c::crc32c_append(self.crc, &data);
         if crc != record.crc {
-            return Err(Fault::Checksum { found: crc, expected: record.crc });
+            return Err(Corruption::Checksum { actual: crc, expected: record.crc });
         }
         self.crc = crc;
         match record.kind {
-            kind::ENTRY => self.entry(&data, at),
+            kind::ENTRY => self.entry(&data, position),
             kind::STATE => {
                 let state =
-                    HardState::decode(&data[..]).map_err(|error| Fault::malformed("a state", error))?;
+                    HardState::decode(&data[..]).map_err(|error| Corruption::malformed("a hard state record", error))?;
                 self.log.committed = state.commit;
                 Ok(())
             }
             kind::METADATA => {
-                let owner = Owner::decode(&data[..]).map_err(|error| Fault::malformed("an owner", error))?;
+                let owner = WalOwner::decode(&data[..]).map_err(|error| Corruption::malformed("a metadata record", error))?;
                 self.log.owner = Some(owner);
                 Ok(())
             }
             kind::SNAPSHOT => Ok(()),
-            other => Err(Fault::malformed("a record", format!("its kind is {other}"))),
+            other => Err(Corruption::malformed("a record", format!("unknown type {other}"))),
         }
     }
 
-    fn entry(&mut self, data: &[u8], at: usize) -> Result<(), Fault> {
-        let entry = records::Entry::decode(data).map_err(|error| Fault::malformed("an entry", error))?;
+    fn entry(&mut self, data: &[u8], position: usize) -> Result<(), Corruption> {
+        let entry = records::Entry::decode(data).map_err(|error| Corruption::malformed("an entry", error))?;
         let entries = &mut self.log.entries;
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
             if entry.index > last.index + 1 {
-                return Err(Fault::Gap { last: last.index, found: entry.index });
+                return Err(Corruption::Gap { last: last.index, actual: entry.index });
             }
-            // A new leader's entries take the place of what an earlier one did not get committed.
-            let kept = entry.index.saturating_sub(first.index);
-            entries.truncate(usize::try_from(kept).unwrap_or(usize::MAX));
+            // A new leader's entries replace the uncommitted entries of an earlier leader.
+            let retained = entry.index.saturating_sub(first.index);
+            entries.truncate(usize::try_from(retained).unwrap_or(usize::MAX));
         }
-        entries.push(Entry {
+        entries.push(WalEntry {
             file: self.log.files.len() - 1,
-            offset: at as u64,
+            offset: position as u64,
             index: entry.index,
             term: entry.term,
             kind: entry.kind,

@@ -1,4 +1,5 @@
-//! Whose data it was: the members that an etcd 3 notes in its database, and the one that a folder is of.
+//! Reads the cluster membership from an etcd 3 database, and identifies the member that owns a data
+//! directory.
 
 use std::path::Path;
 
@@ -8,56 +9,57 @@ use quorate_bolt::read::{Database, FileSource};
 use quorate_bolt::snapshot;
 use serde::Deserialize;
 
-use super::{database_of, values};
-use crate::error::{Error, Fault};
+use super::{database_path, values};
+use crate::error::{Error, Corruption};
 use crate::etcd2::wal;
 
-/// A member of the cluster that the data was of.
+/// A member of the source cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Member {
+pub struct Etcd3Member {
     pub id: u64,
-    /// Empty where it was added and never started.
+    /// The name, which is empty if the member was added but never started.
     #[serde(default)]
     pub name: String,
     #[serde(default, rename = "peerURLs")]
     pub peer_urls: Vec<String>,
 }
 
-/// The member that a log is of, and its cluster.
+/// The IDs of the member that wrote a WAL, and of its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Owner {
+pub struct WalOwner {
     #[prost(uint64, tag = "1")]
     pub member: u64,
     #[prost(uint64, tag = "2")]
     pub cluster: u64,
 }
 
-/// All members, in the order of their names.
-pub(super) fn members(database: &Database<FileSource>, file: &Path) -> Result<Vec<Member>, Error> {
-    let mut members: Vec<Member> =
+/// Returns all members, sorted by name.
+pub(super) fn members(database: &Database<FileSource>, file: &Path) -> Result<Vec<Etcd3Member>, Error> {
+    let mut members: Vec<Etcd3Member> =
         values(database, file, MEMBERS, "a member", |json| serde_json::from_slice(&json))?;
     members.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
     Ok(members)
 }
 
-/// The revision of the last change that the data folder of an etcd 3 has, 0 where it has none; `None`: there is no database.
-pub fn last_revision(folder: &Path) -> Result<Option<u64>, Error> {
-    let file = database_of(folder);
-    if !file.try_exists().map_err(Error::io("looking for", &file))? {
+/// Returns the revision of the last change in an etcd 3 data directory: 0 if it has no changes, and `None` if
+/// it has no database.
+pub fn last_revision(dir: &Path) -> Result<Option<u64>, Error> {
+    let file = database_path(dir);
+    if !file.try_exists().map_err(Error::io("checking for", &file))? {
         return Ok(None);
     }
-    let damaged = Error::database(&file);
-    let database = snapshot::open(&file, false).map_err(&damaged)?;
-    let Some(keys) = database.bucket(KEYS.as_bytes()).map_err(&damaged)? else { return Ok(Some(0)) };
-    let Some(last) = database.last(&keys).map_err(&damaged)? else { return Ok(Some(0)) };
+    let to_error = Error::database(&file);
+    let database = snapshot::open(&file, false).map_err(&to_error)?;
+    let Some(keys) = database.bucket(KEYS.as_bytes()).map_err(&to_error)? else { return Ok(Some(0)) };
+    let Some(last) = database.last(&keys).map_err(&to_error)? else { return Ok(Some(0)) };
     let revision = RevisionKey::read(&last.key).ok_or_else(|| {
-        Fault::malformed("a revision", format!("it has {} bytes", last.key.len())).at(&file, 0)
+        Corruption::malformed("a revision", format!("it has {} bytes", last.key.len())).at(&file, 0)
     })?;
     Ok(Some(revision.main))
 }
 
-/// Whether an etcd had its log right in this folder.
+/// Returns whether `dir` directly contains etcd WAL files.
 #[must_use]
-pub fn has_log(folder: &Path) -> bool {
-    wal::files(folder).is_ok_and(|files| !files.is_empty())
+pub fn has_log(dir: &Path) -> bool {
+    wal::files(dir).is_ok_and(|files| !files.is_empty())
 }

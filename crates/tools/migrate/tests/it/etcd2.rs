@@ -1,27 +1,27 @@
-//! Folders of etcd 2.x and 3.x.
+//! Tests of reading etcd 2.x and 3.x data directories.
 
 use std::path::Path;
 
-use quorate_migrate::{Error, Fault, Kind, Node, read};
+use quorate_migrate::{Error, Corruption, EtcdVersion, TreeNode, read};
 
-use super::written::{Ask, Field, Wal, file_json, message, node_json, store_json};
-use super::{damage, good, node};
+use super::written::{V2Request, ProtoField, WalWriter, file_json, message, node_json, store_json};
+use super::{read_corruption, read_ok, node};
 
 const NEVER: &str = "0001-01-01T00:00:00Z";
 const LATE: u64 = 4_102_441_200_000_000_000;
 
-fn put<'a>(path: &'a str, value: &'a str) -> Ask<'a> {
-    Ask { method: "PUT", path, value, ..Ask::default() }
+fn put<'a>(path: &'a str, value: &'a str) -> V2Request<'a> {
+    V2Request { method: "PUT", path, value, ..V2Request::default() }
 }
 
 fn add_member(id: u64, url: &str) -> Vec<u8> {
     let context = format!("{{\"id\":{id},\"peerURLs\":[{url:?}],\"name\":\"\"}}");
-    message(&[(2, Field::Number(0)), (3, Field::Number(id)), (4, Field::Bytes(context.as_bytes()))])
+    message(&[(2, ProtoField::Number(0)), (3, ProtoField::Number(id)), (4, ProtoField::Bytes(context.as_bytes()))])
 }
 
-/// A log of these commands from entry 1 on.
-fn write_log(folder: &Path, commands: &[Vec<u8>]) -> Wal {
-    let mut wal = Wal::new(&folder.join("member/wal"));
+/// Writes a WAL that adds a member at index 1, followed by `commands`.
+fn write_log(dir: &Path, commands: &[Vec<u8>]) -> WalWriter {
+    let mut wal = WalWriter::new(&dir.join("member/wal"));
     wal.entry(1, 1, 1, &add_member(0xa, "http://a:1"));
     for (command, index) in commands.iter().zip(2..) {
         wal.entry(index, 2, 0, command);
@@ -30,41 +30,41 @@ fn write_log(folder: &Path, commands: &[Vec<u8>]) -> Wal {
     wal
 }
 
-fn start_of_a_member(commands: &[Ask<'_>]) -> Vec<Vec<u8>> {
-    let own = [put("/0/members/a/attributes", "{\"name\":\"default\"}"), put("/0/version", "3.4.0")];
-    own.iter().chain(commands).map(Ask::bytes).collect()
+fn with_member_startup(commands: &[V2Request<'_>]) -> Vec<Vec<u8>> {
+    let startup = [put("/0/members/a/attributes", "{\"name\":\"default\"}"), put("/0/version", "3.4.0")];
+    startup.iter().chain(commands).map(V2Request::bytes).collect()
 }
 
 #[test]
-fn a_log_is_done_again_as_etcd_did_it() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let commands = start_of_a_member(&[
+fn log_is_replayed_as_in_etcd() {
+    let temp_dir = tempfile::tempdir().expect("the directory is accessible");
+    let commands = with_member_startup(&[
         put("/1/foo", "bar"),
-        Ask { method: "POST", path: "/1/q", value: "job", ..Ask::default() },
-        Ask { method: "PUT", path: "/1/dir", dir: true, expiration: LATE, ..Ask::default() },
+        V2Request { method: "POST", path: "/1/q", value: "job", ..V2Request::default() },
+        V2Request { method: "PUT", path: "/1/dir", dir: true, expiration: LATE, ..V2Request::default() },
         put("/1/dir/file", "x"),
-        Ask { expiration: 1_400_000_000_000_000_000, ..put("/1/old", "x") },
-        Ask { previous_exist: Some(false), ..put("/1/foo", "no") },
-        Ask { previous_exist: Some(true), ..put("/1/foo", "yes") },
-        Ask { previous_index: 4, ..put("/1/foo", "no") },
-        Ask { previous_value: "yes", previous_index: 9, ..put("/1/foo", "swapped") },
-        Ask { previous_exist: Some(true), refresh: true, expiration: LATE, ..put("/1/foo", "") },
-        Ask { method: "QGET", path: "/1/foo", ..Ask::default() },
-        Ask { method: "SYNC", time: 1_500_000_000_000_000_000, ..Ask::default() },
-        Ask { method: "DELETE", path: "/1/q", dir: true, ..Ask::default() },
-        Ask { method: "DELETE", path: "/1", recursive: true, ..Ask::default() },
+        V2Request { expiration: 1_400_000_000_000_000_000, ..put("/1/old", "x") },
+        V2Request { previous_exist: Some(false), ..put("/1/foo", "no") },
+        V2Request { previous_exist: Some(true), ..put("/1/foo", "yes") },
+        V2Request { previous_index: 4, ..put("/1/foo", "no") },
+        V2Request { previous_value: "yes", previous_index: 9, ..put("/1/foo", "swapped") },
+        V2Request { previous_exist: Some(true), refresh: true, expiration: LATE, ..put("/1/foo", "") },
+        V2Request { method: "QGET", path: "/1/foo", ..V2Request::default() },
+        V2Request { method: "SYNC", time: 1_500_000_000_000_000_000, ..V2Request::default() },
+        V2Request { method: "DELETE", path: "/1/q", dir: true, ..V2Request::default() },
+        V2Request { method: "DELETE", path: "/1", recursive: true, ..V2Request::default() },
         put("/1/_hidden", "h"),
     ]);
-    write_log(folder.path(), &commands).end_file(4096);
-    let source = good(folder.path());
-    assert_eq!((source.kind, source.index), (Kind::V2, 13));
+    write_log(temp_dir.path(), &commands).end_file(4096);
+    let source = read_ok(temp_dir.path());
+    assert_eq!((source.kind, source.index), (EtcdVersion::V2, 13));
     assert_eq!(
         source.nodes,
         [
             node("/_hidden", Some("h"), 13, 13),
-            Node { expires: Some(LATE), ..node("/dir", None, 6, 6) },
+            TreeNode { expires: Some(LATE), ..node("/dir", None, 6, 6) },
             node("/dir/file", Some("x"), 7, 7),
-            Node { expires: Some(LATE), ..node("/foo", Some("swapped"), 4, 11) },
+            TreeNode { expires: Some(LATE), ..node("/foo", Some("swapped"), 4, 11) },
             node("/q", None, 5, 5),
             node("/q/00000000000000000005", Some("job"), 5, 5),
         ]
@@ -73,27 +73,27 @@ fn a_log_is_done_again_as_etcd_did_it() {
 }
 
 #[test]
-fn keys_in_order_are_called_as_the_version_of_the_time_called_them() {
+fn in_order_keys_are_named_according_to_the_cluster_version() {
     for (version, name) in [("2.1.0", "/q/4"), ("2.2.0", "/q/00000000000000000004")] {
-        let folder = tempfile::tempdir().expect("a folder");
-        let in_order = Ask { method: "POST", path: "/1/q", value: "job", ..Ask::default() };
+        let temp_dir = tempfile::tempdir().expect("the directory is accessible");
+        let in_order = V2Request { method: "POST", path: "/1/q", value: "job", ..V2Request::default() };
         let commands = [put("/0/members/a/attributes", "{}"), put("/0/version", version), in_order];
-        write_log(folder.path(), &commands.map(|command| command.bytes())).end_file(0);
-        let nodes = good(folder.path()).nodes;
+        write_log(temp_dir.path(), &commands.map(|command| command.bytes())).end_file(0);
+        let nodes = read_ok(temp_dir.path()).nodes;
         assert_eq!(nodes[1].path, name.as_bytes(), "{version}");
     }
 }
 
 #[test]
-fn a_snapshot_and_what_several_files_have_beyond_it_make_the_tree() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path();
-    let mut wal = Wal::new(&path.join("member/wal"));
+fn tree_combines_the_snapshot_and_several_wal_files() {
+    let temp_dir = tempfile::tempdir().expect("the directory is accessible");
+    let path = temp_dir.path();
+    let mut wal = WalWriter::new(&path.join("member/wal"));
     for index in 1..=4 {
         wal.entry(index, 1, 0, &put("/1/foo", "long ago").bytes());
     }
     wal.begin_file(5);
-    // An entry that was never committed gives way to a later leader's.
+    // A later leader's entry replaces one that was never committed.
     for (index, term, value) in [(5, 1, "five"), (6, 1, "lost"), (7, 1, "lost"), (6, 3, "six")] {
         wal.entry(index, term, 0, &put("/1/foo", value).bytes());
     }
@@ -104,44 +104,44 @@ fn a_snapshot_and_what_several_files_have_beyond_it_make_the_tree() {
     std::fs::create_dir_all(&snap).expect("made");
     let users = node_json(0, 0, NEVER, "", &format!("{{\"foo\":{}}}", file_json(9, 30, "old")));
     let write = |name: &str, index: u64, json: &str| {
-        let metadata = message(&[(2, Field::Number(index)), (3, Field::Number(1))]);
-        let data = message(&[(1, Field::Bytes(json.as_bytes())), (2, Field::Bytes(&metadata))]);
-        let file = message(&[(1, Field::Number(u64::from(crc32c::crc32c(&data)))), (2, Field::Bytes(&data))]);
+        let metadata = message(&[(2, ProtoField::Number(index)), (3, ProtoField::Number(1))]);
+        let data = message(&[(1, ProtoField::Bytes(json.as_bytes())), (2, ProtoField::Bytes(&metadata))]);
+        let file = message(&[(1, ProtoField::Number(u64::from(crc32c::crc32c(&data)))), (2, ProtoField::Bytes(&data))]);
         std::fs::write(snap.join(name), &file).expect("written");
         file
     };
     write("0000000000000001-0000000000000004.snap", 4, &store_json(&format!("\"1\":{users}"), 40));
-    let source = good(path);
+    let source = read_ok(path);
     assert_eq!(source.nodes, [node("/bar", Some("seven"), 43, 43), node("/foo", Some("six"), 42, 42)]);
     assert_eq!((source.index, source.log.snapshot, source.log.term, source.log.index), (43, 4, 3, 7));
-    // A newer snapshot that a crash cut short: the one before is used.
+    // If a crash truncated the newest snapshot, the previous one is used.
     let newest = "0000000000000003-0000000000000006.snap";
-    let whole = write(newest, 6, &store_json(&format!("\"1\":{users}"), 42));
-    assert_eq!(good(path).log.snapshot, 6);
-    std::fs::write(snap.join(newest), &whole[..whole.len() / 2]).expect("written");
-    let source = good(path);
+    let intact = write(newest, 6, &store_json(&format!("\"1\":{users}"), 42));
+    assert_eq!(read_ok(path).log.snapshot, 6);
+    std::fs::write(snap.join(newest), &intact[..intact.len() / 2]).expect("written");
+    let source = read_ok(path);
     assert_eq!((source.log.snapshot, source.index), (4, 43));
     assert!(source.notes[0].contains(newest), "{:?}", source.notes);
-    // Without the log in between, nothing is guessed.
+    // A missing WAL file is an error; the reader does not guess.
     std::fs::remove_file(path.join("member/wal/0000000000000001-0000000000000005.wal")).expect("removed");
     assert!(matches!(read(path, None), Err(Error::Incomplete { .. })));
 }
 
 #[test]
-fn changes_of_the_members_take_the_indexes_that_they_took() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut wal = Wal::new(&folder.path().join("member/wal"));
-    let remove = |id: u64| message(&[(2, Field::Number(1)), (3, Field::Number(id))]);
-    let version_of_3_5 = message(&[(1300, Field::Bytes(&message(&[(1, Field::Bytes(b"3.5.0"))])))]);
-    let attributes_of_3_5 = message(&[(1301, Field::Bytes(&message(&[(1, Field::Number(0xa))])))]);
+fn membership_changes_consume_the_same_indexes_as_in_etcd() {
+    let temp_dir = tempfile::tempdir().expect("the directory is accessible");
+    let mut wal = WalWriter::new(&temp_dir.path().join("member/wal"));
+    let remove = |id: u64| message(&[(2, ProtoField::Number(1)), (3, ProtoField::Number(id))]);
+    let version_of_3_5 = message(&[(1300, ProtoField::Bytes(&message(&[(1, ProtoField::Bytes(b"3.5.0"))])))]);
+    let attributes_of_3_5 = message(&[(1301, ProtoField::Bytes(&message(&[(1, ProtoField::Number(0xa))])))]);
     let v3_put =
-        message(&[(100, Field::Bytes(b"")), (4, Field::Bytes(&message(&[(1, Field::Bytes(b"k"))])))]);
+        message(&[(100, ProtoField::Bytes(b"")), (4, ProtoField::Bytes(&message(&[(1, ProtoField::Bytes(b"k"))])))]);
     let entries: &[(u64, Vec<u8>)] = &[
         (1, add_member(0xa, "http://a:1")),
         (0, attributes_of_3_5),
         (0, version_of_3_5),
         (1, add_member(0xb, "http://b:1")),
-        // Refused: known already, or a URL that is taken.
+        // These two are rejected: the member already exists, or its URL is in use.
         (1, add_member(0xb, "http://b:2")),
         (1, add_member(0xc, "http://b:1")),
         (0, put("/1/five", "x").bytes()),
@@ -156,95 +156,96 @@ fn changes_of_the_members_take_the_indexes_that_they_took() {
         wal.entry(index, 1, *kind, data);
     }
     wal.end_file(0);
-    let source = good(folder.path());
+    let source = read_ok(temp_dir.path());
     assert_eq!(source.nodes, [node("/eight", Some("x"), 8, 8), node("/five", Some("x"), 5, 5)]);
     assert!(source.notes.iter().any(|note| note.contains("v3 API")), "{:?}", source.notes);
 }
 
 #[test]
-fn damage_is_told_with_file_and_place() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path();
-    let commands = start_of_a_member(&[put("/1/foo", &"x".repeat(2000)), put("/1/bar", "y")]);
+fn corruption_is_reported_with_file_and_offset() {
+    let temp_dir = tempfile::tempdir().expect("the directory is accessible");
+    let path = temp_dir.path();
+    let commands = with_member_startup(&[put("/1/foo", &"x".repeat(2000)), put("/1/bar", "y")]);
     let mut wal = write_log(path, &commands);
     let before = wal.file.len();
     wal.entry(6, 2, 0, &put("/1/baz", &"z".repeat(3000)).bytes());
-    let whole = wal.file.clone();
+    let intact = wal.file.clone();
     wal.end_file(512);
     let file = path.join("member/wal/0000000000000000-0000000000000000.wal");
-    assert_eq!(good(path).index, 6);
-    // A byte in the middle.
-    let mut flipped = whole.clone();
+    assert_eq!(read_ok(path).index, 6);
+    // Corrupt one byte in the middle.
+    let mut flipped = intact.clone();
     flipped[before - 100] ^= 1;
     std::fs::write(&file, &flipped).expect("written");
-    let (name, offset, fault) = damage(path);
-    assert_eq!(name, file.file_name().expect("a name").to_string_lossy());
+    let (name, offset, fault) = read_corruption(path);
+    assert_eq!(name, file.file_name().expect("the path has a file name").to_string_lossy());
     assert!(offset > 0 && offset < before as u64, "{offset}");
-    assert!(matches!(fault, Fault::Checksum { .. } | Fault::Malformed { .. }), "{fault}");
-    // A length that is too great, with whole records behind it.
-    let mut long = whole.clone();
-    let second = 8 + u64::from_le_bytes(whole[..8].try_into().expect("eight bytes")) as usize % 256;
+    assert!(matches!(fault, Corruption::Checksum { .. } | Corruption::Malformed { .. }), "{fault}");
+    // Make a length too large, with complete records after it.
+    let mut long = intact.clone();
+    let second = 8 + u64::from_le_bytes(intact[..8].try_into().expect("the slice is eight bytes long")) as usize % 256;
     let second = second.next_multiple_of(8);
     long[second + 3] = 0x7f;
     std::fs::write(&file, &long).expect("written");
-    assert_eq!(damage(path).1, second as u64);
-    // The last record cut short, or with a part that was never written: what a crash leaves.
-    std::fs::write(&file, &whole[..whole.len() - 700]).expect("written");
-    let source = good(path);
+    assert_eq!(read_corruption(path).1, second as u64);
+    // A last record that is truncated or partly unwritten is expected after a crash.
+    std::fs::write(&file, &intact[..intact.len() - 700]).expect("written");
+    let source = read_ok(path);
     assert_eq!((source.index, source.notes.len()), (5, 1), "{:?}", source.notes);
-    let mut torn = whole.clone();
-    torn[whole.len() - 1100..].fill(0);
+    let mut torn = intact.clone();
+    torn[intact.len() - 1100..].fill(0);
     std::fs::write(&file, &torn).expect("written");
-    assert_eq!(good(path).index, 5);
-    // The same in a file that others follow is none.
+    assert_eq!(read_ok(path).index, 5);
+    // The same truncation in a file that is not the last one is corruption.
     let mut wal = write_log(path, &commands);
     wal.begin_file(6);
     wal.end_file(0);
-    std::fs::write(&file, &whole[..before - 9]).expect("written");
-    assert!(matches!(damage(path).2, Fault::Short { .. }));
+    std::fs::write(&file, &intact[..before - 9]).expect("written");
+    assert!(matches!(read_corruption(path).2, Corruption::Truncated { .. }));
 }
 
 #[test]
-fn a_folder_that_an_etcd_runs_on_is_refused() {
-    let folder = tempfile::tempdir().expect("a folder");
-    write_log(folder.path(), &start_of_a_member(&[])).end_file(0);
-    let file = folder.path().join("member/wal/0000000000000000-0000000000000000.wal");
-    let held = std::fs::File::options().write(true).open(&file).expect("opened");
-    held.lock().expect("locked");
-    assert!(matches!(read(folder.path(), None), Err(Error::InUse { .. })));
-    drop(held);
-    assert_eq!(good(folder.path()).index, 3);
+fn data_dir_of_a_running_etcd_is_rejected() {
+    let temp_dir = tempfile::tempdir().expect("the directory is accessible");
+    write_log(temp_dir.path(), &with_member_startup(&[])).end_file(0);
+    let file = temp_dir.path().join("member/wal/0000000000000000-0000000000000000.wal");
+    let locked_file = std::fs::File::options().write(true).open(&file).expect("opened");
+    locked_file.lock().expect("locked");
+    assert!(matches!(read(temp_dir.path(), None), Err(Error::InUse { .. })));
+    drop(locked_file);
+    assert_eq!(read_ok(temp_dir.path()).index, 3);
 }
 
 #[test]
-fn a_byte_that_changed_is_told_or_changes_nothing() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path();
-    let commands = start_of_a_member(&[
+fn single_byte_corruption_is_reported_or_harmless() {
+    let temp_dir = tempfile::tempdir().expect("the directory is accessible");
+    let path = temp_dir.path();
+    let commands = with_member_startup(&[
         put("/1/foo", "bar"),
-        Ask { method: "POST", path: "/1/q", value: "job", ..Ask::default() },
-        Ask { expiration: LATE, ..put("/1/dir/file", &"x".repeat(700)) },
+        V2Request { method: "POST", path: "/1/q", value: "job", ..V2Request::default() },
+        V2Request { expiration: LATE, ..put("/1/dir/file", &"x".repeat(700)) },
         put("/1/last", "y"),
     ]);
     let mut wal = write_log(path, &commands);
-    let whole = wal.file.clone();
+    let intact = wal.file.clone();
     wal.end_file(64);
-    let good = good(path);
+    let good = read_ok(path);
     let file = path.join("member/wal/0000000000000000-0000000000000000.wal");
-    for at in 0..whole.len() {
-        let mut changed = whole.clone();
-        changed[at] ^= 1 << (at % 8);
-        changed.resize(whole.len() + 64, 0);
+    for position in 0..intact.len() {
+        let mut changed = intact.clone();
+        changed[position] ^= 1 << (position % 8);
+        changed.resize(intact.len() + 64, 0);
         std::fs::write(&file, &changed).expect("written");
         match read(path, None) {
-            // Where padding begins and ends shows with the record that follows.
-            Err(Error::Damaged { offset, .. }) => {
-                assert!(offset <= at as u64 + 1024, "byte {at}, told as {offset}")
+            // A corrupt padding length is detected only at the next record.
+            Err(Error::Corrupt { offset, .. }) => {
+                assert!(offset <= position as u64 + 1024, "corruption at byte {position} was reported at offset {offset}")
             }
-            Err(other) => panic!("byte {at}: {other}"),
-            // Padding; and the state that only says how far entries were known to be committed, at the very end.
+            Err(other) => panic!("byte {position}: {other}"),
+            // Changes to padding, or to the final hard state that only records the commit index, do not
+            // affect the result.
             Ok(source) => {
-                assert_eq!((source.nodes, source.index), (good.nodes.clone(), good.index), "byte {at}")
+                assert_eq!((source.nodes, source.index), (good.nodes.clone(), good.index), "byte {position}")
             }
         }
     }

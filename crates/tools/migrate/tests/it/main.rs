@@ -1,4 +1,4 @@
-//! Folders as an etcd leaves them, written here from the formats' own description, and read back.
+//! Tests that write etcd data directories according to the format descriptions, and read them back.
 
 mod etcd04;
 mod etcd2;
@@ -7,10 +7,10 @@ mod written;
 
 use std::path::Path;
 
-use quorate_migrate::{Error, Fault, Node, Source, read};
+use quorate_migrate::{Error, Corruption, TreeNode, ImportedTree, read};
 
-fn node(path: &str, value: Option<&str>, created: u64, modified: u64) -> Node {
-    Node {
+fn node(path: &str, value: Option<&str>, created: u64, modified: u64) -> TreeNode {
+    TreeNode {
         path: path.into(),
         value: value.map(|value| value.as_bytes().to_vec()),
         created,
@@ -19,24 +19,24 @@ fn node(path: &str, value: Option<&str>, created: u64, modified: u64) -> Node {
     }
 }
 
-fn good(folder: &Path) -> Source {
-    read(folder, None).expect("readable")
+fn read_ok(dir: &Path) -> ImportedTree {
+    read(dir, None).expect("readable")
 }
 
-/// File name, offset and fault of a damaged folder.
-fn damage(folder: &Path) -> (String, u64, Fault) {
-    match read(folder, None) {
-        Err(Error::Damaged { file, offset, fault }) => {
-            (file.file_name().expect("a name").to_string_lossy().into_owned(), offset, fault)
+/// Reads a corrupt directory, and returns the file name, offset and kind of the corruption.
+fn read_corruption(dir: &Path) -> (String, u64, Corruption) {
+    match read(dir, None) {
+        Err(Error::Corrupt { file, offset, fault }) => {
+            (file.file_name().expect("the path has a file name").to_string_lossy().into_owned(), offset, fault)
         }
-        other => panic!("not damaged: {other:?}"),
+        other => panic!("expected a corruption error: {other:?}"),
     }
 }
 
 #[test]
-fn a_folder_of_nobody_or_of_quorate_is_told_apart() {
-    let folder = tempfile::tempdir().expect("a folder");
-    assert!(matches!(read(folder.path(), None), Err(Error::NoData { .. })));
-    std::fs::write(folder.path().join("protocol"), "protocol etcd2\n").expect("written");
-    assert!(matches!(read(folder.path(), None), Err(Error::OwnFolder { .. })));
+fn empty_dir_and_quorate_dir_give_distinct_errors() {
+    let dir = tempfile::tempdir().expect("the directory is accessible");
+    assert!(matches!(read(dir.path(), None), Err(Error::NoData { .. })));
+    std::fs::write(dir.path().join("protocol"), "protocol etcd2\n").expect("written");
+    assert!(matches!(read(dir.path(), None), Err(Error::AlreadyMigrated { .. })));
 }

@@ -1,4 +1,4 @@
-//! Writing what an etcd writes: protobuf fields, goraft's log, frames of a write-ahead log.
+//! Test writers for etcd's formats: protobuf fields, the goraft log, and WAL frames.
 
 use std::path::{Path, PathBuf};
 
@@ -10,21 +10,21 @@ pub fn varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// A field of a message: a number, or bytes.
-pub enum Field<'a> {
+/// A protobuf field value: a varint or bytes.
+pub enum ProtoField<'a> {
     Number(u64),
     Bytes(&'a [u8]),
 }
 
-pub fn message(fields: &[(u64, Field<'_>)]) -> Vec<u8> {
+pub fn message(fields: &[(u64, ProtoField<'_>)]) -> Vec<u8> {
     let mut out = Vec::new();
     for (tag, field) in fields {
         match field {
-            Field::Number(number) => {
+            ProtoField::Number(number) => {
                 varint(&mut out, tag << 3);
                 varint(&mut out, *number);
             }
-            Field::Bytes(bytes) => {
+            ProtoField::Bytes(bytes) => {
                 varint(&mut out, tag << 3 | 2);
                 varint(&mut out, bytes.len() as u64);
                 out.extend_from_slice(bytes);
@@ -34,18 +34,18 @@ pub fn message(fields: &[(u64, Field<'_>)]) -> Vec<u8> {
     out
 }
 
-/// An entry of goraft's log.
+/// Encodes an entry of the goraft log.
 pub fn goraft_entry(index: u64, term: u64, name: &str, command: &str) -> Vec<u8> {
     let data = message(&[
-        (1, Field::Number(index)),
-        (2, Field::Number(term)),
-        (3, Field::Bytes(name.as_bytes())),
-        (4, Field::Bytes(command.as_bytes())),
+        (1, ProtoField::Number(index)),
+        (2, ProtoField::Number(term)),
+        (3, ProtoField::Bytes(name.as_bytes())),
+        (4, ProtoField::Bytes(command.as_bytes())),
     ]);
     [format!("{:8x}\n", data.len()).as_bytes(), &data].concat()
 }
 
-/// A store of nodes that are given as JSON.
+/// Returns the JSON of a store whose root has the given children.
 pub fn store_json(children: &str, index: u64) -> String {
     format!(
         "{{\"Root\":{},\"WatcherHub\":{{\"EventHistory\":null}},\"CurrentIndex\":{index},\"Stats\":{{}},\
@@ -65,20 +65,20 @@ pub fn file_json(created: u64, modified: u64, value: &str) -> String {
     node_json(created, modified, "0001-01-01T00:00:00Z", value, "null")
 }
 
-/// Files of a write-ahead log, framed and chained.
-pub struct Wal {
-    folder: PathBuf,
+/// Writes WAL files with framed records and chained CRCs.
+pub struct WalWriter {
+    dir: PathBuf,
     crc: u32,
     files: u64,
     pub file: Vec<u8>,
     name: String,
 }
 
-impl Wal {
-    pub fn new(folder: &Path) -> Self {
-        std::fs::create_dir_all(folder).expect("made");
+impl WalWriter {
+    pub fn new(dir: &Path) -> Self {
+        std::fs::create_dir_all(dir).expect("made");
         let mut wal =
-            Self { folder: folder.to_owned(), crc: 0, files: 0, file: Vec::new(), name: String::new() };
+            Self { dir: dir.to_owned(), crc: 0, files: 0, file: Vec::new(), name: String::new() };
         wal.begin_file(0);
         wal
     }
@@ -88,26 +88,26 @@ impl Wal {
         self.name = format!("{:016x}-{index:016x}.wal", self.files);
         self.files += 1;
         self.record(4, None);
-        self.record(1, Some(&message(&[(1, Field::Number(7)), (2, Field::Number(8))])));
+        self.record(1, Some(&message(&[(1, ProtoField::Number(7)), (2, ProtoField::Number(8))])));
     }
 
-    /// Writes the file as it is, with so many unused bytes behind.
+    /// Writes the current file to disk, followed by `unused` zero bytes.
     pub fn end_file(&mut self, unused: usize) {
         if !self.name.is_empty() {
             self.file.resize(self.file.len() + unused, 0);
-            std::fs::write(self.folder.join(&self.name), &self.file).expect("written");
+            std::fs::write(self.dir.join(&self.name), &self.file).expect("written");
             self.file.clear();
         }
     }
 
     pub fn record(&mut self, kind: u64, data: Option<&[u8]>) {
-        let mut fields = vec![(1, Field::Number(kind))];
+        let mut fields = vec![(1, ProtoField::Number(kind))];
         if let Some(data) = data {
             self.crc = crc32c::crc32c_append(self.crc, data);
         }
-        fields.push((2, Field::Number(u64::from(self.crc))));
+        fields.push((2, ProtoField::Number(u64::from(self.crc))));
         if let Some(data) = data {
-            fields.push((3, Field::Bytes(data)));
+            fields.push((3, ProtoField::Bytes(data)));
         }
         let record = message(&fields);
         let padding = (8 - record.len() % 8) % 8;
@@ -122,22 +122,22 @@ impl Wal {
 
     pub fn entry(&mut self, index: u64, term: u64, kind: u64, data: &[u8]) {
         let entry = message(&[
-            (1, Field::Number(kind)),
-            (2, Field::Number(term)),
-            (3, Field::Number(index)),
-            (4, Field::Bytes(data)),
+            (1, ProtoField::Number(kind)),
+            (2, ProtoField::Number(term)),
+            (3, ProtoField::Number(index)),
+            (4, ProtoField::Bytes(data)),
         ]);
         self.record(2, Some(&entry));
     }
 
     pub fn state(&mut self, term: u64, commit: u64) {
-        self.record(3, Some(&message(&[(1, Field::Number(term)), (3, Field::Number(commit))])));
+        self.record(3, Some(&message(&[(1, ProtoField::Number(term)), (3, ProtoField::Number(commit))])));
     }
 }
 
-/// A request of the v2 API.
+/// A v2 API request.
 #[derive(Clone, Copy, Default)]
-pub struct Ask<'a> {
+pub struct V2Request<'a> {
     pub method: &'a str,
     pub path: &'a str,
     pub value: &'a str,
@@ -151,25 +151,25 @@ pub struct Ask<'a> {
     pub refresh: bool,
 }
 
-impl Ask<'_> {
+impl V2Request<'_> {
     pub fn bytes(&self) -> Vec<u8> {
         let mut fields = vec![
-            (1, Field::Number(77)),
-            (2, Field::Bytes(self.method.as_bytes())),
-            (3, Field::Bytes(self.path.as_bytes())),
-            (4, Field::Bytes(self.value.as_bytes())),
-            (5, Field::Number(u64::from(self.dir))),
-            (6, Field::Bytes(self.previous_value.as_bytes())),
-            (7, Field::Number(self.previous_index)),
+            (1, ProtoField::Number(77)),
+            (2, ProtoField::Bytes(self.method.as_bytes())),
+            (3, ProtoField::Bytes(self.path.as_bytes())),
+            (4, ProtoField::Bytes(self.value.as_bytes())),
+            (5, ProtoField::Number(u64::from(self.dir))),
+            (6, ProtoField::Bytes(self.previous_value.as_bytes())),
+            (7, ProtoField::Number(self.previous_index)),
         ];
         if let Some(exist) = self.previous_exist {
-            fields.push((8, Field::Number(u64::from(exist))));
+            fields.push((8, ProtoField::Number(u64::from(exist))));
         }
-        fields.push((9, Field::Number(self.expiration)));
-        fields.push((12, Field::Number(u64::from(self.recursive))));
-        fields.push((15, Field::Number(self.time)));
+        fields.push((9, ProtoField::Number(self.expiration)));
+        fields.push((12, ProtoField::Number(u64::from(self.recursive))));
+        fields.push((15, ProtoField::Number(self.time)));
         if self.refresh {
-            fields.push((17, Field::Number(1)));
+            fields.push((17, ProtoField::Number(1)));
         }
         message(&fields)
     }
