@@ -112,7 +112,7 @@ fn tree() -> Command {
                 ])
                 .after_help(dev::USAGE),
             named(ctl::CtlArgs::command(), "ctl"),
-            named(gateway::Gateway::command(), "gateway"),
+            named(gateway::GatewayArgs::command(), "gateway"),
             named(doctor::DoctorArgs::command(), "doctor"),
             named(cluster::ClusterArgs::command(), "cluster"),
             named(migrate::MigrateArgs::command(), "migrate"),

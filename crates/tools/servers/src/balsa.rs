@@ -1,4 +1,4 @@
-//! `quorate balsa`: one node of a balsa cluster, configured by environment variables alone.
+//! `quorate balsa`: runs one node of a balsa cluster, configured by environment variables.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -11,40 +11,39 @@ use quorate_command::logging::{self, Format};
 use quorate_command::{print, process, version};
 use tracing::{error, info};
 
-pub const USAGE: &str = "\
-Run one node of a balsa cluster. It takes no flags; these environment variables are read:
+pub const USAGE: &str = "Run one node of a balsa cluster. The node is configured by these environment variables:
 
-  HTTP_SERVER_PORT    port for clients (needed)
-  RAFT_SERVER_PORT    port for the other nodes (needed)
-  RAFT_NODE_ID        the node's name, unique in its cluster (needed)
-  RAFT_VOLUME_DIR     the folder for its data (needed)
+  HTTP_SERVER_PORT    client port (required)
+  RAFT_SERVER_PORT    peer port (required)
+  RAFT_NODE_ID        node name, unique within the cluster (required)
+  RAFT_VOLUME_DIR     data directory (required)
 
-With these alone a node without data founds a cluster of its own and leads it, until it is joined to another:
+With only these set, a node without data bootstraps and leads its own cluster until it is joined to another:
   curl \"http://localhost:8000/join?nodeId=n2&raftPort=9001\"
 
-  HTTP_BIND_ADDR      IP address for clients (default 127.0.0.1)
-  HTTP_ADVERTISE_ADDR host that clients are told (default: the bind address)
-  RAFT_BIND_ADDR      IP address for the other nodes (default 127.0.0.1)
-  RAFT_ADVERTISE_ADDR host that the other nodes are told (default: the bind address)
-  RAFT_JOIN           host:port of raft ports of a running cluster, separated by commas: a node without data
-                      asks these to admit it
-  RAFT_BOOTSTRAP      true: found a cluster (default without RAFT_JOIN); false: only join
-  RAFT_VOTER          with RAFT_JOIN: false stays a learner (default true)
-  RAFT_CLOSED         true: admit no node that asks, and join no cluster that names this one; /join needs HTTP_TOKEN
-                      then (default false). See docs/tls.md for who else may reach the raft port
-  KEY_PREFIX          stands before every key, for clients of etcd (default balsa/; may be empty)
-  HTTP_TOKEN          what requests have to show as 'Authorization: Bearer TOKEN' or as the parameter token;
-                      clients of etcd are not served then
-  HTTP_CERT_FILE, HTTP_KEY_FILE   TLS on the port for clients
-  HTTP_CA_FILE                    and demands certificates of them
-  RAFT_CERT_FILE, RAFT_KEY_FILE, RAFT_CA_FILE   TLS between nodes, which all show certificates
-  RAFT_SNAPSHOT_ENTRIES    log entries after which a snapshot is taken (default 100000)
-  RAFT_LOG_RETAINED_BYTES  log kept for nodes that lag (default 16777216)
-  LOG_LEVEL           debug, info, warn or error, of the lines beside raft's own (default error)
-  CONSOLE_ADDR        as --console; true: its default
+  HTTP_BIND_ADDR      IP address to listen on for clients (default 127.0.0.1)
+  HTTP_ADVERTISE_ADDR host advertised to clients (default: the bind address)
+  RAFT_BIND_ADDR      IP address to listen on for peers (default 127.0.0.1)
+  RAFT_ADVERTISE_ADDR host advertised to peers (default: the bind address)
+  RAFT_JOIN           comma-separated raft addresses (host:port) of a running cluster; a node without data
+                      sends its join request to these
+  RAFT_BOOTSTRAP      true: bootstrap a cluster (default without RAFT_JOIN); false: only join one
+  RAFT_VOTER          with RAFT_JOIN: false keeps the node a learner (default true)
+  RAFT_CLOSED         true: reject join requests from nodes and merge requests from other clusters; /join then
+                      requires HTTP_TOKEN (default false). See docs/tls.md on restricting access to the raft port
+  KEY_PREFIX          prefix under which etcd clients see the keys (default balsa/; may be empty)
+  HTTP_TOKEN          token that requests must send as 'Authorization: Bearer TOKEN' or in the token parameter;
+                      setting it disables the etcd API
+  HTTP_CERT_FILE, HTTP_KEY_FILE   enable TLS on the client port
+  HTTP_CA_FILE                    require client certificates signed by this CA
+  RAFT_CERT_FILE, RAFT_KEY_FILE, RAFT_CA_FILE   enable mutual TLS between nodes
+  RAFT_SNAPSHOT_ENTRIES    number of log entries between snapshots (default 100000)
+  RAFT_LOG_RETAINED_BYTES  amount of log retained for lagging nodes (default 16777216)
+  LOG_LEVEL           debug, info, warn or error; does not affect raft's own log lines (default error)
+  CONSOLE_ADDR        same as --console; true selects the default address
 
 Flags:
-  --console [[HOST:]PORT]  serve the console for browsers, with the TLS and the token of the port for clients
+  --console [[HOST:]PORT]  serve the web console, using the client port's TLS settings and token
                            (default 127.0.0.1:2384)
   --help, --version
 ";
@@ -59,8 +58,9 @@ pub fn main(arguments: &[String]) -> ExitCode {
         ["-h" | "-help" | "--help", ..] => return print::text(USAGE),
         ["-version" | "--version", ..] => return print::line(&version::text()),
         _ => {
-            let given = arguments.join(" ");
-            eprintln!("quorate balsa: {given:?} is not known: it takes environment variables, see --help");
+            let command_line = arguments.join(" ");
+            eprintln!("quorate balsa: unknown arguments {command_line:?}: this command is configured by \
+                 environment variables, see --help");
             return ExitCode::from(2);
         }
     };
@@ -73,7 +73,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
             for problem in problems {
                 eprintln!("quorate balsa: {problem}");
             }
-            eprintln!("quorate balsa --help explains the variables");
+            eprintln!("Run 'quorate balsa --help' for the list of variables.");
             return ExitCode::FAILURE;
         }
     };
@@ -83,7 +83,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
     })
 }
 
-/// The terminal that the process was started on. A line that can't be written must not stop the node.
+/// Writes to the process's stdout and stderr. Write errors are ignored, because they must not stop the node.
 struct Terminal;
 
 impl ConsoleSink for Terminal {
@@ -101,13 +101,14 @@ fn run(environment: &BalsaEnvironment) -> anyhow::Result<ExitCode> {
     process::serve(async |signals| {
         let mut settings = environment.settings.clone();
         settings.traces = quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
-        // It may ask other nodes to admit it, for a while; a signal ends that.
+        // Startup may block for a while on a join request to other nodes, so a signal must be able to
+        // interrupt it.
         let starting = tokio::task::spawn_blocking(move || balsa::start(&settings, Arc::new(Terminal)));
         let node = tokio::select! {
-            started = starting => started.context("the start failed")??,
+            started = starting => started.context("cannot start the node")??,
             signal = signals.next() => {
                 info!("received {signal} before the node had started");
-                // A thread that waits for other nodes is not waited for.
+                // Exit without joining the thread, which may be blocked on other nodes.
                 std::process::exit(0);
             }
         };
@@ -129,7 +130,7 @@ fn run(environment: &BalsaEnvironment) -> anyhow::Result<ExitCode> {
         signals.stop_with(node.shutdown()).await;
         if stopped.removed {
             let name = &environment.settings.node_id;
-            eprintln!("{name} was removed from its cluster. To join again, it needs an empty volume.");
+            eprintln!("{name} was removed from its cluster. To rejoin, start it with an empty volume.");
             return Ok(ExitCode::SUCCESS);
         }
         error!("the node stopped: {}", stopped.reason);

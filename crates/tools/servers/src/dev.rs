@@ -1,6 +1,6 @@
-//! `quorate dev`: a cluster of three members in one process, to try things out.
+//! `quorate dev`: runs a three-member cluster in one process, for experiments.
 //!
-//! Invariant: one table of ports ([`ports`]) says which port is whose; `--port-base` shifts all of them.
+//! Invariant: [`ports`] is the only place that assigns ports; `--port-base` shifts all of them.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -16,13 +16,12 @@ use quorate_command::process;
 use tracing::info;
 use tracing::level_filters::LevelFilter;
 
-pub const USAGE: &str = "\
-Run a cluster of three members in this process. Started again, it finds its data again.
+pub const USAGE: &str = "Run a three-member cluster in this process. The data persists across restarts.
 
 Usage: quorate dev [flags]
 
 Flags:
-  --data-dir FOLDER   where the members keep their data (default ./quorate-dev)
+  --data-dir DIR      directory in which the members store their data (default ./quorate-dev)
   --port-base N       first port of the table below (default 2379)
   --log-level LEVEL   debug, info, warn or error (default warn)
 
@@ -35,35 +34,35 @@ Ports, with the default base:
 
 const MEMBERS: u16 = 3;
 const PORT_BASE_DEFAULT: u16 = 2379;
-/// Room between two members' ports.
+/// The distance between the first ports of two consecutive members.
 const PORT_STRIDE: u16 = 10;
-const PORTS_OF_MEMBER: u16 = 6;
+const PORTS_PER_MEMBER: u16 = 6;
 
-/// One row of the table of ports.
+/// The ports of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Ports {
+struct MemberPorts {
     client: u16,
     peer: u16,
-    /// For clients of etcd 0.4.
+    /// The port for etcd 0.4 clients.
     etcd2: u16,
-    /// For clients of Colonies.
+    /// The port for Colonies clients.
     colonies: u16,
-    /// For clients of Event Store and KurrentDB.
+    /// The port for Event Store and KurrentDB clients.
     eventstore: u16,
-    /// For browsers.
+    /// The port of the web console.
     console: u16,
 }
 
-/// The ports of member `number`, counted from 0; `None` where they would pass 65535.
-fn ports(base: u16, number: u16) -> Option<Ports> {
+/// Returns the ports of member `number` (zero-based), or `None` if they would exceed 65535.
+fn ports(base: u16, number: u16) -> Option<MemberPorts> {
     let client = base.checked_add(number * PORT_STRIDE)?;
-    client.checked_add(PORTS_OF_MEMBER - 1)?;
-    let [peer, etcd2, colonies, eventstore, console] = [1, 2, 3, 4, 5].map(|further| client + further);
-    Some(Ports { client, peer, etcd2, colonies, eventstore, console })
+    client.checked_add(PORTS_PER_MEMBER - 1)?;
+    let [peer, etcd2, colonies, eventstore, console] = [1, 2, 3, 4, 5].map(|offset| client + offset);
+    Some(MemberPorts { client, peer, etcd2, colonies, eventstore, console })
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Options {
+struct DevOptions {
     data_dir: PathBuf,
     port_base: u16,
     level: LevelFilter,
@@ -74,7 +73,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
     if arguments.iter().any(|argument| matches!(argument.as_str(), "-h" | "-help" | "--help")) {
         return print::text(USAGE);
     }
-    let options = match Options::read(arguments) {
+    let options = match DevOptions::read(arguments) {
         Ok(options) => options,
         Err(reason) => {
             eprintln!("quorate dev: {reason}\n\n{USAGE}");
@@ -87,7 +86,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
     })
 }
 
-impl Options {
+impl DevOptions {
     fn read(arguments: &[String]) -> Result<Self, String> {
         let mut options =
             Self { data_dir: "quorate-dev".into(), port_base: PORT_BASE_DEFAULT, level: LevelFilter::WARN };
@@ -108,7 +107,7 @@ impl Options {
                 _ => {
                     options.level = value
                         .parse()
-                        .map_err(|_| format!("--log-level {value:?} is none of debug, info, warn, error"))?;
+                        .map_err(|_| format!("--log-level {value:?} must be one of debug, info, warn, error"))?;
                 }
             }
         }
@@ -117,25 +116,25 @@ impl Options {
 }
 
 fn port_base(text: &str) -> Result<u16, String> {
-    let highest = u16::MAX - (MEMBERS - 1) * PORT_STRIDE - (PORTS_OF_MEMBER - 1);
+    let highest = u16::MAX - (MEMBERS - 1) * PORT_STRIDE - (PORTS_PER_MEMBER - 1);
     text.parse()
         .ok()
         .filter(|base| (1..=highest).contains(base))
         .ok_or_else(|| format!("--port-base {text:?} must be a number from 1 to {highest}"))
 }
 
-fn run(options: &Options) -> anyhow::Result<ExitCode> {
+fn run(options: &DevOptions) -> anyhow::Result<ExitCode> {
     logging::install(&logging::on_stderr(options.level, Format::Console))?;
-    let table: Vec<Ports> = (0..MEMBERS).filter_map(|number| ports(options.port_base, number)).collect();
-    check_free(&table, options.port_base)?;
+    let table: Vec<MemberPorts> = (0..MEMBERS).filter_map(|number| ports(options.port_base, number)).collect();
+    check_ports_free(&table, options.port_base)?;
     // Nothing may be written to a data directory that a member would refuse.
     for config in configs(options, &table) {
         config.check().with_context(|| format!("cannot start {}", config.name()))?;
     }
     std::fs::create_dir_all(&options.data_dir).with_context(|| {
-        format!("cannot create {}; choose another folder with --data-dir", options.data_dir.display())
+        format!("cannot create {}; choose another directory with --data-dir", options.data_dir.display())
     })?;
-    let trial = DemoColony::open(&options.data_dir, table[0].colonies)?;
+    let demo = DemoColony::open(&options.data_dir, table[0].colonies)?;
     process::serve(async |signals| {
         let mut servers = Vec::new();
         for config in configs(options, &table) {
@@ -148,21 +147,21 @@ fn run(options: &Options) -> anyhow::Result<ExitCode> {
             for server in &servers {
                 server.ready().await?;
             }
-            let terms = colonies::ClusterSettings { server_id: Some(trial.server_id()), ..colonies::ClusterSettings::default() };
-            colonies::bootstrap_cluster(&servers[0], &terms).await?;
-            trial.ensure_created(table[0].colonies).await
+            let ownership = colonies::ClusterSettings { server_id: Some(demo.server_id()), ..colonies::ClusterSettings::default() };
+            colonies::bootstrap_cluster(&servers[0], &ownership).await?;
+            demo.ensure_created(table[0].colonies).await
         };
         tokio::select! {
             ready = ready => {
                 ready?;
-                // Who started it may not read on; it runs all the same.
-                let _ = print::text(&welcome(options, &table, &trial));
+                // The cluster keeps running even if the parent process has stopped reading stdout.
+                let _ = print::text(&welcome_message(options, &table, &demo));
                 info!("ready to serve client requests");
                 signals.next().await;
             }
             _ = signals.next() => {}
         }
-        eprintln!("stopping; the data stays in {}", options.data_dir.display());
+        eprintln!("stopping; the data remains in {}", options.data_dir.display());
         let stop = async {
             for server in servers {
                 server.shutdown().await;
@@ -172,28 +171,28 @@ fn run(options: &Options) -> anyhow::Result<ExitCode> {
     })
 }
 
-fn configs(options: &Options, table: &[Ports]) -> Vec<Config> {
-    let founder = |(number, ports): (usize, &Ports)| format!("{}={}", name(number), url(ports.peer));
-    let founders = table.iter().enumerate().map(founder).collect::<Vec<_>>().join(",");
-    let config = |(number, ports): (usize, &Ports)| {
+fn configs(options: &DevOptions, table: &[MemberPorts]) -> Vec<Config> {
+    let initial_member = |(number, ports): (usize, &MemberPorts)| format!("{}={}", name(number), url(ports.peer));
+    let initial_cluster = table.iter().enumerate().map(initial_member).collect::<Vec<_>>().join(",");
+    let config = |(number, ports): (usize, &MemberPorts)| {
         Config::new(name(number))
             .data_dir(options.data_dir.join(name(number)))
             .listen_client_urls([url(ports.client)])
             .listen_peer_urls([url(ports.peer)])
-            .initial_cluster(&founders)
+            .initial_cluster(&initial_cluster)
             .initial_cluster_token("quorate-dev")
             .balsa("balsa/")
             .api_port(etcd2::extra_port(&name(number), [url(ports.etcd2)]))
             .api_port(colonies_port(table, ports))
             .api_port(eventstore_port(table, ports))
             .console(ports.console.to_string())
-            // Nodes of balsa may be joined to it.
+            // Allow balsa nodes to be joined to this cluster.
             .admission_policy(JoinPolicy::Named)
     };
     table.iter().enumerate().map(config).collect()
 }
 
-/// The name of member `number`, counted from 0.
+/// Returns the name of member `number` (zero-based).
 fn name(number: usize) -> String {
     format!("m{}", number + 1)
 }
@@ -202,8 +201,8 @@ fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-fn colonies_port(table: &[Ports], own: &Ports) -> ApiPort {
-    let server = |(number, ports): (usize, &Ports)| colonies::ServerPorts {
+fn colonies_port(table: &[MemberPorts], own: &MemberPorts) -> ApiPort {
+    let server = |(number, ports): (usize, &MemberPorts)| colonies::ServerPorts {
         name: name(number),
         host: "127.0.0.1".to_owned(),
         api: ports.colonies,
@@ -218,8 +217,8 @@ fn colonies_port(table: &[Ports], own: &Ports) -> ApiPort {
     settings.port()
 }
 
-fn eventstore_port(table: &[Ports], own: &Ports) -> ApiPort {
-    let node = |(number, ports): (usize, &Ports)| eventstore::NodeAddress {
+fn eventstore_port(table: &[MemberPorts], own: &MemberPorts) -> ApiPort {
+    let node = |(number, ports): (usize, &MemberPorts)| eventstore::NodeAddress {
         name: name(number),
         host: "127.0.0.1".to_owned(),
         port: ports.eventstore,
@@ -228,10 +227,11 @@ fn eventstore_port(table: &[Ports], own: &Ports) -> ApiPort {
     eventstore::port([url(own.eventstore)], nodes, Some(eventstore::ProjectionsConfig::with_current_exe()))
 }
 
-/// Says at once which port is taken and which flag helps, instead of failing halfway.
-fn check_free(table: &[Ports], base: u16) -> anyhow::Result<()> {
+/// Checks all ports up front, so that the error names the busy port and the flag to change before any member
+/// starts.
+fn check_ports_free(table: &[MemberPorts], base: u16) -> anyhow::Result<()> {
     for (number, ports) in table.iter().enumerate() {
-        let Ports { client, peer, etcd2, colonies, eventstore, console } = *ports;
+        let MemberPorts { client, peer, etcd2, colonies, eventstore, console } = *ports;
         let roles = [
             (client, "client"),
             (peer, "peer"),
@@ -244,7 +244,8 @@ fn check_free(table: &[Ports], base: u16) -> anyhow::Result<()> {
             let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
             TcpListener::bind(addr).with_context(|| {
                 format!(
-                    "port {port}, the {role} port of m{}, can't be used; shift all ports with --port-base (now {base})",
+                    "cannot bind port {port}, the {role} port of m{}; shift all ports with --port-base \
+                     (currently {base})",
                     number + 1
                 )
             })?;
@@ -253,7 +254,7 @@ fn check_free(table: &[Ports], base: u16) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn welcome(options: &Options, table: &[Ports], trial: &DemoColony) -> String {
+fn welcome_message(options: &DevOptions, table: &[MemberPorts], demo: &DemoColony) -> String {
     let mut text = String::from(
         "A cluster of three is running.\n\n  \
          member    clients                  peers             etcd 0.4                 Colonies                 \
@@ -266,24 +267,24 @@ fn welcome(options: &Options, table: &[Ports], trial: &DemoColony) -> String {
         let _ = writeln!(text, "  {name:<9} {client:<24} {peer:<17} {etcd2:<24} {colonies:<24} {events}");
     }
     let _ = write!(text, "\nConsole: http://127.0.0.1:{}/", table[0].console);
-    let _ = write!(text, "\nData: {}\nTry, one line for each:\n", options.data_dir.display());
-    for (name, command) in to_try(table, trial) {
+    let _ = write!(text, "\nData: {}\nExample commands, one per protocol:\n", options.data_dir.display());
+    for (name, command) in example_commands(table, demo) {
         let _ = writeln!(text, "  {name:<13}{command}");
     }
-    text.push_str("\nCtrl-C stops it; started again, it finds its data again.\n");
+    text.push_str("\nPress Ctrl-C to stop. The data persists across restarts.\n");
     text
 }
 
-/// For each protocol its name, and a line that works as it is.
-fn to_try(table: &[Ports], trial: &DemoColony) -> [(&'static str, String); 6] {
+/// Returns the name of each protocol with an example command that runs unmodified.
+fn example_commands(table: &[MemberPorts], demo: &DemoColony) -> [(&'static str, String); 6] {
     let endpoints: Vec<String> = table.iter().map(|ports| format!("127.0.0.1:{}", ports.client)).collect();
     let endpoints = endpoints.join(",");
-    let Ports { client, etcd2, eventstore, .. } = table[0];
+    let MemberPorts { client, etcd2, eventstore, .. } = table[0];
     [
         ("etcd 3", format!("ETCDCTL_API=3 etcdctl --endpoints {endpoints} put greeting hello")),
         ("etcd 0.4", format!("curl -L http://127.0.0.1:{etcd2}/v2/keys/greeting -XPUT -d value=hello")),
         ("balsa", format!("curl 'http://127.0.0.1:{client}/set?key=greeting&value=hello'")),
-        ("Colonies", format!(". {}; quorate colonies executor ls", trial.path.display())),
+        ("Colonies", format!(". {}; quorate colonies executor ls", demo.path.display())),
         (
             "Event Store",
             format!(
@@ -298,12 +299,12 @@ fn to_try(table: &[Ports], trial: &DemoColony) -> [(&'static str, String); 6] {
 mod tests {
     use super::*;
 
-    fn read(arguments: &[&str]) -> Result<Options, String> {
-        Options::read(&arguments.iter().map(|&argument| argument.to_owned()).collect::<Vec<_>>())
+    fn read(arguments: &[&str]) -> Result<DevOptions, String> {
+        DevOptions::read(&arguments.iter().map(|&argument| argument.to_owned()).collect::<Vec<_>>())
     }
 
     #[test]
-    fn flags_and_their_mistakes() {
+    fn flags_are_parsed_and_invalid_ones_rejected() {
         let options = read(&["--port-base", "3000", "-data-dir=/d"]).expect("fine");
         assert_eq!((options.port_base, options.data_dir), (3000, PathBuf::from("/d")));
         for bad in
@@ -314,10 +315,10 @@ mod tests {
     }
 
     #[test]
-    fn the_usage_shows_the_table_of_ports_as_it_is() {
+    fn usage_matches_the_port_table() {
         for number in 0..MEMBERS {
             let ports = ports(PORT_BASE_DEFAULT, number).expect("in range");
-            let Ports { client, peer, etcd2, colonies, eventstore, console } = ports;
+            let MemberPorts { client, peer, etcd2, colonies, eventstore, console } = ports;
             let row = format!(
                 "m{}        {client}       {peer}      {etcd2}        {colonies}        {eventstore}           {console}",
                 number + 1
@@ -331,11 +332,11 @@ mod tests {
 
     #[test]
     fn a_busy_port_names_the_flag_to_change() {
-        let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let taken = TcpListener::bind("127.0.0.1:0").expect("a free port exists");
         let port = taken.local_addr().expect("bound").port();
         let ports =
-            Ports { client: port, peer: port, etcd2: port, colonies: port, eventstore: port, console: port };
-        let error = check_free(&[ports], port).expect_err("busy").to_string();
+            MemberPorts { client: port, peer: port, etcd2: port, colonies: port, eventstore: port, console: port };
+        let error = check_ports_free(&[ports], port).expect_err("busy").to_string();
         assert!(error.contains(&port.to_string()) && error.contains("--port-base"), "{error}");
     }
 }

@@ -1,4 +1,5 @@
-//! `quorate etcd2`: one machine of a cluster, with the command line, the variables and the files of etcd 0.4.
+//! `quorate etcd2`: runs one member with the flags, environment variables and configuration files of etcd
+//! 0.4.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -12,11 +13,12 @@ use quorate_command::{logging, print};
 use quorate_server::settings::Notice;
 use tracing::{error, info, warn};
 
-/// Runs the command. `chosen` says why it runs, where the program's name decided.
-pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
+/// Runs the command. `selection_notice` explains why this command was selected, if the binary's name decided
+/// it.
+pub fn main(arguments: &[String], selection_notice: Option<Notice>) -> ExitCode {
     let values = match FlagValues::gather(arguments, process::variables(), Path::new(SYSTEM_FILE)) {
         Ok(values) => values,
-        // As etcd 0.4: the page, then what is wrong.
+        // Like etcd 0.4, print the usage first and then the error.
         Err(error) => {
             eprintln!("{}\n{error}", page());
             return ExitCode::FAILURE;
@@ -28,7 +30,7 @@ pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
     if values.bool("version") {
         return print::line(&quorate_command::version::text());
     }
-    values.deprecation_warnings().iter().for_each(|older| eprintln!("{older}"));
+    values.deprecation_warnings().iter().for_each(|deprecation| eprintln!("{deprecation}"));
     let config = match machine_config(&values) {
         Ok(config) => config,
         Err(error) => {
@@ -36,31 +38,32 @@ pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    run(&values, &config, chosen).unwrap_or_else(|error| {
-        error!("the machine stops: {}", print::error_chain(&error));
+    run(&values, &config, selection_notice).unwrap_or_else(|error| {
+        error!("the machine is stopping: {}", print::error_chain(&error));
         ExitCode::FAILURE
     })
 }
 
-fn run(values: &FlagValues, config: &Config, chosen: Option<Notice>) -> anyhow::Result<ExitCode> {
+fn run(values: &FlagValues, config: &Config, selection_notice: Option<Notice>) -> anyhow::Result<ExitCode> {
     if let Err(error) = logging::install(&log_settings(values)) {
         eprintln!("quorate etcd2: {error}");
         return Ok(ExitCode::FAILURE);
     }
-    logging::log_notices(chosen.iter().chain(values.notices()));
+    logging::log_notices(selection_notice.iter().chain(values.notices()));
     let traces = quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
     if values.bool("f") || values.bool("force") {
-        warn!("starting afresh, as asked: what {} holds is removed", config.data_dir.display());
+        warn!("-force is set: removing the data in {}", config.data_dir.display());
         wipe(&config.data_dir)?;
     }
     process::serve(async |signals| {
         let machine = Config { traces, ..config.clone() };
         let starting = tokio::task::spawn_blocking(move || etcd2::start(&machine));
         let server = tokio::select! {
-            started = starting => started.context("starting the machine")??,
+            started = starting => started.context("cannot start the machine")??,
             signal = signals.next() => {
-                info!("received {signal} before the machine was part of a cluster; leaving");
-                // Nothing was promised yet, and the thread that waits for the peers can't be told to stop.
+                info!("received {signal} before the machine joined a cluster; exiting");
+                // Nothing has been acknowledged yet, and the thread that waits for the peers cannot be
+                // cancelled.
                 std::process::exit(0);
             }
         };
@@ -96,7 +99,7 @@ async fn serve(server: Server, signals: &mut StopSignals) -> anyhow::Result<Exit
     };
     signals.stop_with(server.shutdown()).await;
     if stopped.removed {
-        info!("this machine was removed from its cluster; started again, it joins as a new one");
+        info!("this machine was removed from its cluster; if restarted, it joins as a new machine");
         return Ok(ExitCode::SUCCESS);
     }
     error!("{stopped}");

@@ -1,4 +1,5 @@
-//! `quorate eventstore`: one node for clients of Event Store and KurrentDB, with the options of their servers.
+//! `quorate eventstore`: runs one node for Event Store and KurrentDB clients, and accepts the options of
+//! those servers.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -13,10 +14,10 @@ use quorate_command::{memory, print};
 use quorate_server::settings::{Notice, Severity};
 use tracing::{error, info, warn};
 
-/// Names by which the servers are called that this one stands in for.
+/// The executable names of the servers that this command replaces.
 pub const NAMES: [&str; 5] =
     ["eventstore", "EventStore.ClusterNode", "EventStore.ClusterNode.exe", "eventstored", "kurrentd"];
-/// What the log has besides standard output.
+/// The name of the log file that is written in addition to standard output.
 const LOG_FILE: &str = "eventstore.log";
 
 /// Runs the command.
@@ -32,14 +33,14 @@ pub fn main(arguments: &[String]) -> ExitCode {
         Ok(Command::WhatIf(text)) => return print::text(&text),
         Ok(Command::Start(start)) => start,
         Err(problem) => {
-            eprintln!("quorate eventstore: {problem}\nquorate eventstore --help explains the options");
+            eprintln!("quorate eventstore: {problem}\nRun 'quorate eventstore --help' for the options.");
             return ExitCode::from(2);
         }
     };
     match run(&mut start) {
         Ok(status) => status,
         Err(error) => {
-            error!("the node stops: {}", print::error_chain(&error));
+            error!("the node is stopping: {}", print::error_chain(&error));
             ExitCode::FAILURE
         }
     }
@@ -47,10 +48,10 @@ pub fn main(arguments: &[String]) -> ExitCode {
 
 fn install_log(start: &EventStoreStartup) -> anyhow::Result<()> {
     let mut outputs = vec!["stdout".to_owned()];
-    if let Some(folder) = &start.log_dir {
-        std::fs::create_dir_all(folder)
-            .with_context(|| format!("--log: cannot create the folder {}", folder.display()))?;
-        outputs.push(Path::new(folder).join(LOG_FILE).display().to_string());
+    if let Some(dir) = &start.log_dir {
+        std::fs::create_dir_all(dir)
+            .with_context(|| format!("--log: cannot create the directory {}", dir.display()))?;
+        outputs.push(Path::new(dir).join(LOG_FILE).display().to_string());
     }
     logging::install(&logging::Settings {
         level: start.log_level,
@@ -83,8 +84,9 @@ async fn serve(settings: &Settings) -> anyhow::Result<ExitCode> {
     let node = tokio::select! {
         started = eventstore::start(settings) => started?,
         signal = signals.next() => {
-            info!("received {signal} before the node was part of a cluster; leaving");
-            // Nothing was promised yet, and a thread that asks other nodes can't be told to stop.
+            info!("received {signal} before the node joined a cluster; exiting");
+            // Nothing has been acknowledged yet, and the thread that contacts the other nodes cannot be
+            // cancelled.
             std::process::exit(0);
         }
     };
@@ -96,7 +98,7 @@ async fn serve(settings: &Settings) -> anyhow::Result<ExitCode> {
         "node started"
     );
     let stopped = tokio::select! {
-        stopped = guide(&node, settings) => stopped,
+        stopped = report_progress(&node, settings) => stopped,
         signal = signals.next() => {
             info!("received {signal}; stopping");
             return Ok(signals.stop_with(node.shutdown()).await);
@@ -106,9 +108,9 @@ async fn serve(settings: &Settings) -> anyhow::Result<ExitCode> {
     signals.stop_with(node.shutdown()).await;
     if stopped.removed {
         warn!(
-            "this node was removed: by an operator, by one that took its place, or by one that was started with \
-             --force-new-cluster. With an empty --db it joins as a new one; keep the old folder until you have seen that the \
-             cluster lacks nothing"
+            "this node was removed from the cluster by an operator, by a node that replaced it, or by a \
+             node started with --force-new-cluster. With an empty --db it joins as a new node; keep the \
+             old directory until you have verified that the cluster has all data"
         );
         return Ok(ExitCode::SUCCESS);
     }
@@ -116,15 +118,15 @@ async fn serve(settings: &Settings) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::FAILURE)
 }
 
-/// Says what happens until the node stops by itself.
-async fn guide(node: &Server, settings: &Settings) -> quorate::MemberStopped {
+/// Logs readiness and leadership changes until the node stops on its own.
+async fn report_progress(node: &Server, settings: &Settings) -> quorate::MemberStopped {
     if let Err(stopped) = node.ready().await {
         return stopped;
     }
-    // Nobody is served before there are accounts to ask him by.
-    let (handle, asks) = (node.handle(), settings.accounts.is_some());
+    // Clients are not served until the accounts needed to authenticate them exist.
+    let (handle, requires_auth) = (node.handle(), settings.accounts.is_some());
     let mut visible = handle.visible();
-    while asks && !handle.feed().auth_check().enabled {
+    while requires_auth && !handle.feed().auth_check().enabled {
         tokio::select! {
             Ok(()) = visible.changed() => {}
             stopped = node.stopped() => return stopped,
@@ -132,19 +134,19 @@ async fn guide(node: &Server, settings: &Settings) -> quorate::MemberStopped {
     }
     info!("ready to serve client requests");
     process::notify_ready();
-    // Harnesses wait for this word.
-    let leads = || info!("IS LEADER... SPARTA!");
+    // Test harnesses wait for this exact log line.
+    let log_leadership = || info!("IS LEADER... SPARTA!");
     if node.handle().status().is_leader {
-        leads();
+        log_leadership();
     }
     let leading = async {
         loop {
             node.became_leader().await;
-            leads();
+            log_leadership();
         }
     };
     tokio::select! {
         stopped = node.stopped() => stopped,
-        () = leading => unreachable!("it goes on"),
+        () = leading => unreachable!("the leadership loop never ends"),
     }
 }

@@ -1,6 +1,7 @@
 //! The commands of the `quorate` binary that run a server process.
 //!
-//! Each module reads the settings of one mode, installs the logger, starts the server, and runs it until a signal stops it.
+//! Each module reads the settings of one mode, installs the logger, starts the server, and runs it until a
+//! signal stops it.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! `quorate server`: one member, configured by flags, environment or file.
+//! `quorate server`: runs one member, configured by flags, environment variables or a file.
 
 use std::process::ExitCode;
 
@@ -10,8 +10,9 @@ use tracing::{error, info};
 
 use crate::snet;
 
-/// Runs the command. `chosen` says why it runs, where the program's name decided.
-pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
+/// Runs the command. `selection_notice` explains why this command was selected, if the binary's name decided
+/// it.
+pub fn main(arguments: &[String], selection_notice: Option<Notice>) -> ExitCode {
     let flag_values = match flags::read(arguments) {
         Ok(ParsedCommandLine::Help) => return print::text(&flags::page()),
         Ok(ParsedCommandLine::Values(values)) => values,
@@ -33,18 +34,18 @@ pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    run(settings, chosen).unwrap_or_else(|error| {
-        error!("the member stops: {}", print::error_chain(&error));
+    run(settings, selection_notice).unwrap_or_else(|error| {
+        error!("the member is stopping: {}", print::error_chain(&error));
         ExitCode::FAILURE
     })
 }
 
-fn run(settings: Settings, chosen: Option<Notice>) -> anyhow::Result<ExitCode> {
+fn run(settings: Settings, selection_notice: Option<Notice>) -> anyhow::Result<ExitCode> {
     if let Err(error) = logging::install(&settings.log) {
         eprintln!("quorate server: {error}");
         return Ok(ExitCode::FAILURE);
     }
-    logging::log_notices(settings.notices.iter().chain(&chosen));
+    logging::log_notices(settings.notices.iter().chain(&selection_notice));
     let name = settings.config.name().to_owned();
     process::serve(async |signals| {
         if settings.lock_memory {
@@ -53,9 +54,9 @@ fn run(settings: Settings, chosen: Option<Notice>) -> anyhow::Result<ExitCode> {
         let config = match &settings.discovery {
             None => settings.config,
             Some(discovery) => tokio::select! {
-                found = discovery.complete(settings.config) => found?,
+                discovered = discovery.complete(settings.config) => discovered?,
                 signal = signals.next() => {
-                    info!("received {signal} while the founding members were looked for; stopping");
+                    info!("received {signal} during discovery of the initial members; stopping");
                     return Ok(ExitCode::SUCCESS);
                 }
             },

@@ -1,4 +1,5 @@
-//! `quorate server --snet-config`: the member that an snet-daemon's configuration describes, as a process of its own.
+//! `quorate server --snet-config`: runs the member described by an snet-daemon configuration as a standalone
+//! process.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -12,22 +13,22 @@ use tracing::{error, info, warn};
 const FLAG: &str = "snet-config";
 const VARIABLE: &str = "QUORATE_SNET_CONFIG";
 
-/// The configuration file, where one is given.
+/// Returns the path of the configuration file, if one is set.
 pub fn file(values: &FlagValues) -> Option<PathBuf> {
     values.non_empty_text(FLAG).map(PathBuf::from).or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from))
 }
 
 /// Runs the member.
 pub fn main(file: &Path, values: &FlagValues) -> ExitCode {
-    let refuse = |what: &str| {
-        eprintln!("quorate server: {what}");
+    let fail = |message: &str| {
+        eprintln!("quorate server: {message}");
         ExitCode::FAILURE
     };
     if let Some(other) =
         flags::all().find(|flag| ![FLAG, "console"].contains(&flag.name) && values.is_set(flag.name))
     {
-        return refuse(&format!(
-            "--{} can't be given together with --{FLAG}: the member is as {} describes it",
+        return fail(&format!(
+            "--{} cannot be combined with --{FLAG}: the member is configured by {}",
             other.name,
             file.display()
         ));
@@ -36,12 +37,12 @@ pub fn main(file: &Path, values: &FlagValues) -> ExitCode {
         Sources::file(file).and_then(|sources| Settings::read(&sources.variables(process::variables())));
     let mut settings = match read {
         Ok(settings) => settings,
-        Err(error) => return refuse(&format!("{} can't be used:\n{error}", file.display())),
+        Err(error) => return fail(&format!("cannot use {}:\n{error}", file.display())),
     };
     settings.server.console = values.text("console");
     if !settings.server.enabled {
-        return refuse(&format!(
-            "{}: payment_channel_storage_server is not there or not enabled; set its enabled to true",
+        return fail(&format!(
+            "{}: payment_channel_storage_server is missing or disabled; set its enabled field to true",
             file.display()
         ));
     }
@@ -52,10 +53,10 @@ pub fn main(file: &Path, values: &FlagValues) -> ExitCode {
         rotation: None,
     };
     if let Err(error) = logging::install(&log) {
-        return refuse(&error.to_string());
+        return fail(&error.to_string());
     }
     run(&settings).unwrap_or_else(|error| {
-        error!("the member stops: {}", print::error_chain(&error));
+        error!("the member is stopping: {}", print::error_chain(&error));
         ExitCode::FAILURE
     })
 }
@@ -69,7 +70,7 @@ fn run(settings: &Settings) -> anyhow::Result<ExitCode> {
         let server = tokio::select! {
             started = EmbeddedServer::start_with_log(&settings.server, log) => started?,
             signal = signals.next() => {
-                info!("received {signal} before the member served; stopping");
+                info!("received {signal} before the member was ready; stopping");
                 return Ok(ExitCode::SUCCESS);
             }
         };

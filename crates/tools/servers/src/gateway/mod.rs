@@ -1,4 +1,4 @@
-//! `quorate gateway start`: passes connections on to the members of a cluster, with the flags of `etcd gateway start`.
+//! `quorate gateway start`: a TCP proxy to the members of a cluster, with the flags of `etcd gateway start`.
 
 mod proxy;
 
@@ -17,66 +17,66 @@ use tokio::net::TcpListener;
 use tracing::info;
 use tracing::level_filters::LevelFilter;
 
-use self::proxy::Proxy;
+use self::proxy::TcpProxy;
 
-/// The port of clients where none is named.
+/// The default client port.
 const CLIENT_PORT: u16 = 2379;
 
-/// What is said where etcd's other proxy is asked for.
-pub const NO_GRPC_PROXY: &str = "\
-there is no grpc-proxy. Its clients can go to the members themselves: those share watches and keep-alives among their \
-clients without it. Where one address is needed, 'quorate gateway start --endpoints HOST:PORT,...' passes connections on, \
-and for a namespace there are users with rights to a prefix (quorate ctl role grant-permission --prefix)";
+/// The error message for `grpc-proxy`, which is not implemented.
+pub const NO_GRPC_PROXY: &str = "grpc-proxy is not supported. Clients can connect directly to the members, which share watches and \
+     keep-alives among their clients without a proxy. If you need a single address, use 'quorate gateway \
+     start --endpoints HOST:PORT,...'. In place of a namespace, grant a user access to a prefix (quorate \
+     ctl role grant-permission --prefix)";
 
-/// Pass connections on to the members of a cluster.
+/// Forward TCP connections to the members of a cluster.
 #[derive(Debug, Parser)]
 #[command(name = "quorate-gateway", bin_name = "quorate gateway")]
-pub struct Gateway {
+pub struct GatewayArgs {
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Listen, and pass each connection on to a member that answers.
+    /// Listen for connections, and forward each one to a reachable member.
     ///
-    /// TLS goes through untouched: clients see the members' certificates.
-    Start(Start),
+    /// TLS is passed through unchanged, so clients see the members' certificates.
+    Start(GatewayStartArgs),
 }
 
 #[derive(Debug, Args)]
-struct Start {
-    /// Where to listen
+struct GatewayStartArgs {
+    /// Address to listen on
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:23790")]
     listen_addr: String,
-    /// The members, comma-separated
+    /// Comma-separated client addresses of the members
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
-    /// A domain whose SRV records name the members (_etcd-client-ssl._tcp, _etcd-client._tcp)
+    /// Domain whose SRV records list the members (_etcd-client-ssl._tcp, _etcd-client._tcp)
     #[arg(long, value_name = "DOMAIN", default_value = "")]
     discovery_srv: String,
-    /// Suffix of the records' names: _etcd-client-SUFFIX._tcp
+    /// Suffix of the SRV record names: _etcd-client-SUFFIX._tcp
     #[arg(long, value_name = "SUFFIX", default_value = "")]
     discovery_srv_name: String,
-    /// Take records whose endpoints do not prove themselves by a certificate
+    /// Accept SRV records whose endpoints are not verified by a certificate
     #[arg(long)]
     insecure_discovery: bool,
-    /// CA certificates that the endpoints of the records are checked against; the system's if not given
+    /// CA certificates for verifying discovered endpoints; defaults to the system's CAs
     #[arg(long, value_name = "FILE")]
     trusted_ca_file: Option<PathBuf>,
-    /// How often a member that did not answer is tried again
+    /// Interval between retries of an unreachable member
     #[arg(long, value_name = "DURATION", default_value = "1m0s", value_parser = duration)]
     retry_delay: Duration,
 }
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    command_line::command("quorate gateway", arguments, |Gateway { command: Command::Start(start) }| {
+    command_line::command("quorate gateway", arguments, |GatewayArgs { command: Command::Start(start) }| {
         run(&start)
     })
 }
 
-fn run(start: &Start) -> anyhow::Result<ExitCode> {
+fn run(start: &GatewayStartArgs) -> anyhow::Result<ExitCode> {
     logging::install(&logging::on_stderr(LevelFilter::INFO, Format::Json))?;
     process::raise_open_files();
     process::runtime()?.block_on(async {
@@ -84,20 +84,20 @@ fn run(start: &Start) -> anyhow::Result<ExitCode> {
         let members = members(start).await?;
         let listener = TcpListener::bind(&start.listen_addr)
             .await
-            .with_context(|| format!("--listen-addr: can't listen on {}", start.listen_addr))?;
-        let own = listener.local_addr()?;
+            .with_context(|| format!("--listen-addr: cannot listen on {}", start.listen_addr))?;
+        let local_addr = listener.local_addr()?;
         for member in &members {
             let addrs = tokio::net::lookup_host((member.host.as_str(), member.port))
                 .await
                 .with_context(|| format!("failed to resolve endpoint host: {}", member.host))?;
-            let is_own = addrs.into_iter().any(|addr| addr == own);
+            let is_own = addrs.into_iter().any(|addr| addr == local_addr);
             ensure!(!is_own, "the endpoint {}:{} is the gateway's own address", member.host, member.port);
         }
         let endpoints: Vec<String> =
             members.iter().map(|member| format!("{}:{}", member.host, member.port)).collect();
-        info!(listen = %own, ?endpoints, "ready to proxy client requests");
+        info!(listen = %local_addr, ?endpoints, "ready to proxy client requests");
         process::notify_ready();
-        let proxy = Proxy::new(members, start.retry_delay);
+        let proxy = TcpProxy::new(members, start.retry_delay);
         tokio::select! {
             () = proxy.run(listener) => {}
             signal = signals.next() => info!("received {signal}; stopping"),
@@ -106,20 +106,21 @@ fn run(start: &Start) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Those that the domain names, else those that were given.
-async fn members(start: &Start) -> anyhow::Result<Vec<SrvRecord>> {
+/// Returns the members discovered through SRV records, or else those in `--endpoints`.
+async fn members(start: &GatewayStartArgs) -> anyhow::Result<Vec<SrvRecord>> {
     if !start.discovery_srv.is_empty() {
         let trust = match start.insecure_discovery {
             true => EndpointTrust::Anything,
             false => EndpointTrust::Certificates(start.trusted_ca_file.clone()),
         };
         let (domain, suffix) = (&start.discovery_srv, &start.discovery_srv_name);
-        let found = clients(domain, suffix, &Resolver::from_system(), &trust).await?;
+        let discovered = clients(domain, suffix, &Resolver::from_system(), &trust).await?;
         ensure!(
-            !found.is_empty(),
-            "--discovery-srv: no endpoint of {domain} can be used; those without TLS need --insecure-discovery"
+            !discovered.is_empty(),
+            "--discovery-srv: {domain} has no usable endpoint; endpoints without TLS require \
+             --insecure-discovery"
         );
-        return Ok(found);
+        return Ok(discovered);
     }
     start.endpoints.iter().map(|text| endpoint(text)).collect()
 }
@@ -129,12 +130,12 @@ fn endpoint(text: &str) -> anyhow::Result<SrvRecord> {
     let (host, port) = match bare.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (
             host,
-            port.parse().with_context(|| format!("--endpoints: {text:?} has no port that is a number"))?,
+            port.parse().with_context(|| format!("--endpoints: {text:?} has an invalid port"))?,
         ),
         _ => (bare, CLIENT_PORT),
     };
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-    ensure!(!host.is_empty(), "--endpoints: {text:?} names no host");
+    ensure!(!host.is_empty(), "--endpoints: {text:?} has no host");
     Ok(SrvRecord { host, port, priority: 0, weight: 0 })
 }
 
