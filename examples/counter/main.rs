@@ -1,4 +1,5 @@
-//! Three members that serve counters; one stops, and no number is given twice. `cargo xtask example` runs it.
+//! Runs three members that serve counters, stops one, and checks that no number is issued twice. Run it with
+//! `cargo xtask example`.
 
 mod api;
 
@@ -21,7 +22,7 @@ async fn main() -> Result<(), Error> {
     for (name, port) in [("m1", free()?), ("m2", free()?), ("m3", free()?)] {
         peers.push((name, format!("http://{}", port.local_addr()?)));
     }
-    let founders: Vec<String> = peers.iter().map(|(name, url)| format!("{name}={url}")).collect();
+    let initial_members: Vec<String> = peers.iter().map(|(name, url)| format!("{name}={url}")).collect();
     let mut members = Vec::new();
     for (name, url) in peers {
         let config = Config::new(name)
@@ -29,27 +30,27 @@ async fn main() -> Result<(), Error> {
             .memory_only()
             .listen_client_urls(ANY)
             .listen_peer_urls([url])
-            .initial_cluster(founders.join(","));
+            .initial_cluster(initial_members.join(","));
         members.push(Server::start(config)?);
     }
     for (member, number) in members.iter().zip(["1", "2", "3"]) {
         member.ready().await?;
-        assert_eq!(ask(member, "POST /counters/tickets")?, number);
+        assert_eq!(send(member, "POST /counters/tickets")?, number);
     }
     members.remove(0).shutdown().await;
-    assert_eq!(ask(&members[0], "POST /counters/tickets")?, "4");
-    assert_eq!(ask(&members[1], "GET /counters/tickets")?, "4");
-    assert_eq!(ask(&members[1], "GET /counters/others")?, "0");
-    assert!(ask(&members[1], "POST /counters/")?.contains("from 1 to 255 bytes"));
-    println!("tickets 1 to 4, by three members and by two");
+    assert_eq!(send(&members[0], "POST /counters/tickets")?, "4");
+    assert_eq!(send(&members[1], "GET /counters/tickets")?, "4");
+    assert_eq!(send(&members[1], "GET /counters/others")?, "0");
+    assert!(send(&members[1], "POST /counters/")?.contains("from 1 to 255 bytes"));
+    println!("issued tickets 1 to 4, with three members and then with two");
     Ok(())
 }
 
-/// The body of the answer.
-fn ask(member: &Server, request: &str) -> Result<String, Error> {
+/// Sends an HTTP request to `member`, and returns the response body.
+fn send(member: &Server, request: &str) -> Result<String, Error> {
     let mut stream = TcpStream::connect(member.api_addrs(API_PORT_SETTING)[0])?;
     write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer.split_once("\r\n\r\n").ok_or("an answer without a body")?.1.to_owned())
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response.split_once("\r\n\r\n").ok_or("the response has no body")?.1.to_owned())
 }

@@ -1,4 +1,5 @@
-//! Counters by HTTP: `POST /counters/NAME` takes the next number, `GET` tells the last. It asks nobody who he is.
+//! An HTTP API for counters: `POST /counters/NAME` issues the next number, and `GET` returns the last one. It
+//! requires no authentication.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use quorate::api::{HttpStatus as _, Answering, Body, Face, RequestBody, Shutdown
 
 const PATH: &str = "/counters/";
 
-/// The face. Its net threads keep nothing of their own, so it is its own [`ThreadFace`].
+/// The counter API. It has no per-thread state, so it serves as its own [`ApiHandler`].
 #[derive(Clone)]
 pub struct Counters(pub MemberHandle);
 
@@ -26,11 +27,11 @@ impl ApiHandler for Counters {
 
     fn call(&self, request: Request<RequestBody>) -> Answering {
         let name = request.uri().path().as_bytes()[PATH.len()..].to_vec();
-        Box::pin(answer(self.0.clone(), request.method().clone(), name))
+        Box::pin(respond(self.0.clone(), request.method().clone(), name))
     }
 }
 
-async fn answer(handle: MemberHandle, method: Method, name: Vec<u8>) -> Response<Body> {
+async fn respond(handle: MemberHandle, method: Method, name: Vec<u8>) -> Response<Body> {
     let number = match (method, counter::next(&name)) {
         (_, Err(error)) => return reply(StatusCode::BAD_REQUEST, TEXT, error.to_string()),
         (Method::POST, Ok(next)) => handle.propose::<Counter>(next).await.map(|applied| applied.reply),

@@ -1,6 +1,7 @@
-//! Counters by name: each hands out 1, 2, 3, ..., and no number twice.
+//! Named counters. Each issues 1, 2, 3, ..., and never the same number twice.
 //!
-//! A command is its kind (1), its version (1) and the counter's name. A row is the last number, 8 bytes, big endian.
+//! A command consists of its kind (1), its version (1) and the counter's name. A row holds the last number as
+//! 8 big-endian bytes.
 
 use bytes::Bytes;
 use quorate_store::{TableId, Tables};
@@ -12,26 +13,27 @@ const NEXT: u8 = 1;
 const VERSION: u8 = 1;
 const NAME_BYTES_MAX: usize = 255;
 
-/// The model. All that it knows is in its table.
+/// The counter model. All of its state is in its table.
 pub struct Counter;
 
-/// Takes the next number of the counter with this name.
+/// The command that issues the next number of the named counter.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BootstrapStep(Bytes);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a counter is counted up by its name, which has from 1 to {NAME_BYTES_MAX} bytes")]
+#[error("a counter's name must have from 1 to {NAME_BYTES_MAX} bytes")]
 pub struct Malformed;
 
-/// The command for the next number. What members could not decode must never reach the log.
+/// Encodes the command for the next number. It is validated here, because a command that members cannot
+/// decode must never reach the log.
 pub fn next(name: &[u8]) -> Result<Bytes, Malformed> {
     let command = [&[NEXT, VERSION], name].concat().into();
     Counter::decode(&command).map(|_| command)
 }
 
-/// The last number that was handed out; 0 before the first.
+/// Returns the last number issued, or 0 before the first.
 pub fn last(tables: &Tables, name: &[u8]) -> u64 {
-    let number = |row: &[u8]| u64::from_be_bytes(row.try_into().expect("the model wrote it"));
+    let number = |row: &[u8]| u64::from_be_bytes(row.try_into().expect("the model writes 8-byte rows"));
     tables.get(COUNTERS, name).map_or(0, |entry| number(entry.row))
 }
 
