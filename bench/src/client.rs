@@ -1,7 +1,9 @@
-//! A gRPC client that costs little: requests and answers are bytes on HTTP/2 streams, nothing in between.
+//! A low-overhead gRPC client that sends and receives raw bytes on HTTP/2 streams.
 //!
-//! Invariants: an answer counts as one only if its status is 0 and it holds exactly one whole message; every byte
-//! received is given back to flow control, so a long run never stalls on its own window.
+//! Invariants:
+//!
+//! - A response counts only if its status is 0 and it contains exactly one complete message.
+//! - Every received byte is released to flow control, so a long run never stalls on its own window.
 
 use std::future::poll_fn;
 
@@ -13,29 +15,30 @@ use http::{HeaderMap, Method, Request, Uri};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-/// Flow-control window of a connection and of each stream: no answer of a workload waits for a window update.
+/// The flow control window of the connection and of each stream. It is large enough that no response in a
+/// workload waits for a window update.
 const WINDOW_BYTES: u32 = 4 << 20;
-/// Largest answer that is accepted.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// A gRPC message on the wire: one byte "compressed", four bytes length, the message.
+/// The maximum size of a response.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// The size of a gRPC message prefix: a one-byte compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
 
-/// Why a call gave no answer.
+/// The error of a failed call.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     #[error("cannot connect to {endpoint}: {source}")]
     Connect { endpoint: String, source: std::io::Error },
     #[error("connection to {endpoint}: {source}")]
     Http2 { endpoint: String, source: h2::Error },
-    #[error("{endpoint} answered with HTTP status {status}")]
+    #[error("{endpoint} responded with HTTP status {status}")]
     HttpStatus { endpoint: String, status: u16 },
-    #[error("{endpoint} answered with gRPC status {code}: {message}")]
+    #[error("{endpoint} responded with gRPC status {code}: {message}")]
     Status { endpoint: String, code: u32, message: String },
-    #[error("{endpoint} sent an answer that is no gRPC message: {what}")]
-    Malformed { endpoint: String, what: &'static str },
+    #[error("{endpoint} sent a malformed gRPC response: {reason}")]
+    Malformed { endpoint: String, reason: &'static str },
 }
 
-/// The methods that workloads call.
+/// The RPC methods that the workloads call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rpc {
     Put,
@@ -87,16 +90,16 @@ impl Rpc {
     }
 }
 
-/// One HTTP/2 connection. Clones share it. Lives on the runtime thread that opened it.
+/// One HTTP/2 connection. Clones share it. It is bound to the runtime thread that opened it.
 #[derive(Clone, Debug)]
-pub struct Connection {
+pub struct GrpcConnection {
     sender: SendRequest<Bytes>,
     endpoint: String,
     uris: [Uri; Rpc::COUNT],
 }
 
-impl Connection {
-    /// Connects to `endpoint` (`host:port`). Needs to run inside a [`tokio::task::LocalSet`].
+impl GrpcConnection {
+    /// Connects to `endpoint` (`host:port`). Must be called within a [`tokio::task::LocalSet`].
     pub async fn open(endpoint: &str) -> Result<Self, CallError> {
         let connect = |source| CallError::Connect { endpoint: endpoint.to_owned(), source };
         let stream = TcpStream::connect(endpoint).await.map_err(connect)?;
@@ -104,7 +107,7 @@ impl Connection {
         Self::over(stream, endpoint).await
     }
 
-    /// Speaks HTTP/2 over `io`.
+    /// Performs the HTTP/2 handshake over `io`.
     pub async fn over<T>(io: T, endpoint: &str) -> Result<Self, CallError>
     where
         T: AsyncRead + AsyncWrite + Unpin + 'static,
@@ -117,7 +120,7 @@ impl Connection {
             .handshake::<T, Bytes>(io)
             .await
             .map_err(http2)?;
-        // A broken connection is seen by the calls on it.
+        // Connection errors surface in the calls that use the connection.
         tokio::task::spawn_local(async move { driver.await.ok() });
         let uri = |method: Rpc| {
             Uri::builder()
@@ -125,7 +128,7 @@ impl Connection {
                 .authority(endpoint)
                 .path_and_query(method.path())
                 .build()
-                .map_err(|_| CallError::Malformed { endpoint: endpoint.to_owned(), what: "not host:port" })
+                .map_err(|_| CallError::Malformed { endpoint: endpoint.to_owned(), reason: "not host:port" })
         };
         let mut uris: [Uri; Rpc::COUNT] = Default::default();
         for method in Rpc::ALL {
@@ -134,29 +137,30 @@ impl Connection {
         Ok(Self { sender, endpoint: endpoint.to_owned(), uris })
     }
 
-    /// One request, one answer. `request` comes from [`framed`]; the answer is the message without its prefix.
+    /// Makes a unary call. `request` comes from [`framed`]; the result is the response message without its
+    /// prefix.
     pub async fn unary(&mut self, method: Rpc, request: Bytes) -> Result<Bytes, CallError> {
         let (response, mut stream) = self.start(method).await?;
         stream.send_data(request, true).map_err(|source| self.broken(source))?;
         let (headers, mut body) = self.response_head(response).await?;
         if headers.contains_key("grpc-status") {
-            // An error without a body has its status in the headers.
+            // An error response without a body has its status in the headers.
             self.check_status(&headers)?;
         }
-        let mut answer = Bytes::new();
+        let mut message = Bytes::new();
         let mut joined = BytesMut::new();
         while let Some(chunk) = body.data().await {
             let chunk = chunk.map_err(|source| self.broken(source))?;
-            // A failure here means that the stream is over; then the next poll says so.
+            // A failure here means that the stream has ended, which the next poll reports.
             body.flow_control().release_capacity(chunk.len()).ok();
-            if answer.is_empty() && joined.is_empty() {
-                answer = chunk;
+            if message.is_empty() && joined.is_empty() {
+                message = chunk;
                 continue;
             }
             if joined.is_empty() {
-                joined.put(std::mem::take(&mut answer));
+                joined.put(std::mem::take(&mut message));
             }
-            if joined.len() + chunk.len() > ANSWER_BYTES_MAX {
+            if joined.len() + chunk.len() > RESPONSE_BYTES_MAX {
                 return Err(self.malformed("larger than 64 MiB"));
             }
             joined.put(chunk);
@@ -164,23 +168,23 @@ impl Connection {
         let trailers = body.trailers().await.map_err(|source| self.broken(source))?;
         self.check_status(&trailers.ok_or_else(|| self.malformed("no trailers"))?)?;
         if !joined.is_empty() {
-            answer = joined.freeze();
+            message = joined.freeze();
         }
-        let length = message_length(&answer).ok_or_else(|| self.malformed("no whole prefix"))?;
-        answer.advance(PREFIX_BYTES);
-        if answer.len() != length {
+        let length = message_length(&message).ok_or_else(|| self.malformed("incomplete message prefix"))?;
+        message.advance(PREFIX_BYTES);
+        if message.len() != length {
             return Err(self.malformed("not exactly one message"));
         }
-        Ok(answer)
+        Ok(message)
     }
 
-    /// Opens a stream with its first request, and waits until it is answered in part.
-    pub async fn stream(&mut self, method: Rpc, request: Bytes) -> Result<Stream, CallError> {
+    /// Opens a bidirectional stream with its first request, and waits for the response headers.
+    pub async fn stream(&mut self, method: Rpc, request: Bytes) -> Result<GrpcStream, CallError> {
         self.begin_stream(method, request, false).await
     }
 
-    /// The same where no further request follows.
-    pub async fn answers(&mut self, method: Rpc, request: Bytes) -> Result<Stream, CallError> {
+    /// Like `stream`, but closes the request side after the first request.
+    pub async fn server_stream(&mut self, method: Rpc, request: Bytes) -> Result<GrpcStream, CallError> {
         self.begin_stream(method, request, true).await
     }
 
@@ -189,14 +193,14 @@ impl Connection {
         method: Rpc,
         request: Bytes,
         is_last: bool,
-    ) -> Result<Stream, CallError> {
+    ) -> Result<GrpcStream, CallError> {
         let (response, mut requests) = self.start(method).await?;
         requests.send_data(request, is_last).map_err(|source| self.broken(source))?;
-        let (headers, answers) = self.response_head(response).await?;
+        let (headers, responses) = self.response_head(response).await?;
         if headers.contains_key("grpc-status") {
             self.check_status(&headers)?;
         }
-        Ok(Stream { connection: self.clone(), requests, answers, received: BytesMut::new() })
+        Ok(GrpcStream { connection: self.clone(), requests, responses, received: BytesMut::new() })
     }
 
     async fn start(&mut self, method: Rpc) -> Result<(ResponseFuture, h2::SendStream<Bytes>), CallError> {
@@ -239,26 +243,26 @@ impl Connection {
         CallError::Http2 { endpoint: self.endpoint.clone(), source }
     }
 
-    fn malformed(&self, what: &'static str) -> CallError {
-        CallError::Malformed { endpoint: self.endpoint.clone(), what }
+    fn malformed(&self, reason: &'static str) -> CallError {
+        CallError::Malformed { endpoint: self.endpoint.clone(), reason }
     }
 }
 
-/// A call that goes on: requests and answers as they come.
-pub struct Stream {
-    connection: Connection,
+/// An open streaming call.
+pub struct GrpcStream {
+    connection: GrpcConnection,
     requests: h2::SendStream<Bytes>,
-    answers: RecvStream,
+    responses: RecvStream,
     received: BytesMut,
 }
 
-impl Stream {
-    /// One more request.
+impl GrpcStream {
+    /// Sends another request.
     pub fn send(&mut self, request: Bytes) -> Result<(), CallError> {
         self.requests.send_data(request, false).map_err(|source| self.connection.broken(source))
     }
 
-    /// The next answer; the end of the stream is an error.
+    /// Returns the next response. The end of the stream is an error.
     pub async fn next(&mut self) -> Result<Bytes, CallError> {
         loop {
             if let Some(length) = message_length(&self.received)
@@ -267,15 +271,15 @@ impl Stream {
                 self.received.advance(PREFIX_BYTES);
                 return Ok(self.received.split_to(length).freeze());
             }
-            match self.answers.data().await {
+            match self.responses.data().await {
                 Some(chunk) => {
                     let chunk = chunk.map_err(|source| self.connection.broken(source))?;
-                    // A failure here means that the stream is over; then the next poll says so.
-                    self.answers.flow_control().release_capacity(chunk.len()).ok();
+                    // A failure here means that the stream has ended, which the next poll reports.
+                    self.responses.flow_control().release_capacity(chunk.len()).ok();
                     self.received.extend_from_slice(&chunk);
                 }
                 None => {
-                    let trailers = self.answers.trailers().await;
+                    let trailers = self.responses.trailers().await;
                     let trailers = trailers.map_err(|source| self.connection.broken(source))?;
                     self.connection.check_status(&trailers.unwrap_or_default())?;
                     return Err(self.connection.malformed("the stream ended"));
@@ -285,17 +289,17 @@ impl Stream {
     }
 }
 
-/// A message with its gRPC prefix.
+/// Encodes a message with its gRPC prefix.
 pub fn framed(message: &impl prost::Message) -> Bytes {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
     frame.put_u8(0);
     frame.put_u32(u32::try_from(length).expect("a request is far below 4 GiB"));
-    message.encode(&mut frame).expect("the frame has room for the message");
+    message.encode(&mut frame).expect("the frame has capacity for the message");
     frame.freeze()
 }
 
-/// The length that a prefix announces; none while the prefix is not whole.
+/// Returns the message length from a gRPC prefix, or `None` if the prefix is incomplete.
 fn message_length(bytes: &[u8]) -> Option<usize> {
     let prefix = bytes.first_chunk::<PREFIX_BYTES>()?;
     usize::try_from(u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]])).ok()

@@ -1,7 +1,10 @@
-//! One writer, and watchers on each member that all want to hear of every put.
+//! Measures watch fan-out: one writer, and watchers on each member that all receive every put.
 //!
-//! Invariants: every watcher stands before the first put; each gets each event once and in order, or the run is no
-//! result; the time counts until the last watcher has the last event, so that nothing is gained by delivering late.
+//! Invariants:
+//!
+//! - Every watch is established before the first put.
+//! - Each watcher receives each event once and in order, or the run fails.
+//! - Time is measured until the last watcher has the last event, so late delivery gains nothing.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -14,61 +17,61 @@ use tokio::sync::Notify;
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
-use crate::client::{Connection, Rpc, Stream, framed};
+use crate::client::{GrpcConnection, Rpc, GrpcStream, framed};
 use crate::latency::{Latencies, Quantiles};
-use crate::workload::{Kind, Operation, Order, Workload, all_keys};
+use crate::workload::{RequestKind, Operation, KeyOrder, Workload, all_keys};
 
-/// Watchers that share a connection, each with a stream of its own.
+/// The number of watchers that share a connection, each on its own stream.
 const STREAMS_PER_CONNECTION: usize = 32;
-/// How long the last events may take after the last put.
+/// The maximum wait for outstanding events after the last put.
 const DRAIN_MAX: Duration = Duration::from_secs(60);
 
-/// What a run gave.
+/// The result of a fan-out run.
 #[derive(Clone, Copy, Debug)]
-pub struct Delivered<T> {
+pub struct FanoutResult<T> {
     pub puts: u64,
-    /// Events that watchers got, over all of them.
+    /// The total number of events received by all watchers.
     pub events: u64,
-    /// From the first put to the last event.
+    /// The time from the first put to the last event.
     pub elapsed: Duration,
-    /// From when a put was sent until a watcher had it.
+    /// The latency from sending a put until a watcher received it.
     pub delays: Quantiles,
-    /// What the probe said before the first put, and after the last event.
+    /// The probe's result before the first put; `after` is its result after the last event.
     pub before: T,
     pub after: T,
 }
 
-/// What the tasks share.
+/// The state shared by the writer and the watchers.
 #[derive(Default)]
-struct Shared {
+struct FanoutState {
     events: Cell<u64>,
-    /// When each put was sent.
+    /// The time at which each put was sent.
     sent: RefCell<Vec<Instant>>,
     delays: RefCell<Latencies>,
-    /// So many events are the last.
+    /// The total number of events to wait for, set once the writer has finished.
     expected: Cell<Option<u64>>,
     failed: RefCell<Option<anyhow::Error>>,
     changed: Notify,
 }
 
-/// Puts keys of `workload` one after the other for `time`, one in each `pause` at most, with `watchers` on each of `endpoints`; the writer is on the
-/// first.
+/// Runs sequential puts from `workload` for `time`, at most one per `pause`, with `watchers` watchers on each
+/// of `endpoints`. The writer uses the first endpoint.
 pub fn run<T>(
     endpoints: &[String],
     watchers: usize,
     workload: &Workload,
     (time, pause): (Duration, Duration),
     mut probe: impl FnMut() -> T,
-) -> anyhow::Result<Delivered<T>> {
-    ensure!(workload.operation == Operation::Put && workload.order == Order::Random, "the writer puts");
+) -> anyhow::Result<FanoutResult<T>> {
+    ensure!(workload.operation == Operation::Put && workload.order == KeyOrder::Random, "the workload must consist of random puts");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, async {
-        let shared = Rc::new(Shared::default());
+        let state = Rc::new(FanoutState::default());
         for endpoint in endpoints {
-            watch(endpoint, watchers, &shared).await.with_context(|| format!("watching {endpoint}"))?;
+            watch(endpoint, watchers, &state).await.with_context(|| format!("cannot watch {endpoint}"))?;
         }
         let all = u64::try_from(endpoints.len() * watchers)?;
-        let mut writer = Connection::open(&endpoints[0]).await?;
+        let mut writer = GrpcConnection::open(&endpoints[0]).await?;
         let mut requests = workload.requests(0);
         let before = probe();
         let start = Instant::now();
@@ -76,72 +79,72 @@ pub fn run<T>(
         while start.elapsed() < time {
             let next = requests.next();
             let sent = Instant::now();
-            shared.sent.borrow_mut().push(sent);
+            state.sent.borrow_mut().push(sent);
             writer.unary(next.rpc, next.message.clone()).await?;
             puts += 1;
             if sent.elapsed() < pause {
                 tokio::time::sleep_until(sent + pause).await;
             }
         }
-        shared.expected.set(Some(puts * all));
+        state.expected.set(Some(puts * all));
         let drained = async {
-            while shared.events.get() < puts * all && shared.failed.borrow().is_none() {
-                shared.changed.notified().await;
+            while state.events.get() < puts * all && state.failed.borrow().is_none() {
+                state.changed.notified().await;
             }
         };
         let in_time = tokio::time::timeout(DRAIN_MAX, drained).await;
-        let (elapsed, after, events) = (start.elapsed(), probe(), shared.events.get());
-        if let Some(error) = shared.failed.take() {
+        let (elapsed, after, events) = (start.elapsed(), probe(), state.events.get());
+        if let Some(error) = state.failed.take() {
             return Err(error);
         }
-        ensure!(in_time.is_ok(), "{events} of {} events came within {DRAIN_MAX:?}", puts * all);
-        let delays = shared.delays.borrow().of(Kind::Read).context("no event came")?;
-        Ok(Delivered { puts, events, elapsed, delays, before, after })
+        ensure!(in_time.is_ok(), "only {events} of {} events arrived within {DRAIN_MAX:?}", puts * all);
+        let delays = state.delays.borrow().quantiles_of(RequestKind::Read).context("no event arrived")?;
+        Ok(FanoutResult { puts, events, elapsed, delays, before, after })
     })
 }
 
-/// Starts watchers at one member; they stand when this returns.
-async fn watch(endpoint: &str, watchers: usize, shared: &Rc<Shared>) -> anyhow::Result<()> {
+/// Starts watchers on one member, and returns once they are established.
+async fn watch(endpoint: &str, watchers: usize, state: &Rc<FanoutState>) -> anyhow::Result<()> {
     let (key, range_end) = all_keys();
     let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let create = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
     let create = framed(&create);
-    let mut left = watchers;
-    while left > 0 {
-        let mut connection = Connection::open(endpoint).await?;
-        for _ in 0..left.min(STREAMS_PER_CONNECTION) {
+    let mut remaining = watchers;
+    while remaining > 0 {
+        let mut connection = GrpcConnection::open(endpoint).await?;
+        for _ in 0..remaining.min(STREAMS_PER_CONNECTION) {
             let mut stream = connection.stream(Rpc::Watch, create.clone()).await?;
             let created = WatchResponse::decode(stream.next().await?)?;
             ensure!(created.created && !created.canceled, "the watch was not created: {created:?}");
-            let shared = Rc::clone(shared);
+            let state = Rc::clone(state);
             tokio::task::spawn_local(async move {
-                if let Err(error) = receive(stream, &shared).await {
-                    shared.failed.borrow_mut().get_or_insert(error);
-                    shared.changed.notify_one();
+                if let Err(error) = receive(stream, &state).await {
+                    state.failed.borrow_mut().get_or_insert(error);
+                    state.changed.notify_one();
                 }
             });
         }
-        left = left.saturating_sub(STREAMS_PER_CONNECTION);
+        remaining = remaining.saturating_sub(STREAMS_PER_CONNECTION);
     }
     Ok(())
 }
 
-/// Counts what one watcher gets.
-async fn receive(mut stream: Stream, shared: &Shared) -> anyhow::Result<()> {
+/// Receives, checks and counts the events of one watcher.
+async fn receive(mut stream: GrpcStream, state: &FanoutState) -> anyhow::Result<()> {
     let (mut last, mut count) = (0, 0);
     loop {
         let response = WatchResponse::decode(stream.next().await?)?;
         ensure!(!response.canceled, "a watch was cancelled: {}", response.cancel_reason);
         for event in &response.events {
             let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-            ensure!(revision > last, "revision {revision} came after {last}");
-            let sent = *shared.sent.borrow().get(count).context("an event came for no put of this run")?;
-            shared.delays.borrow_mut().record(Kind::Read, sent.elapsed());
+            ensure!(revision > last, "revision {revision} arrived after {last}");
+            let sent = *state.sent.borrow().get(count).context("an event does not correspond to any put of this run")?;
+            state.delays.borrow_mut().record(RequestKind::Read, sent.elapsed());
             (last, count) = (revision, count + 1);
         }
-        shared.events.set(shared.events.get() + response.events.len() as u64);
-        if shared.expected.get().is_some_and(|expected| shared.events.get() >= expected) {
-            shared.changed.notify_one();
+        state.events.set(state.events.get() + response.events.len() as u64);
+        if state.expected.get().is_some_and(|expected| state.events.get() >= expected) {
+            state.changed.notify_one();
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Clients that each keep one lease alive on a stream of their own, as fast as they are answered.
+//! Measures keep-alive throughput: each client renews one lease on its own stream in a closed loop.
 
 use std::time::{Duration, Instant};
 
@@ -6,12 +6,12 @@ use prost::Message as _;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use tokio::task::{JoinSet, LocalSet};
 
-use crate::client::{Connection, Rpc, framed};
+use crate::client::{GrpcConnection, Rpc, framed};
 
 const CONNECTIONS: usize = 64;
 const STREAMS_PER_CONNECTION: usize = 10;
 
-/// The answers that came in `time`, and how far `cpu_time` moved meanwhile.
+/// Returns the number of responses received within `time`, and the increase of `cpu_time` during it.
 pub fn run(
     endpoints: &[String],
     time: Duration,
@@ -21,7 +21,7 @@ pub fn run(
     LocalSet::new().block_on(&runtime, async {
         let mut opening = JoinSet::new();
         for endpoint in endpoints.iter().cycle().take(CONNECTIONS) {
-            for mut connection in vec![Connection::open(endpoint).await?; STREAMS_PER_CONNECTION] {
+            for mut connection in vec![GrpcConnection::open(endpoint).await?; STREAMS_PER_CONNECTION] {
                 opening.spawn_local(async move {
                     let grant = framed(&pb::LeaseGrantRequest { ttl: 3600, id: 0 });
                     let id =
@@ -35,19 +35,19 @@ pub fn run(
         for (mut connection, request) in granted {
             clients.spawn_local(async move {
                 let mut stream = connection.stream(Rpc::LeaseKeepAlive, request.clone()).await?;
-                let mut answers = 0u64;
+                let mut responses = 0u64;
                 loop {
-                    let left = pb::LeaseKeepAliveResponse::decode(stream.next().await?)?.ttl;
-                    anyhow::ensure!(left > 0, "a lease that was just granted is not known");
-                    answers += 1;
+                    let ttl = pb::LeaseKeepAliveResponse::decode(stream.next().await?)?.ttl;
+                    anyhow::ensure!(ttl > 0, "a lease that was just granted does not exist");
+                    responses += 1;
                     if Instant::now() >= end {
-                        return Ok(answers);
+                        return Ok(responses);
                     }
                     stream.send(request.clone())?;
                 }
             });
         }
-        let answers = clients.join_all().await.into_iter().sum::<anyhow::Result<u64>>()?;
-        Ok((answers, cpu_time()? - before))
+        let responses = clients.join_all().await.into_iter().sum::<anyhow::Result<u64>>()?;
+        Ok((responses, cpu_time()? - before))
     })
 }

@@ -1,25 +1,25 @@
-//! Latencies of one run, reads and writes apart.
+//! The latency histograms of one run, separate for reads and writes.
 
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use crate::workload::Kind;
+use crate::workload::RequestKind;
 
-/// Latencies above are recorded as this.
+/// Higher latencies are recorded as this value.
 const LATENCY_NANOS_MAX: u64 = 120_000_000_000;
-/// Three digits: at most 0.1 % off.
+/// Three significant digits give an error of at most 0.1 percent.
 const SIGNIFICANT_DIGITS: u8 = 3;
 
-/// What was measured, by kind of request.
+/// The recorded latencies, by kind of request.
 #[derive(Clone, Debug)]
 pub struct Latencies {
     reads: Histogram<u64>,
     writes: Histogram<u64>,
 }
 
-/// Figures of one histogram, in microseconds.
+/// The summary of one histogram, in microseconds.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Quantiles {
     pub count: u64,
@@ -38,11 +38,11 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    pub fn record(&mut self, kind: Kind, latency: Duration) {
+    pub fn record(&mut self, kind: RequestKind, latency: Duration) {
         let nanos = u64::try_from(latency.as_nanos()).unwrap_or(LATENCY_NANOS_MAX);
         match kind {
-            Kind::Read => self.reads.saturating_record(nanos),
-            Kind::Write => self.writes.saturating_record(nanos),
+            RequestKind::Read => self.reads.saturating_record(nanos),
+            RequestKind::Write => self.writes.saturating_record(nanos),
         }
     }
 
@@ -51,12 +51,12 @@ impl Latencies {
         self.writes.add(&other.writes).expect("all histograms have the same bounds");
     }
 
-    /// None where nothing of the kind was measured.
+    /// Returns the quantiles for `kind`, or `None` if no such request was recorded.
     #[must_use]
-    pub fn of(&self, kind: Kind) -> Option<Quantiles> {
+    pub fn quantiles_of(&self, kind: RequestKind) -> Option<Quantiles> {
         let histogram = match kind {
-            Kind::Read => &self.reads,
-            Kind::Write => &self.writes,
+            RequestKind::Read => &self.reads,
+            RequestKind::Write => &self.writes,
         };
         #[expect(clippy::cast_precision_loss, reason = "at most 120 s in nanoseconds: below 2^53")]
         let micros = |nanos: u64| nanos as f64 / 1000.0;
@@ -78,27 +78,27 @@ mod tests {
     fn quantiles_are_those_of_the_latencies_recorded() {
         let mut latencies = Latencies::default();
         for micros in 1..=1000 {
-            latencies.record(Kind::Write, Duration::from_micros(micros));
+            latencies.record(RequestKind::Write, Duration::from_micros(micros));
         }
-        let quantiles = latencies.of(Kind::Write).expect("writes were recorded");
-        for (found, expected) in [
+        let quantiles = latencies.quantiles_of(RequestKind::Write).expect("writes were recorded");
+        for (actual, expected) in [
             (quantiles.p50_us, 500.0),
             (quantiles.p90_us, 900.0),
             (quantiles.p99_us, 990.0),
             (quantiles.max_us, 1000.0),
         ] {
-            assert!((found - expected).abs() <= expected * 0.002, "{found} is not {expected}");
+            assert!((actual - expected).abs() <= expected * 0.002, "{actual} is not {expected}");
         }
-        assert!(latencies.of(Kind::Read).is_none());
+        assert!(latencies.quantiles_of(RequestKind::Read).is_none());
     }
 
     #[test]
-    fn what_took_longer_than_the_bound_is_kept_as_the_bound() {
+    fn latencies_above_the_limit_are_clamped() {
         let (mut one, mut other) = (Latencies::default(), Latencies::default());
-        one.record(Kind::Read, Duration::from_secs(500));
-        other.record(Kind::Read, Duration::from_millis(1));
+        one.record(RequestKind::Read, Duration::from_secs(500));
+        other.record(RequestKind::Read, Duration::from_millis(1));
         one.add(&other);
-        let quantiles = one.of(Kind::Read).expect("reads were recorded");
+        let quantiles = one.quantiles_of(RequestKind::Read).expect("reads were recorded");
         assert_eq!(quantiles.count, 2);
         assert!(quantiles.max_us >= 119_000_000.0);
     }

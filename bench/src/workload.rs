@@ -1,7 +1,9 @@
-//! What clients ask for: keys, values, requests, and what an answer must hold to count.
+//! Workload definitions: keys, values, requests, and the checks that a response must pass to be counted.
 //!
-//! Invariants: the same seed and client number give the same requests; a read that does not find what it must find is
-//! an error, so an empty store can't look fast.
+//! Invariants:
+//!
+//! - The same seed and client number produce the same requests.
+//! - A read that does not return the expected keys is an error, so an empty store cannot appear fast.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,33 +18,33 @@ use rand::{Rng as _, RngCore as _, SeedableRng as _};
 
 use crate::client::{Rpc, framed};
 
-/// Digits of a key's number.
+/// The number of digits in a key's number.
 const KEY_DIGITS: usize = 9;
-/// Keys of one prefix that a prefix range asks for.
+/// The number of keys that share the prefix of a prefix range.
 pub const KEYS_PER_PREFIX: u64 = 100;
 const PREFIX_DIGITS_CUT: usize = 2;
 const KEY_PREFIX: &str = "/bench/";
-/// Values are slices of this many random bytes, so that nothing can be gained by compressing them.
+/// Values are slices of this many random bytes, so that compression gains nothing.
 const VALUE_POOL_BYTES: usize = 1 << 20;
-/// Puts in one transaction of the initial filling; etcd takes up to 128.
+/// The number of puts per transaction of the initial fill. etcd allows up to 128.
 pub const FILL_BATCH: u64 = 100;
 
-/// What one request does.
+/// The type of request that a workload sends.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Operation {
     Put,
-    /// One key.
+    /// Reads one key.
     Get {
         serializable: bool,
     },
-    /// Keys below one prefix, at most `limit`.
+    /// Reads up to `limit` keys with one prefix.
     PrefixRange {
         limit: u32,
         serializable: bool,
     },
-    /// The first of all keys, and how many there are.
+    /// Reads the first key and the total key count.
     Count,
-    /// Gets with this share, else puts.
+    /// Gets with probability `read_percent`, and puts otherwise.
     Mixed {
         read_percent: u8,
         serializable: bool,
@@ -53,18 +55,18 @@ pub enum Operation {
 
 /// The order in which keys are used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum KeyOrder {
     Random,
-    /// Ascending over all clients, from the start again at the end of the key space.
+    /// Ascending across all clients, wrapping around at the end of the key space.
     Sequential,
 }
 
-/// Requests that clients share the definition of.
+/// A workload definition shared by all clients.
 #[derive(Clone, Debug)]
 pub struct Workload {
     pub operation: Operation,
-    pub order: Order,
-    /// How many keys there are.
+    pub order: KeyOrder,
+    /// The number of keys.
     pub keys: u64,
     pub value_size_bytes: usize,
     pub seed: u64,
@@ -72,35 +74,38 @@ pub struct Workload {
     values: Bytes,
 }
 
-/// Whether a request reads or writes; latencies are kept apart.
+/// Whether a request reads or writes. Their latencies are recorded separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum RequestKind {
     Read,
     Write,
 }
 
-/// One request, ready to send.
+/// An encoded request.
 #[derive(Debug)]
-pub struct Prepared {
+pub struct PreparedRequest {
     pub rpc: Rpc,
-    pub kind: Kind,
+    pub kind: RequestKind,
     pub message: Bytes,
-    /// Pairs that the answer must hold.
+    /// The number of keys that the response must contain.
     keys_expected: usize,
 }
 
-/// What a client asks for, one after the other.
+/// The sequence of requests of one client.
 #[derive(Debug)]
-pub struct Requests {
+pub struct RequestSequence {
     workload: Workload,
     random: SmallRng,
 }
 
 impl Workload {
+    /// Creates a workload.
+    ///
     /// # Panics
-    /// Where there is no key or more than the keys' digits can say, or the value is larger than 1 MiB.
+    /// Panics if `keys` is 0 or exceeds what the key digits can represent, or if the value size exceeds 1
+    /// MiB.
     #[must_use]
-    pub fn new(operation: Operation, order: Order, keys: u64, value_size_bytes: usize, seed: u64) -> Self {
+    pub fn new(operation: Operation, order: KeyOrder, keys: u64, value_size_bytes: usize, seed: u64) -> Self {
         assert!(keys > 0 && keys <= 10_u64.pow(KEY_DIGITS as u32), "1 to 10^9 keys, not {keys}");
         assert!(value_size_bytes <= VALUE_POOL_BYTES, "values of at most 1 MiB, not {value_size_bytes}");
         let mut values = vec![0; 2 * VALUE_POOL_BYTES];
@@ -116,17 +121,17 @@ impl Workload {
         }
     }
 
-    /// The requests of client number `client`.
+    /// Returns the request sequence of client number `client`.
     #[must_use]
-    pub fn requests(&self, client: u64) -> Requests {
+    pub fn requests(&self, client: u64) -> RequestSequence {
         let seed = self.seed ^ (client + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        Requests { workload: self.clone(), random: SmallRng::seed_from_u64(seed) }
+        RequestSequence { workload: self.clone(), random: SmallRng::seed_from_u64(seed) }
     }
 }
 
-impl Requests {
-    /// The next request.
-    pub fn next(&mut self) -> Prepared {
+impl RequestSequence {
+    /// Returns the next request.
+    pub fn next(&mut self) -> PreparedRequest {
         match self.workload.operation {
             Operation::Put => self.put(),
             Operation::Get { serializable } => self.get(serializable),
@@ -145,24 +150,24 @@ impl Requests {
                     limit: 1,
                     ..RangeRequest::default()
                 };
-                Prepared { rpc: Rpc::Range, kind: Kind::Read, message: framed(&request), keys_expected: 1 }
+                PreparedRequest { rpc: Rpc::Range, kind: RequestKind::Read, message: framed(&request), keys_expected: 1 }
             }
             Operation::Fill => self.fill(),
         }
     }
 
-    fn put(&mut self) -> Prepared {
+    fn put(&mut self) -> PreparedRequest {
         let request =
             PutRequest { key: key(self.key_number()), value: self.value(), ..PutRequest::default() };
-        Prepared { rpc: Rpc::Put, kind: Kind::Write, message: framed(&request), keys_expected: 0 }
+        PreparedRequest { rpc: Rpc::Put, kind: RequestKind::Write, message: framed(&request), keys_expected: 0 }
     }
 
-    fn get(&mut self, serializable: bool) -> Prepared {
+    fn get(&mut self, serializable: bool) -> PreparedRequest {
         let request = RangeRequest { key: key(self.key_number()), serializable, ..RangeRequest::default() };
-        Prepared { rpc: Rpc::Range, kind: Kind::Read, message: framed(&request), keys_expected: 1 }
+        PreparedRequest { rpc: Rpc::Range, kind: RequestKind::Read, message: framed(&request), keys_expected: 1 }
     }
 
-    fn prefix_range(&mut self, limit: u32, serializable: bool) -> Prepared {
+    fn prefix_range(&mut self, limit: u32, serializable: bool) -> PreparedRequest {
         let number = self.key_number();
         let first = key(number);
         let prefix = first.slice(..first.len() - PREFIX_DIGITS_CUT);
@@ -176,13 +181,13 @@ impl Requests {
             ..RangeRequest::default()
         };
         let start = number - number % KEYS_PER_PREFIX;
-        let there = KEYS_PER_PREFIX.min(self.workload.keys - start);
-        let expected = if limit == 0 { there } else { there.min(u64::from(limit)) };
+        let stored = KEYS_PER_PREFIX.min(self.workload.keys - start);
+        let expected = if limit == 0 { stored } else { stored.min(u64::from(limit)) };
         let keys_expected = usize::try_from(expected).expect("at most 100");
-        Prepared { rpc: Rpc::Range, kind: Kind::Read, message: framed(&request), keys_expected }
+        PreparedRequest { rpc: Rpc::Range, kind: RequestKind::Read, message: framed(&request), keys_expected }
     }
 
-    fn fill(&mut self) -> Prepared {
+    fn fill(&mut self) -> PreparedRequest {
         let first = self.workload.next_key.fetch_add(FILL_BATCH, Ordering::Relaxed) % self.workload.keys;
         let end = (first + FILL_BATCH).min(self.workload.keys);
         let puts = (first..end)
@@ -192,13 +197,13 @@ impl Requests {
             })
             .collect();
         let request = TxnRequest { success: puts, ..TxnRequest::default() };
-        Prepared { rpc: Rpc::Txn, kind: Kind::Write, message: framed(&request), keys_expected: 0 }
+        PreparedRequest { rpc: Rpc::Txn, kind: RequestKind::Write, message: framed(&request), keys_expected: 0 }
     }
 
     fn key_number(&mut self) -> u64 {
         match self.workload.order {
-            Order::Random => self.random.random_range(0..self.workload.keys),
-            Order::Sequential => self.workload.next_key.fetch_add(1, Ordering::Relaxed) % self.workload.keys,
+            KeyOrder::Random => self.random.random_range(0..self.workload.keys),
+            KeyOrder::Sequential => self.workload.next_key.fetch_add(1, Ordering::Relaxed) % self.workload.keys,
         }
     }
 
@@ -208,20 +213,20 @@ impl Requests {
     }
 }
 
-impl Prepared {
-    /// Whether the answer holds what was asked for.
-    pub fn check(&self, answer: &Bytes) -> Result<(), String> {
+impl PreparedRequest {
+    /// Checks that `response` contains what was requested.
+    pub fn check(&self, response: &Bytes) -> Result<(), String> {
         match self.rpc {
             Rpc::Range => {
-                let answer = RangeResponse::decode(answer.clone()).map_err(|error| error.to_string())?;
-                if answer.kvs.len() == self.keys_expected {
+                let response = RangeResponse::decode(response.clone()).map_err(|error| error.to_string())?;
+                if response.kvs.len() == self.keys_expected {
                     return Ok(());
                 }
-                Err(format!("a range gave {} keys where {} are stored", answer.kvs.len(), self.keys_expected))
+                Err(format!("a range returned {} keys, but {} are stored", response.kvs.len(), self.keys_expected))
             }
             Rpc::Txn => {
-                let answer = TxnResponse::decode(answer.clone()).map_err(|error| error.to_string())?;
-                if answer.succeeded {
+                let response = TxnResponse::decode(response.clone()).map_err(|error| error.to_string())?;
+                if response.succeeded {
                     Ok(())
                 } else {
                     Err("a transaction without conditions failed".to_owned())
@@ -232,7 +237,7 @@ impl Prepared {
     }
 }
 
-/// The range that all keys lie in.
+/// Returns the range that contains all keys.
 #[must_use]
 pub fn all_keys() -> (Bytes, Bytes) {
     let mut end = KEY_PREFIX.as_bytes().to_vec();
@@ -240,7 +245,7 @@ pub fn all_keys() -> (Bytes, Bytes) {
     (Bytes::from_static(KEY_PREFIX.as_bytes()), end.into())
 }
 
-/// The key with a number: 16 bytes.
+/// Returns the 16-byte key with the given number.
 #[must_use]
 pub fn key(number: u64) -> Bytes {
     Bytes::from(format!("{KEY_PREFIX}{number:0KEY_DIGITS$}"))
@@ -250,13 +255,13 @@ pub fn key(number: u64) -> Bytes {
 mod tests {
     use super::*;
 
-    fn decoded(prepared: &Prepared) -> RangeRequest {
-        RangeRequest::decode(prepared.message.slice(5..)).expect("a range request")
+    fn decoded(prepared: &PreparedRequest) -> RangeRequest {
+        RangeRequest::decode(prepared.message.slice(5..)).expect("the message is a range request")
     }
 
     #[test]
     fn the_same_seed_gives_the_same_requests_and_clients_differ() {
-        let workload = || Workload::new(Operation::Put, Order::Random, 1000, 256, 7);
+        let workload = || Workload::new(Operation::Put, KeyOrder::Random, 1000, 256, 7);
         let messages = |client| {
             let mut requests = workload().requests(client);
             (0..10).map(|_| requests.next().message).collect::<Vec<_>>()
@@ -266,18 +271,18 @@ mod tests {
     }
 
     #[test]
-    fn clients_share_one_ascending_sequence_that_starts_again() {
-        let workload = Workload::new(Operation::Get { serializable: true }, Order::Sequential, 3, 0, 7);
+    fn clients_share_one_ascending_sequence_that_wraps_around() {
+        let workload = Workload::new(Operation::Get { serializable: true }, KeyOrder::Sequential, 3, 0, 7);
         let (mut one, mut other) = (workload.requests(0), workload.requests(1));
         let keys = [one.next(), other.next(), one.next(), other.next()].map(|next| decoded(&next).key);
         assert_eq!(keys, [key(0), key(1), key(2), key(0)]);
     }
 
     #[test]
-    fn a_prefix_range_expects_the_keys_that_are_there_up_to_its_limit() {
+    fn prefix_range_expects_the_stored_keys_up_to_its_limit() {
         let range = |limit, keys| {
             let operation = Operation::PrefixRange { limit, serializable: false };
-            Workload::new(operation, Order::Sequential, keys, 0, 7).requests(0).next()
+            Workload::new(operation, KeyOrder::Sequential, keys, 0, 7).requests(0).next()
         };
         assert_eq!(range(0, 1000).keys_expected, 100);
         assert_eq!(range(10, 1000).keys_expected, 10);
@@ -290,9 +295,9 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_without_the_key_does_not_count() {
+    fn response_without_the_key_does_not_count() {
         let get =
-            Workload::new(Operation::Get { serializable: true }, Order::Random, 3, 0, 7).requests(0).next();
+            Workload::new(Operation::Get { serializable: true }, KeyOrder::Random, 3, 0, 7).requests(0).next();
         let empty = RangeResponse::default().encode_to_vec().into();
         assert!(get.check(&empty).is_err());
         let one = RangeResponse { kvs: vec![Default::default()], count: 1, ..Default::default() };
@@ -301,11 +306,11 @@ mod tests {
 
     #[test]
     fn filling_covers_each_key_once() {
-        let workload = Workload::new(Operation::Fill, Order::Sequential, 250, 8, 7);
+        let workload = Workload::new(Operation::Fill, KeyOrder::Sequential, 250, 8, 7);
         let mut requests = workload.requests(0);
         let mut keys = Vec::new();
         for _ in 0..3 {
-            let txn = TxnRequest::decode(requests.next().message.slice(5..)).expect("a transaction");
+            let txn = TxnRequest::decode(requests.next().message.slice(5..)).expect("the message is a transaction");
             for op in txn.success {
                 let Some(request_op::Request::RequestPut(put)) = op.request else { panic!("not a put") };
                 keys.push(put.key);

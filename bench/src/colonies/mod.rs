@@ -1,5 +1,6 @@
-//! Processes of Colonies on three servers: how many are submitted, assigned and closed a second and at what cost, how soon an
-//! executor that waits has one, and all that again in a colony that holds very many.
+//! Benchmarks Colonies on three servers: the throughput and CPU cost of submitting, assigning and closing
+//! processes, and the latency until a waiting executor is assigned one. All measurements are then repeated in
+//! a colony with very many processes.
 
 mod postgres;
 mod servers;
@@ -17,64 +18,65 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::latency::Latencies;
-use crate::workload::Kind;
+use crate::workload::RequestKind;
 use postgres::Postgres;
-use servers::{Caller, Servers};
+use servers::{SignedClient, ColoniesServers};
 
 const COLONY: &str = "bench";
-/// The type of the executors that are measured for their rates, and of the processes that the colony is filled with.
+/// The executor type used for the throughput runs, and for the processes that the colony is filled with.
 const WORKER: &str = "worker";
-const EACH_MAX: u32 = 1000;
-const HEAD: &str = "| executors | submits/s | CPU us | assigns/s | CPU us | closes/s | CPU us |\n|---|---|---|---|---|---|---|";
+const PROCESSES_PER_EXECUTOR_MAX: u32 = 1000;
+const TABLE_HEADER: &str = "| executors | submits/s | CPU us | assigns/s | CPU us | closes/s | CPU us |\n|---|---|---|---|---|---|---|";
 
 #[derive(Debug, Args)]
-pub struct Options {
-    /// The `quorate` binary.
+pub struct ColoniesBenchOptions {
+    /// Path to the `quorate` binary.
     #[arg(long)]
     quorate: PathBuf,
-    /// Executors that work at the same time: a run for each number.
+    /// Numbers of concurrent executors, comma-separated; one run each.
     #[arg(long, value_delimiter = ',', default_value = "1,8,16,64", value_parser = clap::value_parser!(u16).range(1..))]
     executors: Vec<u16>,
-    /// Processes of a run, at most 1,000 for each executor.
+    /// Number of processes per run, limited to 1,000 per executor.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     processes: u32,
-    /// Executors that wait while single processes come: a run for each number.
+    /// Numbers of waiting executors for the assignment latency runs, comma-separated; one run each.
     #[arg(long, value_delimiter = ',', default_value = "1,1000", value_parser = clap::value_parser!(u16).range(1..))]
     waiting: Vec<u16>,
-    /// Processes that the colony is then filled with by an import, nine in ten of them closed; 0: no second round.
+    /// Number of processes to import before the second round, 90 percent of them closed; 0 skips that round.
     #[arg(long, default_value_t = 1_000_000)]
     fill: usize,
-    /// Colonies' own binary: rates and CPU are compared with its server's, and nothing else is measured.
+    /// Path to the original Colonies binary; compares throughput and CPU with its server, and measures
+    /// nothing else.
     #[arg(long, requires = "postgres", conflicts_with_all = ["waiting", "fill"])]
     peer: Option<PathBuf>,
-    /// The folder with PostgreSQL's programs, for that server.
+    /// Directory with the PostgreSQL binaries for that server.
     #[arg(long, requires = "peer")]
     postgres: Option<PathBuf>,
-    /// Of that comparison.
+    /// Number of rounds of that comparison.
     #[arg(long, default_value_t = 5, requires = "peer", value_parser = clap::value_parser!(u8).range(1..))]
     rounds: u8,
-    /// Where data folders go.
+    /// Directory in which the data directories are created.
     #[arg(long, default_value = "target/bench")]
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 #[derive(Deserialize)]
-struct Process {
+struct AssignedProcess {
     processid: String,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Call {
+enum BenchCall {
     Submit,
     Assign,
     Close,
 }
 
-struct Executor {
-    caller: Caller,
-    /// The type of the processes that it submits.
+struct BenchExecutor {
+    caller: SignedClient,
+    /// The executor type of the processes that it submits.
     kind: String,
-    runs: Vec<Process>,
+    running: Vec<AssignedProcess>,
 }
 
 fn spec(kind: &str) -> Value {
@@ -82,24 +84,24 @@ fn spec(kind: &str) -> Value {
     json!({ "funcname": "echo", "args": ["hello"], "maxexectime": 600, "maxretries": 3, "conditions": conditions })
 }
 
-impl Executor {
-    async fn call(mut self, call: Call, times: u32) -> anyhow::Result<Self> {
+impl BenchExecutor {
+    async fn call(mut self, call: BenchCall, times: u32) -> anyhow::Result<Self> {
         for time in 0..times {
             match call {
-                Call::Submit => {
-                    // No two alike, nor are their signatures.
+                BenchCall::Submit => {
+                    // Make each request unique, so that the signatures differ too.
                     let mut spec = spec(&self.kind);
                     spec["args"][0] = time.to_string().into();
-                    self.caller.tell("submitfuncspecmsg", json!({ "spec": spec })).await?
+                    self.caller.send("submitfuncspecmsg", json!({ "spec": spec })).await?
                 }
-                Call::Assign => {
+                BenchCall::Assign => {
                     let message = json!({ "colonyname": COLONY, "timeout": 600 });
-                    self.runs.push(self.caller.ask("assignprocessmsg", message).await?);
+                    self.running.push(self.caller.request("assignprocessmsg", message).await?);
                 }
-                Call::Close => {
-                    let id = self.runs.pop().context("it runs nothing")?.processid;
+                BenchCall::Close => {
+                    let id = self.running.pop().context("the executor has no running process")?.processid;
                     self.caller
-                        .tell("closesuccessfulmsg", json!({ "processid": id, "out": ["hello"] }))
+                        .send("closesuccessfulmsg", json!({ "processid": id, "out": ["hello"] }))
                         .await?;
                 }
             }
@@ -108,22 +110,22 @@ impl Executor {
     }
 }
 
-struct Bench {
-    servers: Servers,
-    /// Owns the servers and the colony.
+struct ColoniesBench {
+    servers: ColoniesServers,
+    /// The key that owns the servers and the colony.
     owner: PrivateKey,
     executors: usize,
-    /// Processes that have to be closed by now.
+    /// The number of processes that must have been closed so far.
     closed: u64,
 }
 
-pub fn run(options: &Options) -> anyhow::Result<()> {
-    let folder = options.folder.join(format!("colonies-{}", std::process::id()));
+pub fn run(options: &ColoniesBenchOptions) -> anyhow::Result<()> {
+    let dir = options.dir.join(format!("colonies-{}", std::process::id()));
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         if let (Some(peer), Some(postgres)) = (&options.peer, &options.postgres) {
-            return compare(options, peer, postgres, &folder).await;
+            return compare(options, peer, postgres, &dir).await;
         }
-        let mut bench = Bench::start(&options.quorate, &folder, None).await?;
+        let mut bench = ColoniesBench::start(&options.quorate, &dir, None).await?;
         bench.round(options).await?;
         if options.fill > 0 {
             bench.fill(options.fill).await?;
@@ -131,27 +133,27 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         }
         anyhow::Ok(())
     })?;
-    Ok(std::fs::remove_dir_all(&folder)?)
+    Ok(std::fs::remove_dir_all(&dir)?)
 }
 
-/// Both servers in turn, each time on new data.
-async fn compare(options: &Options, peer: &Path, postgres: &Path, folder: &Path) -> anyhow::Result<()> {
+/// Runs both servers alternately, each time with fresh data.
+async fn compare(options: &ColoniesBenchOptions, peer: &Path, postgres: &Path, dir: &Path) -> anyhow::Result<()> {
     for &count in &options.executors {
-        println!("{HEAD}");
+        println!("{TABLE_HEADER}");
         let mut ratios = [Vec::new(), Vec::new()];
         for round in 0..options.rounds {
-            let folder = folder.join(format!("{count}-{round}"));
-            let ours = Bench::start(&options.quorate, &folder.join("ours"), None)
+            let dir = dir.join(format!("{count}-{round}"));
+            let quorate_costs = ColoniesBench::start(&options.quorate, &dir.join("ours"), None)
                 .await?
-                .rates(count.into(), options.processes, ", Quorate")
+                .measure_throughput(count.into(), options.processes, ", Quorate")
                 .await?;
-            let database = Postgres::start(postgres, &folder.join("postgres"))?;
-            let theirs = Bench::start(peer, &folder, Some(database))
+            let database = Postgres::start(postgres, &dir.join("postgres"))?;
+            let colonies_costs = ColoniesBench::start(peer, &dir, Some(database))
                 .await?
-                .rates(count.into(), options.processes, ", Colonies")
+                .measure_throughput(count.into(), options.processes, ", Colonies")
                 .await?;
-            ratios[0].push(theirs[0] / ours[0]);
-            ratios[1].push((theirs[1] + theirs[2]) / (ours[1] + ours[2]));
+            ratios[0].push(colonies_costs[0] / quorate_costs[0]);
+            ratios[1].push((colonies_costs[1] + colonies_costs[2]) / (quorate_costs[1] + quorate_costs[2]));
         }
         let [submit, work] = ratios.map(crate::compare::median);
         println!(
@@ -161,67 +163,69 @@ async fn compare(options: &Options, peer: &Path, postgres: &Path, folder: &Path)
     Ok(())
 }
 
-impl Bench {
-    async fn start(program: &Path, folder: &Path, database: Option<Postgres>) -> anyhow::Result<Self> {
+impl ColoniesBench {
+    async fn start(program: &Path, dir: &Path, database: Option<Postgres>) -> anyhow::Result<Self> {
         let owner = PrivateKey::generate()?;
         let colony = json!({ "colony": { "name": COLONY, "colonyid": hex::encode(owner.identity()) } });
-        let servers = Servers::start(program, folder, &owner, database).await?;
+        let servers = ColoniesServers::start(program, dir, &owner, database).await?;
         let bench = Self { servers, owner, executors: 0, closed: 0 };
-        bench.owner().await?.tell("addcolonymsg", colony).await?;
+        bench.owner().await?.send("addcolonymsg", colony).await?;
         Ok(bench)
     }
 
-    async fn owner(&self) -> anyhow::Result<Caller> {
+    async fn owner(&self) -> anyhow::Result<SignedClient> {
         self.servers.caller(0, self.owner.clone()).await
     }
 
-    async fn executor(&mut self, kind: &str) -> anyhow::Result<Executor> {
+    async fn executor(&mut self, kind: &str) -> anyhow::Result<BenchExecutor> {
         let (key, name, mut owner) = (PrivateKey::generate()?, format!("e{}", self.executors), self.owner().await?);
         self.executors += 1;
         let id = hex::encode(key.identity());
-        let told =
+        let registration =
             json!({ "colonyname": COLONY, "executorname": name, "executorid": id, "executortype": kind });
-        owner.tell("addexecutormsg", json!({ "executor": told })).await?;
-        owner.tell("approveexecutormsg", told).await?;
-        Ok(Executor {
+        owner.send("addexecutormsg", json!({ "executor": registration })).await?;
+        owner.send("approveexecutormsg", registration).await?;
+        Ok(BenchExecutor {
             caller: self.servers.caller(self.executors, key).await?,
             kind: kind.to_owned(),
-            runs: Vec::new(),
+            running: Vec::new(),
         })
     }
 
-    async fn round(&mut self, options: &Options) -> anyhow::Result<()> {
-        println!("{HEAD}");
+    async fn round(&mut self, options: &ColoniesBenchOptions) -> anyhow::Result<()> {
+        println!("{TABLE_HEADER}");
         for &count in &options.executors {
-            self.rates(count.into(), options.processes, "").await?;
+            self.measure_throughput(count.into(), options.processes, "").await?;
         }
         for &count in &options.waiting {
-            self.wakes(count, options.processes.min(EACH_MAX)).await?;
+            self.measure_assignment_latency(count, options.processes.min(PROCESSES_PER_EXECUTOR_MAX)).await?;
         }
-        let all: Statistics = self.owner().await?.ask("getstatisticsmsg", json!({})).await?;
+        let all: Statistics = self.owner().await?.request("getstatisticsmsg", json!({})).await?;
         let (closed, waiting) = (all.successfulprocesses, all.waitingprocesses);
-        // A colony keeps no more than a million.
+        // A colony retains at most one million closed processes.
         ensure!(
             (self.closed.min(1_000_000)..=self.closed).contains(&closed),
-            "{closed} are closed, not {}",
+            "{closed} processes are closed, but expected {}",
             self.closed
         );
         let [memory, disk] = self.servers.footprint_mib()?;
         println!(
-            "{closed} closed, {waiting} waiting: a server has {memory} MiB of memory, {disk} MiB of disk\n"
+            "{closed} closed, {waiting} waiting: each server uses {memory} MiB of memory, {disk} MiB of \
+             disk\n"
         );
         Ok(())
     }
 
-    /// All submit, then all take, then all close. Returns the CPU of all servers for one such call, in microseconds.
-    async fn rates(&mut self, count: u32, processes: u32, of: &str) -> anyhow::Result<Vec<f64>> {
-        let (each, mut costs) = (processes.div_ceil(count).min(EACH_MAX), Vec::new());
+    /// Has all executors submit, then assign, then close their processes. Returns the total server CPU time
+    /// per call for each phase, in microseconds.
+    async fn measure_throughput(&mut self, count: u32, processes: u32, label: &str) -> anyhow::Result<Vec<f64>> {
+        let (each, mut costs) = (processes.div_ceil(count).min(PROCESSES_PER_EXECUTOR_MAX), Vec::new());
         let mut executors = Vec::new();
         for _ in 0..count {
             executors.push(self.executor(WORKER).await?);
         }
-        let (calls, mut row) = (count * each, format!("| {count}{of} |"));
-        for call in [Call::Submit, Call::Assign, Call::Close] {
+        let (calls, mut row) = (count * each, format!("| {count}{label} |"));
+        for call in [BenchCall::Submit, BenchCall::Assign, BenchCall::Close] {
             let (cpu, start) = (self.servers.cpu_time()?, Instant::now());
             let tasks: JoinSet<_> = executors.into_iter().map(|executor| executor.call(call, each)).collect();
             executors = tasks.join_all().await.into_iter().collect::<Result<_, _>>()?;
@@ -235,34 +239,35 @@ impl Bench {
         Ok(costs)
     }
 
-    /// From before a submit is signed until one of those who wait has read its process.
-    async fn wakes(&mut self, count: u16, processes: u32) -> anyhow::Result<()> {
+    /// Measures the latency from signing a submit until a waiting executor has received the process.
+    async fn measure_assignment_latency(&mut self, count: u16, processes: u32) -> anyhow::Result<()> {
         let (kind, mut waiting) = (format!("sleeper{}", self.executors), JoinSet::new());
         let wait =
-            async |executor: Executor| anyhow::Ok((executor.call(Call::Assign, 1).await?, Instant::now()));
+            async |executor: BenchExecutor| anyhow::Ok((executor.call(BenchCall::Assign, 1).await?, Instant::now()));
         for _ in 0..count {
             waiting.spawn(wait(self.executor(&kind).await?));
         }
         let (mut submitter, mut latencies) = (self.executor(&kind).await?, Latencies::default());
         for _ in 0..processes {
-            // So that the one who was woken last waits again.
+            // Give the executor that was woken last time to start waiting again.
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             let start = Instant::now();
-            submitter = submitter.call(Call::Submit, 1).await?;
-            let (woken, at) = waiting.join_next().await.context("nobody waits")???;
-            latencies.record(Kind::Write, at - start);
-            waiting.spawn(wait(woken.call(Call::Close, 1).await?));
+            submitter = submitter.call(BenchCall::Submit, 1).await?;
+            let (woken, assigned_at) = waiting.join_next().await.context("no executor is waiting")???;
+            latencies.record(RequestKind::Write, assigned_at - start);
+            waiting.spawn(wait(woken.call(BenchCall::Close, 1).await?));
         }
         self.closed += u64::from(processes);
-        let took = latencies.of(Kind::Write).context("nobody was woken")?;
+        let quantiles = latencies.quantiles_of(RequestKind::Write).context("no executor was woken")?;
         println!(
-            "from a submit to one of {count} that wait: p50 {:.0} us, p99 {:.0} us",
-            took.p50_us, took.p99_us
+            "latency from submit to assignment with {count} waiting executors: p50 {:.0} us, p99 {:.0} us",
+            quantiles.p50_us, quantiles.p99_us
         );
         Ok(())
     }
 
-    /// Without ids of their own, they lie in the tables as those that were submitted here.
+    /// Imports `processes` processes. They have no IDs of their own, so they are stored like processes that
+    /// were submitted here.
     async fn fill(&mut self, processes: usize) -> anyhow::Result<()> {
         let (mut owner, start) = (self.owner().await?, Instant::now());
         for after in (0..processes).step_by(RECORDS_MAX) {
@@ -277,7 +282,7 @@ impl Bench {
             };
             let mut message = json!({ "source": "bench", "after": after });
             message["records"] = (after..processes.min(after + RECORDS_MAX)).map(record).collect();
-            owner.tell("importmsg", message).await?;
+            owner.send("importmsg", message).await?;
         }
         self.closed += (processes - processes / 10) as u64;
         println!("{processes} processes imported in {:.0?}\n", start.elapsed());

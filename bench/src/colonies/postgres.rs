@@ -1,4 +1,5 @@
-//! The database that Colonies' own server needs, with its default settings. It is dead once it is dropped.
+//! The PostgreSQL server that the original Colonies server needs, with default settings. It is killed when
+//! dropped.
 
 use std::path::Path;
 use std::process::{Child, Command};
@@ -9,8 +10,8 @@ use anyhow::{Context as _, ensure};
 use crate::cluster::free_addresses;
 use crate::usage;
 
-/// Options of `unshare`: PostgreSQL refuses to run as root, and its processes are to end together.
-const APART: [&str; 5] = ["--user", "--map-user=1000", "--map-group=1000", "--pid", "--kill-child"];
+/// Options for `unshare`. PostgreSQL refuses to run as root, and all its processes must be killed together.
+const UNSHARE_OPTIONS: [&str; 5] = ["--user", "--map-user=1000", "--map-group=1000", "--pid", "--kill-child"];
 const START_MAX: Duration = Duration::from_secs(60);
 
 pub struct Postgres {
@@ -19,25 +20,25 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    pub fn start(programs: &Path, folder: &Path) -> anyhow::Result<Self> {
+    pub fn start(programs: &Path, dir: &Path) -> anyhow::Result<Self> {
         let program = |name| {
             let mut command = Command::new("unshare");
-            command.args(APART).arg(programs.join(name)).arg("-D").arg(folder);
+            command.args(UNSHARE_OPTIONS).arg(programs.join(name)).arg("-D").arg(dir);
             command
         };
-        succeed(program("initdb").args(["-U", "postgres", "-A", "trust", "-E", "UTF8"]))?;
+        run_checked(program("initdb").args(["-U", "postgres", "-A", "trust", "-E", "UTF8"]))?;
         let port = free_addresses(1)?[0].rsplit(':').next().unwrap_or_default().to_owned();
-        let log = std::fs::File::create(folder.join("log"))?;
+        let log = std::fs::File::create(dir.join("log"))?;
         let options = ["-p", &port, "-k", "", "-c", "dynamic_shared_memory_type=mmap"];
         let this = Self { child: program("postgres").args(options).stderr(log).spawn()?, port };
-        let begun = Instant::now();
-        while succeed(Command::new(programs.join("pg_isready")).args(["-h", "localhost", "-p", &this.port]))
+        let started = Instant::now();
+        while run_checked(Command::new(programs.join("pg_isready")).args(["-h", "localhost", "-p", &this.port]))
             .is_err()
         {
             ensure!(
-                begun.elapsed() < START_MAX,
-                "PostgreSQL does not start; its log is in {}",
-                folder.display()
+                started.elapsed() < START_MAX,
+                "PostgreSQL did not start; its log is in {}",
+                dir.display()
             );
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -55,7 +56,7 @@ impl Drop for Postgres {
     }
 }
 
-pub fn succeed(command: &mut Command) -> anyhow::Result<()> {
+pub fn run_checked(command: &mut Command) -> anyhow::Result<()> {
     let output = command.output().with_context(|| format!("cannot start {command:?}"))?;
     ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())

@@ -1,4 +1,4 @@
-//! From the figures of all rounds to a table and a plot.
+//! Turns the results of all rounds into a table and a plot.
 
 use std::path::Path;
 
@@ -6,10 +6,10 @@ use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 use serde::Serialize;
 
-use super::{Extent, VALUE_SIZE_BYTES};
+use super::{BenchScale, VALUE_SIZE_BYTES};
 
-/// How many times better than the best etcd Quorate is meant to be, by how a line begins and ends.
-const AIMS: [(&str, &str, f64); 20] = [
+/// The targets, as (label prefix, label suffix, factor by which Quorate should beat the best etcd).
+const TARGETS: [(&str, &str, f64); 20] = [
     ("memory at", "", 4.0),
     ("disk at", "", 2.0),
     ("put, 1 client", "p50", 2.0),
@@ -18,8 +18,8 @@ const AIMS: [(&str, &str, f64); 20] = [
     ("put, 640 clients", "throughput", 3.0),
     ("put, 64", "p99", 4.0),
     ("put, 64", "server CPU", 6.0),
-    ("put", "a second: p99", 3.0),
-    ("put", "a second: server CPU", 3.0),
+    ("put", "per second: p99", 3.0),
+    ("put", "per second: server CPU", 3.0),
     ("linearizable get on the leader", "server CPU", 8.0),
     ("linearizable get on a follower", "server CPU", 8.0),
     ("serializable get", "server CPU", 8.0),
@@ -32,22 +32,23 @@ const AIMS: [(&str, &str, f64); 20] = [
     ("all members serve", "", 5.0),
 ];
 
-/// Whether more is better.
+/// Whether a higher or a lower value is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum Better {
+pub enum BetterDirection {
     More,
     Less,
 }
 
-/// One line of the table.
+/// One row of the table.
 #[derive(Clone, Debug, Serialize)]
-pub struct Line {
+pub struct ReportRow {
     pub what: String,
     pub unit: &'static str,
-    pub better: Better,
+    pub better: BetterDirection,
     pub quorate: f64,
     pub others: Vec<f64>,
-    /// How many times better Quorate is than the best other: the median over the rounds, the worst, the best.
+    /// The factor by which Quorate beats the best competitor: the median over all rounds, followed by the
+    /// minimum and the maximum.
     pub ratio: f64,
     pub ratio_min: f64,
     pub ratio_max: f64,
@@ -55,37 +56,37 @@ pub struct Line {
 }
 
 #[derive(Debug, Serialize)]
-pub struct Report {
-    pub extent: Extent,
-    /// Of the others, in the order of their figures.
+pub struct ComparisonReport {
+    pub extent: BenchScale,
+    /// The names of the competitors, in the order of their results.
     pub names: Vec<String>,
-    pub lines: Vec<Line>,
+    pub lines: Vec<ReportRow>,
 }
 
-/// What one system showed in one round, in the order measured.
+/// The results of one system in one round, in measurement order.
 #[derive(Debug, Default)]
-pub struct Figures(Vec<(String, &'static str, Better, f64)>);
+pub struct RoundResults(Vec<(String, &'static str, BetterDirection, f64)>);
 
-impl Figures {
-    pub fn add(&mut self, what: String, unit: &'static str, better: Better, value: f64) {
+impl RoundResults {
+    pub fn add(&mut self, what: String, unit: &'static str, better: BetterDirection, value: f64) {
         self.0.push((what, unit, better, value));
     }
 }
 
-/// Each round has Quorate's figures first.
-pub fn lines(rounds: &[Vec<Figures>]) -> Vec<Line> {
+/// Computes the table rows. In each round, Quorate's results come first.
+pub fn lines(rounds: &[Vec<RoundResults>]) -> Vec<ReportRow> {
     let Some(first) = rounds.first() else { return Vec::new() };
-    let line = |(place, &(ref what, unit, better, _)): (usize, &(String, _, _, f64))| {
-        let of = |system: usize| rounds.iter().map(move |round| round[system].0[place].3);
-        let times_better = |ours: f64, theirs: f64| match better {
-            Better::More => ours / theirs,
-            Better::Less => theirs / ours,
+    let line = |(index, &(ref what, unit, better, _)): (usize, &(String, _, _, f64))| {
+        let values_of = |system: usize| rounds.iter().map(move |round| round[system].0[index].3);
+        let times_better = |quorate_value: f64, other_value: f64| match better {
+            BetterDirection::More => quorate_value / other_value,
+            BetterDirection::Less => other_value / quorate_value,
         };
-        let medians: Vec<f64> = (0..first.len()).map(|system| median(of(system).collect())).collect();
-        let behind = |other: &usize| times_better(1.0, medians[*other]);
-        let best = (1..first.len()).min_by(|a, b| behind(a).total_cmp(&behind(b))).expect("there is another");
-        let ratios: Vec<f64> = of(0).zip(of(best)).map(|(ours, theirs)| times_better(ours, theirs)).collect();
-        Line {
+        let medians: Vec<f64> = (0..first.len()).map(|system| median(values_of(system).collect())).collect();
+        let advantage_over = |other: &usize| times_better(1.0, medians[*other]);
+        let best = (1..first.len()).min_by(|a, b| advantage_over(a).total_cmp(&advantage_over(b))).expect("there is at least one competitor");
+        let ratios: Vec<f64> = values_of(0).zip(values_of(best)).map(|(quorate_value, other_value)| times_better(quorate_value, other_value)).collect();
+        ReportRow {
             what: what.clone(),
             unit,
             better,
@@ -94,44 +95,45 @@ pub fn lines(rounds: &[Vec<Figures>]) -> Vec<Line> {
             ratio_min: ratios.iter().copied().fold(f64::INFINITY, f64::min),
             ratio_max: ratios.iter().copied().fold(0.0, f64::max),
             ratio: median(ratios),
-            aim: AIMS.iter().find(|aim| what.starts_with(aim.0) && what.ends_with(aim.1)).map(|aim| aim.2),
+            aim: TARGETS.iter().find(|aim| what.starts_with(aim.0) && what.ends_with(aim.1)).map(|aim| aim.2),
         }
     };
     first[0].0.iter().enumerate().map(line).collect()
 }
 
-/// The middle value; of an even number the mean of the two in the middle.
+/// Returns the median. For an even number of values, it is the mean of the two middle ones.
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
     if values.len() % 2 == 1 { values[middle] } else { f64::midpoint(values[middle - 1], values[middle]) }
 }
 
-impl Report {
-    /// The table, in Markdown.
+impl ComparisonReport {
+    /// Returns the table as Markdown.
     #[must_use]
     pub fn table(&self) -> String {
-        let Extent { keys, rounds, point, .. } = self.extent;
+        let BenchScale { keys, rounds, point, .. } = self.extent;
         let mut text = format!(
-            "{keys} keys, values of {VALUE_SIZE_BYTES} B, {rounds} rounds, {point:?} a point; medians. A ratio above 1: Quorate is \
-             ahead of the best other.\n\n| | unit | Quorate | {} | ratio | lowest to highest | aim |\n|---|---|{}\n",
+            "{keys} keys, values of {VALUE_SIZE_BYTES} B, {rounds} rounds, {point:?} per measurement; \
+             medians. A ratio above 1 means that Quorate beats the best competitor.\n\n| | unit | Quorate \
+             | {} | ratio | lowest to highest | target |\n|---|---|{}\n",
             self.names.join(" | "),
             "---:|".repeat(self.names.len() + 4),
         );
-        for Line { what, unit, quorate, others, ratio, ratio_min, ratio_max, aim, .. } in &self.lines {
+        for ReportRow { what, unit, quorate, others, ratio, ratio_min, ratio_max, aim, .. } in &self.lines {
             let aim = aim.map_or_else(String::new, |aim| aim.to_string());
-            let figures = std::iter::once(quorate).chain(others);
-            let figures: String = figures.map(|figure| format!(" {figure:.0$} |", digits(*figure))).collect();
+            let results = std::iter::once(quorate).chain(others);
+            let results: String = results.map(|value| format!(" {value:.0$} |", digits(*value))).collect();
             text += &format!(
-                "| {what} | {unit} |{figures} {ratio:.2} | {ratio_min:.2} to {ratio_max:.2} | {aim} |\n"
+                "| {what} | {unit} |{results} {ratio:.2} | {ratio_min:.2} to {ratio_max:.2} | {aim} |\n"
             );
         }
         text
     }
 
-    /// The ratios of the lines that have an aim, with their spread, as SVG.
+    /// Writes an SVG plot of the ratios that have a target, with their spread.
     pub fn plot(&self, path: &Path) -> anyhow::Result<()> {
-        let lines: Vec<&Line> = self.lines.iter().filter(|line| line.aim.is_some()).rev().collect();
+        let lines: Vec<&ReportRow> = self.lines.iter().filter(|line| line.aim.is_some()).rev().collect();
         let area = SVGBackend::new(path, (960, 90 + 22 * u32::try_from(lines.len())?)).into_drawing_area();
         area.fill(&WHITE)?;
         let least = lines.iter().map(|line| line.ratio_min).fold(1.0, f64::min).max(0.01);
@@ -139,7 +141,7 @@ impl Report {
             lines.iter().flat_map(|line| [Some(line.ratio_max), line.aim]).flatten().fold(2.0, f64::max);
         let (least, most) = (least / 1.2, most.min(1e4) * 1.2);
         let title =
-            format!("Times better than the best of {}: median, spread, and aim (x)", self.names.join(", "));
+            format!("Times better than the best of {}: median, spread, and target (x)", self.names.join(", "));
         let mut chart = ChartBuilder::on(&area.titled(&title, ("sans-serif", 18))?)
             .margin(12)
             .margin_left(400)
@@ -172,19 +174,19 @@ fn digits(value: f64) -> usize {
 mod tests {
     use super::*;
 
-    fn figures(rate: f64, latency: f64) -> Figures {
-        let mut figures = Figures::default();
-        figures.add("rate".to_owned(), "/s", Better::More, rate);
-        figures.add("latency".to_owned(), "us", Better::Less, latency);
-        figures
+    fn results(rate: f64, latency: f64) -> RoundResults {
+        let mut results = RoundResults::default();
+        results.add("rate".to_owned(), "/s", BetterDirection::More, rate);
+        results.add("latency".to_owned(), "us", BetterDirection::Less, latency);
+        results
     }
 
     #[test]
-    fn a_ratio_is_taken_inside_a_round_against_the_best_other_of_its_line() {
+    fn ratio_is_computed_per_round_against_the_best_competitor() {
         let rounds = [
-            vec![figures(200.0, 10.0), figures(100.0, 90.0), figures(1.0, 30.0)],
-            vec![figures(20.0, 100.0), figures(10.0, 90.0), figures(99.0, 300.0)],
-            vec![figures(90.0, 10.0), figures(30.0, 90.0), figures(1.0, 5.0)],
+            vec![results(200.0, 10.0), results(100.0, 90.0), results(1.0, 30.0)],
+            vec![results(20.0, 100.0), results(10.0, 90.0), results(99.0, 300.0)],
+            vec![results(90.0, 10.0), results(30.0, 90.0), results(1.0, 5.0)],
         ];
         let lines = lines(&rounds);
         assert_eq!((lines[0].quorate, lines[0].others[0], lines[0].ratio), (90.0, 30.0, 2.0));

@@ -1,4 +1,4 @@
-//! Puts at a steady rate, and what they feel of what operators and other clients do.
+//! Measures how operator actions and other clients affect the latency of puts at a steady rate.
 
 use std::time::{Duration, Instant};
 
@@ -6,65 +6,66 @@ use anyhow::Context as _;
 use prost::Message as _;
 use quorate_etcd3_wire::etcdserverpb as pb;
 
-use super::parts::Trial;
+use super::parts::SystemRun;
 use crate::client::{Rpc, framed};
-use crate::cluster::{End, connected};
-use crate::workload::{Kind, key};
+use crate::cluster::{StopMethod, with_connection};
+use crate::workload::{RequestKind, key};
 
 const PUTS_PER_SECOND: f64 = 800.0;
 const LISTED_KEYS: u64 = 100_000;
-/// About what that list takes.
+/// Roughly the time that listing `LISTED_KEYS` keys takes.
 const BUSY_FOR: Duration = Duration::from_millis(250);
 
-impl Trial {
+impl SystemRun {
     pub(super) fn steady(&mut self) -> anyhow::Result<()> {
         let all = self.cluster.endpoints()?;
         let (written, leader, last) = (&all[..2], &all[0], &all[2]);
-        self.disturbed("", written, |_| Ok(()))?;
-        self.disturbed(" while another program is busy", written, |_| {
+        self.measure_during("", written, |_| Ok(()))?;
+        self.measure_during(" while another program is busy", written, |_| {
             keep_busy();
             Ok(())
         })?;
-        self.disturbed(" while keys are listed", written, |_| list(leader))?;
-        self.disturbed(" while keys are compacted", written, |_| compact(leader))?;
-        self.disturbed(" while keys are saved", written, |_| save(leader))?;
-        self.disturbed(" while a member comes back", written, |trial| {
-            trial.cluster.restart_one(last, End::Kill).map(drop)
+        self.measure_during(" while keys are listed", written, |_| list(leader))?;
+        self.measure_during(" while keys are compacted", written, |_| compact(leader))?;
+        self.measure_during(" while keys are saved", written, |_| save(leader))?;
+        self.measure_during(" while a member restarts", written, |system_run| {
+            system_run.cluster.restart_one(last, StopMethod::Kill).map(drop)
         })?;
-        let newcomer = self.cluster.add_learner(leader)?;
-        self.disturbed(" while a member joins", written, |trial| trial.cluster.catch_up(newcomer, leader))
+        let learner = self.cluster.add_learner(leader)?;
+        self.measure_during(" while a member joins", written, |system_run| system_run.cluster.catch_up(learner, leader))
     }
 
-    fn disturbed(
+    fn measure_during(
         &mut self,
-        by: &str,
+        label: &str,
         endpoints: &[String],
         work: impl FnOnce(&mut Self) -> anyhow::Result<()> + Send,
     ) -> anyhow::Result<()> {
-        let what = |figure: &str| format!("steady puts{by}: {figure}");
-        let timed = |trial: &mut Self| {
-            let begun = Instant::now();
-            work(trial)?;
-            if !by.is_empty() {
-                trial.less(what("that takes"), "ms", begun.elapsed().as_secs_f64() * 1e3);
+        let metric = |suffix: &str| format!("steady puts{label}: {suffix}");
+        let timed = |system_run: &mut Self| {
+            let started = Instant::now();
+            work(system_run)?;
+            if !label.is_empty() {
+                system_run.record_cost(metric("duration"), "ms", started.elapsed().as_secs_f64() * 1e3);
             }
             Ok(())
         };
         let outcome =
-            self.beside_puts(PUTS_PER_SECOND, endpoints, timed).with_context(|| what("no result"))?;
-        self.less(
-            what("p99"),
+            self.during_puts(PUTS_PER_SECOND, endpoints, timed).with_context(|| metric("no result"))?;
+        self.record_cost(
+            metric("p99"),
             "us",
-            outcome.latencies.of(Kind::Write).context("no put was answered")?.p99_us,
+            outcome.latencies.quantiles_of(RequestKind::Write).context("no put completed")?.p99_us,
         );
         Ok(())
     }
 }
 
-/// The control: what the machine does to puts where two threads work, as a member's and a client's do for a list, and no member is asked.
+/// The control: keeps two threads busy, as a member and a client are during a list, without sending any
+/// request.
 fn keep_busy() {
-    let begun = Instant::now();
-    let spin = || while begun.elapsed() < BUSY_FOR {};
+    let started = Instant::now();
+    let spin = || while started.elapsed() < BUSY_FOR {};
     std::thread::scope(|scope| {
         scope.spawn(spin);
         spin();
@@ -73,18 +74,18 @@ fn keep_busy() {
 
 fn list(endpoint: &str) -> anyhow::Result<()> {
     let request = pb::RangeRequest { key: key(0), range_end: key(LISTED_KEYS), ..Default::default() };
-    connected(endpoint, async |to| Ok(to.unary(Rpc::Range, framed(&request)).await.map(drop)?))
+    with_connection(endpoint, async |connection| Ok(connection.unary(Rpc::Range, framed(&request)).await.map(drop)?))
 }
 
 fn compact(endpoint: &str) -> anyhow::Result<()> {
     let request = pb::CompactionRequest { revision: crate::cluster::revision(endpoint)?, physical: true };
-    connected(endpoint, async |to| Ok(to.unary(Rpc::Compact, framed(&request)).await.map(drop)?))
+    with_connection(endpoint, async |connection| Ok(connection.unary(Rpc::Compact, framed(&request)).await.map(drop)?))
 }
 
 fn save(endpoint: &str) -> anyhow::Result<()> {
-    connected(endpoint, async |to| {
-        let mut pieces = to.answers(Rpc::Snapshot, framed(&pb::SnapshotRequest {})).await?;
-        while pb::SnapshotResponse::decode(pieces.next().await?)?.remaining_bytes > 0 {}
+    with_connection(endpoint, async |connection| {
+        let mut chunks = connection.server_stream(Rpc::Snapshot, framed(&pb::SnapshotRequest {})).await?;
+        while pb::SnapshotResponse::decode(chunks.next().await?)?.remaining_bytes > 0 {}
         Ok(())
     })
 }

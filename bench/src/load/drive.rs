@@ -1,4 +1,4 @@
-//! The clients of one thread, and what they record.
+//! Runs the clients of one thread, and records their results.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -10,61 +10,63 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::time::Instant;
 
 use super::schedule::Schedule;
-use super::{Outcome, Share, Window};
-use crate::client::Connection;
+use super::{LoadResult, ThreadShare, MeasuredWindow};
+use crate::client::GrpcConnection;
 use crate::latency::Latencies;
-use crate::workload::{Requests, Workload};
+use crate::workload::{RequestSequence, Workload};
 
-/// How long answers are awaited after the end of a run.
+/// How long to wait for outstanding responses after the end of a run.
 const GRACE: Duration = Duration::from_secs(10);
-/// Due requests that no client has taken yet.
+/// The maximum number of scheduled requests that no client has picked up yet.
 const DUE_MAX: usize = 16 * 1024;
-/// What a client waits after an error, so that a dead endpoint does not make it spin.
+/// The pause after an error, so that a dead endpoint does not make a client spin.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
 
-/// Runs the clients of one thread to their end.
+/// Runs the clients of one thread to completion.
 pub(super) async fn drive(
-    share: &Share,
-    connections: &[Connection],
+    share: &ThreadShare,
+    connections: &[GrpcConnection],
     workload: &Workload,
-    window: Window,
+    window: MeasuredWindow,
     budget: &Arc<AtomicU64>,
-) -> Outcome {
+) -> LoadResult {
     let Some(rate) = share.requests_per_second else {
-        // What came before the window would count for nothing, and a short run could be over by then.
+        // Wait for the window to open: earlier requests would not be counted, and a short run could finish
+        // before it.
         tokio::time::sleep_until(window.first_request).await;
-        return drive_clients(share, connections, workload, window, &Source::Budget(Arc::clone(budget)))
+        return drive_clients(share, connections, workload, window, &RequestPacer::Budget(Arc::clone(budget)))
             .await;
     };
     let schedule = Schedule::new(window.first_request, window.end, rate, share.phase);
     let (sender, receiver) = mpsc::channel(DUE_MAX);
-    // A thread, because a runtime's timers are only good to a millisecond.
+    // Use a thread, because the runtime's timers have only millisecond resolution.
     std::thread::spawn(move || schedule.send_on_time(&sender));
-    let due = Source::Due(Rc::new(Mutex::new(receiver)));
+    let due = RequestPacer::Due(Rc::new(Mutex::new(receiver)));
     let mut outcome = drive_clients(share, connections, workload, window, &due).await;
-    // Those that no client ever came to.
-    let begun = outcome.latencies_count() + outcome.errors + outcome.unfinished;
-    outcome.unfinished += schedule.due_in(window.start, window.end).saturating_sub(begun);
+    // Count scheduled requests that no client ever started as unfinished.
+    let started = outcome.latencies_count() + outcome.errors + outcome.unfinished;
+    outcome.unfinished += schedule.due_in(window.start, window.end).saturating_sub(started);
     outcome
 }
 
-/// Where clients learn that the next request is to be sent.
+/// Determines when a client sends its next request.
 #[derive(Clone, Debug)]
-pub(super) enum Source {
-    /// Closed loop: at once, while requests are left.
+pub(super) enum RequestPacer {
+    /// Closed loop: immediately, as long as the request budget lasts.
     Budget(Arc<AtomicU64>),
-    /// Open loop: when it is due.
+    /// Open loop: at its scheduled time.
     Due(Rc<Mutex<mpsc::Receiver<Instant>>>),
 }
 
-impl Source {
-    /// The instant from which the next request's latency counts; none when there is no more.
+impl RequestPacer {
+    /// Returns the instant from which the next request's latency is measured, or `None` when there are no
+    /// more requests.
     async fn next(&self, end: Instant) -> Option<Instant> {
         match self {
             Self::Budget(budget) => {
-                let left =
-                    budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-                Some(Instant::now()).filter(|&now| left.is_ok() && now < end)
+                let remaining =
+                    budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1));
+                Some(Instant::now()).filter(|&now| remaining.is_ok() && now < end)
             }
             Self::Due(due) => due.lock().await.recv().await,
         }
@@ -72,24 +74,24 @@ impl Source {
 }
 
 pub(super) async fn drive_clients(
-    share: &Share,
-    connections: &[Connection],
+    share: &ThreadShare,
+    connections: &[GrpcConnection],
     workload: &Workload,
-    window: Window,
-    source: &Source,
-) -> Outcome {
+    window: MeasuredWindow,
+    pacer: &RequestPacer,
+) -> LoadResult {
     let recorder = Rc::new(RefCell::new(Recorder::new(window)));
     let tasks: Vec<_> = share
         .clients
         .iter()
         .enumerate()
-        .map(|(place, &number)| {
-            let client = Client {
-                connection: connections[place % connections.len()].clone(),
+        .map(|(index, &number)| {
+            let client = LoadClient {
+                connection: connections[index % connections.len()].clone(),
                 requests: workload.requests(number),
                 recorder: Rc::clone(&recorder),
             };
-            tokio::task::spawn_local(client.run(source.clone(), window.end))
+            tokio::task::spawn_local(client.run(pacer.clone(), window.end))
         })
         .collect();
     let deadline = window.end + GRACE;
@@ -102,22 +104,22 @@ pub(super) async fn drive_clients(
     recorder.outcome()
 }
 
-/// One client: one request at a time.
-struct Client {
-    connection: Connection,
-    requests: Requests,
+/// A client that has one request in flight at a time.
+struct LoadClient {
+    connection: GrpcConnection,
+    requests: RequestSequence,
     recorder: Rc<RefCell<Recorder>>,
 }
 
-impl Client {
-    async fn run(mut self, source: Source, end: Instant) {
-        while let Some(due) = source.next(end).await {
+impl LoadClient {
+    async fn run(mut self, pacer: RequestPacer, end: Instant) {
+        while let Some(due) = pacer.next(end).await {
             let request = self.requests.next();
             self.recorder.borrow_mut().begin(due);
-            let answer = self.connection.unary(request.rpc, request.message.clone()).await;
+            let response = self.connection.unary(request.rpc, request.message.clone()).await;
             let now = Instant::now();
-            let checked = match answer {
-                Ok(answer) => request.check(&answer),
+            let checked = match response {
+                Ok(response) => request.check(&response),
                 Err(error) => Err(error.to_string()),
             };
             let failed = checked.is_err();
@@ -129,57 +131,57 @@ impl Client {
     }
 }
 
-/// What a thread's clients saw.
+/// The results of one thread's clients.
 struct Recorder {
-    window: Window,
+    window: MeasuredWindow,
     latencies: Latencies,
-    answers: u64,
+    responses: u64,
     errors: u64,
     first_error: Option<String>,
     in_flight: u64,
-    last_answer: Instant,
+    last_response: Instant,
 }
 
 impl Recorder {
-    fn new(window: Window) -> Self {
+    fn new(window: MeasuredWindow) -> Self {
         Self {
             window,
             latencies: Latencies::default(),
-            answers: 0,
+            responses: 0,
             errors: 0,
             first_error: None,
             in_flight: 0,
-            last_answer: window.start,
+            last_response: window.start,
         }
     }
 
     fn begin(&mut self, due: Instant) {
-        self.in_flight += u64::from(self.window.holds(due));
+        self.in_flight += u64::from(self.window.contains(due));
     }
 
-    fn end(&mut self, kind: crate::workload::Kind, due: Instant, now: Instant, checked: Result<(), String>) {
-        let measured = self.window.holds(due);
+    fn end(&mut self, kind: crate::workload::RequestKind, due: Instant, now: Instant, checked: Result<(), String>) {
+        let measured = self.window.contains(due);
         self.in_flight -= u64::from(measured);
         match checked {
             Ok(()) => {
-                self.answers += u64::from(self.window.holds(now));
-                self.last_answer = self.last_answer.max(now);
+                self.responses += u64::from(self.window.contains(now));
+                self.last_response = self.last_response.max(now);
                 if measured {
                     self.latencies.record(kind, now.saturating_duration_since(due));
                 }
             }
             Err(error) => {
-                // Errors of the warm-up count too: nothing may be wrong at any time.
+                // Errors during the warm-up count too, because no error is acceptable at any time.
                 self.errors += 1;
                 self.first_error.get_or_insert(error);
             }
         }
     }
 
-    fn outcome(&self) -> Outcome {
-        let end = self.window.fixed_end.unwrap_or(self.last_answer);
-        Outcome {
-            answers: self.answers,
+    fn outcome(&self) -> LoadResult {
+        let end = self.window.fixed_end.unwrap_or(self.last_response);
+        LoadResult {
+            responses: self.responses,
             errors: self.errors,
             unfinished: self.in_flight,
             first_error: self.first_error.clone(),
@@ -200,16 +202,16 @@ mod tests {
 
     use super::*;
     use crate::client::framed;
-    use crate::workload::{Kind, Operation, Order};
+    use crate::workload::{RequestKind, Operation, KeyOrder};
 
-    /// A server that answers each put after `delay`, and nothing while it is stalled.
+    /// Runs a server that responds to each put after `delay`, and not at all during `stall`.
     async fn serve(
         io: tokio::io::DuplexStream,
         delay: Duration,
         stall: (Instant, Instant),
         served: Rc<Cell<u64>>,
     ) {
-        let mut connection = h2::server::handshake(io).await.expect("a handshake");
+        let mut connection = h2::server::handshake(io).await.expect("the handshake succeeds");
         while let Some(request) = connection.accept().await {
             let Ok((_, mut respond)) = request else { return };
             let served = Rc::clone(&served);
@@ -219,8 +221,8 @@ mod tests {
                     tokio::time::sleep_until(stall.1).await;
                 }
                 served.set(served.get() + 1);
-                let mut body = respond.send_response(Response::new(()), false).expect("a head");
-                body.send_data(framed(&PutResponse::default()), false).expect("a body");
+                let mut body = respond.send_response(Response::new(()), false).expect("send the response headers");
+                body.send_data(framed(&PutResponse::default()), false).expect("send the response body");
                 let mut trailers = HeaderMap::new();
                 trailers.insert("grpc-status", HeaderValue::from_static("0"));
                 body.send_trailers(trailers).expect("trailers");
@@ -228,25 +230,25 @@ mod tests {
         }
     }
 
-    struct World {
-        connection: Connection,
+    struct TestServer {
+        connection: GrpcConnection,
         served: Rc<Cell<u64>>,
     }
 
-    async fn world(delay: Duration, stall: (Instant, Instant)) -> World {
-        let (ours, theirs) = tokio::io::duplex(1 << 16);
+    async fn test_server(delay: Duration, stall: (Instant, Instant)) -> TestServer {
+        let (client_io, server_io) = tokio::io::duplex(1 << 16);
         let served = Rc::new(Cell::new(0));
-        tokio::task::spawn_local(serve(theirs, delay, stall, Rc::clone(&served)));
-        World { connection: Connection::over(ours, "127.0.0.1:1").await.expect("a connection"), served }
+        tokio::task::spawn_local(serve(server_io, delay, stall, Rc::clone(&served)));
+        TestServer { connection: GrpcConnection::over(client_io, "127.0.0.1:1").await.expect("the connection opens"), served }
     }
 
-    fn window(start: Instant, seconds: u64) -> Window {
+    fn window(start: Instant, seconds: u64) -> MeasuredWindow {
         let end = start + Duration::from_secs(seconds);
-        Window { first_request: start, start, end, fixed_end: Some(end) }
+        MeasuredWindow { first_request: start, start, end, fixed_end: Some(end) }
     }
 
-    fn share(clients: u64) -> Share {
-        Share {
+    fn share(clients: u64) -> ThreadShare {
+        ThreadShare {
             clients: (0..clients).collect(),
             endpoints: Vec::new(),
             requests_per_second: None,
@@ -255,21 +257,21 @@ mod tests {
     }
 
     fn puts() -> Workload {
-        Workload::new(Operation::Put, Order::Random, 10, 16, 1)
+        Workload::new(Operation::Put, KeyOrder::Random, 10, 16, 1)
     }
 
-    /// Runs on virtual time.
+    /// Runs `test` on virtual time.
     fn run(test: impl Future<Output = ()>) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
             .build()
-            .expect("a runtime");
+            .expect("create a runtime");
         LocalSet::new().block_on(&runtime, test);
     }
 
-    /// Due times sent on virtual time, as the schedule's thread does on real time.
-    fn due_every(interval: Duration, window: Window) -> Source {
+    /// Sends scheduled times on virtual time, as the schedule's thread does on real time.
+    fn due_every(interval: Duration, window: MeasuredWindow) -> RequestPacer {
         let (sender, receiver) = mpsc::channel(DUE_MAX);
         tokio::task::spawn_local(async move {
             let mut due = window.start;
@@ -281,89 +283,91 @@ mod tests {
                 due += interval;
             }
         });
-        Source::Due(Rc::new(Mutex::new(receiver)))
+        RequestPacer::Due(Rc::new(Mutex::new(receiver)))
     }
 
     #[test]
-    fn an_open_loop_charges_a_stall_to_all_that_were_due_meanwhile() {
+    fn open_loop_charges_a_stall_to_all_requests_scheduled_during_it() {
         run(async {
             let start = Instant::now();
-            // The third second of ten is lost. One client, so that it can send nothing during the stall.
+            // The server stalls for the third of ten seconds. There is only one client, so it cannot send
+            // anything during the stall.
             let stall = (start + Duration::from_secs(2), start + Duration::from_secs(3));
-            let world = world(Duration::from_millis(1), stall).await;
+            let test_server = test_server(Duration::from_millis(1), stall).await;
             let window = window(start, 10);
-            let source = due_every(Duration::from_millis(10), window);
-            let outcome = drive_clients(&share(1), &[world.connection], &puts(), window, &source).await;
-            let writes = outcome.latencies.of(Kind::Write).expect("writes");
+            let pacer = due_every(Duration::from_millis(10), window);
+            let outcome = drive_clients(&share(1), &[test_server.connection], &puts(), window, &pacer).await;
+            let writes = outcome.latencies.quantiles_of(RequestKind::Write).expect("writes");
             assert_eq!((writes.count, outcome.errors, outcome.unfinished), (1000, 0, 0));
-            assert_eq!(world.served.get(), 1000);
-            // 100 of the 1,000 were due in the stall: a tenth waited for more than nothing, a fiftieth 0.8 s or more.
+            assert_eq!(test_server.served.get(), 1000);
+            // 100 of the 1,000 requests were scheduled during the stall, so 10 percent were delayed, and 2
+            // percent by at least 0.8 s.
             assert!(writes.p50_us < 3000.0, "{writes:?}");
             assert!(writes.p99_us > 800_000.0, "{writes:?}");
         });
     }
 
     #[test]
-    fn a_closed_loop_counts_answers_of_the_window_and_no_others() {
+    fn closed_loop_counts_only_responses_within_the_window() {
         run(async {
             let start = Instant::now();
             let never = (start + Duration::from_secs(100), start + Duration::from_secs(101));
-            let world = world(Duration::from_millis(10), never).await;
+            let test_server = test_server(Duration::from_millis(10), never).await;
             let mut window = window(start, 2);
             window.start += Duration::from_secs(1);
-            let source = Source::Budget(Arc::new(AtomicU64::new(u64::MAX)));
-            let outcome = drive_clients(&share(4), &[world.connection], &puts(), window, &source).await;
-            assert!((380..=400).contains(&outcome.answers), "{}", outcome.answers);
-            assert!(world.served.get() > 2 * outcome.answers - 10, "the warm-up was served too");
+            let pacer = RequestPacer::Budget(Arc::new(AtomicU64::new(u64::MAX)));
+            let outcome = drive_clients(&share(4), &[test_server.connection], &puts(), window, &pacer).await;
+            assert!((380..=400).contains(&outcome.responses), "{}", outcome.responses);
+            assert!(test_server.served.get() > 2 * outcome.responses - 10, "the warm-up was served too");
             assert_eq!(outcome.elapsed, Duration::from_secs(1));
         });
     }
 
     #[test]
-    fn requests_that_are_never_answered_are_reported() {
+    fn requests_without_a_response_are_reported() {
         run(async {
             let start = Instant::now();
             let stall = (start + Duration::from_secs(1), start + Duration::from_secs(1000));
-            let world = world(Duration::from_millis(10), stall).await;
+            let test_server = test_server(Duration::from_millis(10), stall).await;
             let window = window(start, 2);
-            let source = Source::Budget(Arc::new(AtomicU64::new(u64::MAX)));
-            let outcome = drive_clients(&share(3), &[world.connection], &puts(), window, &source).await;
+            let pacer = RequestPacer::Budget(Arc::new(AtomicU64::new(u64::MAX)));
+            let outcome = drive_clients(&share(3), &[test_server.connection], &puts(), window, &pacer).await;
             assert_eq!((outcome.unfinished, outcome.errors), (3, 0));
         });
     }
 
     #[test]
-    fn a_number_of_requests_is_kept_exactly() {
+    fn request_budget_is_met_exactly() {
         run(async {
             let start = Instant::now();
             let never = (start + Duration::from_secs(100), start + Duration::from_secs(101));
-            let world = world(Duration::from_millis(10), never).await;
+            let test_server = test_server(Duration::from_millis(10), never).await;
             let mut window = window(start, 50);
             window.fixed_end = None;
-            let source = Source::Budget(Arc::new(AtomicU64::new(25)));
-            let outcome = drive_clients(&share(4), &[world.connection], &puts(), window, &source).await;
-            assert_eq!((outcome.answers, world.served.get()), (25, 25));
+            let pacer = RequestPacer::Budget(Arc::new(AtomicU64::new(25)));
+            let outcome = drive_clients(&share(4), &[test_server.connection], &puts(), window, &pacer).await;
+            assert_eq!((outcome.responses, test_server.served.get()), (25, 25));
             assert!(outcome.elapsed < Duration::from_secs(1), "{:?}", outcome.elapsed);
         });
     }
 
     #[test]
-    fn a_refusal_is_an_error_with_the_servers_words() {
+    fn rejection_is_an_error_with_the_server_message() {
         run(async {
-            let (ours, theirs) = tokio::io::duplex(1 << 16);
+            let (client_io, server_io) = tokio::io::duplex(1 << 16);
             tokio::task::spawn_local(async move {
-                let mut connection = h2::server::handshake(theirs).await.expect("a handshake");
+                let mut connection = h2::server::handshake(server_io).await.expect("the handshake succeeds");
                 while let Some(Ok((_, mut respond))) = connection.accept().await {
                     let mut response = Response::new(());
                     response.headers_mut().insert("grpc-status", HeaderValue::from_static("8"));
                     response
                         .headers_mut()
                         .insert("grpc-message", HeaderValue::from_static("too many requests"));
-                    respond.send_response(response, true).expect("a head");
+                    respond.send_response(response, true).expect("send the response headers");
                 }
             });
-            let mut connection = Connection::over(ours, "127.0.0.1:1").await.expect("a connection");
-            let error = connection.unary(crate::client::Rpc::Put, Bytes::new()).await.expect_err("a refusal");
+            let mut connection = GrpcConnection::over(client_io, "127.0.0.1:1").await.expect("the connection opens");
+            let error = connection.unary(crate::client::Rpc::Put, Bytes::new()).await.expect_err("the request is rejected");
             assert!(error.to_string().contains("gRPC status 8: too many requests"), "{error}");
         });
     }

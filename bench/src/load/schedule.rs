@@ -1,4 +1,4 @@
-//! When the requests of an open loop are due: at a fixed interval, whatever becomes of them.
+//! The schedule of an open loop: requests are due at a fixed interval, regardless of earlier responses.
 
 use std::time::Duration;
 
@@ -14,12 +14,14 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Due times from `start` on and before `end`. `phase` shifts all by a share of the interval.
+    /// Creates a schedule from `start` (inclusive) to `end` (exclusive). `phase` shifts all times by a
+    /// fraction of the interval.
     pub fn new(start: Instant, end: Instant, requests_per_second: f64, phase: f64) -> Self {
         Self { first: start + Duration::from_secs_f64(phase / requests_per_second), end, requests_per_second }
     }
 
-    /// All due times in order. Each is computed from the first, so that no error adds up.
+    /// Returns all due times in order. Each is computed from the first, so that rounding errors do not
+    /// accumulate.
     pub fn due_times(self) -> impl Iterator<Item = Instant> {
         #[expect(clippy::cast_precision_loss, reason = "a run has far fewer than 2^53 requests")]
         (0_u64..)
@@ -27,12 +29,12 @@ impl Schedule {
             .take_while(move |&due| due < self.end)
     }
 
-    /// How many are due from `start` on and before `end`.
+    /// Returns the number of requests due from `start` (inclusive) to `end` (exclusive).
     pub fn due_in(self, start: Instant, end: Instant) -> u64 {
         self.due_times().filter(|due| (start..end).contains(due)).count() as u64
     }
 
-    /// Sends each due time when it has come; ends when nobody listens any more. Blocks its thread.
+    /// Sends each due time when it arrives, until the receiver is dropped. This blocks the calling thread.
     pub fn send_on_time(self, sender: &mpsc::Sender<Instant>) {
         for due in self.due_times() {
             let wait = due.saturating_duration_since(Instant::now());
@@ -62,10 +64,10 @@ mod tests {
     }
 
     #[test]
-    fn threads_take_turns() {
+    fn phase_interleaves_the_threads() {
         let start = Instant::now();
-        let of = |phase| Schedule::new(start, start + Duration::from_secs(1), 10.0, phase);
-        let first = |phase| of(phase).due_times().next().expect("ten are due").duration_since(start);
+        let with_phase = |phase| Schedule::new(start, start + Duration::from_secs(1), 10.0, phase);
+        let first = |phase| with_phase(phase).due_times().next().expect("ten requests are due").duration_since(start);
         assert_eq!((first(0.0), first(0.5)), (Duration::ZERO, Duration::from_millis(50)));
     }
 }

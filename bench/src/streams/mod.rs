@@ -1,7 +1,9 @@
-//! `quorate-bench streams`: what three durable nodes give Event Store's clients, with events of 256 bytes.
+//! `quorate-bench streams`: benchmarks the Event Store API on three durable nodes, with 256-byte events.
 //!
-//! Clients are spread over all nodes, and each waits for its answer. Invariant: a figure counts right answers alone; an append
-//! that is refused, or an event that is missing or out of order, ends the run.
+//! Clients are spread over all nodes, and each has one request in flight at a time.
+//!
+//! Invariant: only correct responses are counted. A rejected append, or a missing or out-of-order event,
+//! aborts the run.
 
 mod nodes;
 mod requests;
@@ -20,70 +22,71 @@ use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::task::{JoinSet, LocalSet};
 
-use self::nodes::Nodes;
-use crate::client::{CallError, Connection, Rpc};
+use self::nodes::EventStoreNodes;
+use crate::client::{CallError, GrpcConnection, Rpc};
 use crate::latency::Latencies;
-use crate::workload::Kind;
+use crate::workload::RequestKind;
 
 const EVENT_BYTES: usize = 256;
-/// Clients that fill the streams, and that read.
+/// The number of clients that fill and read the streams.
 const CLIENTS: u64 = 256;
-/// gRPC's codes for a node that is too busy, and for a call that took too long: the same append is sent again.
-const SAY_AGAIN: [u32; 2] = [14, 10];
+/// The gRPC status codes for an overloaded node and for a call that took too long. The same append is retried
+/// after these.
+const RETRYABLE_CODES: [u32; 2] = [14, 10];
 const TRIES_MAX: u32 = 1000;
 
 #[derive(Debug, Args)]
-pub struct Options {
-    /// The binary.
+pub struct StreamsBenchOptions {
+    /// Path to the `quorate` binary.
     #[arg(long, default_value = "target/release/quorate")]
     quorate: PathBuf,
-    /// For the nodes' data: made, and removed at the end.
+    /// Directory for the nodes' data; it is created, and removed at the end.
     #[arg(long, default_value = "target/bench-streams")]
-    folder: PathBuf,
-    /// Of each measurement.
+    dir: PathBuf,
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u64).range(1..))]
     seconds: u64,
     /// Numbers of writers, comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "1,32,256")]
     writers: Vec<u64>,
-    /// Streams that are filled before reads, memory and restarts are measured.
+    /// Number of streams to fill before measuring reads, memory and restarts.
     #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u64).range(1..))]
     streams: u64,
-    /// Events of each of them.
+    /// Number of events per filled stream.
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..=10_000))]
     events: u64,
-    /// Data of each of these events, for disks that have no room for many. Memory does not depend on it.
+    /// Data size of each of these events; lower it on small disks. Memory use does not depend on it.
     #[arg(long, default_value_t = EVENT_BYTES)]
     filled_bytes: usize,
-    /// For the same reason.
+    /// Number of nodes; lower it on small disks.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=7))]
     nodes: u8,
 }
 
-pub fn run(options: &Options) -> anyhow::Result<()> {
+pub fn run(options: &StreamsBenchOptions) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, measure(options))
 }
 
-async fn measure(options: &Options) -> anyhow::Result<()> {
-    let mut nodes = Nodes::found(&options.quorate, &options.folder, options.nodes.into()).await?;
+async fn measure(options: &StreamsBenchOptions) -> anyhow::Result<()> {
+    let mut nodes = EventStoreNodes::bootstrap(&options.quorate, &options.dir, options.nodes.into()).await?;
     let (time, streams, events) = (Duration::from_secs(options.seconds), options.streams, options.events);
     for (round, &writers) in options.writers.iter().enumerate() {
-        let next = move |client, turn, random: &mut _| {
-            Some(requests::append(&format!("written-{round}-{client}"), turn..turn + 1, EVENT_BYTES, random))
+        let next = move |client, iteration, random: &mut _| {
+            Some(requests::append(&format!("written-{round}-{client}"), iteration..iteration + 1, EVENT_BYTES, random))
         };
-        println!("appends, {writers} writers: {}", load(&nodes, Kind::Write, writers, time, next).await?);
+        println!("appends, {writers} writers: {}", load(&nodes, RequestKind::Write, writers, time, next).await?);
     }
-    println!("from sending an append to its event at another node: {}", delay(&nodes, time).await?);
+    println!("latency from an append to its delivery on another node: {}", delay(&nodes, time).await?);
     let filled_bytes = options.filled_bytes;
-    let next = move |client, turn, random: &mut _| {
-        let stream = turn * CLIENTS + client;
+    let next = move |client, iteration, random: &mut _| {
+        let stream = iteration * CLIENTS + client;
         (stream < streams)
             .then(|| requests::append(&format!("filled-{stream}"), 0..events, filled_bytes, random))
     };
     println!(
         "appends of {events} events: {}",
-        load(&nodes, Kind::Write, CLIENTS, Duration::MAX, next).await?
+        load(&nodes, RequestKind::Write, CLIENTS, Duration::MAX, next).await?
     );
     println!("with {} events in {streams} streams {}", streams * events, nodes.footprint()?);
     for (readers, among) in [(1, streams), (CLIENTS, streams.min(1000)), (CLIENTS, streams)] {
@@ -93,10 +96,10 @@ async fn measure(options: &Options) -> anyhow::Result<()> {
                 random.random_range(0..events),
             ))
         };
-        let figures = load(&nodes, Kind::Read, readers, time, next).await?;
-        println!("reads of one event of {among} streams, {readers} readers: {figures}");
+        let summary = load(&nodes, RequestKind::Read, readers, time, next).await?;
+        println!("reads of one event of {among} streams, {readers} readers: {summary}");
     }
-    println!("catching up: {:.0} events a second", catch_up(&nodes, time).await?);
+    println!("catch-up subscription: {:.0} events per second", catch_up(&nodes, time).await?);
     println!("after that {}", nodes.footprint()?);
     for count in [1, options.nodes.into()] {
         nodes.kill(count);
@@ -105,127 +108,127 @@ async fn measure(options: &Options) -> anyhow::Result<()> {
     for (events, bytes) in [(16, 16_700_000), (1000, 267_000), (10_000, 26_700)] {
         println!(
             "{events} events of {bytes} B in one append: {}",
-            beside_large(&nodes, events, bytes).await?
+            measure_during_large_append(&nodes, events, bytes).await?
         );
     }
     Ok(())
 }
 
-/// What one writer of small events feels of a large append at the same node.
-async fn beside_large(nodes: &Nodes, events: u64, bytes: usize) -> anyhow::Result<String> {
+/// Measures how a large append affects a writer of small events on the same node.
+async fn measure_during_large_append(nodes: &EventStoreNodes, events: u64, bytes: usize) -> anyhow::Result<String> {
     let (mut large, mut small) = (nodes.connect(0).await?, nodes.connect(0).await?);
-    let (mut random, mut took) = (SmallRng::seed_from_u64(0), Vec::new());
+    let (mut random, mut samples) = (SmallRng::seed_from_u64(0), Vec::new());
     let request = requests::append(&format!("large-{events}"), 0..events, bytes, &mut random);
-    // Kept, so that giving it free is not measured.
-    let (begun, sent) = (Instant::now(), request.clone());
-    let large = tokio::task::spawn_local(async move { call(&mut large, Kind::Write, sent).await });
+    // Keep a reference to the request, so that freeing it is not measured.
+    let (started, sent) = (Instant::now(), request.clone());
+    let large = tokio::task::spawn_local(async move { call(&mut large, RequestKind::Write, sent).await });
     while !large.is_finished() {
-        let (revision, sent) = (took.len() as u64, Instant::now());
+        let (revision, sent) = (samples.len() as u64, Instant::now());
         let request =
             requests::append(&format!("beside-{events}"), revision..revision + 1, EVENT_BYTES, &mut random);
-        call(&mut small, Kind::Write, request).await?;
-        took.push(sent.elapsed());
+        call(&mut small, RequestKind::Write, request).await?;
+        samples.push(sent.elapsed());
     }
     large.await??;
-    let longest = took.iter().max().copied().unwrap_or_default();
-    Ok(format!("{:.1?}; small ones beside it: {}, longest {longest:.0?}", begun.elapsed(), quantiles(&took)?))
+    let longest = samples.iter().max().copied().unwrap_or_default();
+    Ok(format!("{:.1?}; concurrent small appends: {}, longest {longest:.0?}", started.elapsed(), quantiles(&samples)?))
 }
 
-/// Has clients ask for `time`, or until `next` has no request for a client and its turn.
+/// Runs `clients` clients for `time`, or until `next` returns no request for a client and its iteration.
 async fn load(
-    nodes: &Nodes,
-    kind: Kind,
+    nodes: &EventStoreNodes,
+    kind: RequestKind,
     clients: u64,
     time: Duration,
     next: impl Fn(u64, u64, &mut SmallRng) -> Option<Bytes> + Copy + 'static,
 ) -> anyhow::Result<String> {
     let connections = [nodes.connect(0).await?, nodes.connect(1).await?, nodes.connect(2).await?];
-    let (begun, cpu, mut running) = (Instant::now(), nodes.cpu_time()?, JoinSet::new());
+    let (started, cpu, mut running) = (Instant::now(), nodes.cpu_time()?, JoinSet::new());
     for (client, mut connection) in (0..clients).zip(connections.into_iter().cycle()) {
         running.spawn_local(async move {
-            let (mut random, mut took) = (SmallRng::seed_from_u64(client), Vec::new());
-            while begun.elapsed() < time
-                && let Some(request) = next(client, took.len() as u64, &mut random)
+            let (mut random, mut samples) = (SmallRng::seed_from_u64(client), Vec::new());
+            while started.elapsed() < time
+                && let Some(request) = next(client, samples.len() as u64, &mut random)
             {
                 let sent = Instant::now();
                 call(&mut connection, kind, request).await?;
-                took.push(sent.elapsed());
+                samples.push(sent.elapsed());
             }
-            anyhow::Ok(took)
+            anyhow::Ok(samples)
         });
     }
-    let mut took = Vec::new();
+    let mut samples = Vec::new();
     while let Some(ended) = running.join_next().await {
-        took.extend(ended??);
+        samples.extend(ended??);
     }
-    let rate = took.len() as f64 / begun.elapsed().as_secs_f64();
-    let cpu = (nodes.cpu_time()? - cpu).as_secs_f64() * 1e6 / took.len() as f64;
-    Ok(format!("{rate:.0} a second, {}, {cpu:.0} us of the nodes' CPU each", quantiles(&took)?))
+    let rate = samples.len() as f64 / started.elapsed().as_secs_f64();
+    let cpu = (nodes.cpu_time()? - cpu).as_secs_f64() * 1e6 / samples.len() as f64;
+    Ok(format!("{rate:.0} per second, {}, {cpu:.0} us of server CPU each", quantiles(&samples)?))
 }
 
-async fn call(connection: &mut Connection, kind: Kind, request: Bytes) -> anyhow::Result<()> {
-    if matches!(kind, Kind::Read) {
+async fn call(connection: &mut GrpcConnection, kind: RequestKind, request: Bytes) -> anyhow::Result<()> {
+    if matches!(kind, RequestKind::Read) {
         return position(connection.unary(Rpc::Read, request).await?)?
             .map(drop)
             .context("an event is missing");
     }
     let mut tries = 0;
-    let answer = loop {
+    let response = loop {
         match connection.unary(Rpc::Append, request.clone()).await {
-            Err(CallError::Status { code, .. }) if SAY_AGAIN.contains(&code) && tries < TRIES_MAX => {
+            Err(CallError::Status { code, .. }) if RETRYABLE_CODES.contains(&code) && tries < TRIES_MAX => {
                 tries += 1
             }
-            answer => break AppendResp::decode(answer?)?.result,
+            response => break AppendResp::decode(response?)?.result,
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
-    ensure!(matches!(answer, Some(append_resp::Result::Success(_))), "an append is refused: {answer:?}");
+    ensure!(matches!(response, Some(append_resp::Result::Success(_))), "an append was rejected: {response:?}");
     Ok(())
 }
 
-/// Of the event that an answer has; `None`: it says something else.
-fn position(answer: Bytes) -> anyhow::Result<Option<u64>> {
-    let Some(read_resp::Content::Event(read)) = ReadResp::decode(answer)?.content else { return Ok(None) };
+/// Returns the commit position of the event in `response`, or `None` if it contains no event.
+fn position(response: Bytes) -> anyhow::Result<Option<u64>> {
+    let Some(read_resp::Content::Event(read)) = ReadResp::decode(response)?.content else { return Ok(None) };
     Ok(read.event.map(|event| event.commit_position))
 }
 
-fn quantiles(took: &[Duration]) -> anyhow::Result<String> {
+fn quantiles(samples: &[Duration]) -> anyhow::Result<String> {
     let mut latencies = Latencies::default();
-    took.iter().for_each(|one| latencies.record(Kind::Read, *one));
-    let of = latencies.of(Kind::Read).context("nothing was measured")?;
-    Ok(format!("p50 {:.2} ms, p99 {:.2} ms", of.p50_us / 1000.0, of.p99_us / 1000.0))
+    samples.iter().for_each(|sample| latencies.record(RequestKind::Read, *sample));
+    let percentiles = latencies.quantiles_of(RequestKind::Read).context("nothing was measured")?;
+    Ok(format!("p50 {:.2} ms, p99 {:.2} ms", percentiles.p50_us / 1000.0, percentiles.p99_us / 1000.0))
 }
 
-async fn delay(nodes: &Nodes, time: Duration) -> anyhow::Result<String> {
+async fn delay(nodes: &EventStoreNodes, time: Duration) -> anyhow::Result<String> {
     let (mut writer, mut reader) = (nodes.connect(0).await?, nodes.connect(1).await?);
     let mut events = reader.stream(Rpc::Read, requests::subscribe(AllOption::End(Empty {}))).await?;
-    // Its confirmation.
+    // Skip the subscription confirmation.
     events.next().await?;
-    let (begun, mut random, mut took) = (Instant::now(), SmallRng::seed_from_u64(0), Vec::new());
-    while begun.elapsed() < time {
-        let (revision, sent) = (took.len() as u64, Instant::now());
+    let (started, mut random, mut samples) = (Instant::now(), SmallRng::seed_from_u64(0), Vec::new());
+    while started.elapsed() < time {
+        let (revision, sent) = (samples.len() as u64, Instant::now());
         let request = requests::append("followed", revision..revision + 1, EVENT_BYTES, &mut random);
-        let seeing = async {
+        let delivery = async {
             while position(events.next().await?)?.is_none() {}
             Ok(sent.elapsed())
         };
-        took.push(tokio::try_join!(call(&mut writer, Kind::Write, request), seeing)?.1);
+        samples.push(tokio::try_join!(call(&mut writer, RequestKind::Write, request), delivery)?.1);
     }
-    quantiles(&took)
+    quantiles(&samples)
 }
 
-/// Events a second that one subscription gets from the first on.
-async fn catch_up(nodes: &Nodes, time: Duration) -> anyhow::Result<f64> {
+/// Returns the events per second that one subscription receives from the start of `$all`.
+async fn catch_up(nodes: &EventStoreNodes, time: Duration) -> anyhow::Result<f64> {
     let request = requests::subscribe(AllOption::Start(Empty {}));
-    let (begun, mut seen) = (Instant::now(), 0);
+    let (started, mut received) = (Instant::now(), 0);
     let mut events = nodes.connect(0).await?.stream(Rpc::Read, request).await?;
-    // Its confirmation.
+    // Skip the subscription confirmation.
     events.next().await?;
-    while begun.elapsed() < time
+    while started.elapsed() < time
         && let Some(position) = position(events.next().await?)?
     {
-        seen += 1;
-        ensure!(position == seen, "event {position} came in the place of {seen}");
+        received += 1;
+        ensure!(position == received, "received event {position}, but expected {received}");
     }
-    Ok(seen as f64 / begun.elapsed().as_secs_f64())
+    Ok(received as f64 / started.elapsed().as_secs_f64())
 }

@@ -1,4 +1,4 @@
-//! What Event Store's clients send, as the bytes of whole calls.
+//! Builds Event Store requests as the framed bytes of complete calls.
 
 use std::ops::Range;
 
@@ -15,17 +15,18 @@ use rand::rngs::SmallRng;
 
 use crate::client::framed;
 
-fn named(stream: &str) -> Option<StreamIdentifier> {
+fn stream_identifier(stream: &str) -> Option<StreamIdentifier> {
     Some(StreamIdentifier { stream_name: stream.to_owned().into() })
 }
 
-/// Appends the events of these revisions, each with so many bytes of data, and expects the one before them.
+/// Builds an append of the events at `revisions`, each with `bytes` bytes of data, that expects the preceding
+/// revision.
 pub fn append(stream: &str, revisions: Range<u64>, bytes: usize, random: &mut SmallRng) -> Bytes {
     let before = revisions.start.checked_sub(1);
     let expected =
         before.map_or(ExpectedStreamRevision::NoStream(Empty {}), ExpectedStreamRevision::Revision);
     let options =
-        append_req::Options { stream_identifier: named(stream), expected_stream_revision: Some(expected) };
+        append_req::Options { stream_identifier: stream_identifier(stream), expected_stream_revision: Some(expected) };
     let data = Bytes::from(vec![b'x'; bytes]);
     let events = revisions.map(|_| {
         let id = uuid::Structured {
@@ -44,7 +45,7 @@ pub fn append(stream: &str, revisions: Range<u64>, bytes: usize, random: &mut Sm
     all.map(|content| framed(&AppendReq { content: Some(content) })).collect::<Vec<_>>().concat().into()
 }
 
-fn reading(source: StreamOption, count: CountOption) -> Bytes {
+fn read_request(source: StreamOption, count: CountOption) -> Bytes {
     let options = read_req::Options {
         stream_option: Some(source),
         count_option: Some(count),
@@ -54,18 +55,18 @@ fn reading(source: StreamOption, count: CountOption) -> Bytes {
     framed(&ReadReq { options: Some(options) })
 }
 
-/// Reads one event.
+/// Builds a read of one event.
 pub fn read(stream: &str, revision: u64) -> Bytes {
     let revision_option = Some(stream_options::RevisionOption::Revision(revision));
-    reading(
-        StreamOption::Stream(StreamOptions { stream_identifier: named(stream), revision_option }),
+    read_request(
+        StreamOption::Stream(StreamOptions { stream_identifier: stream_identifier(stream), revision_option }),
         CountOption::Count(1),
     )
 }
 
-/// Subscribes to all events.
+/// Builds a subscription to all events.
 pub fn subscribe(from: all_options::AllOption) -> Bytes {
-    reading(
+    read_request(
         StreamOption::All(AllOptions { all_option: Some(from) }),
         CountOption::Subscription(SubscriptionOptions {}),
     )
