@@ -1,4 +1,4 @@
-//! Certificates for tests over TLS.
+//! Certificates for TLS tests.
 
 use std::path::{Path, PathBuf};
 
@@ -7,60 +7,61 @@ use rcgen::{
     IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber, date_time_ymd,
 };
 
-/// A CA that signs certificates for 127.0.0.1 into a folder.
+/// A test CA that issues certificates for 127.0.0.1 and writes them to a directory.
 pub struct Ca {
     issuer: Issuer<'static, KeyPair>,
-    /// Its own certificate.
+    /// The path of the CA's own certificate.
     pub file: PathBuf,
 }
 
 impl Ca {
-    /// A CA whose certificate lies in `folder` as `<name>.pem`.
+    /// Creates a CA and writes its certificate to `<name>.pem` in `dir`.
     ///
     /// # Panics
-    /// Where the folder can't be written.
+    /// Panics if the directory is not writable.
     #[must_use]
-    pub fn new(folder: &Path, name: &str) -> Self {
-        let mut params = CertificateParams::new(Vec::new()).expect("parameters");
+    pub fn new(dir: &Path, name: &str) -> Self {
+        let mut params = CertificateParams::new(Vec::new()).expect("the certificate parameters are valid");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().expect("a key");
-        let file = folder.join(format!("{name}.pem"));
-        std::fs::write(&file, params.self_signed(&key).expect("signed").pem()).expect("written");
+        let key = KeyPair::generate().expect("key generation succeeds");
+        let file = dir.join(format!("{name}.pem"));
+        std::fs::write(&file, params.self_signed(&key).expect("signing succeeds").pem()).expect("the file is writable");
         Self { issuer: Issuer::new(params, key), file }
     }
 
-    /// Signs `<name>.pem` and `<name>-key.pem`, for servers and clients.
+    /// Issues a certificate for both server and client use, and writes it to `<name>.pem` and
+    /// `<name>-key.pem`.
     ///
     /// # Panics
-    /// Where the folder can't be written.
-    pub fn sign(&self, folder: &Path, name: &str) -> (PathBuf, PathBuf) {
-        self.sign_numbered(folder, name, None)
+    /// Panics if the directory is not writable.
+    pub fn sign(&self, dir: &Path, name: &str) -> (PathBuf, PathBuf) {
+        self.sign_with_serial(dir, name, None)
     }
 
-    /// The same with a serial number of one's own, by which it can be revoked.
+    /// Issues a certificate like [`Self::sign`], with a serial number by which it can be revoked.
     ///
     /// # Panics
-    /// Where the folder can't be written.
-    pub fn sign_numbered(&self, folder: &Path, name: &str, serial: Option<u64>) -> (PathBuf, PathBuf) {
-        self.sign_with(folder, name, |params| params.serial_number = serial.map(SerialNumber::from))
+    /// Panics if the directory is not writable.
+    pub fn sign_with_serial(&self, dir: &Path, name: &str, serial: Option<u64>) -> (PathBuf, PathBuf) {
+        self.sign_with(dir, name, |params| params.serial_number = serial.map(SerialNumber::from))
     }
 
-    /// The same for another host than 127.0.0.1.
+    /// Issues a certificate like [`Self::sign`], for `host` instead of 127.0.0.1.
     ///
     /// # Panics
-    /// Where the folder can't be written.
-    pub fn sign_for(&self, folder: &Path, name: &str, host: &str) -> (PathBuf, PathBuf) {
-        let hosts = CertificateParams::new(vec![host.to_owned()]).expect("parameters").subject_alt_names;
-        self.sign_with(folder, name, |params| params.subject_alt_names = hosts)
+    /// Panics if the directory is not writable.
+    pub fn sign_for_host(&self, dir: &Path, name: &str, host: &str) -> (PathBuf, PathBuf) {
+        let hosts = CertificateParams::new(vec![host.to_owned()]).expect("the certificate parameters are valid").subject_alt_names;
+        self.sign_with(dir, name, |params| params.subject_alt_names = hosts)
     }
 
-    /// The same, out of date for years.
+    /// Issues a certificate like [`Self::sign`] that expired years ago.
     ///
     /// # Panics
-    /// Where the folder can't be written.
-    pub fn sign_expired(&self, folder: &Path, name: &str) -> (PathBuf, PathBuf) {
-        self.sign_with(folder, name, |params| {
+    /// Panics if the directory is not writable.
+    pub fn sign_expired(&self, dir: &Path, name: &str) -> (PathBuf, PathBuf) {
+        self.sign_with(dir, name, |params| {
             params.not_before = date_time_ymd(2001, 1, 1);
             params.not_after = date_time_ymd(2002, 1, 1);
         })
@@ -68,27 +69,27 @@ impl Ca {
 
     fn sign_with(
         &self,
-        folder: &Path,
+        dir: &Path,
         name: &str,
-        change: impl FnOnce(&mut CertificateParams),
+        customize: impl FnOnce(&mut CertificateParams),
     ) -> (PathBuf, PathBuf) {
-        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("parameters");
+        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("the certificate parameters are valid");
         params.distinguished_name.push(DnType::CommonName, name);
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        change(&mut params);
-        let key = KeyPair::generate().expect("a key");
-        let cert = params.signed_by(&key, &self.issuer).expect("signed");
-        let files = (folder.join(format!("{name}.pem")), folder.join(format!("{name}-key.pem")));
-        std::fs::write(&files.1, key.serialize_pem()).expect("written");
-        std::fs::write(&files.0, cert.pem()).expect("written");
+        customize(&mut params);
+        let key = KeyPair::generate().expect("key generation succeeds");
+        let cert = params.signed_by(&key, &self.issuer).expect("signing succeeds");
+        let files = (dir.join(format!("{name}.pem")), dir.join(format!("{name}-key.pem")));
+        std::fs::write(&files.1, key.serialize_pem()).expect("the file is writable");
+        std::fs::write(&files.0, cert.pem()).expect("the file is writable");
         files
     }
 
-    /// Writes a list of revoked certificates, by their serial numbers.
+    /// Writes a certificate revocation list with the given serial numbers.
     ///
     /// # Panics
-    /// Where the file can't be written.
+    /// Panics if the file is not writable.
     pub fn revoke(&self, file: &Path, serials: &[u64]) {
         let revoked = |serial: &u64| RevokedCertParams {
             serial_number: SerialNumber::from(*serial),
@@ -104,7 +105,7 @@ impl Ca {
             revoked_certs: serials.iter().map(revoked).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let list = params.signed_by(&self.issuer).expect("signed");
-        std::fs::write(file, list.pem().expect("PEM")).expect("written");
+        let list = params.signed_by(&self.issuer).expect("signing succeeds");
+        std::fs::write(file, list.pem().expect("PEM encoding succeeds")).expect("the file is writable");
     }
 }

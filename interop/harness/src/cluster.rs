@@ -1,4 +1,4 @@
-//! A cluster of `quorate server` processes on this machine.
+//! A cluster of `quorate server` processes on the local host.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
@@ -11,48 +11,49 @@ use crate::http;
 use crate::ports::free_port;
 use crate::process::{Process, WAIT_MAX, wait_until};
 
-const READY: &str = "ready to serve client requests";
+const READY_MESSAGE: &str = "ready to serve client requests";
 
-/// One member: how it is started, and its process while it runs.
+/// A member's launch configuration, and its process while it is running.
 #[derive(Debug)]
 pub struct Member {
     pub name: String,
-    /// `host:port` for clients.
+    /// The client address, as `host:port`.
     pub client: String,
-    /// `host:port` for peers.
+    /// The advertised peer address, as `host:port`.
     pub peer: String,
-    /// Where health and metrics are told without TLS: mostly where clients are served, too.
-    pub watched: String,
+    /// The address that serves health and metrics without TLS. It is usually the client address.
+    pub monitoring_address: String,
     peer_listen: String,
     is_secure: bool,
     pub data_dir: PathBuf,
-    /// What is run; another one may be put here between two runs.
+    /// The binary to run. It can be replaced between restarts.
     pub binary: PathBuf,
-    /// What the process finds in its environment, besides the search path.
+    /// The environment variables of the process, in addition to `PATH`.
     pub environment: Vec<(String, String)>,
-    /// A command and its arguments that run the binary, if it is not run by itself.
+    /// A wrapper command and its arguments that run the binary, or empty to run it directly.
     launcher: Vec<String>,
     arguments: Vec<String>,
     log: PathBuf,
     process: Option<Process>,
 }
 
-/// Where a member lives.
+/// The addresses, data directory and wrapper command of a member.
 #[derive(Clone, Debug)]
-pub struct Home {
-    /// `host:port` for clients.
+pub struct MemberPlacement {
+    /// The client address, as `host:port`.
     pub client: String,
-    /// `host:port` at which the other members reach it.
+    /// The `host:port` at which the other members reach this member.
     pub peer: String,
-    /// `host:port` at which it listens for them, which may be behind something that changes the traffic.
+    /// The `host:port` on which the member listens for peers. It differs from `peer` if a proxy is in
+    /// between.
     pub peer_listen: String,
     pub data_dir: PathBuf,
-    /// A command and its arguments in front of the binary; empty: none.
+    /// A wrapper command and its arguments that run the binary, or empty to run it directly.
     pub launcher: Vec<String>,
 }
 
-impl Home {
-    /// On free ports of this machine, with its data in `data_dir`.
+impl MemberPlacement {
+    /// Places a member on free local ports, with its data in `data_dir`.
     #[must_use]
     pub fn on_free_ports(data_dir: PathBuf) -> Self {
         let peer = format!("127.0.0.1:{}", free_port());
@@ -69,7 +70,7 @@ impl Home {
 impl Member {
     /// Starts the member without waiting.
     pub fn start(&mut self) -> anyhow::Result<&mut Process> {
-        anyhow::ensure!(self.process.is_none(), "{} runs already", self.name);
+        anyhow::ensure!(self.process.is_none(), "{} is already running", self.name);
         let process = Process::start(self.command().args(&self.arguments), &self.log)?;
         Ok(self.process.insert(process))
     }
@@ -88,64 +89,64 @@ impl Member {
         command
     }
 
-    /// Starts the member with other arguments after its own, where the last of repeated flags wins.
-    pub fn start_with(&mut self, more: &[&str]) -> anyhow::Result<&mut Process> {
-        anyhow::ensure!(self.process.is_none(), "{} runs already", self.name);
-        let process = Process::start(self.command().args(&self.arguments).args(more), &self.log)?;
+    /// Starts the member with extra arguments after its own. If a flag is repeated, the last value wins.
+    pub fn start_with(&mut self, extra_args: &[&str]) -> anyhow::Result<&mut Process> {
+        anyhow::ensure!(self.process.is_none(), "{} is already running", self.name);
+        let process = Process::start(self.command().args(&self.arguments).args(extra_args), &self.log)?;
         Ok(self.process.insert(process))
     }
 
-    /// Waits until the member says that it serves.
+    /// Waits until the member logs that it is ready to serve.
     pub fn wait_ready(&mut self) -> anyhow::Result<()> {
         let name = self.name.clone();
-        self.process().wait_for_output(READY).with_context(|| format!("member {name}"))
+        self.process().wait_for_output(READY_MESSAGE).with_context(|| format!("member {name}"))
     }
 
-    /// The process.
+    /// Returns the member's process.
     ///
     /// # Panics
-    /// When the member was stopped.
+    /// Panics if the member is stopped.
     pub fn process(&mut self) -> &mut Process {
         self.process.as_mut().expect("the member was started")
     }
 
-    /// Kills the member with -9.
+    /// Kills the member with SIGKILL.
     pub fn kill(&mut self) {
         self.process = None;
     }
 
-    /// Stops the member with SIGTERM and waits for its end.
-    pub fn terminate(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
-        let mut process = self.process.take().context("the member does not run")?;
+    /// Stops the member with SIGTERM and waits for it to exit.
+    pub fn terminate(&mut self, timeout: Duration) -> anyhow::Result<ExitStatus> {
+        let mut process = self.process.take().context("the member is not running")?;
         process.signal("TERM")?;
-        process.wait(within)
+        process.wait(timeout)
     }
 
-    /// Waits until the member calls itself healthy.
+    /// Waits until the member's `/health` endpoint reports that it is healthy.
     pub fn wait_healthy(&mut self) -> anyhow::Result<()> {
-        let mut last = String::new();
+        let mut last_body = String::new();
         wait_until(&format!("member {} is healthy", self.name), || {
-            match http::get(&self.watched, "/health") {
+            match http::get(&self.monitoring_address, "/health") {
                 Ok((200, body)) => body.contains("\"health\":\"true\""),
                 Ok((_, body)) => {
-                    last = body;
+                    last_body = body;
                     false
                 }
                 Err(_) => false,
             }
         })
-        .with_context(|| last)
+        .with_context(|| last_body)
     }
 
-    /// The id of the process, while there is one.
+    /// Returns the process ID, if the member has been started.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Process::pid)
     }
 
-    /// All that its processes have logged so far.
+    /// Returns everything that the member has logged so far, across restarts.
     #[must_use]
-    pub fn logged(&self) -> String {
+    pub fn read_log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
@@ -153,71 +154,72 @@ impl Member {
         self.process.as_mut().is_some_and(Process::is_running)
     }
 
-    /// The flags that put `https://` in front of this member's addresses, among `founders`.
+    /// Returns the flags that switch this member's URLs, and those of the initial members `initial_members`,
+    /// to `https_flags://`.
     #[must_use]
-    pub fn https(&self, founders: &[Self]) -> Vec<String> {
+    pub fn https_flags(&self, initial_members: &[Self]) -> Vec<String> {
         let (client, peer) = (format!("https://{}", self.client), format!("https://{}", self.peer));
         let listen = format!("https://{}", self.peer_listen);
-        let founders: Vec<String> =
-            founders.iter().map(|member| format!("{}=https://{}", member.name, member.peer)).collect();
+        let initial_members: Vec<String> =
+            initial_members.iter().map(|member| format!("{}=https://{}", member.name, member.peer)).collect();
         let flags = [
             ("--listen-client-urls", client.clone()),
             ("--advertise-client-urls", client),
             ("--listen-peer-urls", listen),
             ("--initial-advertise-peer-urls", peer),
-            ("--initial-cluster", founders.join(",")),
+            ("--initial-cluster", initial_members.join(",")),
         ];
         flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect()
     }
 
-    /// Where the others reach it.
+    /// Returns the URL at which the other members reach this member.
     #[must_use]
     pub fn peer_url(&self) -> String {
         format!("{}://{}", if self.is_secure { "https" } else { "http" }, self.peer)
     }
 
-    /// The value of a metric without labels.
+    /// Returns the value of a metric that has no labels.
     #[must_use]
     pub fn metric(&self, name: &str) -> Option<f64> {
-        let (status, page) = http::get(&self.watched, "/metrics").ok()?;
+        let (status, page) = http::get(&self.monitoring_address, "/metrics").ok()?;
         let line =
             page.lines().find(|line| line.split(' ').next() == Some(name)).filter(|_| status == 200)?;
         line.split(' ').nth(1)?.parse().ok()
     }
 }
 
-/// Members that were founded together.
+/// A set of members that bootstrap a cluster together.
 #[derive(Debug)]
 pub struct Cluster {
     pub members: Vec<Member>,
 }
 
 impl Cluster {
-    /// Lays out `size` members with data under `folder`, on free ports. Nothing is started.
-    pub fn plan(binary: &Path, folder: &Path, size: usize, flags: &[&str]) -> anyhow::Result<Self> {
-        let homes: Vec<Home> =
-            (1..=size).map(|number| Home::on_free_ports(folder.join(format!("m{number}")))).collect();
-        Self::plan_at(binary, folder, &homes, flags)
+    /// Configures `size` members on free ports, with their data under `dir`, without starting them.
+    pub fn configure(binary: &Path, dir: &Path, size: usize, flags: &[&str]) -> anyhow::Result<Self> {
+        let placements: Vec<MemberPlacement> =
+            (1..=size).map(|number| MemberPlacement::on_free_ports(dir.join(format!("m{number}")))).collect();
+        Self::configure_at(binary, dir, &placements, flags)
     }
 
-    /// Lays out a member for each home; what they log goes to `folder`. Nothing is started.
-    pub fn plan_at(binary: &Path, folder: &Path, homes: &[Home], flags: &[&str]) -> anyhow::Result<Self> {
-        std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-        let names: Vec<String> = (1..=homes.len()).map(|number| format!("m{number}")).collect();
-        let founders: Vec<String> =
-            names.iter().zip(homes).map(|(name, home)| format!("{name}=http://{}", home.peer)).collect();
+    /// Configures one member for each placement, without starting them. The logs are written to `dir`.
+    pub fn configure_at(binary: &Path, dir: &Path, placements: &[MemberPlacement], flags: &[&str]) -> anyhow::Result<Self> {
+        std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        let names: Vec<String> = (1..=placements.len()).map(|number| format!("m{number}")).collect();
+        let initial_members: Vec<String> =
+            names.iter().zip(placements).map(|(name, placement)| format!("{name}=http://{}", placement.peer)).collect();
         let members = names
             .iter()
-            .zip(homes)
-            .map(|(name, home)| {
+            .zip(placements)
+            .map(|(name, placement)| {
                 let mut arguments: Vec<String> = [
                     ("--name", name.clone()),
-                    ("--data-dir", home.data_dir.display().to_string()),
-                    ("--listen-peer-urls", format!("http://{}", home.peer_listen)),
-                    ("--initial-advertise-peer-urls", format!("http://{}", home.peer)),
-                    ("--listen-client-urls", format!("http://{}", home.client)),
-                    ("--advertise-client-urls", format!("http://{}", home.client)),
-                    ("--initial-cluster", founders.join(",")),
+                    ("--data-dir", placement.data_dir.display().to_string()),
+                    ("--listen-peer-urls", format!("http://{}", placement.peer_listen)),
+                    ("--initial-advertise-peer-urls", format!("http://{}", placement.peer)),
+                    ("--listen-client-urls", format!("http://{}", placement.client)),
+                    ("--advertise-client-urls", format!("http://{}", placement.client)),
+                    ("--initial-cluster", initial_members.join(",")),
                 ]
                 .into_iter()
                 .flat_map(|(flag, value)| [flag.to_owned(), value])
@@ -225,17 +227,17 @@ impl Cluster {
                 arguments.extend(flags.iter().map(|&flag| flag.to_owned()));
                 Member {
                     name: name.clone(),
-                    client: home.client.clone(),
-                    peer: home.peer.clone(),
-                    watched: home.client.clone(),
-                    peer_listen: home.peer_listen.clone(),
+                    client: placement.client.clone(),
+                    peer: placement.peer.clone(),
+                    monitoring_address: placement.client.clone(),
+                    peer_listen: placement.peer_listen.clone(),
                     is_secure: false,
-                    data_dir: home.data_dir.clone(),
+                    data_dir: placement.data_dir.clone(),
                     binary: binary.to_owned(),
                     environment: Vec::new(),
-                    launcher: home.launcher.clone(),
+                    launcher: placement.launcher.clone(),
                     arguments,
-                    log: folder.join(format!("{name}.log")),
+                    log: dir.join(format!("{name}.log")),
                     process: None,
                 }
             })
@@ -243,10 +245,10 @@ impl Cluster {
         Ok(Self { members })
     }
 
-    /// Lays out `size` members that snet-daemon configuration files describe.
-    pub fn plan_snet(binary: &Path, folder: &Path, size: usize) -> anyhow::Result<Self> {
-        let mut cluster = Self::plan(binary, folder, size, &[])?;
-        let founders: Vec<String> =
+    /// Configures `size` members through snet-daemon configuration files.
+    pub fn configure_snet(binary: &Path, dir: &Path, size: usize) -> anyhow::Result<Self> {
+        let mut cluster = Self::configure(binary, dir, size, &[])?;
+        let initial_members: Vec<String> =
             cluster.members.iter().map(|member| format!("{}={}", member.name, member.peer)).collect();
         for member in &mut cluster.members {
             let port = |address: &str| address.rsplit(':').next().unwrap_or_default().to_owned();
@@ -259,29 +261,30 @@ impl Cluster {
                 member.name,
                 port(&member.client),
                 port(&member.peer),
-                founders.join(","),
+                initial_members.join(","),
                 member.data_dir
             );
-            let file = folder.join(format!("{}.json", member.name));
+            let file = dir.join(format!("{}.json", member.name));
             std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
             member.arguments = vec!["--snet-config".to_owned(), file.display().to_string()];
         }
         Ok(cluster)
     }
 
-    /// Lays out and starts `size` members, and waits until all serve.
-    pub fn start(binary: &Path, folder: &Path, size: usize) -> anyhow::Result<Self> {
-        let mut cluster = Self::plan(binary, folder, size, &[])?;
+    /// Configures and starts `size` members, and waits until all are ready.
+    pub fn start(binary: &Path, dir: &Path, size: usize) -> anyhow::Result<Self> {
+        let mut cluster = Self::configure(binary, dir, size, &[])?;
         cluster.start_all()?;
         Ok(cluster)
     }
 
-    /// From their next start on all members want TLS on both ports, and certificates of this CA from whoever connects.
-    pub fn secure(&mut self, ca: &Ca, folder: &Path) {
-        let urls: Vec<Vec<String>> = self.members.iter().map(|member| member.https(&self.members)).collect();
+    /// Makes all members require TLS and a client certificate from `ca` on both ports, starting with their
+    /// next start.
+    pub fn secure(&mut self, ca: &Ca, dir: &Path) {
+        let urls: Vec<Vec<String>> = self.members.iter().map(|member| member.https_flags(&self.members)).collect();
         for (member, urls) in self.members.iter_mut().zip(urls) {
             let host = member.client.rsplit_once(':').map_or("127.0.0.1", |(host, _)| host);
-            let (cert, key) = ca.sign_for(folder, &format!("{}-server", member.name), host);
+            let (cert, key) = ca.sign_for_host(dir, &format!("{}-server", member.name), host);
             member.is_secure = true;
             member.arguments.extend(urls);
             for prefix in ["", "peer-"] {
@@ -295,18 +298,18 @@ impl Cluster {
         }
     }
 
-    /// The same, and who only looks at health and metrics needs no certificate.
-    pub fn secure_but_watched(&mut self, ca: &Ca, folder: &Path) {
-        self.secure(ca, folder);
+    /// Like [`Self::secure`], but also serves health and metrics on a plaintext port.
+    pub fn secure_with_plaintext_monitoring(&mut self, ca: &Ca, dir: &Path) {
+        self.secure(ca, dir);
         for member in &mut self.members {
             let host = member.client.rsplit_once(':').map_or("127.0.0.1", |(host, _)| host);
-            member.watched = format!("{host}:{}", free_port());
-            let urls = format!("https://{},http://{}", member.client, member.watched);
+            member.monitoring_address = format!("{host}:{}", free_port());
+            let urls = format!("https://{},http://{}", member.client, member.monitoring_address);
             member.arguments.extend(["--listen-client-urls".to_owned(), urls]);
         }
     }
 
-    /// Starts those that do not run, and waits until all serve.
+    /// Starts the members that are not running, and waits until all are ready.
     pub fn start_all(&mut self) -> anyhow::Result<()> {
         for member in &mut self.members {
             if member.process.is_none() {
@@ -316,13 +319,13 @@ impl Cluster {
         self.members.iter_mut().try_for_each(Member::wait_ready)
     }
 
-    /// All client addresses, comma-separated.
+    /// Returns all client addresses, separated by commas.
     #[must_use]
     pub fn endpoints(&self) -> String {
         self.members.iter().map(|member| member.client.as_str()).collect::<Vec<_>>().join(",")
     }
 
-    /// The same as URLs, of members that want TLS.
+    /// Returns all client addresses as `https_flags://` URLs, separated by commas.
     #[must_use]
     pub fn secured_endpoints(&self) -> String {
         let urls: Vec<String> =
@@ -330,24 +333,24 @@ impl Cluster {
         urls.join(",")
     }
 
-    /// Waits for a leader; its place in `members`.
+    /// Waits for a leader and returns its index in `members`.
     pub fn leader(&self) -> anyhow::Result<usize> {
         let mut leader = None;
-        wait_until("a leader", || {
+        wait_until("the cluster has a leader", || {
             leader = self.members.iter().position(|member| {
                 member.process.is_some()
                     && member.metric("etcd_server_is_leader").is_some_and(|value| value > 0.0)
             });
             leader.is_some()
         })?;
-        leader.context("no leader")
+        leader.context("the cluster has no leader")
     }
 
     /// Stops all members with SIGTERM.
     pub fn terminate(&mut self) -> anyhow::Result<()> {
         for member in self.members.iter_mut().filter(|member| member.process.is_some()) {
             let status = member.terminate(WAIT_MAX)?;
-            anyhow::ensure!(status.success(), "{} ended with {status}", member.name);
+            anyhow::ensure!(status.success(), "{} exited with {status}", member.name);
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
-/// Gets `path` from `addr`; returns status and body.
+/// Sends a GET request for `path` to `addr` and returns the status and body.
 pub fn get(addr: &str, path: &str) -> anyhow::Result<(u16, String)> {
     send(addr, "GET", path, "")
 }
@@ -20,7 +20,7 @@ pub fn get_within(addr: &str, path: &str, timeout: Duration) -> anyhow::Result<(
     exchange(addr, Request::get(path).body(Vec::new())?, timeout)
 }
 
-/// Sends a request with a form, or with nothing in it; returns status and body.
+/// Sends a request with a form body, which may be empty, and returns the status and body.
 pub fn send(addr: &str, method: &str, path: &str, form: &str) -> anyhow::Result<(u16, String)> {
     let mut request = Request::builder().method(method).uri(path);
     if !form.is_empty() {
@@ -29,7 +29,8 @@ pub fn send(addr: &str, method: &str, path: &str, form: &str) -> anyhow::Result<
     exchange(addr, request.body(form.into())?, TIMEOUT)
 }
 
-/// Sends `request` to `addr` and returns the status and body of the response. Fails if that takes longer than `timeout`.
+/// Sends `request` to `addr` and returns the status and body of the response. Fails if that takes longer than
+/// `timeout`.
 pub fn exchange(
     addr: &str,
     mut request: Request<Vec<u8>>,

@@ -1,6 +1,7 @@
-//! Real `quorate` processes for tests: started on free ports with folders of their own, killed, stopped, restarted.
+//! Runs real `quorate` processes for tests. Each process gets free ports and its own data directory, and can
+//! be killed, stopped and restarted.
 //!
-//! Invariant: a process that was started here is dead when its [`Process`] is dropped.
+//! Invariant: dropping a [`Process`] kills the child process and waits for it to exit.
 
 #![forbid(unsafe_code)]
 
@@ -10,14 +11,14 @@ mod http;
 mod machine;
 mod ports;
 mod process;
-mod slow;
+mod delay_proxy;
 
 pub use self::http::{
     exchange as http_exchange, get as http_get, get_within as http_get_within, send as http_send,
 };
 pub use ca::Ca;
-pub use cluster::{Cluster, Home, Member};
+pub use cluster::{Cluster, MemberPlacement, Member};
 pub use machine::Machine;
 pub use ports::{free_port, free_ports};
 pub use process::{Process, WAIT_MAX, wait_until};
-pub use slow::SlowWay;
+pub use delay_proxy::DelayProxy;

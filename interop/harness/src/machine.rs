@@ -1,4 +1,4 @@
-//! A machine of `quorate etcd2` on this machine.
+//! A local `quorate etcd2` process, which etcd 0.4 calls a machine.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
@@ -10,52 +10,52 @@ use crate::http;
 use crate::ports::free_port;
 use crate::process::Process;
 
-const READY: &str = "ready to serve client requests";
+const READY_MESSAGE: &str = "ready to serve client requests";
 
-/// How it is started, and its process while it runs.
+/// A machine's launch configuration, and its process while it is running.
 #[derive(Debug)]
 pub struct Machine {
     pub name: String,
-    /// `host:port` for clients.
+    /// The client address, as `host:port`.
     pub client: String,
-    /// `host:port` as the others are told it.
+    /// The advertised peer address, as `host:port`.
     pub peer: String,
-    /// Where it listens for the others.
+    /// The address on which the machine listens for peers.
     pub peer_listen: String,
-    pub folder: PathBuf,
+    pub data_dir: PathBuf,
     binary: PathBuf,
     log: PathBuf,
     process: Option<Process>,
 }
 
 impl Machine {
-    /// One with data under `folder`, on free ports. Nothing is started.
+    /// Configures a machine on free ports, with its data under `folder`, without starting it.
     #[must_use]
-    pub fn new(binary: &Path, folder: &Path, name: &str) -> Self {
+    pub fn new(binary: &Path, dir: &Path, name: &str) -> Self {
         let peer = format!("127.0.0.1:{}", free_port());
         Self {
             name: name.to_owned(),
             client: format!("127.0.0.1:{}", free_port()),
             peer_listen: peer.clone(),
             peer,
-            folder: folder.join(name),
+            data_dir: dir.join(name),
             binary: binary.to_owned(),
-            log: folder.join(format!("{name}.log")),
+            log: dir.join(format!("{name}.log")),
             process: None,
         }
     }
 
-    /// Starts it without waiting.
+    /// Starts the machine without waiting for it to be ready.
     pub fn start(&mut self, flags: &[&str]) -> anyhow::Result<&mut Process> {
-        anyhow::ensure!(self.process.is_none(), "{} runs already", self.name);
+        anyhow::ensure!(self.process.is_none(), "{} is already running", self.name);
         let mut command = Command::new(&self.binary);
         command.env_clear().args(["etcd2", "-name", &self.name, "-addr", &self.client]);
         command.args(["-bind-addr", "127.0.0.1", "-peer-addr", &self.peer]);
-        command.args(["-peer-bind-addr", &self.peer_listen, "-data-dir"]).arg(&self.folder).args(flags);
+        command.args(["-peer-bind-addr", &self.peer_listen, "-data-dir"]).arg(&self.data_dir).args(flags);
         Ok(self.process.insert(Process::start(&mut command, &self.log)?))
     }
 
-    /// Starts it, and waits until it serves.
+    /// Starts the machine and waits until it is ready.
     pub fn run(&mut self, flags: &[&str]) -> anyhow::Result<()> {
         self.start(flags)?;
         self.wait_ready()
@@ -63,15 +63,15 @@ impl Machine {
 
     pub fn wait_ready(&mut self) -> anyhow::Result<()> {
         let name = self.name.clone();
-        self.process().wait_for_output(READY).with_context(|| format!("machine {name}"))
+        self.process().wait_for_output(READY_MESSAGE).with_context(|| format!("machine {name}"))
     }
 
-    /// The process.
+    /// Returns the machine's process.
     ///
     /// # Panics
-    /// When it was stopped.
+    /// Panics if the machine is stopped.
     pub fn process(&mut self) -> &mut Process {
-        self.process.as_mut().expect("it was started")
+        self.process.as_mut().expect("the machine was started")
     }
 
     #[must_use]
@@ -79,36 +79,36 @@ impl Machine {
         self.process.is_some()
     }
 
-    /// Kills it with -9.
+    /// Kills the machine with SIGKILL.
     pub fn kill(&mut self) {
         self.process = None;
     }
 
-    /// Stops it with Ctrl-C and waits for its end.
-    pub fn stop(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
-        let mut process = self.process.take().context("it does not run")?;
+    /// Stops the machine with SIGINT and waits for it to exit.
+    pub fn stop(&mut self, timeout: Duration) -> anyhow::Result<ExitStatus> {
+        let mut process = self.process.take().context("the machine is not running")?;
         process.signal("INT")?;
-        process.wait(within)
+        process.wait(timeout)
     }
 
-    /// Puts a value; status and body.
+    /// Sets a key and returns the status and body of the response.
     pub fn put(&self, key: &str, value: &str) -> anyhow::Result<(u16, String)> {
         http::send(&self.client, "PUT", &format!("/v2/keys{key}"), &format!("value={value}"))
     }
 
-    /// Gets from the client port.
+    /// Sends a GET request to the client port.
     pub fn get(&self, path: &str) -> anyhow::Result<(u16, String)> {
         http::get(&self.client, path)
     }
 
-    /// Gets from the peer port.
+    /// Sends a GET request to the peer port.
     pub fn get_peer(&self, path: &str) -> anyhow::Result<(u16, String)> {
         http::get(&self.peer, path)
     }
 
-    /// Whether it has this value.
+    /// Returns whether `key` has `value` on this machine.
     #[must_use]
-    pub fn holds(&self, key: &str, value: &str) -> bool {
+    pub fn has_value(&self, key: &str, value: &str) -> bool {
         self.get(&format!("/v2/keys{key}"))
             .is_ok_and(|(status, body)| status == 200 && body.contains(&format!("\"value\":\"{value}\"")))
     }

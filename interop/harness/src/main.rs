@@ -1,11 +1,14 @@
-//! Drives three real `quorate server` processes with other projects' clients.
+//! Runs third-party clients against three real `quorate server` processes.
 //!
-//! Usage: `quorate-interop --binary quorate --folder scratch [--etcdctl PATH] [--etcd PATH] [--python PATH] [--go PATH]
-//! [--other-go PATH]... [--jetcd FOLDER] [--etcdctl-distro PATH] [--aetcd PATH] [--gateway PATH] [--colonies PATH] [--eventstore PATH] [--node FOLDER] [--rust PATH] [--h2spec PATH] [--only NAME]
-//! [--bulk N] [--contention-minutes N] [--sizes 1,2,3]`. A scenario whose client is not given is listed as skipped. The last line counts.
-//! With `--kubernetes FOLDER` Kubernetes is all that runs, with `--postgresql FOLDER` Patroni,
-//! with `--colonies-go FOLDER [--colonies-rust PATH] [--s3 PATH] [--postgresql FOLDER]` the slow scenarios of Colonies.
-//! `quorate-interop chaos` is told in `chaos/mod.rs`.
+//! Usage: `quorate-interop --binary quorate --dir scratch [--etcdctl PATH] [--etcd PATH] [--python PATH]
+//! [--go PATH] [--other-go PATH]... [--jetcd DIR] [--etcdctl-distro PATH] [--aetcd PATH] [--gateway PATH]
+//! [--colonies PATH] [--eventstore PATH] [--node DIR] [--rust PATH] [--h2spec PATH] [--only NAME] [--bulk N]
+//! [--contention-minutes N] [--sizes 1,2,3]`.
+//!
+//! A scenario whose client is not given is reported as skipped. The last line of the output has the totals.
+//! `--kubernetes DIR` runs only the Kubernetes scenario, `--postgresql DIR` only the Patroni scenario, and
+//! `--colonies-go DIR [--colonies-rust PATH] [--s3 PATH] [--postgresql
+//! DIR]` only the slow Colonies scenarios. See `chaos/mod.rs` for `quorate-interop chaos`.
 
 #![forbid(unsafe_code)]
 
@@ -23,10 +26,10 @@ use tools::Tools;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1).peekable();
-    let chaotic = arguments.next_if(|first| first == "chaos").is_some();
-    let ended = options(arguments)
-        .and_then(|options| if chaotic { chaos::run(&options.chaos()) } else { run(options) });
-    match ended {
+    let is_chaos = arguments.next_if(|first| first == "chaos").is_some();
+    let result = options(arguments)
+        .and_then(|options| if is_chaos { chaos::run(&options.into_chaos_options()) } else { run(options) });
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -38,7 +41,7 @@ fn main() -> ExitCode {
 
 struct Options {
     tools: Tools,
-    folder: PathBuf,
+    dir: PathBuf,
     only: Option<String>,
     seconds: u64,
     seed: Option<u64>,
@@ -48,23 +51,23 @@ struct Options {
 }
 
 impl Options {
-    fn chaos(self) -> chaos::Options {
-        let Self { tools, folder, only: _, seconds, seed, members, network, secured } = self;
-        chaos::Options { tools, folder, seconds, seed, members, network, secured }
+    fn into_chaos_options(self) -> chaos::Options {
+        let Self { tools, dir, only: _, seconds, seed, members, network, secured } = self;
+        chaos::Options { tools, dir, seconds, seed, members, network, secured }
     }
 }
 
 fn options(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Options> {
     const CHAOS_SECONDS: u64 = 60;
     let mut tools = Tools::default();
-    let (mut folder, mut only) = (None, None);
+    let (mut dir, mut only) = (None, None);
     let (mut seconds, mut seed, mut members, mut network) = (CHAOS_SECONDS, None, None, "auto".to_owned());
     let mut secured = false;
     while let Some(flag) = arguments.next() {
-        let value = arguments.next().ok_or_else(|| anyhow::anyhow!("{flag} needs a value"))?;
+        let value = arguments.next().ok_or_else(|| anyhow::anyhow!("{flag} requires a value"))?;
         match flag.as_str() {
             "--binary" => tools.binary = value.into(),
-            "--folder" => folder = Some(PathBuf::from(value)),
+            "--dir" => dir = Some(PathBuf::from(value)),
             "--etcdctl" => tools.etcdctl = Some(value.into()),
             "--etcd" => tools.etcd = Some(value.into()),
             "--colonies-go" => tools.colonies_go = Some(value.into()),
@@ -87,7 +90,7 @@ fn options(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Option
             "--sizes" => {
                 let sizes = value.split(',').map(str::parse);
                 tools.sizes = sizes.collect::<Result<_, _>>()?;
-                anyhow::ensure!(tools.sizes.iter().all(|size| *size > 0), "--sizes: a cluster has a machine");
+                anyhow::ensure!(tools.sizes.iter().all(|size| *size > 0), "--sizes: each cluster size must be at least 1");
             }
             "--h2spec" => tools.h2spec = Some(value.into()),
             "--kubernetes" => tools.kubernetes = Some(value.into()),
@@ -101,24 +104,24 @@ fn options(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Option
             "--members" => members = Some(value.parse()?),
             "--network" => network = value,
             "--access" => {
-                anyhow::ensure!(matches!(&*value, "open" | "secured"), "--access is open or secured");
+                anyhow::ensure!(matches!(&*value, "open" | "secured"), "--access must be open or secured");
                 secured = value == "secured";
             }
             "--only" => only = Some(value),
             "--bulk" => tools.bulk_puts = value.parse()?,
-            _ => anyhow::bail!("{flag} is not known"),
+            _ => anyhow::bail!("unknown flag {flag}"),
         }
     }
-    let folder = folder.ok_or_else(|| anyhow::anyhow!("--folder is needed"))?;
-    anyhow::ensure!(tools.binary.is_file(), "--binary {} is no file", tools.binary.display());
+    let dir = dir.ok_or_else(|| anyhow::anyhow!("--dir is required"))?;
+    anyhow::ensure!(tools.binary.is_file(), "--binary {} is not a file", tools.binary.display());
     if let Some(other) = &tools.other_binary {
-        anyhow::ensure!(other.is_file(), "--other-binary {} is no file", other.display());
+        anyhow::ensure!(other.is_file(), "--other-binary {} is not a file", other.display());
     }
-    Ok(Options { tools, folder, only, seconds, seed, members, network, secured })
+    Ok(Options { tools, dir, only, seconds, seed, members, network, secured })
 }
 
 fn run(options: Options) -> anyhow::Result<bool> {
-    let Options { tools, folder, only, .. } = options;
+    let Options { tools, dir, only, .. } = options;
     let (mut passed, mut failed, mut skipped) = (0, 0, 0);
     let scenarios = if tools.kubernetes.is_some() {
         &[KUBERNETES]
@@ -133,12 +136,12 @@ fn run(options: Options) -> anyhow::Result<bool> {
         if only.as_ref().is_some_and(|only| !scenario.name.contains(only.as_str())) {
             continue;
         }
-        if !(scenario.needs)(&tools) {
-            println!("skipped  {} (its client is not there)", scenario.name);
+        if !(scenario.is_available)(&tools) {
+            println!("skipped  {} (its client is not available)", scenario.name);
             skipped += 1;
             continue;
         }
-        let scratch = folder.join(scenario.name.replace(' ', "-"));
+        let scratch = dir.join(scenario.name.replace(' ', "-"));
         if scratch.exists() {
             std::fs::remove_dir_all(&scratch)?;
         }
@@ -148,9 +151,10 @@ fn run(options: Options) -> anyhow::Result<bool> {
             Ok(()) => {
                 println!("passed   {} ({:.1} s)", scenario.name, start.elapsed().as_secs_f64());
                 passed += 1;
-                // Gigabytes, over all scenarios. What a failed one leaves is for whoever looks for the reason.
+                // The scenarios write gigabytes in total. Only a failed scenario keeps its directory, for
+                // debugging.
                 if let Err(error) = std::fs::remove_dir_all(&scratch) {
-                    println!("         {} stays: {error}", scratch.display());
+                    println!("         cannot remove {}: {error}", scratch.display());
                 }
             }
             Err(error) => {

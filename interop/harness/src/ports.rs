@@ -1,43 +1,46 @@
-//! Ports for the processes of tests.
+//! Allocates ports for test processes.
 //!
-//! Invariants: a port is given out once by one test process, and lies below those that systems give to outgoing
-//! connections: while a member is down for a restart, no client's connection takes its port.
+//! Invariants:
+//!
+//! - A test process hands out each port only once.
+//! - All ports are below the ephemeral range, so an outgoing connection cannot take the port of a member that
+//!   is restarting.
 
 use std::net::TcpListener;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-const FIRST: u32 = 10_000;
-const COUNT: u32 = 20_000;
+const FIRST_PORT: u32 = 10_000;
+const PORT_COUNT: u32 = 20_000;
 
-/// A port that is free now.
+/// Returns a port that is currently free.
 ///
 /// # Panics
-/// When the machine has none left.
+/// Panics if no port is free.
 #[must_use]
 pub fn free_port() -> u16 {
     free_ports(1)
 }
 
-/// The first of `count` ports in a row that are free now.
+/// Returns the first of `count` consecutive ports that are currently free.
 ///
 /// # Panics
-/// When the machine has no such row left.
+/// Panics if there is no such range.
 #[must_use]
 pub fn free_ports(count: u16) -> u16 {
     static NEXT: OnceLock<AtomicU32> = OnceLock::new();
-    // Test processes that run at the same time start at different places.
+    // Concurrent test processes start at different offsets.
     const STRIDE: u32 = 211;
-    let next = NEXT.get_or_init(|| AtomicU32::new(std::process::id().wrapping_mul(STRIDE) % COUNT));
-    for _ in 0..COUNT {
-        let start = next.fetch_add(u32::from(count), Ordering::Relaxed) % COUNT;
-        if start + u32::from(count) > COUNT {
+    let next = NEXT.get_or_init(|| AtomicU32::new(std::process::id().wrapping_mul(STRIDE) % PORT_COUNT));
+    for _ in 0..PORT_COUNT {
+        let start = next.fetch_add(u32::from(count), Ordering::Relaxed) % PORT_COUNT;
+        if start + u32::from(count) > PORT_COUNT {
             continue;
         }
-        let first = u16::try_from(FIRST + start).expect("below 65,536");
+        let first = u16::try_from(FIRST_PORT + start).expect("below 65,536");
         if (first..first + count).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
             return first;
         }
     }
-    panic!("no {count} ports in a row are free");
+    panic!("cannot find {count} consecutive free ports");
 }

@@ -1,7 +1,8 @@
-//! The clients that work during a run, and what they say in the end.
+//! The clients that run during a chaos test, and their final checks.
 //!
-//! Go's clientv3 reads, writes, compares and watches, with a history that is judged; another process of it holds locks,
-//! leads, keeps leases; etcdctl and Python's etcd3 put keys of which each acknowledged one must be there.
+//! One Go clientv3 process reads, writes, compares and watches, and records a history that is checked
+//! afterwards. A second one uses locks, elections and leases. etcdctl and Python's etcd3 put keys, and every
+//! acknowledged key must exist at the end.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
@@ -14,175 +15,179 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use quorate_interop::Cluster;
 
-use crate::tools::{Contention, Load, Tools};
+use crate::tools::{ContentionWorkload, WriteWorkload, Tools};
 
-/// What a member logs that shows what it knows, having heard of no leader since its start.
-const SHOWN_ALONE: &str = "shows what it knows without a leader";
+/// The message that a member logs when it serves its local state without having heard from a leader since it
+/// started.
+const LEADERLESS_READ_MESSAGE: &str = "serving serializable reads from local state";
 
-pub struct Clients {
-    history: History,
-    contention: Contention,
-    etcdctl: Option<Etcdctl>,
-    python: Option<Load>,
+/// All client workloads of a chaos run.
+pub struct ChaosClients {
+    history: HistoryClient,
+    contention: ContentionWorkload,
+    etcdctl: Option<EtcdctlWorkload>,
+    python: Option<WriteWorkload>,
     acknowledged: PathBuf,
 }
 
-impl Clients {
+impl ChaosClients {
     pub fn start(tools: &Tools, scratch: &Path, cluster: &Cluster) -> anyhow::Result<Self> {
         let endpoints = cluster.endpoints();
         let acknowledged = scratch.join("acknowledged");
-        let history = History::start(tools, &endpoints, &scratch.join("history"))?;
+        let history = HistoryClient::start(tools, &endpoints, &scratch.join("history"))?;
         let contention = tools.start_contention(&endpoints)?;
         let python = match tools.python {
             Some(_) => Some(tools.start_python(&endpoints, &acknowledged)?),
             None => None,
         };
-        let etcdctl = tools.etcdctl.is_some().then(|| Etcdctl::start(tools, &endpoints, &acknowledged));
+        let etcdctl = tools.etcdctl.is_some().then(|| EtcdctlWorkload::start(tools, &endpoints, &acknowledged));
         Ok(Self { history, contention, etcdctl, python, acknowledged })
     }
 
-    /// Writes that each member took so far, of clients that talk to it alone.
-    pub fn answered(&self) -> Vec<u64> {
-        self.history.answered.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Returns, for each member, the number of writes that it has acknowledged to clients that connect only
+    /// to it.
+    pub fn acknowledged_writes(&self) -> Vec<u64> {
+        self.history.acknowledged_writes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// An error where the history's client has ended.
-    pub fn alive(&mut self) -> anyhow::Result<()> {
+    /// Fails if the history client has exited.
+    pub fn check_alive(&mut self) -> anyhow::Result<()> {
         match self.history.child.try_wait()? {
-            Some(status) => anyhow::bail!("the client of the history ended with {status}"),
+            Some(status) => anyhow::bail!("the history client exited with {status}"),
             None => Ok(()),
         }
     }
 
-    /// Ends the clients; lists what they say is wrong. A member that came back and heard of nobody may have shown less than
-    /// before, as often as it says so.
-    pub fn judge(mut self, tools: &Tools, cluster: &Cluster) -> Vec<String> {
-        let mut wrong = Vec::new();
+    /// Stops the clients and returns the violations that they found. A member that restarted without reaching
+    /// a leader may have served older data than before, once for each time that it logged
+    /// `LEADERLESS_READ_MESSAGE`.
+    pub fn finish_and_check(mut self, tools: &Tools, cluster: &Cluster) -> Vec<String> {
+        let mut violations = Vec::new();
         if let Some(etcdctl) = self.etcdctl.take() {
             match etcdctl.finish() {
-                Ok(told) => println!("{told}"),
-                Err(error) => wrong.push(format!("etcdctl: {error:#}")),
+                Ok(summary) => println!("{summary}"),
+                Err(error) => violations.push(format!("etcdctl: {error:#}")),
             }
         }
         if let Some(python) = self.python.take() {
             match python.finish() {
-                Ok(told) => println!("{told}"),
-                Err(error) => wrong.push(format!("Python: {error:#}")),
+                Ok(summary) => println!("{summary}"),
+                Err(error) => violations.push(format!("Python: {error:#}")),
             }
         }
-        let alone: Vec<usize> =
-            cluster.members.iter().map(|member| member.logged().matches(SHOWN_ALONE).count()).collect();
-        match self.history.finish(&alone) {
-            Ok(told) => println!("{}", told.trim_end()),
-            Err(error) => wrong.push(format!("{error:#}")),
+        let leaderless_counts: Vec<usize> =
+            cluster.members.iter().map(|member| member.read_log().matches(LEADERLESS_READ_MESSAGE).count()).collect();
+        match self.history.finish(&leaderless_counts) {
+            Ok(summary) => println!("{}", summary.trim_end()),
+            Err(error) => violations.push(format!("{error:#}")),
         }
         match self.contention.finish() {
-            Ok(told) => println!("{}", told.trim_end()),
-            Err(error) => wrong.push(format!("locks, leases and elections: {error:#}")),
+            Ok(summary) => println!("{}", summary.trim_end()),
+            Err(error) => violations.push(format!("locks, leases and elections: {error:#}")),
         }
-        let listed = self.acknowledged.display().to_string();
-        let verify = ["verify", "-endpoints", &cluster.endpoints(), "-in", &listed];
+        let path = self.acknowledged.display().to_string();
+        let verify = ["verify", "-endpoints", &cluster.endpoints(), "-in", &path];
         if self.acknowledged.is_file() {
             match tools.go(&verify) {
-                Ok(told) => println!("{}", told.trim_end()),
-                Err(error) => wrong.push(format!("{error:#}")),
+                Ok(summary) => println!("{}", summary.trim_end()),
+                Err(error) => violations.push(format!("{error:#}")),
             }
         }
-        wrong
+        violations
     }
 }
 
-/// The client whose history is judged.
-struct History {
+/// The client that records and checks the history.
+struct HistoryClient {
     child: Child,
-    answered: Arc<Mutex<Vec<u64>>>,
+    acknowledged_writes: Arc<Mutex<Vec<u64>>>,
     reader: Option<JoinHandle<String>>,
 }
 
-impl History {
-    fn start(tools: &Tools, endpoints: &str, kept: &Path) -> anyhow::Result<Self> {
-        let kept = kept.display().to_string();
+impl HistoryClient {
+    fn start(tools: &Tools, endpoints: &str, history_path: &Path) -> anyhow::Result<Self> {
+        let history_path = history_path.display().to_string();
         let mut child = tools
-            .go_command(&["chaos", "-endpoints", endpoints, "-out", &kept])?
+            .go_command(&["chaos", "-endpoints", endpoints, "-out", &history_path])?
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .context("cannot start the client of the history")?;
-        let out = BufReader::new(child.stdout.take().context("standard output")?);
-        let answered = Arc::new(Mutex::new(vec![0; endpoints.split(',').count()]));
-        let noted = Arc::clone(&answered);
+            .context("cannot start the history client")?;
+        let out = BufReader::new(child.stdout.take().context("standard output is not piped")?);
+        let acknowledged_writes = Arc::new(Mutex::new(vec![0; endpoints.split(',').count()]));
+        let shared_counts = Arc::clone(&acknowledged_writes);
         let reader = std::thread::spawn(move || {
             let mut rest = String::new();
             for line in out.lines().map_while(Result::ok) {
                 match line.strip_prefix("answered ") {
                     Some(numbers) => {
                         let numbers = numbers.split(' ').map(|number| number.parse().unwrap_or(0)).collect();
-                        *noted.lock().unwrap_or_else(PoisonError::into_inner) = numbers;
+                        *shared_counts.lock().unwrap_or_else(PoisonError::into_inner) = numbers;
                     }
                     None => rest.push_str(&format!("{line}\n")),
                 }
             }
             rest
         });
-        Ok(Self { child, answered, reader: Some(reader) })
+        Ok(Self { child, acknowledged_writes, reader: Some(reader) })
     }
 
-    fn finish(&mut self, alone: &[usize]) -> anyhow::Result<String> {
-        let mut stdin = self.child.stdin.take().context("finished once")?;
-        let told: Vec<String> = alone.iter().map(usize::to_string).collect();
-        // Where it has ended already, its status says more.
-        let _ = writeln!(stdin, "alone {}", told.join(" "));
+    fn finish(&mut self, leaderless_counts: &[usize]) -> anyhow::Result<String> {
+        let mut stdin = self.child.stdin.take().context("the history client was already stopped")?;
+        let counts: Vec<String> = leaderless_counts.iter().map(usize::to_string).collect();
+        // If the client has already exited, its exit status is more informative than the write error.
+        let _ = writeln!(stdin, "alone {}", counts.join(" "));
         drop(stdin);
         let status = self.child.wait()?;
-        let reader = self.reader.take().context("read once")?;
-        let text = reader.join().map_err(|_| anyhow::anyhow!("the reader panicked"))?;
-        ensure!(status.success(), "the client of the history ended with {status}:\n{text}");
+        let reader = self.reader.take().context("the output was already read")?;
+        let text = reader.join().map_err(|_| anyhow::anyhow!("the output reader thread panicked"))?;
+        ensure!(status.success(), "the history client exited with {status}:\n{text}");
         Ok(text)
     }
 }
 
-impl Drop for History {
+impl Drop for HistoryClient {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Puts by etcdctl, one after the other.
-struct Etcdctl {
-    ended: Arc<AtomicBool>,
+/// A workload of sequential puts with etcdctl.
+struct EtcdctlWorkload {
+    should_stop: Arc<AtomicBool>,
     thread: JoinHandle<anyhow::Result<String>>,
 }
 
-impl Etcdctl {
+impl EtcdctlWorkload {
     fn start(tools: &Tools, endpoints: &str, acknowledged: &Path) -> Self {
-        let ended = Arc::new(AtomicBool::new(false));
-        let (end, tools) = (Arc::clone(&ended), tools.clone());
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let (stop_flag, tools) = (Arc::clone(&should_stop), tools.clone());
         let (endpoints, acknowledged) = (endpoints.to_owned(), acknowledged.to_owned());
-        let thread = std::thread::spawn(move || puts(&tools, &endpoints, &acknowledged, &end));
-        Self { ended, thread }
+        let thread = std::thread::spawn(move || run_puts(&tools, &endpoints, &acknowledged, &stop_flag));
+        Self { should_stop, thread }
     }
 
     fn finish(self) -> anyhow::Result<String> {
-        self.ended.store(true, Ordering::Relaxed);
-        self.thread.join().map_err(|_| anyhow::anyhow!("its thread panicked"))?
+        self.should_stop.store(true, Ordering::Relaxed);
+        self.thread.join().map_err(|_| anyhow::anyhow!("the etcdctl thread panicked"))?
     }
 }
 
-fn puts(tools: &Tools, endpoints: &str, acknowledged: &Path, end: &AtomicBool) -> anyhow::Result<String> {
+fn run_puts(tools: &Tools, endpoints: &str, acknowledged: &Path, stop_flag: &AtomicBool) -> anyhow::Result<String> {
     const PAUSE: Duration = Duration::from_millis(300);
     let (mut done, mut failed) = (0, 0);
     let mut list = std::fs::OpenOptions::new().create(true).append(true).open(acknowledged)?;
-    while !end.load(Ordering::Relaxed) {
+    while !stop_flag.load(Ordering::Relaxed) {
         let key = format!("load/etcdctl/{}", done + failed);
         if tools.etcdctl(endpoints, &["put", &key, &format!("value of {key}")]).is_ok() {
             done += 1;
-            // One write each: Python appends to the same file.
+            // Append each key with a single write, because the Python client appends to the same file.
             list.write_all(format!("{key}\n").as_bytes())?;
         } else {
             failed += 1;
         }
         std::thread::sleep(PAUSE);
     }
-    Ok(format!("etcdctl: {done} puts acknowledged, {failed} without an answer"))
+    Ok(format!("etcdctl: {done} puts acknowledged, {failed} unacknowledged"))
 }

@@ -1,6 +1,6 @@
-//! Wall clocks that can be moved, by libfaketime, which each member has loaded before itself.
+//! Adjustable wall clocks, implemented by preloading libfaketime into each member.
 //!
-//! Only the wall clock is moved: a monotonic clock that jumps is no fault that a system has.
+//! Only the wall clock is shifted, because the monotonic clock does not jump on real systems.
 
 use std::path::{Path, PathBuf};
 
@@ -13,15 +13,15 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// Gives each member a clock, whose offset is in a file below `folder`.
-    pub fn new(library: &Path, folder: &Path, members: &mut [Member]) -> anyhow::Result<Self> {
+    /// Gives each member a clock whose offset is stored in a file under `dir`.
+    pub fn new(library: &Path, dir: &Path, members: &mut [Member]) -> anyhow::Result<Self> {
         let mut files = Vec::new();
         for member in members {
-            let file = folder.join(format!("{}.clock", member.name));
+            let file = dir.join(format!("{}.clock", member.name));
             for (name, value) in [
                 ("LD_PRELOAD", library.display().to_string()),
                 ("FAKETIME_TIMESTAMP_FILE", file.display().to_string()),
-                // How long an offset is kept before the file is looked at again: seconds.
+                // The number of seconds for which libfaketime caches the offset before it rereads the file.
                 ("FAKETIME_CACHE_DURATION", "1".to_owned()),
                 ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
                 ("FAKETIME_DONT_RESET", "1".to_owned()),
@@ -32,15 +32,15 @@ impl Clocks {
             files.push(file);
         }
         let clocks = Self { files };
-        (0..clocks.files.len()).try_for_each(|place| clocks.set(place, 0))?;
+        (0..clocks.files.len()).try_for_each(|index| clocks.set(index, 0))?;
         Ok(clocks)
     }
 
-    /// Moves a clock: it is that many seconds from the machine's.
-    pub fn set(&self, place: usize, seconds: i64) -> anyhow::Result<()> {
-        // Never half written.
-        let (file, new) = (&self.files[place], self.files[place].with_extension("new"));
-        std::fs::write(&new, format!("{seconds:+}s\n")).context("a clock")?;
-        std::fs::rename(new, file).context("a clock")
+    /// Sets a member's clock to an offset of `seconds` from the host's clock.
+    pub fn set(&self, index: usize, seconds: i64) -> anyhow::Result<()> {
+        // Replace the file atomically, so that it is never read half-written.
+        let (file, temporary) = (&self.files[index], self.files[index].with_extension("new"));
+        std::fs::write(&temporary, format!("{seconds:+}s\n")).context("cannot write the clock offset file")?;
+        std::fs::rename(temporary, file).context("cannot rename the clock offset file")
     }
 }

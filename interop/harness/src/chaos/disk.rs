@@ -1,7 +1,7 @@
-//! Small disks: one that can be filled, and one that can be made to stand still.
+//! Small test disks: one that can be filled and one that can be frozen.
 //!
-//! Both need a mount namespace of our own. The second also needs the system's loop devices and `fsfreeze`. A disk that
-//! stands still goes on by itself after a while, whatever becomes of this process: nothing may wait for it for ever.
+//! Both need a private mount namespace. The second also needs loop devices and `fsfreeze`. A frozen disk
+//! thaws automatically after a timeout even if this process dies, so that nothing blocks on it forever.
 
 use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
@@ -13,42 +13,42 @@ use anyhow::Context as _;
 
 use crate::tools::output;
 
-const FULL_BYTES: &str = "640m";
-const STUCK_BYTES: u64 = 1 << 30;
-/// By then a frozen disk goes on.
+const SMALL_DISK_SIZE: &str = "640m";
+const FREEZABLE_DISK_BYTES: u64 = 1 << 30;
+/// The time after which a frozen disk thaws automatically.
 pub const FROZEN_MAX: Duration = Duration::from_secs(8);
 
-/// A disk in memory.
+/// A small tmpfs that can be filled.
 #[derive(Debug)]
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    pub fn mount(at: &Path) -> anyhow::Result<Self> {
-        std::fs::create_dir_all(at)?;
-        let size = format!("size={FULL_BYTES}");
-        output(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "none"]).arg(at))?;
-        Ok(Self(at.to_owned()))
+    pub fn mount(mount_point: &Path) -> anyhow::Result<Self> {
+        std::fs::create_dir_all(mount_point)?;
+        let size = format!("size={SMALL_DISK_SIZE}");
+        output(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "none"]).arg(mount_point))?;
+        Ok(Self(mount_point.to_owned()))
     }
 
     fn ballast(&self) -> PathBuf {
         self.0.join("ballast")
     }
 
-    /// Takes all that is left.
+    /// Fills all remaining space.
     pub fn fill(&self) -> anyhow::Result<()> {
-        let mut file = std::fs::File::create(self.ballast()).context("the ballast")?;
-        let mut piece = vec![0_u8; 1 << 20];
-        while !piece.is_empty() {
-            if file.write_all(&piece).is_err() {
-                // What is left is smaller than that.
-                piece.truncate(piece.len() / 2);
+        let mut file = std::fs::File::create(self.ballast()).context("cannot create the ballast file")?;
+        let mut chunk = vec![0_u8; 1 << 20];
+        while !chunk.is_empty() {
+            if file.write_all(&chunk).is_err() {
+                // Less than one chunk of space is left.
+                chunk.truncate(chunk.len() / 2);
             }
         }
         Ok(())
     }
 
     pub fn free(&self) -> anyhow::Result<()> {
-        std::fs::remove_file(self.ballast()).context("the ballast")
+        std::fs::remove_file(self.ballast()).context("cannot remove the ballast file")
     }
 }
 
@@ -58,56 +58,56 @@ impl Drop for SmallDisk {
     }
 }
 
-/// A disk in a file.
+/// A file system on a loop device, which can be frozen.
 #[derive(Debug)]
-pub struct FileDisk {
-    at: PathBuf,
-    /// What lets it go on by itself.
+pub struct FreezableDisk {
+    mount_point: PathBuf,
+    /// The process that thaws the disk after the timeout.
     watchdog: Option<Child>,
 }
 
-impl FileDisk {
-    /// Fails where the system has no loop devices for us.
-    pub fn mount(image: &Path, at: &Path) -> anyhow::Result<Self> {
-        std::fs::create_dir_all(at)?;
-        std::fs::File::create(image)?.set_len(STUCK_BYTES)?;
+impl FreezableDisk {
+    /// Creates the image and mounts it. Fails if no loop device is available.
+    pub fn mount(image: &Path, mount_point: &Path) -> anyhow::Result<Self> {
+        std::fs::create_dir_all(mount_point)?;
+        std::fs::File::create(image)?.set_len(FREEZABLE_DISK_BYTES)?;
         output(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(image))?;
-        output(Command::new("mount").args(["-o", "loop"]).arg(image).arg(at))?;
-        let mut disk = Self { at: at.to_owned(), watchdog: None };
-        disk.freeze().context("it cannot be made to stand still")?;
+        output(Command::new("mount").args(["-o", "loop"]).arg(image).arg(mount_point))?;
+        let mut disk = Self { mount_point: mount_point.to_owned(), watchdog: None };
+        disk.freeze().context("the disk cannot be frozen")?;
         disk.thaw();
         Ok(disk)
     }
 
     pub fn freeze(&mut self) -> anyhow::Result<()> {
-        // A group of its own, so that it outlives whoever ends ours.
+        // Run the watchdog in its own process group, so that it survives if ours is killed.
         let watchdog = Command::new("sh")
             .args(["-c", &format!("sleep {}; exec fsfreeze -u \"$0\"", FROZEN_MAX.as_secs())])
-            .arg(&self.at)
+            .arg(&self.mount_point)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .process_group(0)
             .spawn()
-            .context("what lets the disk go on")?;
+            .context("cannot start the thaw watchdog")?;
         self.watchdog = Some(watchdog);
-        output(Command::new("fsfreeze").arg("-f").arg(&self.at)).map(drop)
+        output(Command::new("fsfreeze").arg("-f").arg(&self.mount_point)).map(drop)
     }
 
-    /// Lets the disk go on, if it does not yet.
+    /// Thaws the disk if it is frozen.
     pub fn thaw(&mut self) {
-        let _ = output(Command::new("fsfreeze").arg("-u").arg(&self.at));
+        let _ = output(Command::new("fsfreeze").arg("-u").arg(&self.mount_point));
         if let Some(mut watchdog) = self.watchdog.take() {
-            // It would let a later standstill end early.
+            // Otherwise the watchdog would end a later freeze early.
             let _ = watchdog.kill();
             let _ = watchdog.wait();
         }
     }
 }
 
-impl Drop for FileDisk {
+impl Drop for FreezableDisk {
     fn drop(&mut self) {
         self.thaw();
-        let _ = output(Command::new("umount").arg("-l").arg(&self.at));
+        let _ = output(Command::new("umount").arg("-l").arg(&self.mount_point));
     }
 }

@@ -1,7 +1,7 @@
-//! What goes wrong, how it begins and how it ends.
+//! The faults that a chaos run injects, and how each one starts and ends.
 //!
-//! Invariant: once [`World::end`] has returned for each fault that began, every member was started again, every link is
-//! open, every disk has room and every process goes on.
+//! Invariant: once [`ChaosEnvironment::end`] has returned for every injected fault, every member has been
+//! restarted, every link is open, every disk has free space and no process is paused.
 
 use std::time::Duration;
 
@@ -9,53 +9,53 @@ use anyhow::{Context as _, ensure};
 use quorate_interop::{Cluster, WAIT_MAX};
 
 use super::clock::Clocks;
-use super::dice::Dice;
-use super::disk::{FileDisk, SmallDisk};
+use super::rng::ChaosRng;
+use super::disk::{FreezableDisk, SmallDisk};
 use super::network::{Link, Network};
 use crate::scenarios::membership;
 use crate::tools::Tools;
 
-/// A fault and whom it meets.
+/// A fault, with the indexes of the members that it affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     Kill(usize),
     KillLeader(usize),
     KillMajority(Vec<usize>),
     KillAll,
-    /// Killed again right after its start.
+    /// The member is killed, restarted and killed again during startup.
     KillTwice(usize),
     Stop(usize),
     StopAll,
     Pause(usize),
     PauseLeader(usize),
     PauseAll,
-    /// Nobody hears it and it hears nobody.
+    /// All traffic to and from the member is dropped.
     Isolate(usize),
     IsolateLeader(usize),
-    /// Nobody hears it.
+    /// All traffic from the member is dropped.
     Mute(usize),
-    /// It hears nobody.
+    /// All traffic to the member is dropped.
     Deaf(usize),
-    /// Two members do not hear each other; others hear both.
-    Split(usize, usize),
-    /// Everyone is alone.
-    SplitAll,
-    /// Isolated and back, again and again.
+    /// Two members cannot reach each other, but the other members can reach both.
+    Partition(usize, usize),
+    /// Every member is isolated from every other member.
+    PartitionAll,
+    /// The member is repeatedly isolated and reconnected.
     Flap(usize),
-    /// All that it sends and gets takes its time.
+    /// All traffic to and from the member is delayed.
     Slow(usize),
     FullDisk,
-    StuckDisk,
-    /// Stands still for moments, again and again.
+    FrozenDisk,
+    /// The disk is repeatedly frozen for short periods.
     SlowDisk,
-    /// The wall clock moves by seconds, and back.
-    Clock(usize, i64),
-    /// Removed, wiped, added again.
+    /// The member's wall clock jumps by this many seconds, and jumps back when the fault ends.
+    ClockJump(usize, i64),
+    /// The member is removed, wiped and added again.
     Replace(usize),
-    /// Killed and started again from the other binary.
-    Swap(usize),
-    /// Killed, while another one was added and is never started.
-    KillBesideNewcomer(usize),
+    /// The member is killed and restarted from the other binary.
+    SwapBinary(usize),
+    /// The member is killed while the cluster has a newly added learner that never starts.
+    KillWithUnstartedLearner(usize),
 }
 
 impl Fault {
@@ -65,9 +65,9 @@ impl Fault {
             Self::KillLeader(_) => "leader killed",
             Self::KillMajority(_) => "majority killed",
             Self::KillAll => "all killed",
-            Self::KillTwice(_) => "killed while it starts",
-            Self::Stop(_) => "stopped and started",
-            Self::StopAll => "all stopped and started",
+            Self::KillTwice(_) => "killed during startup",
+            Self::Stop(_) => "restarted",
+            Self::StopAll => "all restarted",
             Self::Pause(_) => "paused",
             Self::PauseLeader(_) => "leader paused",
             Self::PauseAll => "all paused",
@@ -75,185 +75,187 @@ impl Fault {
             Self::IsolateLeader(_) => "leader isolated",
             Self::Mute(_) => "mute",
             Self::Deaf(_) => "deaf",
-            Self::Split(..) => "two members split",
-            Self::SplitAll => "all split",
+            Self::Partition(..) => "two members partitioned",
+            Self::PartitionAll => "all partitioned",
             Self::Flap(_) => "links flap",
             Self::Slow(_) => "links slow",
             Self::FullDisk => "disk full",
-            Self::StuckDisk => "disk stuck",
+            Self::FrozenDisk => "disk frozen",
             Self::SlowDisk => "disk slow",
-            Self::Clock(..) => "wall clock jumps",
-            Self::Replace(_) => "removed, wiped, added",
-            Self::Swap(_) => "other binary",
-            Self::KillBesideNewcomer(_) => "killed beside one that never starts",
+            Self::ClockJump(..) => "wall clock jumps",
+            Self::Replace(_) => "member replaced",
+            Self::SwapBinary(_) => "binary swapped",
+            Self::KillWithUnstartedLearner(_) => "killed with an unstarted learner",
         }
     }
 
-    /// Whether it needs a majority that works, or takes longer than it may be chosen for.
-    fn alone(&self) -> bool {
+    /// Returns whether the fault must not be combined with another one, because it needs a healthy quorum or
+    /// can outlast the duration chosen for it.
+    fn is_exclusive(&self) -> bool {
         matches!(
             self,
             Self::Replace(_)
-                | Self::Swap(_)
+                | Self::SwapBinary(_)
                 | Self::Stop(_)
                 | Self::StopAll
                 | Self::KillTwice(_)
-                | Self::KillBesideNewcomer(_)
+                | Self::KillWithUnstartedLearner(_)
         )
     }
 
-    /// The only member that it keeps from serving, where there is one.
-    pub fn strikes_one(&self) -> Option<usize> {
+    /// Returns the member that the fault makes unavailable, if it affects exactly one.
+    pub fn sole_victim(&self) -> Option<usize> {
         match self {
-            Self::Kill(one)
-            | Self::KillLeader(one)
-            | Self::Stop(one)
-            | Self::Pause(one)
-            | Self::PauseLeader(one)
-            | Self::Isolate(one)
-            | Self::IsolateLeader(one)
-            | Self::Swap(one)
-            | Self::KillBesideNewcomer(one) => Some(*one),
+            Self::Kill(index)
+            | Self::KillLeader(index)
+            | Self::Stop(index)
+            | Self::Pause(index)
+            | Self::PauseLeader(index)
+            | Self::Isolate(index)
+            | Self::IsolateLeader(index)
+            | Self::SwapBinary(index)
+            | Self::KillWithUnstartedLearner(index) => Some(*index),
             _ => None,
         }
     }
 
-    /// What it takes hold of: of two faults at a time, no two have the same.
-    fn part(&self) -> u8 {
+    /// Returns the resource that the fault uses: network, disk, clock or process. Concurrent faults must use
+    /// different resources.
+    fn resource(&self) -> u8 {
         match self {
             Self::Isolate(_)
             | Self::IsolateLeader(_)
             | Self::Mute(_)
             | Self::Deaf(_)
-            | Self::Split(..)
-            | Self::SplitAll
+            | Self::Partition(..)
+            | Self::PartitionAll
             | Self::Flap(_)
             | Self::Slow(_) => 0,
-            Self::FullDisk | Self::StuckDisk | Self::SlowDisk => 1,
-            Self::Clock(..) => 2,
+            Self::FullDisk | Self::FrozenDisk | Self::SlowDisk => 1,
+            Self::ClockJump(..) => 2,
             _ => 3,
         }
     }
 }
 
-/// What faults are done to.
-pub struct World<'a> {
+/// The cluster and its environment, into which faults are injected.
+pub struct ChaosEnvironment<'a> {
     pub tools: &'a Tools,
     pub cluster: Cluster,
     pub network: Network,
-    /// The last member's data, where it can be filled.
-    pub small: Option<SmallDisk>,
-    /// The last but one's.
-    pub stuck: Option<FileDisk>,
+    /// The last member's data volume, if it is on a disk that can be filled.
+    pub small_disk: Option<SmallDisk>,
+    /// The second-to-last member's data volume, if it is on a disk that can be frozen.
+    pub freezable_disk: Option<FreezableDisk>,
     pub clocks: Option<Clocks>,
     pub leader: usize,
 }
 
-impl World<'_> {
+impl ChaosEnvironment<'_> {
     fn size(&self) -> usize {
         self.cluster.members.len()
     }
 
-    /// One or two faults that can be at the same time.
-    pub fn draw(&mut self, dice: &mut Dice) -> anyhow::Result<Vec<Fault>> {
+    /// Picks one fault, or two that can be active at the same time.
+    pub fn pick_faults(&mut self, rng: &mut ChaosRng) -> anyhow::Result<Vec<Fault>> {
         self.leader = self.cluster.leader()?;
-        let first = self.draw_one(dice);
-        let mut drawn = vec![first];
-        if !drawn[0].alone() && dice.chance(1, 3) {
+        let first = self.pick_fault(rng);
+        let mut faults = vec![first];
+        if !faults[0].is_exclusive() && rng.chance(1, 3) {
             const TRIES: usize = 8;
             let other = (0..TRIES)
-                .map(|_| self.draw_one(dice))
-                .find(|other| !other.alone() && other.part() != drawn[0].part());
-            drawn.extend(other);
+                .map(|_| self.pick_fault(rng))
+                .find(|other| !other.is_exclusive() && other.resource() != faults[0].resource());
+            faults.extend(other);
         }
-        Ok(drawn)
+        Ok(faults)
     }
 
-    fn draw_one(&self, dice: &mut Dice) -> Fault {
+    fn pick_fault(&self, rng: &mut ChaosRng) -> Fault {
         loop {
-            let one = dice.place(self.size());
-            let other = (one + 1 + dice.place(self.size() - 1)) % self.size();
-            let fault = match dice.below(24) {
-                // Whoever names another binary wants to see members go up and back.
-                _ if self.tools.other_binary.is_some() && dice.chance(1, 2) => Fault::Swap(one),
-                0 => Fault::Kill(one),
+            let index = rng.index(self.size());
+            let other = (index + 1 + rng.index(self.size() - 1)) % self.size();
+            let fault = match rng.below(24) {
+                // A user who passes a second binary wants to test upgrades and downgrades, so favor them.
+                _ if self.tools.other_binary.is_some() && rng.chance(1, 2) => Fault::SwapBinary(index),
+                0 => Fault::Kill(index),
                 1 => Fault::KillLeader(self.leader),
                 2 => Fault::KillMajority(
-                    (0..=self.size() / 2).map(|more| (one + more) % self.size()).collect(),
+                    (0..=self.size() / 2).map(|offset| (index + offset) % self.size()).collect(),
                 ),
                 3 => Fault::KillAll,
-                4 => Fault::KillTwice(one),
-                5 => Fault::Stop(one),
+                4 => Fault::KillTwice(index),
+                5 => Fault::Stop(index),
                 6 => Fault::StopAll,
-                7 => Fault::Pause(one),
+                7 => Fault::Pause(index),
                 8 => Fault::PauseLeader(self.leader),
                 9 => Fault::PauseAll,
-                10 => Fault::Isolate(one),
+                10 => Fault::Isolate(index),
                 11 => Fault::IsolateLeader(self.leader),
-                12 => Fault::Mute(one),
-                13 => Fault::Deaf(one),
-                14 => Fault::Split(one, other),
-                15 => Fault::SplitAll,
-                16 => Fault::Flap(one),
-                17 if self.network.slows() => Fault::Slow(one),
-                18 if self.small.is_some() => Fault::FullDisk,
-                19 if self.stuck.is_some() => Fault::StuckDisk,
-                20 if self.stuck.is_some() => Fault::SlowDisk,
-                21 if self.clocks.is_some() => Fault::Clock(one, jump(dice)),
-                22 if self.tools.etcdctl.is_some() => Fault::Replace(one),
-                23 if self.tools.etcdctl.is_some() => Fault::KillBesideNewcomer(one),
+                12 => Fault::Mute(index),
+                13 => Fault::Deaf(index),
+                14 => Fault::Partition(index, other),
+                15 => Fault::PartitionAll,
+                16 => Fault::Flap(index),
+                17 if self.network.supports_slow_links() => Fault::Slow(index),
+                18 if self.small_disk.is_some() => Fault::FullDisk,
+                19 if self.freezable_disk.is_some() => Fault::FrozenDisk,
+                20 if self.freezable_disk.is_some() => Fault::SlowDisk,
+                21 if self.clocks.is_some() => Fault::ClockJump(index, pick_clock_jump_seconds(rng)),
+                22 if self.tools.etcdctl.is_some() => Fault::Replace(index),
+                23 if self.tools.etcdctl.is_some() => Fault::KillWithUnstartedLearner(index),
                 _ => continue,
             };
             return fault;
         }
     }
 
-    /// Begins a fault.
-    pub fn begin(&mut self, fault: &Fault) -> anyhow::Result<()> {
+    /// Injects a fault.
+    pub fn inject(&mut self, fault: &Fault) -> anyhow::Result<()> {
         match fault {
-            Fault::Kill(one) | Fault::KillLeader(one) | Fault::KillTwice(one) | Fault::Swap(one) => {
-                self.cluster.members[*one].kill();
+            Fault::Kill(index) | Fault::KillLeader(index) | Fault::KillTwice(index) | Fault::SwapBinary(index) => {
+                self.cluster.members[*index].kill();
             }
-            Fault::KillBesideNewcomer(one) => {
-                membership::add_unstarted(self.tools, &self.cluster, (*one + 1) % self.size())?;
-                self.cluster.members[*one].kill();
+            Fault::KillWithUnstartedLearner(index) => {
+                membership::add_unstarted(self.tools, &self.cluster, (*index + 1) % self.size())?;
+                self.cluster.members[*index].kill();
             }
-            Fault::KillMajority(places) => self.kill(places),
+            Fault::KillMajority(indexes) => self.kill(indexes),
             Fault::KillAll => self.kill(&(0..self.size()).collect::<Vec<_>>()),
-            Fault::Stop(one) => self.stop(*one)?,
-            Fault::StopAll => (0..self.size()).try_for_each(|one| self.stop(one))?,
-            Fault::Pause(one) | Fault::PauseLeader(one) => self.signal(*one, "STOP")?,
-            Fault::PauseAll => (0..self.size()).try_for_each(|one| self.signal(one, "STOP"))?,
-            Fault::FullDisk => self.small.as_ref().context("a small disk")?.fill()?,
-            Fault::StuckDisk => self.stuck.as_mut().context("a disk")?.freeze()?,
-            Fault::Clock(one, seconds) => self.clocks.as_ref().context("clocks")?.set(*one, *seconds)?,
+            Fault::Stop(index) => self.stop(*index)?,
+            Fault::StopAll => (0..self.size()).try_for_each(|index| self.stop(index))?,
+            Fault::Pause(index) | Fault::PauseLeader(index) => self.signal(*index, "STOP")?,
+            Fault::PauseAll => (0..self.size()).try_for_each(|index| self.signal(index, "STOP"))?,
+            Fault::FullDisk => self.small_disk.as_ref().context("this run has no disk that can be filled")?.fill()?,
+            Fault::FrozenDisk => self.freezable_disk.as_mut().context("this run has no disk that can be frozen")?.freeze()?,
+            Fault::ClockJump(index, seconds) => self.clocks.as_ref().context("this run cannot control the clocks")?.set(*index, *seconds)?,
             Fault::Isolate(_)
             | Fault::IsolateLeader(_)
             | Fault::Mute(_)
             | Fault::Deaf(_)
-            | Fault::Split(..)
-            | Fault::SplitAll => self.links(fault, Link::Cut)?,
-            Fault::Slow(one) => self.network.slow(*one, true)?,
+            | Fault::Partition(..)
+            | Fault::PartitionAll => self.set_links(fault, Link::Cut)?,
+            Fault::Slow(index) => self.network.slow(*index, true)?,
             Fault::Flap(_) | Fault::SlowDisk | Fault::Replace(_) => {}
         }
         Ok(())
     }
 
-    /// What goes on while a fault lasts, for that long.
-    pub fn last(&mut self, faults: &[Fault], hold: Duration) -> anyhow::Result<()> {
+    /// Keeps the faults active for `duration`, toggling those that are intermittent.
+    pub fn sustain(&mut self, faults: &[Fault], duration: Duration) -> anyhow::Result<()> {
         const FLAPS: u32 = 6;
-        let turn = hold / FLAPS;
-        for number in 0..FLAPS {
+        let interval = duration / FLAPS;
+        for round in 0..FLAPS {
             for fault in faults {
                 match fault {
-                    Fault::Flap(_) if number % 2 == 0 => self.links(fault, Link::Cut)?,
-                    Fault::Flap(_) => self.links(fault, Link::Open)?,
-                    Fault::SlowDisk if number % 2 == 0 => self.stuck.as_mut().context("a disk")?.freeze()?,
-                    Fault::SlowDisk => self.stuck.as_mut().context("a disk")?.thaw(),
+                    Fault::Flap(_) if round % 2 == 0 => self.set_links(fault, Link::Cut)?,
+                    Fault::Flap(_) => self.set_links(fault, Link::Open)?,
+                    Fault::SlowDisk if round % 2 == 0 => self.freezable_disk.as_mut().context("this run has no disk that can be frozen")?.freeze()?,
+                    Fault::SlowDisk => self.freezable_disk.as_mut().context("this run has no disk that can be frozen")?.thaw(),
                     _ => {}
                 }
             }
-            std::thread::sleep(turn);
+            std::thread::sleep(interval);
         }
         Ok(())
     }
@@ -261,111 +263,111 @@ impl World<'_> {
     /// Ends a fault.
     pub fn end(&mut self, fault: &Fault) -> anyhow::Result<()> {
         match fault {
-            Fault::KillTwice(one) => {
-                self.start(*one)?;
-                std::thread::sleep(TWICE_AFTER);
-                self.cluster.members[*one].kill();
+            Fault::KillTwice(index) => {
+                self.start(*index)?;
+                std::thread::sleep(SECOND_KILL_DELAY);
+                self.cluster.members[*index].kill();
             }
-            Fault::Swap(one) => {
-                let other = self.tools.other_binary.clone().context("another binary")?;
-                let member = &mut self.cluster.members[*one];
+            Fault::SwapBinary(index) => {
+                let other = self.tools.other_binary.clone().context("no second binary was given")?;
+                let member = &mut self.cluster.members[*index];
                 let is_other = member.binary == other;
                 member.binary = if is_other { self.tools.binary.clone() } else { other };
             }
-            Fault::KillBesideNewcomer(one) => {
-                membership::remove_unstarted(self.tools, &self.cluster, (*one + 1) % self.size())?;
+            Fault::KillWithUnstartedLearner(index) => {
+                membership::remove_unstarted(self.tools, &self.cluster, (*index + 1) % self.size())?;
             }
-            Fault::Pause(one) | Fault::PauseLeader(one) => self.signal(*one, "CONT")?,
-            Fault::PauseAll => (0..self.size()).try_for_each(|one| self.signal(one, "CONT"))?,
-            Fault::FullDisk => self.small.as_ref().context("a small disk")?.free()?,
-            Fault::StuckDisk => self.stuck.as_mut().context("a disk")?.thaw(),
-            Fault::Clock(one, _) => self.clocks.as_ref().context("clocks")?.set(*one, 0)?,
-            Fault::Slow(one) => self.network.slow(*one, false)?,
-            Fault::Replace(one) => {
-                let through = (*one + 1) % self.size();
+            Fault::Pause(index) | Fault::PauseLeader(index) => self.signal(*index, "CONT")?,
+            Fault::PauseAll => (0..self.size()).try_for_each(|index| self.signal(index, "CONT"))?,
+            Fault::FullDisk => self.small_disk.as_ref().context("this run has no disk that can be filled")?.free()?,
+            Fault::FrozenDisk => self.freezable_disk.as_mut().context("this run has no disk that can be frozen")?.thaw(),
+            Fault::ClockJump(index, _) => self.clocks.as_ref().context("this run cannot control the clocks")?.set(*index, 0)?,
+            Fault::Slow(index) => self.network.slow(*index, false)?,
+            Fault::Replace(index) => {
+                let via = (*index + 1) % self.size();
                 let network = &self.network;
-                membership::replace(self.tools, &mut self.cluster, *one, through, &|cluster| {
-                    network.note_pids(cluster);
+                membership::replace(self.tools, &mut self.cluster, *index, via, &|cluster| {
+                    network.record_pids(cluster);
                 })?;
             }
-            _ => self.links(fault, Link::Open)?,
+            _ => self.set_links(fault, Link::Open)?,
         }
         Ok(())
     }
 
-    /// Ends whatever may still go wrong, as well as it can: after a fault that could not be ended as it should.
+    /// Clears all faults on a best-effort basis. Used after a fault could not be ended normally.
     pub fn heal(&mut self) {
         for from in 0..self.size() {
             for to in (0..self.size()).filter(|&to| to != from) {
                 let _ = self.network.set(from, to, Link::Open);
             }
-            if self.network.slows() {
+            if self.network.supports_slow_links() {
                 let _ = self.network.slow(from, false);
             }
             let _ = self.signal(from, "CONT");
         }
-        if let Some(disk) = &mut self.stuck {
+        if let Some(disk) = &mut self.freezable_disk {
             disk.thaw();
         }
-        if let Some(disk) = &self.small {
+        if let Some(disk) = &self.small_disk {
             let _ = disk.free();
         }
         let _ = self.start_all();
     }
 
-    /// Starts those that do not run, and waits until all say that they serve.
+    /// Starts the members that are not running and waits until all members report that they are ready.
     pub fn start_all(&mut self) -> anyhow::Result<()> {
-        for place in 0..self.size() {
-            if self.cluster.members[place].pid().is_none() {
-                self.start(place)?;
+        for index in 0..self.size() {
+            if self.cluster.members[index].pid().is_none() {
+                self.start(index)?;
             }
         }
         self.cluster.members.iter_mut().try_for_each(|member| member.wait_ready())
     }
 
-    fn start(&mut self, place: usize) -> anyhow::Result<()> {
-        self.cluster.members[place].start()?;
-        self.network.note_pids(&self.cluster);
+    fn start(&mut self, index: usize) -> anyhow::Result<()> {
+        self.cluster.members[index].start()?;
+        self.network.record_pids(&self.cluster);
         Ok(())
     }
 
-    fn kill(&mut self, places: &[usize]) {
-        for &place in places {
-            self.cluster.members[place].kill();
+    fn kill(&mut self, indexes: &[usize]) {
+        for &index in indexes {
+            self.cluster.members[index].kill();
         }
     }
 
-    fn stop(&mut self, place: usize) -> anyhow::Result<()> {
-        let name = self.cluster.members[place].name.clone();
-        let status = self.cluster.members[place].terminate(WAIT_MAX)?;
-        ensure!(status.success(), "{name} was asked to end and ended with {status}");
+    fn stop(&mut self, index: usize) -> anyhow::Result<()> {
+        let name = self.cluster.members[index].name.clone();
+        let status = self.cluster.members[index].terminate(WAIT_MAX)?;
+        ensure!(status.success(), "{name} exited with {status} during a graceful shutdown");
         Ok(())
     }
 
-    fn signal(&mut self, place: usize, name: &str) -> anyhow::Result<()> {
-        // It may have been killed by another fault.
-        match self.cluster.members[place].pid() {
-            Some(_) => self.cluster.members[place].process().signal(name),
+    fn signal(&mut self, index: usize, name: &str) -> anyhow::Result<()> {
+        // Another fault may have killed the member.
+        match self.cluster.members[index].pid() {
+            Some(_) => self.cluster.members[index].process().signal(name),
             None => Ok(()),
         }
     }
 
-    /// Changes the links that a fault is about.
-    fn links(&mut self, fault: &Fault, link: Link) -> anyhow::Result<()> {
+    /// Sets the state of the links that the fault affects.
+    fn set_links(&mut self, fault: &Fault, link: Link) -> anyhow::Result<()> {
         let size = self.size();
         for from in 0..size {
             for to in (0..size).filter(|&to| to != from) {
-                let meant = match fault {
-                    Fault::Isolate(one) | Fault::IsolateLeader(one) | Fault::Flap(one) => {
-                        from == *one || to == *one
+                let is_affected = match fault {
+                    Fault::Isolate(index) | Fault::IsolateLeader(index) | Fault::Flap(index) => {
+                        from == *index || to == *index
                     }
-                    Fault::Mute(one) => from == *one,
-                    Fault::Deaf(one) => to == *one,
-                    Fault::Split(one, other) => (from, to) == (*one, *other) || (from, to) == (*other, *one),
-                    Fault::SplitAll => true,
+                    Fault::Mute(index) => from == *index,
+                    Fault::Deaf(index) => to == *index,
+                    Fault::Partition(index, other) => (from, to) == (*index, *other) || (from, to) == (*other, *index),
+                    Fault::PartitionAll => true,
                     _ => false,
                 };
-                if meant {
+                if is_affected {
                     self.network.set(from, to, link)?;
                 }
             }
@@ -374,13 +376,13 @@ impl World<'_> {
     }
 }
 
-/// In the middle of a start.
-const TWICE_AFTER: Duration = Duration::from_millis(40);
+/// The delay before the second kill, chosen to interrupt the member's startup.
+const SECOND_KILL_DELAY: Duration = Duration::from_millis(40);
 
-/// Seconds by which a clock jumps: mostly a little, sometimes days.
-fn jump(dice: &mut Dice) -> i64 {
-    const DAYS_SECONDS: u64 = 3 * 24 * 60 * 60;
-    let seconds = if dice.chance(1, 3) { dice.between(60, DAYS_SECONDS) } else { dice.between(1, 60) };
-    let seconds = i64::try_from(seconds).expect("some days");
-    if dice.chance(1, 2) { -seconds } else { seconds }
+/// Picks the size of a clock jump in seconds: usually up to a minute, sometimes up to three days.
+fn pick_clock_jump_seconds(rng: &mut ChaosRng) -> i64 {
+    const JUMP_SECONDS_MAX: u64 = 3 * 24 * 60 * 60;
+    let seconds = if rng.chance(1, 3) { rng.between(60, JUMP_SECONDS_MAX) } else { rng.between(1, 60) };
+    let seconds = i64::try_from(seconds).expect("three days in seconds fit in an i64");
+    if rng.chance(1, 2) { -seconds } else { seconds }
 }

@@ -1,15 +1,17 @@
-//! Chaos: faults drawn from a seed on real processes while other projects' clients work; then their histories are judged.
+//! The chaos test injects seeded random faults into real processes while third-party clients run workloads,
+//! and then checks the clients' histories.
 //!
-//! Usage: `quorate-interop chaos --binary quorate --folder scratch --go PATH [--etcdctl PATH] [--python PATH]
-//! [--faketime LIBRARY] [--other-binary PATH] [--seconds N] [--seed N] [--members N] [--network auto|namespaces|proxies]
-//! [--access open|secured]`. Secured: TLS with certificates on all ports, and members ask their clients who they are.
+//! Usage: `quorate-interop chaos --binary quorate --dir scratch --go PATH [--etcdctl PATH] [--python PATH]
+//! [--faketime LIBRARY] [--other-binary PATH] [--seconds N] [--seed N] [--members N] [--network
+//! auto|namespaces|proxies] [--access open|secured]`. With `secured`, all ports require TLS with client
+//! certificates, and authentication is enabled.
 //!
-//! The seed decides which faults come, not how threads and packets meet: a run that is repeated goes similar ways, not
-//! the same. It ends with status 1 where something was seen that must never be, and keeps data and logs then.
+//! The seed determines the faults but not the timing of threads and packets, so a repeated run is similar but
+//! not identical. If the run finds a violation, it exits with status 1 and keeps the data and logs.
 
 mod clients;
 mod clock;
-mod dice;
+mod rng;
 mod disk;
 mod faults;
 mod namespaces;
@@ -25,112 +27,114 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context as _, bail, ensure};
 use quorate_interop::{Ca, Cluster, http_get_within};
 
-use crate::tools::{Shown, Tools};
-use clients::Clients;
+use crate::tools::{ClientCredentials, Tools};
+use clients::ChaosClients;
 use clock::Clocks;
-use dice::Dice;
-use disk::{FileDisk, SmallDisk};
-use faults::{Fault, World};
+use rng::ChaosRng;
+use disk::{FreezableDisk, SmallDisk};
+use faults::{Fault, ChaosEnvironment};
 use namespaces::Namespaces;
 use network::Network;
 use proxies::Proxies;
 
-/// Once faults have ended and processes were started again, each member serves within this time, on a machine that has time
-/// for it. Where one takes longer, it is said.
-const SERVES_WITHIN: Duration = Duration::from_secs(30);
-/// Who does not serve by then never will, however slow the machine: that is a violation.
-const SERVES_AT_ALL: Duration = Duration::from_secs(300);
+/// The time within which each member should serve again after the faults have ended, on a host that is not
+/// overloaded. A slower recovery is reported but is not a violation.
+const RECOVERY_TARGET: Duration = Duration::from_secs(30);
+/// The time after which a member that still does not serve is a violation, however slow the host is.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// In so long others notice that one of them is gone.
-const LONG: Duration = Duration::from_millis(2500);
+/// The time that the other members need to detect that a member has failed.
+const FAILURE_DETECTION_TIME: Duration = Duration::from_millis(2500);
 
-/// What a run is told.
+/// The options of a chaos run.
 #[derive(Debug)]
 pub struct Options {
     pub tools: Tools,
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     pub seconds: u64,
     pub seed: Option<u64>,
     pub members: Option<usize>,
-    /// `auto`, `namespaces` or `proxies`; `inside`: we are in a namespace of our own already.
+    /// `auto`, `namespaces` or `proxies`. The internal value `inside` means that the process is already in
+    /// its own namespace.
     pub network: String,
-    /// Members want certificates, and users.
+    /// Whether the members require client certificates and authentication.
     pub secured: bool,
 }
 
-/// Runs; false where something was seen that must never be.
+/// Runs the chaos test. Returns false if it found a violation.
 pub fn run(options: &Options) -> anyhow::Result<bool> {
-    ensure!(options.tools.go.is_some(), "--go is needed: what it does is what is judged");
-    ensure!(options.members.is_none_or(|members| (3..=9).contains(&members)), "--members is 3 to 9");
+    ensure!(options.tools.go.is_some(), "--go is required, because the Go client records the history that is checked");
+    ensure!(options.members.is_none_or(|members| (3..=9).contains(&members)), "--members must be between 3 and 9");
     let proxies = match options.network.as_str() {
         "inside" => false,
         "proxies" => true,
         network @ ("auto" | "namespaces") => match namespaces::unshare() {
-            // Does not return where it works.
-            Some(unshare) => return Err(again(&unshare).into()),
+            // This does not return on success.
+            Some(unshare) => return Err(reexec_in_namespace(&unshare).into()),
             None if network == "auto" => {
-                println!("skipped  namespaces: the system does not allow them here; proxies instead");
+                println!("skipped  namespaces: not permitted on this system; using proxies instead");
                 true
             }
             None => {
-                bail!("network namespaces are not to be had: they need unshare, nsenter, ip and the rights")
+                bail!("network namespaces are unavailable: they require unshare, nsenter, ip and \
+                     sufficient privileges")
             }
         },
-        other => bail!("--network {other} is not known: auto, namespaces, proxies"),
+        other => bail!("unknown value {other} for --network; use auto, namespaces or proxies"),
     };
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(1, |now| now.as_nanos());
-    let seed = options.seed.unwrap_or_else(|| u64::try_from(now % 1_000_000_007).expect("a small number"));
-    let scratch = options.folder.join("chaos");
+    let seed = options.seed.unwrap_or_else(|| u64::try_from(now % 1_000_000_007).expect("the remainder fits in a u64"));
+    let scratch = options.dir.join("chaos");
     if scratch.exists() {
-        std::fs::remove_dir_all(&scratch).context("what a run before has left")?;
+        std::fs::remove_dir_all(&scratch).context("cannot remove the directory of a previous run")?;
     }
     std::fs::create_dir_all(&scratch)?;
-    let mut dice = Dice::new(seed);
-    let size = options.members.unwrap_or(if dice.chance(1, 4) { 5 } else { 3 });
+    let mut rng = ChaosRng::new(seed);
+    let size = options.members.unwrap_or(if rng.chance(1, 4) { 5 } else { 3 });
     let network = if proxies {
         Network::Proxies(Proxies::new(size)?)
     } else {
         Network::Namespaces(Namespaces::new(size)?)
     };
-    let access = if options.secured { "TLS and users" } else { "open to all" };
+    let access = if options.secured { "TLS and authentication" } else { "no TLS or authentication" };
     println!("chaos: seed {seed}, {size} members, {}, {access}, {} s", network.name(), options.seconds);
     let ca = options.secured.then(|| Ca::new(&scratch, "ca"));
     let mut tools = options.tools.clone();
-    tools.shown = ca.as_ref().map(|ca| Shown::new(ca, &scratch));
-    let mut chaos = Chaos::new(&tools, ca.as_ref(), network, size, &scratch)?;
+    tools.credentials = ca.as_ref().map(|ca| ClientCredentials::new(ca, &scratch));
+    let mut chaos = ChaosRun::new(&tools, ca.as_ref(), network, size, &scratch)?;
     chaos.seconds = options.seconds;
-    chaos.run(&mut dice)?;
+    chaos.run(&mut rng)?;
     let clean = chaos.report();
     drop(chaos);
     if clean {
-        std::fs::remove_dir_all(&scratch).context("the run's folder")?;
+        std::fs::remove_dir_all(&scratch).context("cannot remove the run's directory")?;
     } else {
         println!("data and logs: {}", scratch.display());
     }
     Ok(clean)
 }
 
-/// Starts this program again inside `unshare`; returns only where that fails.
-fn again(unshare: &[&str]) -> std::io::Error {
+/// Re-executes this program under `unshare`. Returns only on failure.
+fn reexec_in_namespace(unshare: &[&str]) -> std::io::Error {
     let mut command = Command::new(unshare[0]);
     command.args(&unshare[1..]);
     let program = std::env::current_exe().unwrap_or_else(|_| "quorate-interop".into());
     command.arg(program).args(std::env::args_os().skip(1)).args(["--network", "inside"]).exec()
 }
 
-/// A run.
-struct Chaos<'a> {
+/// The state of a chaos run.
+struct ChaosRun<'a> {
     seconds: u64,
-    world: World<'a>,
-    clients: Option<Clients>,
+    environment: ChaosEnvironment<'a>,
+    clients: Option<ChaosClients>,
     faults: BTreeMap<&'static str, usize>,
     violations: Vec<String>,
-    slowest: Duration,
-    /// How often it took longer than [`SERVES_WITHIN`].
-    late: usize,
+    slowest_recovery: Duration,
+    /// The number of recoveries that took longer than [`RECOVERY_TARGET`].
+    late_recoveries: usize,
 }
 
-impl<'a> Chaos<'a> {
+impl<'a> ChaosRun<'a> {
     fn new(
         tools: &'a Tools,
         ca: Option<&Ca>,
@@ -138,187 +142,190 @@ impl<'a> Chaos<'a> {
         size: usize,
         scratch: &Path,
     ) -> anyhow::Result<Self> {
-        let homes = network.homes(scratch, size);
-        let disk_of = |place: usize| homes[place].data_dir.parent().expect("data lies in a folder");
-        let (mut small, mut stuck) = (None, None);
+        let placements = network.placements(scratch, size);
+        let disk_of = |index: usize| placements[index].data_dir.parent().expect("the data directory has a parent");
+        let (mut small_disk, mut freezable_disk) = (None, None);
         if matches!(network, Network::Namespaces(_)) {
-            small = said("disk full", SmallDisk::mount(disk_of(size - 1)));
-            stuck = said("disk stuck", FileDisk::mount(&scratch.join("disk"), disk_of(size - 2)));
+            small_disk = available_or_skip("disk full", SmallDisk::mount(disk_of(size - 1)));
+            freezable_disk = available_or_skip("disk frozen", FreezableDisk::mount(&scratch.join("disk"), disk_of(size - 2)));
         } else {
-            println!("skipped  disk full, disk stuck: they need a namespace of our own");
+            println!("skipped  disk full, disk frozen: they require a private mount namespace");
         }
-        // Each client that comes back shows its password anew: what that costs is not what is looked at here.
-        let mut cluster = Cluster::plan_at(&tools.binary, scratch, &homes, &["--bcrypt-cost=4"])?;
+        // Every reconnecting client authenticates again. Make that cheap, because its cost is not under test.
+        let mut cluster = Cluster::configure_at(&tools.binary, scratch, &placements, &["--bcrypt-cost=4"])?;
         if let Some(ca) = ca {
-            cluster.secure_but_watched(ca, scratch);
+            cluster.secure_with_plaintext_monitoring(ca, scratch);
         }
         if let Some(other) = &tools.other_binary {
-            // Data of either is found by the other one from the first change on.
+            // Start with a mixed cluster, so that each binary has to read the other's data from the first
+            // swap on.
             cluster.members.iter_mut().step_by(2).for_each(|member| member.binary.clone_from(other));
         }
         let clocks = match &tools.faketime {
             Some(library) => Some(Clocks::new(library, scratch, &mut cluster.members)?),
             None => {
-                println!("skipped  wall clock jumps: no libfaketime");
+                println!("skipped  wall clock jumps: libfaketime is not available");
                 None
             }
         };
-        for (what, there) in [
-            ("links slow", network.slows()),
-            ("removed, wiped, added", tools.etcdctl.is_some()),
-            ("other binary", tools.other_binary.is_some()),
+        for (fault_name, is_available) in [
+            ("links slow", network.supports_slow_links()),
+            ("member replaced", tools.etcdctl.is_some()),
+            ("binary swapped", tools.other_binary.is_some()),
         ] {
-            if !there {
-                println!("skipped  {what}");
+            if !is_available {
+                println!("skipped  {fault_name}");
             }
         }
-        let mut world = World { tools, cluster, network, small, stuck, clocks, leader: 0 };
-        world.start_all()?;
+        let mut environment = ChaosEnvironment { tools, cluster, network, small_disk, freezable_disk, clocks, leader: 0 };
+        environment.start_all()?;
         if ca.is_some() {
-            tools.go(&["users", "-endpoints", &world.cluster.endpoints()]).context("turning users on")?;
+            tools.go(&["users", "-endpoints", &environment.cluster.endpoints()]).context("cannot enable authentication")?;
         }
-        let clients = Clients::start(tools, scratch, &world.cluster)?;
+        let clients = ChaosClients::start(tools, scratch, &environment.cluster)?;
         Ok(Self {
             seconds: 0,
-            world,
+            environment,
             clients: Some(clients),
             faults: BTreeMap::new(),
             violations: Vec::new(),
-            slowest: Duration::ZERO,
-            late: 0,
+            slowest_recovery: Duration::ZERO,
+            late_recoveries: 0,
         })
     }
 
-    /// Faults until the time is over or something is wrong, then the verdicts.
-    fn run(&mut self, dice: &mut Dice) -> anyhow::Result<()> {
+    /// Injects faults until the time has elapsed or a violation occurs, then collects the results of the
+    /// clients' checks.
+    fn run(&mut self, rng: &mut ChaosRng) -> anyhow::Result<()> {
         let begin = Instant::now();
         let end = begin + Duration::from_secs(self.seconds);
-        if let Err(error) = self.serve_again(begin) {
+        if let Err(error) = self.wait_for_recovery(begin) {
             self.violations.push(format!("before any fault: {error:#}"));
         }
         while Instant::now() < end && self.violations.is_empty() {
-            let drawn = self.world.draw(dice)?;
-            let hold = Duration::from_millis(if dice.chance(1, 4) {
-                dice.between(2500, 7000)
+            let faults = self.environment.pick_faults(rng)?;
+            let duration = Duration::from_millis(if rng.chance(1, 4) {
+                rng.between(2500, 7000)
             } else {
-                dice.between(50, 2500)
+                rng.between(50, 2500)
             });
-            let told: Vec<String> = drawn.iter().map(|fault| format!("{fault:?}")).collect();
-            println!("{:>7.1} s  {} for {hold:?}", begin.elapsed().as_secs_f64(), told.join(" and "));
-            for fault in &drawn {
+            let descriptions: Vec<String> = faults.iter().map(|fault| format!("{fault:?}")).collect();
+            println!("{:>7.1} s  {} for {duration:?}", begin.elapsed().as_secs_f64(), descriptions.join(" and "));
+            for fault in &faults {
                 *self.faults.entry(fault.name()).or_default() += 1;
             }
-            if let Err(error) = self.go_through(&drawn, hold) {
+            if let Err(error) = self.run_faults(&faults, duration) {
                 println!("violation: {error:#}");
-                self.violations.push(format!("{}: {error:#}", told.join(" and ")));
-                self.world.heal();
+                self.violations.push(format!("{}: {error:#}", descriptions.join(" and ")));
+                self.environment.heal();
                 break;
             }
-            std::thread::sleep(Duration::from_millis(dice.between(100, 1500)));
+            std::thread::sleep(Duration::from_millis(rng.between(100, 1500)));
         }
-        let clients = self.clients.take().context("clients run")?;
-        self.violations.extend(clients.judge(self.world.tools, &self.world.cluster));
-        for member in &self.world.cluster.members {
-            if let Some(line) = member.logged().lines().find(|line| line.contains("panicked")) {
+        let clients = self.clients.take().context("the clients are not running")?;
+        self.violations.extend(clients.finish_and_check(self.environment.tools, &self.environment.cluster));
+        for member in &self.environment.cluster.members {
+            if let Some(line) = member.read_log().lines().find(|line| line.contains("panicked")) {
                 self.violations.push(format!("{} panicked: {line}", member.name));
             }
         }
         if self.violations.is_empty()
-            && let Err(error) = self.world.cluster.terminate()
+            && let Err(error) = self.environment.cluster.terminate()
         {
             self.violations.push(format!("{error:#}"));
         }
         Ok(())
     }
 
-    fn go_through(&mut self, faults: &[Fault], hold: Duration) -> anyhow::Result<()> {
-        faults.iter().try_for_each(|fault| self.world.begin(fault))?;
-        let before = self.clients.as_ref().context("clients run")?.answered();
-        self.world.last(faults, hold)?;
-        self.none_ended()?;
+    fn run_faults(&mut self, faults: &[Fault], duration: Duration) -> anyhow::Result<()> {
+        faults.iter().try_for_each(|fault| self.environment.inject(fault))?;
+        let before = self.clients.as_ref().context("the clients are not running")?.acknowledged_writes();
+        self.environment.sustain(faults, duration)?;
+        self.check_no_member_exited()?;
         if let [fault] = faults
-            && hold >= LONG
-            && let Some(struck) = fault.strikes_one()
+            && duration >= FAILURE_DETECTION_TIME
+            && let Some(victim) = fault.sole_victim()
         {
-            self.others_serve(struck, &before)?;
+            self.check_others_accept_writes(victim, &before)?;
         }
-        faults.iter().try_for_each(|fault| self.world.end(fault))?;
+        faults.iter().try_for_each(|fault| self.environment.end(fault))?;
         let ended = Instant::now();
-        self.world.start_all()?;
-        self.serve_again(ended)
+        self.environment.start_all()?;
+        self.wait_for_recovery(ended)
     }
 
-    /// While one member is struck all others go on taking writes.
-    fn others_serve(&mut self, struck: usize, before: &[u64]) -> anyhow::Result<()> {
-        const POLL: Duration = Duration::from_millis(20);
+    /// Checks that all other members keep accepting writes while one member is faulty.
+    fn check_others_accept_writes(&mut self, victim: usize, before: &[u64]) -> anyhow::Result<()> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(20);
         let begin = Instant::now();
-        while begin.elapsed() < SERVES_AT_ALL {
-            let now = self.clients.as_ref().context("clients run")?.answered();
-            let goes_on = |place: usize| place == struck || now.get(place) > before.get(place);
-            if (0..before.len()).all(goes_on) {
+        while begin.elapsed() < RECOVERY_TIMEOUT {
+            let now = self.clients.as_ref().context("the clients are not running")?.acknowledged_writes();
+            let makes_progress = |index: usize| index == victim || now.get(index) > before.get(index);
+            if (0..before.len()).all(makes_progress) {
                 return Ok(());
             }
-            self.none_ended()?;
-            std::thread::sleep(POLL);
+            self.check_no_member_exited()?;
+            std::thread::sleep(POLL_INTERVAL);
         }
-        bail!("one member of {} is struck, and the others take no writes", before.len())
+        bail!("one of {} members is faulty, but the others do not accept writes", before.len())
     }
 
-    /// Fails where a member ended that was not told to.
-    fn none_ended(&mut self) -> anyhow::Result<()> {
-        for member in &mut self.world.cluster.members {
-            let ended = member.pid().is_some() && !member.is_running();
-            ensure!(!ended, "{} ended by itself:\n{}", member.name, tail(&member.logged()));
+    /// Fails if a member has exited unexpectedly.
+    fn check_no_member_exited(&mut self) -> anyhow::Result<()> {
+        for member in &mut self.environment.cluster.members {
+            let has_exited = member.pid().is_some() && !member.is_running();
+            ensure!(!has_exited, "{} exited unexpectedly:\n{}", member.name, tail(&member.read_log()));
         }
         Ok(())
     }
 
-    /// Waits until each member calls itself healthy and answers those who talk to it alone.
-    fn serve_again(&mut self, begin: Instant) -> anyhow::Result<()> {
-        const POLL: Duration = Duration::from_millis(20);
-        const PROBE: Duration = Duration::from_secs(5);
-        let mut waiting = String::new();
-        let answered = self.clients.as_ref().context("clients run")?.answered();
-        while begin.elapsed() < SERVES_AT_ALL {
-            self.none_ended()?;
-            let clients = self.clients.as_mut().context("clients run")?;
-            clients.alive()?;
-            let now = clients.answered();
-            let waits = self.world.cluster.members.iter().enumerate().find_map(|(place, member)| {
-                if now.get(place) <= answered.get(place) {
-                    return Some(format!("{} answers no client", member.name));
+    /// Waits until each member reports that it is healthy and has acknowledged a write from a client that
+    /// connects only to that member.
+    fn wait_for_recovery(&mut self, begin: Instant) -> anyhow::Result<()> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(20);
+        const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+        let mut last_blocker = String::new();
+        let writes_before = self.clients.as_ref().context("the clients are not running")?.acknowledged_writes();
+        while begin.elapsed() < RECOVERY_TIMEOUT {
+            self.check_no_member_exited()?;
+            let clients = self.clients.as_mut().context("the clients are not running")?;
+            clients.check_alive()?;
+            let now = clients.acknowledged_writes();
+            let blocker = self.environment.cluster.members.iter().enumerate().find_map(|(index, member)| {
+                if now.get(index) <= writes_before.get(index) {
+                    return Some(format!("{} does not respond to clients", member.name));
                 }
-                let health = http_get_within(&member.watched, "/health", PROBE);
+                let health = http_get_within(&member.monitoring_address, "/health", PROBE_TIMEOUT);
                 let healthy = matches!(&health, Ok((200, body)) if body.contains("\"health\":\"true\""));
                 (!healthy).then(|| format!("{} is not healthy: {health:?}", member.name))
             });
-            match waits {
+            match blocker {
                 None => {
-                    let took = begin.elapsed();
-                    if took > SERVES_WITHIN {
-                        println!("{:>9}  all served again after {:.1} s", "late", took.as_secs_f64());
-                        self.late += 1;
+                    let elapsed = begin.elapsed();
+                    if elapsed > RECOVERY_TARGET {
+                        println!("{:>9}  all members recovered after {:.1} s", "late", elapsed.as_secs_f64());
+                        self.late_recoveries += 1;
                     }
-                    self.slowest = self.slowest.max(took);
+                    self.slowest_recovery = self.slowest_recovery.max(elapsed);
                     return Ok(());
                 }
-                Some(what) => waiting = what,
+                Some(reason) => last_blocker = reason,
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
-        bail!("{waiting}, {SERVES_AT_ALL:?} after all faults had ended")
+        bail!("{last_blocker}, {RECOVERY_TIMEOUT:?} after all faults had ended")
     }
 
     fn report(&self) -> bool {
         let total: usize = self.faults.values().sum();
         println!("faults: {total}");
-        for (name, times) in &self.faults {
-            println!("  {times:>5} {name}");
+        for (name, count) in &self.faults {
+            println!("  {count:>5} {name}");
         }
         println!(
-            "all members served again within {:.1} s; {} times later than {SERVES_WITHIN:?}",
-            self.slowest.as_secs_f64(),
-            self.late
+            "all members recovered within {:.1} s; {} recoveries took longer than {RECOVERY_TARGET:?}",
+            self.slowest_recovery.as_secs_f64(),
+            self.late_recoveries
         );
         for violation in &self.violations {
             println!("violation: {violation}");
@@ -328,9 +335,9 @@ impl<'a> Chaos<'a> {
     }
 }
 
-/// What there is of something that not every machine has; says so where there is nothing.
-fn said<T>(what: &str, got: anyhow::Result<T>) -> Option<T> {
-    got.inspect_err(|error| println!("skipped  {what}: {}", format!("{error:#}").replace('\n', " "))).ok()
+/// Returns an optional capability of the host. If it is unavailable, prints that the fault is skipped.
+fn available_or_skip<T>(fault_name: &str, result: anyhow::Result<T>) -> Option<T> {
+    result.inspect_err(|error| println!("skipped  {fault_name}: {}", format!("{error:#}").replace('\n', " "))).ok()
 }
 
 fn tail(log: &str) -> String {
@@ -339,13 +346,13 @@ fn tail(log: &str) -> String {
     lines[lines.len().saturating_sub(LINES)..].join("\n")
 }
 
-impl Drop for Chaos<'_> {
+impl Drop for ChaosRun<'_> {
     fn drop(&mut self) {
-        // A process that stands still on a frozen disk could not be killed.
-        if let Some(disk) = &mut self.world.stuck {
+        // A process that is blocked on a frozen disk cannot be killed.
+        if let Some(disk) = &mut self.environment.freezable_disk {
             disk.thaw();
         }
-        for member in &mut self.world.cluster.members {
+        for member in &mut self.environment.cluster.members {
             member.kill();
         }
     }

@@ -1,28 +1,29 @@
-//! What lies between the members: one link for each ordered pair, which is open, cut or slow.
+//! The network between the members. Each ordered pair of members has one link, which is open, cut or slow.
 //!
-//! Two kinds. In *namespaces*, each member has a network of its own and the links are routes in the middle: what a cut
-//! link carries is lost, packet by packet. With *proxies*, members are on loopback and reach each other through this
-//! process: what a cut link carries is held until it is open again, or its connection ends.
+//! There are two implementations. With *namespaces*, each member has its own network namespace and the links
+//! are routes between them, so a cut link drops packets. With *proxies*, members listen on loopback and reach
+//! each other through this process, so a cut link holds data back until the link reopens or the connection
+//! closes.
 
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_interop::{Cluster, Home, Member, free_port};
+use quorate_interop::{Cluster, MemberPlacement, Member, free_port};
 
 use super::namespaces::Namespaces;
 use super::proxies::Proxies;
 
-/// What happens to what one member sends to another.
+/// The state of the link from one member to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Link {
     #[default]
     Open,
     Cut,
-    /// Each piece takes this long.
+    /// Each chunk of data is delayed by this duration.
     Slow(Duration),
 }
 
-const SLOW: Duration = Duration::from_millis(60);
+const SLOW_LINK_DELAY: Duration = Duration::from_millis(60);
 
 #[derive(Debug)]
 pub enum Network {
@@ -38,37 +39,37 @@ impl Network {
         }
     }
 
-    /// Whether links can be slow.
-    pub fn slows(&self) -> bool {
+    /// Returns whether links can be slowed down.
+    pub fn supports_slow_links(&self) -> bool {
         match self {
-            Self::Namespaces(namespaces) => namespaces.slows(),
+            Self::Namespaces(namespaces) => namespaces.supports_slow_links(),
             Self::Proxies(_) => true,
         }
     }
 
-    /// Makes all slow that one member sends to the others and gets from them, or as fast again as it was.
-    pub fn slow(&mut self, place: usize, slow: bool) -> anyhow::Result<()> {
+    /// Slows down all traffic between one member and the others, or restores its normal speed.
+    pub fn slow(&mut self, index: usize, slow: bool) -> anyhow::Result<()> {
         match self {
-            Self::Namespaces(namespaces) => namespaces.slow(place, slow),
+            Self::Namespaces(namespaces) => namespaces.slow(index, slow),
             Self::Proxies(proxies) => {
-                let link = if slow { Link::Slow(SLOW) } else { Link::Open };
-                proxies.set_around(place, link);
+                let link = if slow { Link::Slow(SLOW_LINK_DELAY) } else { Link::Open };
+                proxies.set_member_links(index, link);
                 Ok(())
             }
         }
     }
 
-    /// Where the members live; data goes below `folder`.
-    pub fn homes(&self, folder: &Path, size: usize) -> Vec<Home> {
+    /// Returns the addresses and data directory of each member. The data directories are under `dir`.
+    pub fn placements(&self, dir: &Path, size: usize) -> Vec<MemberPlacement> {
         (0..size)
-            .map(|place| {
-                let data_dir = folder.join(format!("m{}/data", place + 1));
+            .map(|index| {
+                let data_dir = dir.join(format!("m{}/data", index + 1));
                 match self {
-                    Self::Namespaces(namespaces) => namespaces.home(place, data_dir),
-                    Self::Proxies(proxies) => Home {
+                    Self::Namespaces(namespaces) => namespaces.placement(index, data_dir),
+                    Self::Proxies(proxies) => MemberPlacement {
                         client: format!("127.0.0.1:{}", free_port()),
-                        peer: proxies.front(place),
-                        peer_listen: proxies.back(place),
+                        peer: proxies.proxy_address(index),
+                        peer_listen: proxies.listen_address(index),
                         data_dir,
                         launcher: Vec::new(),
                     },
@@ -77,7 +78,7 @@ impl Network {
             .collect()
     }
 
-    /// Changes what happens to what `from` sends to `to`.
+    /// Sets the state of the link from `from` to `to`.
     pub fn set(&mut self, from: usize, to: usize, link: Link) -> anyhow::Result<()> {
         match self {
             Self::Namespaces(namespaces) => namespaces.set(from, to, link),
@@ -88,10 +89,10 @@ impl Network {
         }
     }
 
-    /// Tells which process is which member.
-    pub fn note_pids(&self, cluster: &Cluster) {
+    /// Records the members' process IDs, which the proxies use to identify the source of a connection.
+    pub fn record_pids(&self, cluster: &Cluster) {
         if let Self::Proxies(proxies) = self {
-            proxies.note_pids(cluster.members.iter().map(Member::pid).collect());
+            proxies.record_pids(cluster.members.iter().map(Member::pid).collect());
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Links between members on loopback: a proxy in front of each member's peer port.
+//! Links between members on loopback, implemented as a proxy in front of each member's peer port.
 //!
-//! Who dials is found out from the system's tables: the process that has the other end of the connection. What comes on
-//! a link that is cut is not read until it is open again, and a connection is not made while either way is cut, as in a
-//! network that loses packets and never says so.
+//! The proxy identifies the connecting member by looking up in `/proc` which process owns the other end of
+//! the connection. It does not read from a cut link until the link reopens, and it does not complete a
+//! connection while either direction is cut. This imitates a network that drops packets silently.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -14,53 +14,54 @@ use quorate_interop::free_port;
 
 use super::network::Link;
 
-/// How often a link that is cut is looked at again.
-const POLL: Duration = Duration::from_millis(5);
-/// How long a read waits before it looks whether the other direction has ended.
+/// The interval at which the state of a cut link is checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a read blocks before the proxy checks whether the other direction has closed.
 const READ_TIMEOUT: Duration = Duration::from_millis(200);
-const PIECE_BYTES: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 
 #[derive(Debug)]
 pub struct Proxies {
-    fronts: Vec<u16>,
-    backs: Vec<u16>,
-    shared: Arc<Shared>,
+    proxy_ports: Vec<u16>,
+    member_ports: Vec<u16>,
+    shared: Arc<ProxyState>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct ProxyState {
     size: usize,
     links: Mutex<Vec<Link>>,
     pids: Mutex<Vec<Option<u32>>>,
 }
 
-impl Shared {
+impl ProxyState {
     fn link(&self, from: usize, to: usize) -> Link {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)[from * self.size + to]
     }
 
-    /// The member whose process has the end `port` of a connection to `front`.
-    fn dialer(&self, port: u16, front: u16) -> Option<usize> {
-        let inode = inode_of(port, front)?;
-        let wanted = format!("socket:[{inode}]");
+    /// Returns the member whose process owns the connection from `port` to the proxy port `front`.
+    fn connecting_member(&self, port: u16, proxy_port: u16) -> Option<usize> {
+        let inode = inode_of(port, proxy_port)?;
+        let socket_name = format!("socket:[{inode}]");
         let pids = self.pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        pids.iter().position(|pid| pid.is_some_and(|pid| holds(pid, &wanted)))
+        pids.iter().position(|pid| pid.is_some_and(|pid| owns_socket(pid, &socket_name)))
     }
 }
 
-/// The inode of the socket on loopback with this local and this remote port.
+/// Returns the inode of the loopback socket with the given local and remote ports.
 fn inode_of(local: u16, remote: u16) -> Option<String> {
     let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
     let (local, remote) = (format!(":{local:04X}"), format!(":{remote:04X}"));
     table.lines().find_map(|line| {
-        // Number, local and remote address, state, queues, timer, retransmits, user, timeout, inode.
+        // The columns are: slot, local address, remote address, state, queues, timer, retransmits, user,
+        // timeout, inode.
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let is_it = fields.get(1)?.ends_with(&local) && fields.get(2)?.ends_with(&remote);
-        is_it.then(|| fields.get(9).map(|inode| (*inode).to_owned())).flatten()
+        let is_match = fields.get(1)?.ends_with(&local) && fields.get(2)?.ends_with(&remote);
+        is_match.then(|| fields.get(9).map(|inode| (*inode).to_owned())).flatten()
     })
 }
 
-fn holds(pid: u32, socket: &str) -> bool {
+fn owns_socket(pid: u32, socket: &str) -> bool {
     let Ok(files) = std::fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
     files
         .filter_map(Result::ok)
@@ -68,34 +69,34 @@ fn holds(pid: u32, socket: &str) -> bool {
 }
 
 impl Proxies {
-    /// Listens in front of `size` members.
+    /// Starts a proxy for each of `size` members.
     pub fn new(size: usize) -> anyhow::Result<Self> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ProxyState {
             size,
             links: Mutex::new(vec![Link::Open; size * size]),
             pids: Mutex::new(vec![None; size]),
         });
-        let (mut fronts, mut backs) = (Vec::new(), Vec::new());
+        let (mut proxy_ports, mut member_ports) = (Vec::new(), Vec::new());
         for to in 0..size {
-            let (front, back) = (free_port(), free_port());
-            let listener = TcpListener::bind(("127.0.0.1", front)).context("a proxy's port")?;
+            let (proxy_address, listen_address) = (free_port(), free_port());
+            let listener = TcpListener::bind(("127.0.0.1", proxy_address)).context("cannot bind the proxy port")?;
             let shared = Arc::clone(&shared);
-            // Ends with the process, as all of them do.
-            std::thread::spawn(move || accept(&listener, &shared, to, front, back));
-            fronts.push(front);
-            backs.push(back);
+            // Like all proxy threads, this one runs until the process exits.
+            std::thread::spawn(move || accept(&listener, &shared, to, proxy_address, listen_address));
+            proxy_ports.push(proxy_address);
+            member_ports.push(listen_address);
         }
-        Ok(Self { fronts, backs, shared })
+        Ok(Self { proxy_ports, member_ports, shared })
     }
 
-    /// Where the others reach a member.
-    pub fn front(&self, place: usize) -> String {
-        format!("127.0.0.1:{}", self.fronts[place])
+    /// Returns the proxy address at which the other members reach a member.
+    pub fn proxy_address(&self, index: usize) -> String {
+        format!("127.0.0.1:{}", self.proxy_ports[index])
     }
 
-    /// Where it listens.
-    pub fn back(&self, place: usize) -> String {
-        format!("127.0.0.1:{}", self.backs[place])
+    /// Returns the address on which the member itself listens.
+    pub fn listen_address(&self, index: usize) -> String {
+        format!("127.0.0.1:{}", self.member_ports[index])
     }
 
     pub fn set(&self, from: usize, to: usize, link: Link) {
@@ -103,66 +104,66 @@ impl Proxies {
     }
 
     /// Sets all links from and to a member.
-    pub fn set_around(&self, place: usize, link: Link) {
-        for other in (0..self.shared.size).filter(|&other| other != place) {
-            self.set(place, other, link);
-            self.set(other, place, link);
+    pub fn set_member_links(&self, index: usize, link: Link) {
+        for other in (0..self.shared.size).filter(|&other| other != index) {
+            self.set(index, other, link);
+            self.set(other, index, link);
         }
     }
 
-    pub fn note_pids(&self, pids: Vec<Option<u32>>) {
+    pub fn record_pids(&self, pids: Vec<Option<u32>>) {
         *self.shared.pids.lock().unwrap_or_else(PoisonError::into_inner) = pids;
     }
 }
 
-fn accept(listener: &TcpListener, shared: &Arc<Shared>, to: usize, front: u16, back: u16) {
+fn accept(listener: &TcpListener, shared: &Arc<ProxyState>, to: usize, proxy_port: u16, member_port: u16) {
     for stream in listener.incoming().filter_map(Result::ok) {
         let shared = Arc::clone(shared);
         std::thread::spawn(move || {
-            // A broken connection is the business of its two ends.
-            let _ = carry(stream, &shared, to, front, back);
+            // The two members handle a broken connection themselves.
+            let _ = proxy_connection(stream, &shared, to, proxy_port, member_port);
         });
     }
 }
 
-/// Carries one connection to its end.
-fn carry(dialed: TcpStream, shared: &Arc<Shared>, to: usize, front: u16, back: u16) -> std::io::Result<()> {
-    let port = dialed.peer_addr()?.port();
-    // A process that was just started may not be known yet.
-    const KNOWN_MAX: Duration = Duration::from_secs(2);
-    let deadline = Instant::now() + KNOWN_MAX;
+/// Proxies one connection until it closes.
+fn proxy_connection(inbound: TcpStream, shared: &Arc<ProxyState>, to: usize, proxy_port: u16, member_port: u16) -> std::io::Result<()> {
+    let port = inbound.peer_addr()?.port();
+    // The PID of a member that has just started may not be recorded yet.
+    const PID_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+    let deadline = Instant::now() + PID_LOOKUP_TIMEOUT;
     let from = loop {
-        match shared.dialer(port, front) {
+        match shared.connecting_member(port, proxy_port) {
             Some(from) => break from,
-            None if Instant::now() > deadline => return dialed.shutdown(Shutdown::Both),
-            None => std::thread::sleep(POLL),
+            None if Instant::now() > deadline => return inbound.shutdown(Shutdown::Both),
+            None => std::thread::sleep(POLL_INTERVAL),
         }
     };
     while shared.link(from, to) == Link::Cut || shared.link(to, from) == Link::Cut {
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    let target = TcpStream::connect(("127.0.0.1", back))?;
-    for stream in [&dialed, &target] {
+    let target = TcpStream::connect(("127.0.0.1", member_port))?;
+    for stream in [&inbound, &target] {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(READ_TIMEOUT))?;
     }
-    let (there, back_again) = ((dialed.try_clone()?, target.try_clone()?), (target, dialed));
-    let shared_back = Arc::clone(shared);
-    let answers = std::thread::spawn(move || pump(back_again.0, back_again.1, &shared_back, to, from));
-    pump(there.0, there.1, shared, from, to);
-    let _ = answers.join();
+    let (forward, reverse) = ((inbound.try_clone()?, target.try_clone()?), (target, inbound));
+    let reverse_state = Arc::clone(shared);
+    let reverse_thread = std::thread::spawn(move || pump(reverse.0, reverse.1, &reverse_state, to, from));
+    pump(forward.0, forward.1, shared, from, to);
+    let _ = reverse_thread.join();
     Ok(())
 }
 
-/// Carries what `from` sends to `to`, until either end is gone; then both are.
-fn pump(mut source: TcpStream, mut sink: TcpStream, shared: &Shared, from: usize, to: usize) {
-    let mut piece = vec![0; PIECE_BYTES];
+/// Forwards data from member `from` to member `to` until either socket closes, then shuts down both.
+fn pump(mut source: TcpStream, mut sink: TcpStream, shared: &ProxyState, from: usize, to: usize) {
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         if shared.link(from, to) == Link::Cut {
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
             continue;
         }
-        let len = match source.read(&mut piece) {
+        let len = match source.read(&mut chunk) {
             Ok(0) => break,
             Ok(len) => len,
             Err(error) if is_timeout(&error) => continue,
@@ -171,11 +172,11 @@ fn pump(mut source: TcpStream, mut sink: TcpStream, shared: &Shared, from: usize
         if let Link::Slow(delay) = shared.link(from, to) {
             std::thread::sleep(delay);
         }
-        // Read just before the link was cut: it is on its way like anything sent later.
+        // Data that was read just before the link was cut is held back like data sent later.
         while shared.link(from, to) == Link::Cut {
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
-        if sink.write_all(&piece[..len]).is_err() {
+        if sink.write_all(&chunk[..len]).is_err() {
             break;
         }
     }

@@ -1,4 +1,5 @@
-//! Keys, users and roles that go from an etcd of the 3.4 series to ours and back, in snapshots and in a stopped one's folder.
+//! Moves keys, users and roles from etcd 3.4 to Quorate and back, through snapshots and through the data
+//! directory of a stopped etcd.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -10,21 +11,21 @@ use serde_json::Value;
 
 use crate::tools::{Tools, output};
 
-/// Enough for several levels of pages.
+/// Enough keys to create a bolt tree with several levels of pages.
 const KEYS: usize = 300;
 
-/// A server of either kind, alone, and where its clients reach it.
+/// A single-member etcd or Quorate server and its client address.
 struct Server {
     client: String,
     process: Process,
 }
 
-fn start(binary: &Path, ours: bool, folder: &Path, log: &Path) -> anyhow::Result<Server> {
+fn start(binary: &Path, is_quorate: bool, dir: &Path, log: &Path) -> anyhow::Result<Server> {
     let client = format!("127.0.0.1:{}", free_port());
     let peer = format!("http://127.0.0.1:{}", free_port());
     let url = format!("http://{client}");
     let mut command = Command::new(binary);
-    command.args(ours.then_some("server")).arg("--data-dir").arg(folder).args(["--name", "m1"]);
+    command.args(is_quorate.then_some("server")).arg("--data-dir").arg(dir).args(["--name", "m1"]);
     command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
     command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
     command.args(["--initial-cluster", &format!("m1={peer}")]);
@@ -32,8 +33,8 @@ fn start(binary: &Path, ours: bool, folder: &Path, log: &Path) -> anyhow::Result
 }
 
 impl Server {
-    fn ready(self, tools: &Tools) -> anyhow::Result<Self> {
-        wait_until("it serves", || match tools.etcdctl(&self.client, &["get", "none"]) {
+    fn wait_ready(self, tools: &Tools) -> anyhow::Result<Self> {
+        wait_until("the server accepts requests", || match tools.etcdctl(&self.client, &["get", "none"]) {
             Ok(_) => true,
             Err(error) => format!("{error:#}").contains("user name is empty"),
         })?;
@@ -47,23 +48,25 @@ impl Server {
     }
 }
 
-/// Who may do everything.
+/// The `etcdctl` flags that authenticate as root.
 const ROOT: [&str; 2] = ["--user", "root:secret"];
 
-/// What `root` sees: keys now and at a revision of the past, the revision, the leases, who may do what. Others see theirs.
-fn seen(tools: &Tools, client: &str, past: &str) -> anyhow::Result<Vec<Value>> {
-    let ask = |arguments: &[&str]| -> anyhow::Result<Value> {
+/// Returns the state visible to `root`: the current keys, the keys at revision `past_revision`, the revision,
+/// the leases and the permissions. Also checks that another user can read only the keys that its role
+/// permits.
+fn read_state(tools: &Tools, client: &str, past_revision: &str) -> anyhow::Result<Vec<Value>> {
+    let query = |arguments: &[&str]| -> anyhow::Result<Value> {
         let arguments = [arguments, &ROOT, &["-w", "json"]].concat();
         Ok(serde_json::from_str(&tools.etcdctl(client, &arguments)?)?)
     };
-    let now = ask(&["get", "", "--from-key"])?;
-    let before = ask(&["get", "", "--from-key", "--rev", past])?;
+    let now = query(&["get", "", "--from-key"])?;
+    let before = query(&["get", "", "--from-key", "--rev", past_revision])?;
     let revision = now["header"]["revision"].clone();
-    let theirs = tools.etcdctl(client, &["get", "many/1", "--user", "ann:hers"])?;
-    let refused = tools.etcdctl(client, &["get", "changed", "--user", "ann:hers"]);
-    ensure!(theirs.starts_with("many/1") && refused.is_err(), "ann sees {theirs:?}, {refused:?}");
-    let (user, role) = (ask(&["user", "get", "ann"])?, ask(&["role", "get", "many"])?);
-    let leases = ask(&["lease", "list"])?["leases"].clone();
+    let permitted = tools.etcdctl(client, &["get", "many/1", "--user", "ann:hers"])?;
+    let forbidden = tools.etcdctl(client, &["get", "changed", "--user", "ann:hers"]);
+    ensure!(permitted.starts_with("many/1") && forbidden.is_err(), "unexpected results for the user ann: permitted read {permitted:?}, forbidden read {forbidden:?}");
+    let (user, role) = (query(&["user", "get", "ann"])?, query(&["role", "get", "many"])?);
+    let leases = query(&["lease", "list"])?["leases"].clone();
     Ok(vec![
         now["kvs"].clone(),
         before["kvs"].clone(),
@@ -74,10 +77,10 @@ fn seen(tools: &Tools, client: &str, past: &str) -> anyhow::Result<Vec<Value>> {
     ])
 }
 
-fn fill(tools: &Tools, client: &str) -> anyhow::Result<()> {
+fn populate(tools: &Tools, client: &str) -> anyhow::Result<()> {
     let run = |arguments: &[&str]| tools.etcdctl(client, arguments);
     let granted = run(&["lease", "grant", "5000"])?;
-    let lease = granted.split_whitespace().nth(1).context("a lease")?;
+    let lease = granted.split_whitespace().nth(1).context("the output of lease grant has no lease ID")?;
     run(&["put", "leased", "x", "--lease", lease])?;
     let mut script = String::from("\n");
     for number in 0..KEYS {
@@ -86,8 +89,8 @@ fn fill(tools: &Tools, client: &str) -> anyhow::Result<()> {
             script += "\n\n";
             let mut txn = tools.etcdctl_command(client)?;
             let mut child = txn.arg("txn").stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
-            child.stdin.take().context("its input")?.write_all(script.as_bytes())?;
-            ensure!(child.wait()?.success(), "a transaction of a hundred puts");
+            child.stdin.take().context("standard input is not piped")?.write_all(script.as_bytes())?;
+            ensure!(child.wait()?.success(), "the transaction with 100 puts failed");
             script = String::from("\n");
         }
     }
@@ -117,43 +120,44 @@ fn restore(tools: &Tools, from: &Path, to: &Path) -> anyhow::Result<String> {
     )
 }
 
-/// An etcd's snapshot, and its folder once it is stopped, become ours; ours becomes an etcd again.
-pub fn there_and_back(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
-    const PAST: &str = "9";
-    let etcd = tools.etcd.as_deref().context("an etcd")?;
-    let at = |name: &str| scratch.join(name);
-    let text = |name: &str| scratch.join(name).display().to_string();
-    let theirs = start(etcd, false, &at("etcd"), &at("etcd.log"))?.ready(tools)?;
-    fill(tools, &theirs.client)?;
-    let expected = seen(tools, &theirs.client, PAST)?;
+/// Restores Quorate from an etcd snapshot and from a stopped etcd's data directory, then restores etcd from a
+/// Quorate snapshot.
+pub fn round_trip(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
+    const PAST_REVISION: &str = "9";
+    let etcd = tools.etcd.as_deref().context("etcd is not available")?;
+    let path_of = |name: &str| scratch.join(name);
+    let path_string = |name: &str| scratch.join(name).display().to_string();
+    let etcd_server = start(etcd, false, &path_of("etcd"), &path_of("etcd.log"))?.wait_ready(tools)?;
+    populate(tools, &etcd_server.client)?;
+    let expected = read_state(tools, &etcd_server.client, PAST_REVISION)?;
     let save = |client: &str, file: &str| {
-        tools.etcdctl(client, &[&["snapshot", "save", &text(file)], &ROOT[..]].concat())
+        tools.etcdctl(client, &[&["snapshot", "save", &path_string(file)], &ROOT[..]].concat())
     };
-    save(&theirs.client, "theirs.db")?;
-    theirs.stop()?;
+    save(&etcd_server.client, "theirs.db")?;
+    etcd_server.stop()?;
 
-    for (from, to) in [("theirs.db", "of-snapshot"), ("etcd", "of-folder")] {
-        restore(tools, &at(from), &at(to))?;
-        let ours = start(&tools.binary, true, &at(to), &at(&format!("{to}.log")))?.ready(tools)?;
-        let got = seen(tools, &ours.client, PAST)?;
-        ensure!(got == expected, "from {from}: {got:?}\nand not {expected:?}");
-        save(&ours.client, &format!("{to}.db"))?;
-        ours.stop()?;
+    for (from, to) in [("theirs.db", "of-snapshot"), ("etcd", "of-dir")] {
+        restore(tools, &path_of(from), &path_of(to))?;
+        let quorate = start(&tools.binary, true, &path_of(to), &path_of(&format!("{to}.log")))?.wait_ready(tools)?;
+        let actual = read_state(tools, &quorate.client, PAST_REVISION)?;
+        ensure!(actual == expected, "the state restored from {from} is {actual:?}\nexpected {expected:?}");
+        save(&quorate.client, &format!("{to}.db"))?;
+        quorate.stop()?;
     }
 
-    // What we saved, in an etcd, and with us again.
-    let status = |file: &str| tools.etcdctl("", &["snapshot", "status", &text(file)]);
-    ensure!(status("of-snapshot.db")? == status("of-folder.db")?, "equal stores have equal snapshots");
+    // Restore the Quorate snapshot into both etcd and Quorate.
+    let status = |file: &str| tools.etcdctl("", &["snapshot", "status", &path_string(file)]);
+    ensure!(status("of-snapshot.db")? == status("of-dir.db")?, "identical stores must produce identical snapshots");
     let peer = "http://127.0.0.1:1";
     let cluster = format!("m1={peer}");
-    let (file, folder) = (text("of-snapshot.db"), text("etcd-again"));
-    let more = ["--initial-cluster", &cluster, "--initial-advertise-peer-urls", peer, "--name", "m1"];
-    tools.etcdctl("", &[&["snapshot", "restore", &file, "--data-dir", &folder], &more[..]].concat())?;
-    restore(tools, &at("of-snapshot.db"), &at("ours-again"))?;
-    for (binary, ours, folder) in [(etcd, false, "etcd-again"), (&*tools.binary, true, "ours-again")] {
-        let server = start(binary, ours, &at(folder), &at(&format!("{folder}.log")))?.ready(tools)?;
-        let got = seen(tools, &server.client, PAST)?;
-        ensure!(got == expected, "in {folder}: {got:?}\nand not {expected:?}");
+    let (file, dir) = (path_string("of-snapshot.db"), path_string("etcd-again"));
+    let extra_args = ["--initial-cluster", &cluster, "--initial-advertise-peer-urls", peer, "--name", "m1"];
+    tools.etcdctl("", &[&["snapshot", "restore", &file, "--data-dir", &dir], &extra_args[..]].concat())?;
+    restore(tools, &path_of("of-snapshot.db"), &path_of("ours-again"))?;
+    for (binary, quorate, dir) in [(etcd, false, "etcd-again"), (&*tools.binary, true, "ours-again")] {
+        let server = start(binary, quorate, &path_of(dir), &path_of(&format!("{dir}.log")))?.wait_ready(tools)?;
+        let actual = read_state(tools, &server.client, PAST_REVISION)?;
+        ensure!(actual == expected, "the state in {dir} is {actual:?}\nexpected {expected:?}");
         server.stop()?;
     }
     Ok(())

@@ -1,7 +1,8 @@
-//! Nodes for Event Store's clients, started by the command lines of its first generation: `kurrentdbclient` tries each feature, then,
-//! with certificates, writes and reads while their leader is killed. One of them keeps nothing on disk.
+//! Tests Event Store clients against nodes that are started with first-generation Event Store command lines.
+//! `kurrentdbclient` exercises each feature, and then writes and reads over TLS while the leader is killed.
+//! One node runs in memory only.
 
-mod moving;
+mod migration;
 mod projections;
 
 use std::os::unix::fs::symlink;
@@ -13,32 +14,32 @@ use anyhow::{Context as _, ensure};
 use quorate_interop::{Ca, Process, free_ports, wait_until};
 use serde_json::Value;
 
-pub use self::moving::moving;
+pub use self::migration::migration;
 pub use self::projections::projections;
-use super::SIZE;
+use super::CLUSTER_SIZE;
 use crate::tools::Tools;
 
-/// From one killed leader to the next.
-const BETWEEN_KILLS: Duration = Duration::from_secs(3);
+/// The interval between two kills of the leader.
+const KILL_INTERVAL: Duration = Duration::from_secs(3);
 const KILLS: usize = 3;
 const EVENTS: &str = "500";
-const PORTS: u16 = 4;
+const PORTS_PER_NODE: u16 = 4;
 
-/// What nodes show each other and their clients.
+/// The certificates that nodes present to each other and to clients.
 #[derive(Clone)]
 struct Certificates {
-    /// Of the CA, in a folder of its own.
+    /// The CA certificate, which is in its own directory.
     ca: PathBuf,
     cert: PathBuf,
     key: PathBuf,
 }
 
 impl Certificates {
-    fn sign(folder: &Path) -> anyhow::Result<Self> {
-        let roots = folder.join("roots");
+    fn sign(dir: &Path) -> anyhow::Result<Self> {
+        let roots = dir.join("roots");
         std::fs::create_dir(&roots)?;
         let ca = Ca::new(&roots, "ca");
-        let (cert, key) = ca.sign(folder, "eventstoredb-node");
+        let (cert, key) = ca.sign(dir, "eventstoredb-node");
         Ok(Self { ca: ca.file, cert, key })
     }
 
@@ -52,150 +53,154 @@ impl Certificates {
     }
 }
 
-/// Each node has four ports, one after the other: for nodes, for older clients, and for HTTP inside and outside.
-struct Nodes {
+/// A cluster of Event Store nodes. Each node has four consecutive ports: internal TCP, external TCP for
+/// legacy clients, internal HTTP and external HTTP.
+struct EventStoreCluster {
     program: PathBuf,
-    folder: PathBuf,
+    dir: PathBuf,
     first_port: u16,
     certificates: Option<Certificates>,
     processes: Vec<Option<Process>>,
 }
 
-impl Nodes {
-    fn start(tools: &Tools, folder: &Path, certificates: Option<Certificates>) -> anyhow::Result<Self> {
-        let mut nodes = Self::new(tools, folder, certificates)?;
-        (0..SIZE).try_for_each(|number| nodes.start_one(number, &[]))?;
-        wait_until("a cluster", || nodes.leader().is_some())?;
+impl EventStoreCluster {
+    fn start(tools: &Tools, dir: &Path, certificates: Option<Certificates>) -> anyhow::Result<Self> {
+        let mut nodes = Self::new(tools, dir, certificates)?;
+        (0..CLUSTER_SIZE).try_for_each(|number| nodes.start_node(number, &[]))?;
+        wait_until("the cluster has a leader", || nodes.leader().is_some())?;
         Ok(nodes)
     }
 
-    /// None of them runs yet.
-    fn new(tools: &Tools, folder: &Path, certificates: Option<Certificates>) -> anyhow::Result<Self> {
-        std::fs::create_dir_all(folder)?;
-        let program = folder.join("EventStore.ClusterNode.exe");
+    /// Prepares the nodes without starting them.
+    fn new(tools: &Tools, dir: &Path, certificates: Option<Certificates>) -> anyhow::Result<Self> {
+        std::fs::create_dir_all(dir)?;
+        let program = dir.join("EventStore.ClusterNode.exe");
         symlink(std::fs::canonicalize(&tools.binary)?, &program)?;
         Ok(Self {
             program,
-            folder: folder.to_owned(),
-            first_port: free_ports(PORTS * SIZE as u16),
+            dir: dir.to_owned(),
+            first_port: free_ports(PORTS_PER_NODE * CLUSTER_SIZE as u16),
             certificates,
-            processes: (0..SIZE).map(|_| None).collect(),
+            processes: (0..CLUSTER_SIZE).map(|_| None).collect(),
         })
     }
 
-    fn port(&self, number: usize, which: u16) -> u16 {
-        self.first_port + PORTS * number as u16 + which
+    fn port(&self, number: usize, offset: u16) -> u16 {
+        self.first_port + PORTS_PER_NODE * number as u16 + offset
     }
 
-    fn start_one(&mut self, number: usize, more: &[&str]) -> anyhow::Result<()> {
+    fn start_node(&mut self, number: usize, extra_args: &[&str]) -> anyhow::Result<()> {
         let mut command = Command::new(&self.program);
-        let of_node = |what: &str| self.folder.join(format!("{what}{number}"));
+        let node_path = |prefix: &str| self.dir.join(format!("{prefix}{number}"));
         match number {
             0 => command.arg("--mem-db"),
-            _ => command.arg("--db").arg(of_node("data")),
+            _ => command.arg("--db").arg(node_path("data")),
         };
-        command.arg("--log").arg(of_node("log")).args(["--int-ip", "127.0.0.1", "--ext-ip", "127.0.0.1"]);
-        for (which, flag) in ["int-tcp", "ext-tcp", "int-http", "ext-http"].into_iter().enumerate() {
-            command.arg(format!("--{flag}-port={}", self.port(number, which as u16)));
+        command.arg("--log").arg(node_path("log")).args(["--int-ip", "127.0.0.1", "--ext-ip", "127.0.0.1"]);
+        for (offset, flag) in ["int-tcp", "ext-tcp", "int-http", "ext-http"].into_iter().enumerate() {
+            command.arg(format!("--{flag}-port={}", self.port(number, offset as u16)));
         }
-        let others = (0..SIZE).filter(|other| *other != number);
+        let others = (0..CLUSTER_SIZE).filter(|other| *other != number);
         let seeds = others.map(|other| format!("127.0.0.1:{}", self.port(other, 2))).collect::<Vec<_>>();
         command
             .args(["--cluster-size=3", "--discover-via-dns=false", "--max-append-size=33554432"])
-            .args(more);
+            .args(extra_args);
         command.arg(format!("--gossip-seed={}", seeds.join(",")));
         for (flag, path) in self.certificates.iter().flat_map(Certificates::options) {
             command.arg(flag).arg(path);
         }
-        self.processes[number] = Some(Process::start(&mut command, &of_node("out"))?);
+        self.processes[number] = Some(Process::start(&mut command, &node_path("out"))?);
         Ok(())
     }
 
-    fn clients(&self) -> String {
-        (0..SIZE).map(|number| format!("127.0.0.1:{}", self.port(number, 3))).collect::<Vec<_>>().join(",")
+    fn client_endpoints(&self) -> String {
+        (0..CLUSTER_SIZE).map(|number| format!("127.0.0.1:{}", self.port(number, 3))).collect::<Vec<_>>().join(",")
     }
 
-    /// The node that leads, once all of them are whole members and say the same.
+    /// Returns the leader, once all nodes are full members and agree on it.
     fn leader(&self) -> Option<usize> {
-        let mut leaders = (0..SIZE).map(|number| self.leader_of(number));
+        let mut leaders = (0..CLUSTER_SIZE).map(|number| self.leader_reported_by(number));
         let first = leaders.next()??;
         leaders.all(|leader| leader == Some(first)).then_some(first)
     }
 
-    /// What a node answers its administrator; an error unless that is a success.
-    fn ask(&self, number: usize, method: &str, path: &str) -> anyhow::Result<String> {
+    /// Sends an HTTP request to a node as the administrator and returns the body. Fails unless the status
+    /// indicates success.
+    fn admin_request(&self, number: usize, method: &str, path: &str) -> anyhow::Result<String> {
         let mut curl = Command::new("curl");
         let scheme = if self.certificates.is_some() { "https" } else { "http" };
         curl.args(["-sSf", "-m", "10", "-u", "admin:changeit", "-X", method]);
         curl.arg(format!("{scheme}://127.0.0.1:{}{path}", self.port(number, 3)));
-        if let Some(own) = &self.certificates {
-            curl.arg("--cacert").arg(&own.ca);
+        if let Some(certificates) = &self.certificates {
+            curl.arg("--cacert").arg(&certificates.ca);
         }
         crate::tools::output(&mut curl)
     }
 
-    fn leader_of(&self, number: usize) -> Option<usize> {
-        // It has its accounts.
-        self.ask(number, "GET", "/stats").ok()?;
-        let page: Value = serde_json::from_str(&self.ask(number, "GET", "/gossip").ok()?).ok()?;
+    fn leader_reported_by(&self, number: usize) -> Option<usize> {
+        // An authenticated request succeeds only once the node has its user accounts.
+        self.admin_request(number, "GET", "/stats").ok()?;
+        let page: Value = serde_json::from_str(&self.admin_request(number, "GET", "/gossip").ok()?).ok()?;
         let members = page["members"].as_array()?;
         let in_state =
             |state: &str| members.iter().filter(|member| member["state"] == state).collect::<Vec<_>>();
         let port = in_state("Leader").first()?["httpEndPointPort"].as_u64()?;
-        let is_whole = in_state("Follower").len() == SIZE - 1;
-        (0..SIZE).find(|number| is_whole && u64::from(self.port(*number, 3)) == port)
+        let is_complete = in_state("Follower").len() == CLUSTER_SIZE - 1;
+        (0..CLUSTER_SIZE).find(|number| is_complete && u64::from(self.port(*number, 3)) == port)
     }
 }
 
-/// One of ours, in the Python that has the clients.
+/// Returns a command that runs one of our scripts with the Python interpreter that has the clients installed.
 fn script(tools: &Tools, name: &str) -> anyhow::Result<Command> {
-    let mut command = Command::new(tools.eventstore.as_ref().context("no kurrentdbclient")?);
+    let mut command = Command::new(tools.eventstore.as_ref().context("kurrentdbclient is not available")?);
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../python").join(name));
     Ok(command)
 }
 
-/// The client's program, which tries all features and then works with `events` events for each writer.
-fn client(tools: &Tools, nodes: &Nodes, events: &str) -> anyhow::Result<Process> {
+/// Starts the client script, which exercises all features and then runs a workload of `events` events per
+/// writer.
+fn client(tools: &Tools, nodes: &EventStoreCluster, events: &str) -> anyhow::Result<Process> {
     let mut command = script(tools, "eventstore.py")?;
-    command.args([&nodes.clients(), events]);
-    if let Some(own) = &nodes.certificates {
-        command.arg(&own.ca);
+    command.args([&nodes.client_endpoints(), events]);
+    if let Some(certificates) = &nodes.certificates {
+        command.arg(&certificates.ca);
     }
-    Process::start(&mut command, &nodes.folder.join("client.log"))
+    Process::start(&mut command, &nodes.dir.join("client.log"))
 }
 
-fn finished(mut client: Process) -> anyhow::Result<()> {
+fn wait_for_success(mut client: Process) -> anyhow::Result<()> {
     let status = client.wait(quorate_interop::WAIT_MAX)?;
-    ensure!(status.success(), "the client: {}", client.output());
+    ensure!(status.success(), "the client failed: {}", client.output());
     Ok(())
 }
 
 pub fn features(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
-    let mut nodes = Nodes::start(tools, scratch, None)?;
-    finished(client(tools, &nodes, "0")?)?;
-    // The clients of the first generations, by the protocol of their time.
-    let ports: Vec<String> = (0..SIZE).map(|number| nodes.port(number, 1).to_string()).collect();
-    let mut older = script(tools, "eventstore_tcp.py")?;
-    older.arg(ports.join(","));
-    // Its messages were generated for versions of protobuf that did without C.
-    older.env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python");
-    finished(Process::start(&mut older, &scratch.join("older.log"))?)?;
+    let mut nodes = EventStoreCluster::start(tools, scratch, None)?;
+    wait_for_success(client(tools, &nodes, "0")?)?;
+    // Test the first-generation clients, which use the legacy TCP protocol.
+    let ports: Vec<String> = (0..CLUSTER_SIZE).map(|number| nodes.port(number, 1).to_string()).collect();
+    let mut legacy_client = script(tools, "eventstore_tcp.py")?;
+    legacy_client.arg(ports.join(","));
+    // The client's message classes were generated for old protobuf versions, so they need the pure Python
+    // implementation.
+    legacy_client.env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python");
+    wait_for_success(Process::start(&mut legacy_client, &scratch.join("older.log"))?)?;
     nodes.processes.truncate(1);
-    let mut alone = script(tools, "eventstore_alone.py")?;
-    alone.arg(format!("127.0.0.1:{}", nodes.port(0, 3)));
-    finished(Process::start(&mut alone, &scratch.join("alone.log"))?)
+    let mut single_node_client = script(tools, "eventstore_alone.py")?;
+    single_node_client.arg(format!("127.0.0.1:{}", nodes.port(0, 3)));
+    wait_for_success(Process::start(&mut single_node_client, &scratch.join("alone.log"))?)
 }
 
 pub fn secured_under_kills(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
-    let mut nodes = Nodes::start(tools, scratch, Some(Certificates::sign(scratch)?))?;
+    let mut nodes = EventStoreCluster::start(tools, scratch, Some(Certificates::sign(scratch)?))?;
     let mut client = client(tools, &nodes, EVENTS)?;
     client.wait_for_output("features work")?;
     for _ in 0..KILLS {
-        std::thread::sleep(BETWEEN_KILLS);
-        let leader = nodes.leader().context("no leader")?;
+        std::thread::sleep(KILL_INTERVAL);
+        let leader = nodes.leader().context("the cluster has no leader")?;
         nodes.processes[leader] = None;
-        nodes.start_one(leader, &[])?;
-        wait_until("all nodes again", || nodes.leader().is_some())?;
+        nodes.start_node(leader, &[])?;
+        wait_until("all nodes have rejoined the cluster", || nodes.leader().is_some())?;
     }
-    finished(client)
+    wait_for_success(client)
 }

@@ -1,4 +1,4 @@
-//! A cluster that asks its clients who they are.
+//! A cluster with authentication enabled.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,23 +6,23 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use quorate_interop::Cluster;
 
-use super::SIZE;
+use super::CLUSTER_SIZE;
 use crate::tools::{Tools, output};
 
 const ROOT: &[&str] = &["--user", "root:secret"];
 const USER: &[&str] = &["--user", "u", "--password", "own"];
 
-/// Users and roles are set up by etcdctl; then clients do all that they do elsewhere, as root, and a user what its role
-/// allows, on each member; all goes on after a restart of each.
-pub fn asked_who_they_are(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&tools.binary, scratch, SIZE)?;
+/// Sets up users and roles with etcdctl. Then checks on each member that root can do everything and that a
+/// user can do only what its role allows, both before and after restarting each member.
+pub fn authentication(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&tools.binary, scratch, CLUSTER_SIZE)?;
     let endpoints = cluster.endpoints();
-    let ctl = |endpoints: &str, who: &[&str], arguments: &[&str]| {
-        output(tools.etcdctl_command(endpoints)?.args(who).args(arguments))
+    let ctl = |endpoints: &str, credentials: &[&str], arguments: &[&str]| {
+        output(tools.etcdctl_command(endpoints)?.args(credentials).args(arguments))
     };
-    let expect = |who: &[&str], arguments: &[&str], wanted: &str| -> anyhow::Result<()> {
-        let got = ctl(&endpoints, who, arguments)?;
-        ensure!(got.trim() == wanted, "{arguments:?} printed {got:?}, not {wanted:?}");
+    let expect = |credentials: &[&str], arguments: &[&str], expected: &str| -> anyhow::Result<()> {
+        let printed = ctl(&endpoints, credentials, arguments)?;
+        ensure!(printed.trim() == expected, "{arguments:?} printed {printed:?}, but expected {expected:?}");
         Ok(())
     };
     expect(&[], &["user", "add", "root:secret"], "User root created")?;
@@ -35,18 +35,18 @@ pub fn asked_who_they_are(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
 
     let checks = |cluster: &Cluster| -> anyhow::Result<()> {
         for member in &cluster.members {
-            let may = |who: &[&str], arguments: &[&str]| ctl(&member.client, who, arguments);
-            may(USER, &["put", "u/k", "v"])?;
-            ensure!(may(USER, &["get", "u/k", "--print-value-only"])?.trim() == "v", "what the user put");
-            for (who, arguments) in [
+            let run = |credentials: &[&str], arguments: &[&str]| ctl(&member.client, credentials, arguments);
+            run(USER, &["put", "u/k", "v"])?;
+            ensure!(run(USER, &["get", "u/k", "--print-value-only"])?.trim() == "v", "the user cannot read back its own write");
+            for (credentials, arguments) in [
                 (&[][..], &["get", "u/k"][..]),
                 (USER, &["put", "other", "v"]),
                 (USER, &["get", "u/", "--from-key"]),
                 (USER, &["member", "remove", "1"]),
                 (&["--user", "u:wrong"], &["get", "u/k"]),
             ] {
-                let got = may(who, arguments);
-                ensure!(got.is_err(), "{who:?} {arguments:?} printed {got:?}");
+                let printed = run(credentials, arguments);
+                ensure!(printed.is_err(), "{credentials:?} {arguments:?} printed {printed:?}");
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! The v2 API, as `quorate server --enable-v2` and as `quorate etcd2` speak it.
+//! The v2 API, as served by `quorate server --enable-v2` and by `quorate etcd2`.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 use anyhow::{Context as _, ensure};
 use quorate_interop::{Cluster, Process, WAIT_MAX, free_port, http_get, wait_until};
 
-use super::SIZE;
+use super::CLUSTER_SIZE;
 use crate::tools::{Tools, output};
 
 const FLAGS: [&str; 1] = ["--enable-v2"];
@@ -17,36 +17,36 @@ fn script(tools: &Tools, name: &str) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// A client that a scenario runs against all machines of a cluster.
-type Run = fn(&Tools, &str, &[&str]) -> anyhow::Result<()>;
+/// A client that a scenario runs against all members of a cluster.
+type ClientRun = fn(&Tools, &str, &[&str]) -> anyhow::Result<()>;
 
-fn python_etcd(tools: &Tools, endpoints: &str, more: &[&str]) -> anyhow::Result<()> {
-    output(script(tools, "smoke_v2.py")?.arg(endpoints).args(more)).map(drop)
+fn python_etcd(tools: &Tools, endpoints: &str, extra: &[&str]) -> anyhow::Result<()> {
+    output(script(tools, "smoke_v2.py")?.arg(endpoints).args(extra)).map(drop)
 }
 
-fn node_etcd(tools: &Tools, endpoints: &str, more: &[&str]) -> anyhow::Result<()> {
+fn node_etcd(tools: &Tools, endpoints: &str, extra: &[&str]) -> anyhow::Result<()> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/v2.mjs");
-    let folder = tools.node.as_ref().context("no npm folder")?;
-    output(Command::new("node").arg(script).arg(endpoints).args(more).env("NODE_FOLDER", folder)).map(drop)
+    let dir = tools.node.as_ref().context("no npm directory")?;
+    output(Command::new("node").arg(script).arg(endpoints).args(extra).env("NODE_DIR", dir)).map(drop)
 }
 
-/// Go's `go.etcd.io/etcd/client/v2`.
-fn go_client(tools: &Tools, endpoints: &str, more: &[&str]) -> anyhow::Result<()> {
-    let more: Vec<&str> = more.iter().map(|&flag| if flag == "--old" { "-old" } else { flag }).collect();
-    tools.go(&[&["v2", "-endpoints", endpoints], &more[..]].concat()).map(drop)
+/// Runs Go's `go.etcd.io/etcd/client/v2`.
+fn go_client(tools: &Tools, endpoints: &str, extra: &[&str]) -> anyhow::Result<()> {
+    let extra: Vec<&str> = extra.iter().map(|&flag| if flag == "--old" { "-old" } else { flag }).collect();
+    tools.go(&[&["v2", "-endpoints", endpoints], &extra[..]].concat()).map(drop)
 }
 
-fn on_servers(tools: &Tools, scratch: &Path, run: Run) -> anyhow::Result<()> {
-    let mut cluster = Cluster::plan(&tools.binary, scratch, SIZE, &FLAGS)?;
+fn on_servers(tools: &Tools, scratch: &Path, run: ClientRun) -> anyhow::Result<()> {
+    let mut cluster = Cluster::configure(&tools.binary, scratch, CLUSTER_SIZE, &FLAGS)?;
     cluster.start_all()?;
     run(tools, &cluster.endpoints(), &[])?;
     cluster.terminate()
 }
 
-/// Three machines as of etcd 0.4, whose followers send clients to the leader.
-fn on_machines(tools: &Tools, scratch: &Path, run: Run) -> anyhow::Result<()> {
+/// Runs a client against three etcd 0.4 style machines, whose followers redirect clients to the leader.
+fn on_machines(tools: &Tools, scratch: &Path, run: ClientRun) -> anyhow::Result<()> {
     let address = || format!("127.0.0.1:{}", free_port());
-    let peers: Vec<String> = (0..SIZE).map(|_| address()).collect();
+    let peers: Vec<String> = (0..CLUSTER_SIZE).map(|_| address()).collect();
     let (mut clients, mut machines) = (Vec::new(), Vec::new());
     for (number, peer) in peers.iter().enumerate() {
         let (name, client) = (format!("machine{}", number + 1), address());
@@ -65,7 +65,7 @@ fn on_machines(tools: &Tools, scratch: &Path, run: Run) -> anyhow::Result<()> {
     for mut machine in machines {
         machine.signal("TERM")?;
         let status = machine.wait(WAIT_MAX)?;
-        ensure!(status.success(), "a machine ended with {status}");
+        ensure!(status.success(), "a machine exited with {status}");
     }
     Ok(())
 }
@@ -97,7 +97,7 @@ pub fn go_on_machines(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
 pub fn etcdctl_on_machines(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     on_machines(tools, scratch, |tools, endpoints, _| {
         for endpoint in endpoints.split(',') {
-            // It would look for a member list, which 0.4 does not have.
+            // Without `--no-sync`, etcdctl requests the member list, which etcd 0.4 does not have.
             let run = |arguments: &[&str]| {
                 output(etcdctl_command(tools, endpoint)?.arg("--no-sync").args(arguments))
             };
@@ -114,28 +114,28 @@ fn etcdctl_command(tools: &Tools, endpoint: &str) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// Runs etcdctl's command of these arguments; what it printed.
-type Runs<'a> = &'a dyn Fn(&[&str]) -> anyhow::Result<String>;
+/// A function that runs etcdctl with the given arguments and returns its output.
+type EtcdctlRunner<'a> = &'a dyn Fn(&[&str]) -> anyhow::Result<String>;
 
-fn expect(run: Runs<'_>, arguments: &[&str], wanted: &str) -> anyhow::Result<()> {
-    let got = run(arguments)?;
-    ensure!(got.trim() == wanted, "{arguments:?} printed {got:?}, not {wanted:?}");
+fn expect(run: EtcdctlRunner<'_>, arguments: &[&str], expected: &str) -> anyhow::Result<()> {
+    let printed = run(arguments)?;
+    ensure!(printed.trim() == expected, "{arguments:?} printed {printed:?}, but expected {expected:?}");
     Ok(())
 }
 
-fn keys_by_etcdctl(run: Runs<'_>) -> anyhow::Result<()> {
+fn keys_by_etcdctl(run: EtcdctlRunner<'_>) -> anyhow::Result<()> {
     expect(run, &["set", "/ctl/a", "1"], "1")?;
     expect(run, &["get", "--quorum", "/ctl/a"], "1")?;
-    ensure!(run(&["mk", "/ctl/a", "2"]).is_err(), "a key that exists was made again");
+    ensure!(run(&["mk", "/ctl/a", "2"]).is_err(), "creating an existing key succeeded");
     expect(run, &["set", "/ctl/a", "2", "--swap-with-value", "1"], "2")?;
     run(&["setdir", "/ctl/dir", "--ttl", "100"])?;
     expect(run, &["ls", "--recursive", "--sort", "-p", "--quorum", "/ctl"], "/ctl/a\n/ctl/dir/")
 }
 
-/// Users and roles, made through one member and asked for through another.
+/// Creates users and roles through one member, and checks them through another.
 fn users_by_etcdctl(tools: &Tools, cluster: &Cluster) -> anyhow::Result<()> {
-    let (one, other) = (&cluster.members[0].client, &cluster.members[SIZE - 1].client);
-    let by = |endpoint: &str, user: &str, arguments: &[&str]| -> anyhow::Result<Output> {
+    let (one, other) = (&cluster.members[0].client, &cluster.members[CLUSTER_SIZE - 1].client);
+    let execute = |endpoint: &str, user: &str, arguments: &[&str]| -> anyhow::Result<Output> {
         let mut command = etcdctl_command(tools, endpoint)?;
         if !user.is_empty() {
             command.args(["-u", user]);
@@ -143,7 +143,7 @@ fn users_by_etcdctl(tools: &Tools, cluster: &Cluster) -> anyhow::Result<()> {
         command.args(arguments).output().context("etcdctl")
     };
     let run = |endpoint: &str, user: &str, arguments: &[&str]| -> anyhow::Result<String> {
-        let output = by(endpoint, user, arguments)?;
+        let output = execute(endpoint, user, arguments)?;
         ensure!(output.status.success(), "{arguments:?} as {user:?}: {output:?}");
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     };
@@ -161,8 +161,8 @@ fn users_by_etcdctl(tools: &Tools, cluster: &Cluster) -> anyhow::Result<()> {
         ("someone:pw", &["user", "list"]),
         ("", &["auth", "disable"]),
     ] {
-        let output = by(other, user, arguments)?;
-        ensure!(!output.status.success(), "{arguments:?} as {user:?} is allowed: {output:?}");
+        let output = execute(other, user, arguments)?;
+        ensure!(!output.status.success(), "{arguments:?} as {user:?} was not rejected: {output:?}");
     }
     expect(&|arguments| run(other, ROOT, arguments), &["user", "list"], "root\nsomeone")?;
     expect(&|arguments| run(other, ROOT, arguments), &["role", "list"], "ctl\nguest\nroot")?;
@@ -173,15 +173,15 @@ fn users_by_etcdctl(tools: &Tools, cluster: &Cluster) -> anyhow::Result<()> {
     run(one, "", &["rm", "--recursive", "/ctl"]).map(drop)
 }
 
-/// etcdctl against each member.
+/// Runs etcdctl against each member.
 pub fn etcdctl_on_servers(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
-    let mut cluster = Cluster::plan(&tools.binary, scratch, SIZE, &FLAGS)?;
+    let mut cluster = Cluster::configure(&tools.binary, scratch, CLUSTER_SIZE, &FLAGS)?;
     cluster.start_all()?;
     for member in &cluster.members {
         let run = |arguments: &[&str]| output(etcdctl_command(tools, &member.client)?.args(arguments));
         keys_by_etcdctl(&run)?;
         let members = run(&["member", "list"])?;
-        ensure!(members.lines().count() == SIZE && members.contains("isLeader=true"), "members: {members}");
+        ensure!(members.lines().count() == CLUSTER_SIZE && members.contains("isLeader=true"), "members: {members}");
         let health = run(&["cluster-health"])?;
         ensure!(health.contains("cluster is healthy"), "health: {health}");
         run(&["rm", "--recursive", "/ctl"])?;
@@ -190,24 +190,25 @@ pub fn etcdctl_on_servers(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     cluster.terminate()
 }
 
-/// A server of etcd's own, with the v2 API.
-struct Etcd {
+/// A real etcd server with the v2 API enabled.
+struct EtcdServer {
     name: String,
     client: String,
     peer: String,
 }
 
-/// So many of them as one cluster, ready to serve; they end with what is returned.
-fn start_etcd(tools: &Tools, scratch: &Path, size: usize) -> anyhow::Result<(Vec<Etcd>, Vec<Process>)> {
+/// Starts an etcd cluster of `size` members, and waits until it is ready. Dropping the returned processes
+/// stops it.
+fn start_etcd(tools: &Tools, scratch: &Path, size: usize) -> anyhow::Result<(Vec<EtcdServer>, Vec<Process>)> {
     let etcd = tools.etcd.as_ref().context("no etcd")?;
     let address = || format!("127.0.0.1:{}", free_port());
-    let servers: Vec<Etcd> = (1..=size)
-        .map(|number| Etcd { name: format!("etcd{number}"), client: address(), peer: address() })
+    let servers: Vec<EtcdServer> = (1..=size)
+        .map(|number| EtcdServer { name: format!("etcd{number}"), client: address(), peer: address() })
         .collect();
-    let all: Vec<String> = servers.iter().map(|it| format!("{}=http://{}", it.name, it.peer)).collect();
+    let all: Vec<String> = servers.iter().map(|server| format!("{}=http://{}", server.name, server.peer)).collect();
     let all = all.join(",");
     let mut running = Vec::new();
-    for Etcd { name, client, peer } in &servers {
+    for EtcdServer { name, client, peer } in &servers {
         let mut command = Command::new(etcd);
         command.env_clear().args(["--name", name, "--enable-v2", "--initial-cluster", &all]);
         for (flag, value) in [
@@ -221,9 +222,9 @@ fn start_etcd(tools: &Tools, scratch: &Path, size: usize) -> anyhow::Result<(Vec
         }
         running.push(Process::start(&mut command, &scratch.join(format!("{name}.log")))?);
     }
-    for Etcd { client, .. } in &servers {
+    for EtcdServer { client, .. } in &servers {
         wait_until("etcd serves", || matches!(http_get(client, "/health"), Ok((200, _))))?;
-        // Its own version is written last of what it writes for itself.
+        // The cluster version is the last thing that etcd writes about itself.
         wait_until("etcd has its version", || {
             http_get(client, "/version").is_ok_and(|(_, version)| version.contains("\"etcdcluster\":\"3.4"))
         })?;
@@ -231,8 +232,8 @@ fn start_etcd(tools: &Tools, scratch: &Path, size: usize) -> anyhow::Result<(Vec
     Ok((servers, running))
 }
 
-fn compare(tools: &Tools, name: &str, theirs: &[String], ours: &[String]) -> anyhow::Result<()> {
-    let compared = output(script(tools, name)?.arg(theirs.join(",")).arg(ours.join(",")))?;
+fn compare(tools: &Tools, name: &str, etcd_urls: &[String], quorate_urls: &[String]) -> anyhow::Result<()> {
+    let compared = output(script(tools, name)?.arg(etcd_urls.join(",")).arg(quorate_urls.join(",")))?;
     println!("         {}", compared.trim());
     Ok(())
 }
@@ -241,17 +242,17 @@ fn urls<'a>(clients: impl Iterator<Item = &'a String>) -> Vec<String> {
     clients.map(|client| format!("http://{client}")).collect()
 }
 
-/// The same requests to etcd's own server: the answers are the same, field by field. The same load on three of each: what they
-/// tell of their appends has the same fields.
-pub fn beside_etcd(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
-    for (size, name) in [(1, "compare_v2.py"), (SIZE, "compare_v2_stats.py")] {
+/// Compares Quorate with a real etcd. The same requests must get the same responses, field by field, and
+/// after the same load on three members each, the replication statistics must have the same fields.
+pub fn compare_with_etcd(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
+    for (size, name) in [(1, "compare_v2.py"), (CLUSTER_SIZE, "compare_v2_stats.py")] {
         let scratch = scratch.join(name);
-        let mut cluster = Cluster::plan(&tools.binary, &scratch, size, &FLAGS)?;
+        let mut cluster = Cluster::configure(&tools.binary, &scratch, size, &FLAGS)?;
         cluster.start_all()?;
         let (servers, _running) = start_etcd(tools, &scratch, size)?;
-        let theirs = urls(servers.iter().map(|server| &server.client));
-        let ours = urls(cluster.members.iter().map(|member| &member.client));
-        compare(tools, name, &theirs, &ours)?;
+        let etcd_urls = urls(servers.iter().map(|server| &server.client));
+        let quorate_urls = urls(cluster.members.iter().map(|member| &member.client));
+        compare(tools, name, &etcd_urls, &quorate_urls)?;
         cluster.terminate()?;
     }
     Ok(())

@@ -97,7 +97,7 @@ fn data_dir_of_another_member_or_cluster_is_rejected() {
     cluster.members[0].kill();
 
     let (_other_guard, other_dir) = scratch();
-    let mut other = Cluster::plan(binary(), &other_dir, 3, &[]).expect("plan the cluster");
+    let mut other = Cluster::configure(binary(), &other_dir, 3, &[]).expect("plan the cluster");
     let process = other.members[0].start_with(&["--data-dir", &foreign_dir]).expect("started");
     let status = process.wait(WAIT_MAX).expect("the process exits");
     assert_eq!(status.code(), Some(1), "{}", process.output());
@@ -112,7 +112,7 @@ fn errors_name_a_locked_data_dir_and_a_busy_port() {
     let (client, peer) = (cluster.members[0].client.clone(), cluster.members[0].peer.clone());
     let data_dir = cluster.members[0].data_dir.display().to_string();
     let (_other_guard, other_dir) = scratch();
-    let mut second = Cluster::plan(binary(), &other_dir, 1, &[]).expect("plan the cluster");
+    let mut second = Cluster::configure(binary(), &other_dir, 1, &[]).expect("plan the cluster");
     for (arguments, expected) in [
         (vec!["--data-dir".to_owned(), data_dir], "in use"),
         (vec!["--listen-peer-urls".to_owned(), format!("http://{peer}")], "port"),

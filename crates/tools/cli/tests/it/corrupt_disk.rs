@@ -13,7 +13,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Starts members that write a checkpoint every few entries.
 fn members(dir: &Path, size: usize) -> Cluster {
-    let mut cluster = Cluster::plan(binary(), dir, size, &["--snapshot-count=5"]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), dir, size, &["--snapshot-count=5"]).expect("plan the cluster");
     cluster.start_all().expect("members");
     cluster
 }
@@ -151,7 +151,7 @@ fn corrupt_run_footer_fails_startup_with_file_offset_and_remedy() {
 #[test]
 fn single_member_keeps_an_acknowledged_put_corrupted_at_the_wal_tail() {
     let (_guard, dir) = scratch();
-    let mut cluster = Cluster::plan(binary(), &dir, 1, &[]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir, 1, &[]).expect("plan the cluster");
     cluster.start_all().expect("the member starts");
     for (value, killed) in [("written-before-a-kill", true), ("written-before-a-stop", false)] {
         ctl(&cluster.endpoints(), &["put", "key", value]);

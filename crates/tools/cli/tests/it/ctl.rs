@@ -21,7 +21,7 @@ struct CtlFixture {
 impl CtlFixture {
     fn start(size: usize, flags: &[&str]) -> Self {
         let (guard, dir) = scratch();
-        let mut cluster = Cluster::plan(binary(), &dir, size, flags).expect("plan the cluster");
+        let mut cluster = Cluster::configure(binary(), &dir, size, flags).expect("plan the cluster");
         cluster.start_all().expect("members");
         Self { cluster, dir, _guard: guard }
     }

@@ -161,7 +161,7 @@ fn data_dir_of_the_other_command_is_not_modified() {
     machine.run(&[]);
     assert_eq!(machine.put("foo", "bar").0, 201);
     machine.stop();
-    let mut server = Cluster::plan(binary(), &dir, 1, &[]).expect("plan the cluster");
+    let mut server = Cluster::configure(binary(), &dir, 1, &[]).expect("plan the cluster");
     assert_eq!(server.members[0].data_dir, machine.data_dir);
     let process = server.members[0].start().expect("started");
     assert_eq!(process.wait(WAIT_MAX).expect("the process exits").code(), Some(1));
@@ -175,7 +175,7 @@ fn data_dir_of_the_other_command_is_not_modified() {
     assert!(machine.holds("foo", "bar"), "the data is unchanged");
     machine.stop();
 
-    let mut cluster = Cluster::plan(binary(), &dir.join("server"), 1, &[]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir.join("server"), 1, &[]).expect("plan the cluster");
     cluster.start_all().expect("the server starts serving");
     cluster.terminate().expect("shutdown is clean");
     let mut other = Etcd2Machine::new(&dir, "m2");

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use quorate::Client;
 use quorate::client::{Error, ErrorKind, Keys};
-use quorate_interop::{Cluster, Home};
+use quorate_interop::{Cluster, MemberPlacement};
 
 use super::{binary, scratch};
 
@@ -67,8 +67,8 @@ fn disk(dir: &Path, name: &str) -> PathBuf {
 }
 
 fn on_small_disks(dir: &Path) {
-    let homes = ["disk1", "disk2", "disk3"].map(|name| Home::on_free_ports(disk(dir, name).join("data")));
-    let mut cluster = Cluster::plan_at(binary(), dir, &homes, &[]).expect("plan the cluster");
+    let homes = ["disk1", "disk2", "disk3"].map(|name| MemberPlacement::on_free_ports(disk(dir, name).join("data")));
+    let mut cluster = Cluster::configure_at(binary(), dir, &homes, &[]).expect("plan the cluster");
     cluster.start_all().expect("the three members start");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime");
     let written = runtime.block_on(fill(&client(&cluster.endpoints()), 0));

@@ -35,7 +35,7 @@ fn three_members_serve_stop_cleanly_and_restart() {
 #[test]
 fn a_member_without_a_majority_stops_in_bounded_time() {
     let (_guard, dir) = scratch();
-    let mut cluster = Cluster::plan(binary(), &dir, 3, &[]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir, 3, &[]).expect("plan the cluster");
     cluster.members[0].start().expect("started").wait_for_output("member started").expect("started");
     let status = cluster.members[0].terminate(STOP_MAX).expect("the member stops within the timeout");
     assert_eq!(status.code(), Some(0));
@@ -105,7 +105,7 @@ fn the_log_goes_to_a_file_that_is_rotated() {
     let flags = [&log_outputs, "--enable-log-rotation", rotation];
     // Start with a 1 MiB log file, so that the next line triggers a rotation.
     std::fs::write(&log, vec![b'x'; 1 << 20]).expect("written");
-    let mut cluster = Cluster::plan(binary(), &dir, 1, &flags).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir, 1, &flags).expect("plan the cluster");
     cluster.members[0].start().expect("started");
     cluster.members[0].wait_healthy().expect("the server starts serving");
     let names = |dir: &std::path::Path| -> Vec<String> {

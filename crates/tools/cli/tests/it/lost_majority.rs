@@ -55,7 +55,7 @@ fn two_wiped_initial_members_exit_and_the_member_with_data_recovers() {
         assert_exits_with(member, "lost its data folder");
     }
     let remaining = &cluster.members[2];
-    wait_until("the remaining member reports the loss", || remaining.logged().contains("a majority of the members lost"))
+    wait_until("the remaining member reports the loss", || remaining.read_log().contains("a majority of the members lost"))
         .expect("the message is logged");
     // With the remaining member running, the two exit before they serve any request.
     for member in &mut cluster.members[..2] {
@@ -131,7 +131,7 @@ fn force_new_cluster_on_a_stale_member_does_not_remove_a_running_majority() {
 #[test]
 fn force_new_cluster_requires_data() {
     let (_guard, dir) = scratch();
-    let mut cluster = Cluster::plan(binary(), &dir, 1, &["--force-new-cluster"]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir, 1, &["--force-new-cluster"]).expect("plan the cluster");
     cluster.members[0].start().expect("started");
     assert_exits_with(&mut cluster.members[0], "this data directory has none");
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate::Client;
 use quorate::client::WatchOptions;
-use quorate_interop::{Cluster, Home, Member, free_port, http_get, wait_until};
+use quorate_interop::{Cluster, MemberPlacement, Member, free_port, http_get, wait_until};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{binary, scratch};
@@ -80,13 +80,13 @@ fn low_open_file_limit_restricts_clients_but_not_peers_or_storage() {
     const OPEN_FILES_MAX: usize = 160;
     let (_guard, dir) = scratch();
     let limited = ["sh", "-c", &format!("ulimit -n {OPEN_FILES_MAX}; exec \"$0\" \"$@\"")].map(str::to_owned);
-    let homes: Vec<Home> = (0..3)
+    let homes: Vec<MemberPlacement> = (0..3)
         .map(|number| {
-            let home = Home::on_free_ports(dir.join(format!("data{number}")));
-            Home { launcher: limited.to_vec(), ..home }
+            let home = MemberPlacement::on_free_ports(dir.join(format!("data{number}")));
+            MemberPlacement { launcher: limited.to_vec(), ..home }
         })
         .collect();
-    let mut cluster = Cluster::plan_at(binary(), &dir, &homes, &[]).expect("plan the cluster");
+    let mut cluster = Cluster::configure_at(binary(), &dir, &homes, &[]).expect("plan the cluster");
     cluster.start_all().expect("the three members start");
     let runtime = runtime();
     let (existing_client, other) = (client(&cluster.members[0]), client(&cluster.members[1]));
@@ -101,7 +101,7 @@ fn low_open_file_limit_restricts_clients_but_not_peers_or_storage() {
     let connections: Vec<TcpStream> = (0..OPEN_FILES_MAX).filter_map(|_| open_idle(&full.client)).collect();
     assert!(!connections.is_empty() && connections.len() <= OPEN_FILES_MAX / 2, "{}", connections.len());
     assert!(!is_healthy(full), "an additional connection is closed");
-    assert!(full.logged().contains("as many as allowed are open"), "{}", full.logged());
+    assert!(full.read_log().contains("as many as allowed are open"), "{}", full.read_log());
 
     runtime
         .block_on(async {

@@ -53,7 +53,7 @@ fn migrated_etcd04_machine_keeps_keys_indexes_and_ttls_and_accepts_joins() {
     let from = dir.join("etcd");
     write_etcd04(&from);
     let mut first = Machine::new(binary(), &dir, "machine1");
-    let (succeeded, printed) = migrate(&from, &first.folder, &["--name", "machine1"]);
+    let (succeeded, printed) = migrate(&from, &first.data_dir, &["--name", "machine1"]);
     assert!(succeeded && printed.contains("5 nodes") && printed.contains("index 5"), "{printed}");
     assert!(printed.contains("quorate etcd2 -data-dir"), "the output shows how to start the member: {printed}");
     first.run(&[]).expect("ready");
@@ -73,9 +73,9 @@ fn migrated_etcd04_machine_keeps_keys_indexes_and_ttls_and_accepts_joins() {
     let mut second = Machine::new(binary(), &dir, "machine2");
     let peer = first.peer.clone();
     second.run(&["-peers", &peer]).expect("ready");
-    wait_until("the second machine has the data", || second.holds("/dir/file", "in it")).expect("replicated");
+    wait_until("the second machine has the data", || second.has_value("/dir/file", "in it")).expect("replicated");
     // The etcd directory is unchanged, and a second migration to the same target is rejected.
-    let (succeeded, printed) = migrate(&from, &first.folder, &["--name", "machine1"]);
+    let (succeeded, printed) = migrate(&from, &first.data_dir, &["--name", "machine1"]);
     assert!(!succeeded && printed.contains("holds something already"), "{printed}");
     let (succeeded, printed) = migrate(&from, &dir.join("again"), &["--dry-run"]);
     assert!(succeeded && printed.contains("the log ends at entry 6 of term 1"), "{printed}");

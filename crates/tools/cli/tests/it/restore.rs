@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use quorate_interop::{Cluster, Home};
+use quorate_interop::{Cluster, MemberPlacement};
 
 use super::{binary, quorate, scratch};
 
@@ -52,12 +52,12 @@ fn restored_snapshot_keeps_its_revisions_and_corrupt_files_are_rejected() {
     let (now, before) = (everything(&client, &[]), everything(&client, &["--rev", "3"]));
     first.terminate().expect("stopped");
 
-    let home = Home::on_free_ports(dir.join("second"));
+    let home = MemberPlacement::on_free_ports(dir.join("second"));
     let (succeeded, printed) = restore(&file, &home.data_dir, &[]);
     assert!(succeeded && printed.contains("at revision 6, compacted at 3"), "{printed}");
     assert!(printed.contains("1 users and 1 roles; authentication is disabled"), "{printed}");
     let mut second =
-        Cluster::plan_at(binary(), &dir.join("logs"), std::slice::from_ref(&home), &[]).expect("plan the cluster");
+        Cluster::configure_at(binary(), &dir.join("logs"), std::slice::from_ref(&home), &[]).expect("plan the cluster");
     second.start_all().expect("the server starts serving");
     assert_eq!((everything(&home.client, &[]), everything(&home.client, &["--rev", "3"])), (now, before));
     assert_eq!(access(&home.client), allowed);

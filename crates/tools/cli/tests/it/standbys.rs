@@ -58,7 +58,7 @@ fn standby_replaces_a_voter_that_is_down_longer_than_the_remove_delay() {
     put(&all, "while m3 is away");
     // The machine returns as a standby, and catches up on the writes it missed.
     all[2].run(&[]).expect("the machine restarts");
-    wait_until("the machine catches up", || all[2].holds("/foo", "while m3 is away")).expect("caught up");
+    wait_until("the machine catches up", || all[2].has_value("/foo", "while m3 is away")).expect("caught up");
     wait_for(&all[2], &["m1", "m2", "m4"], &["m3"]);
     let (_, body) = all[0].get_peer("/v2/admin/machines/m3").expect("a response arrives");
     assert!(body.contains("\"mode\":\"standby\""), "{body}");
@@ -68,7 +68,7 @@ fn standby_replaces_a_voter_that_is_down_longer_than_the_remove_delay() {
     let (_, before) = all[0].get("/v2/keys/_etcd/machines").expect("a response arrives");
     put(&all, "two of three");
     all[3].run(&[]).expect("the machine restarts");
-    wait_until("the voter catches up", || all[3].holds("/foo", "two of three")).expect("caught up");
+    wait_until("the voter catches up", || all[3].has_value("/foo", "two of three")).expect("caught up");
     let (_, after) = all[0].get("/v2/keys/_etcd/machines").expect("a response arrives");
     assert_eq!(before, after);
 }

@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the flags that switch a member's URLs to `https://`.
 fn https(cluster: &Cluster, number: usize) -> Vec<String> {
-    cluster.members[number].https(&cluster.members)
+    cluster.members[number].https_flags(&cluster.members)
 }
 
 /// Returns the flags that make a port serve a certificate and require a client certificate.
@@ -75,7 +75,7 @@ fn send_request(addr: &str, request: &str, ca: &Path, client_cert: Option<&(Path
 #[test]
 fn members_require_client_and_peer_certificates_and_reload_them() {
     let (_guard, dir) = scratch();
-    let mut cluster = Cluster::plan(binary(), &dir, 3, &[]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir, 3, &[]).expect("plan the cluster");
     let (ca, other) = (Ca::new(&dir, "ca"), Ca::new(&dir, "other"));
     let server = ca.sign(&dir, "server");
     let foreign = other.sign(&dir, "m3-peer");
@@ -118,7 +118,7 @@ fn members_require_client_and_peer_certificates_and_reload_them() {
 #[test]
 fn tls_and_plain_text_members_both_log_the_mismatch() {
     let (_guard, dir) = scratch();
-    let mut cluster = Cluster::plan(binary(), &dir, 2, &[]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir, 2, &[]).expect("plan the cluster");
     let ca = Ca::new(&dir, "ca");
     let mut flags = https(&cluster, 0);
     flags.extend(mutual_tls_flags("", &ca, &ca.sign(&dir, "server")));
@@ -134,7 +134,7 @@ fn tls_and_plain_text_members_both_log_the_mismatch() {
 #[test]
 fn auto_tls_certificates_are_served_and_reused_after_restart() {
     let (_guard, dir) = scratch();
-    let mut cluster = Cluster::plan(binary(), &dir, 3, &[]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir, 3, &[]).expect("plan the cluster");
     let flags: Vec<Vec<String>> = (0..3)
         .map(|number| {
             let mut flags = https(&cluster, number);
@@ -211,7 +211,7 @@ fn ctl_presents_its_certificate_and_verifies_the_member() {
     let server = ca.sign(&dir, "server");
     let (cert, key) = ca.sign(&dir, "client");
     let untrusted = Ca::new(&dir, "other-ca");
-    let mut cluster = Cluster::plan(binary(), &dir, 1, &[]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir, 1, &[]).expect("plan the cluster");
     let mut flags = https(&cluster, 0);
     flags.extend(mutual_tls_flags("", &ca, &server));
     flags.extend(mutual_tls_flags("peer-", &ca, &server));
@@ -261,10 +261,10 @@ fn client_is_rejected_once_its_certificate_is_added_to_the_crl() {
     let (_guard, dir) = scratch();
     let ca = Ca::new(&dir, "ca");
     let server = ca.sign(&dir, "server");
-    let (cert, key) = ca.sign_numbered(&dir, "client", Some(SERIAL));
+    let (cert, key) = ca.sign_with_serial(&dir, "client", Some(SERIAL));
     let crl = dir.join("crl.pem");
     ca.revoke(&crl, &[1]);
-    let mut cluster = Cluster::plan(binary(), &dir, 1, &[]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir, 1, &[]).expect("plan the cluster");
     let mut flags = https(&cluster, 0);
     flags.extend(mutual_tls_flags("", &ca, &server));
     flags.extend(mutual_tls_flags("peer-", &ca, &server));
@@ -297,11 +297,11 @@ fn client_is_rejected_once_its_certificate_is_added_to_the_crl() {
 #[test]
 fn peer_with_wrong_san_or_expired_certificate_is_rejected_until_renewed() {
     let (_guard, dir) = scratch();
-    let mut cluster = Cluster::plan(binary(), &dir, 3, &[]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir, 3, &[]).expect("plan the cluster");
     let ca = Ca::new(&dir, "ca");
     let server = ca.sign(&dir, "server");
     // The third member serves a valid certificate, but presents this one when it dials.
-    let (cert, key) = ca.sign_for(&dir, "dials", "192.0.2.7");
+    let (cert, key) = ca.sign_for_host(&dir, "dials", "192.0.2.7");
     for number in 0..3 {
         let mut flags = https(&cluster, number);
         flags.extend(mutual_tls_flags("", &ca, &server));
@@ -328,10 +328,10 @@ fn peer_with_wrong_san_or_expired_certificate_is_rejected_until_renewed() {
 #[test]
 fn peer_san_verification_can_be_disabled() {
     let (_guard, dir) = scratch();
-    let mut cluster = Cluster::plan(binary(), &dir, 2, &[]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir, 2, &[]).expect("plan the cluster");
     let ca = Ca::new(&dir, "ca");
     let server = ca.sign(&dir, "server");
-    let (cert, key) = ca.sign_for(&dir, "dials", "192.0.2.7");
+    let (cert, key) = ca.sign_for_host(&dir, "dials", "192.0.2.7");
     for number in 0..2 {
         let mut flags = https(&cluster, number);
         flags.extend(mutual_tls_flags("", &ca, &server));
@@ -352,7 +352,7 @@ fn expired_or_wrong_host_certificates_are_reported_on_both_sides() {
     let ca = Ca::new(&dir, "ca");
     let server = ca.sign(&dir, "server");
     let mut cluster =
-        Cluster::plan(binary(), &dir, 1, &["--client-cert-allowed-hostname=127.0.0.1"]).expect("plan the cluster");
+        Cluster::configure(binary(), &dir, 1, &["--client-cert-allowed-hostname=127.0.0.1"]).expect("plan the cluster");
     let mut flags = https(&cluster, 0);
     flags.extend(mutual_tls_flags("", &ca, &server));
     flags.extend(mutual_tls_flags("peer-", &ca, &server));
@@ -365,7 +365,7 @@ fn expired_or_wrong_host_certificates_are_reported_on_both_sides() {
     let rejection = health(&member.client, &ca.file, Some(&expired)).expect_err("expired");
     assert!(rejection.contains("expired, or a clock is wrong"), "{rejection}");
     wait_for_log(member, "its certificate has expired");
-    let elsewhere = ca.sign_for(&dir, "elsewhere", "db.example");
+    let elsewhere = ca.sign_for_host(&dir, "elsewhere", "db.example");
     let rejection = health(&member.client, &ca.file, Some(&elsewhere)).expect_err("a certificate for another host is rejected");
     assert!(rejection.contains("it refuses our certificate"), "{rejection}");
     wait_for_log(member, "it matches none of the allowed host names");
@@ -377,7 +377,7 @@ fn expired_or_wrong_host_certificates_are_reported_on_both_sides() {
     {
         match name {
             "expired" => ca.sign_expired(&dir, "server"),
-            _ => ca.sign_for(&dir, "server", "db.example"),
+            _ => ca.sign_for_host(&dir, "server", "db.example"),
         };
         let mut error_text = String::new();
         let waited = wait_until("the new certificate is served", || {
@@ -393,7 +393,7 @@ fn v2_api_user_is_taken_from_the_client_certificate() {
     let (_guard, dir) = scratch();
     let ca = Ca::new(&dir, "ca");
     let [server, root, alice, nobody] = ["m0", "root", "alice", "nobody"].map(|name| ca.sign(&dir, name));
-    let mut cluster = Cluster::plan(binary(), &dir, 1, &["--enable-v2"]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir, 1, &["--enable-v2"]).expect("plan the cluster");
     let flags = [https(&cluster, 0), mutual_tls_flags("", &ca, &server), mutual_tls_flags("peer-", &ca, &server)].concat();
     start(&mut cluster.members[0], &flags);
     wait_for_log(&mut cluster.members[0], "ready to serve client requests");

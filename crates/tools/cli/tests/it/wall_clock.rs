@@ -88,7 +88,7 @@ async fn keys_exist(client: &Client, leader: &str) -> [bool; 2] {
 fn ttls_are_unaffected_by_jumps_of_the_leaders_wall_clock() {
     let (_guard, dir) = scratch();
     let library = library(&dir);
-    let mut cluster = Cluster::plan(binary(), &dir, 3, &["--enable-v2"]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir, 3, &["--enable-v2"]).expect("plan the cluster");
     let mut clocks = Vec::new();
     for member in &mut cluster.members {
         let clock = WallClock::new(&library, dir.join(format!("{}.clock", member.name)));

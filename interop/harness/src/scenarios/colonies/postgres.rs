@@ -1,4 +1,5 @@
-//! Servers of Colonies beside a real PostgreSQL: the history while either dies, and the import of what their own server left.
+//! Colonies servers with a real PostgreSQL: history export while either side crashes, and the import of a
+//! database written by the original Colonies server.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,27 +9,27 @@ use anyhow::{Context as _, ensure};
 use quorate_interop::{Process, WAIT_MAX, free_port, free_ports, http_get, wait_until};
 use serde_json::Value;
 
-use super::{SERVER_KEY, SIZE, Servers, go_client, their_program};
-use crate::scenarios::patroni::ON_A_MACHINE;
+use super::{SERVER_KEY, CLUSTER_SIZE, ColoniesCluster, go_client, original_colonies};
+use crate::scenarios::patroni::UNSHARE_OPTIONS;
 use crate::tools::{Tools, output};
 
 const PASSWORD: &str = "never-in-a-log";
 
 struct Postgres<'a> {
     programs: &'a Path,
-    folder: &'a Path,
+    dir: &'a Path,
     port: String,
-    /// Dropped, it dies as by a crash.
+    /// The server process. Dropping it simulates a crash.
     process: Option<Process>,
 }
 
 impl<'a> Postgres<'a> {
-    fn new(tools: &'a Tools, folder: &'a Path) -> anyhow::Result<Self> {
+    fn new(tools: &'a Tools, dir: &'a Path) -> anyhow::Result<Self> {
         let programs = tools.postgresql.as_ref().context("no PostgreSQL")?;
-        let mut postgres = Self { programs, folder, port: free_port().to_string(), process: None };
-        std::fs::write(folder.join("password"), PASSWORD)?;
+        let mut postgres = Self { programs, dir, port: free_port().to_string(), process: None };
+        std::fs::write(dir.join("password"), PASSWORD)?;
         let flags = "-U postgres -A scram-sha-256 -E UTF8 --no-sync --pwfile".split(' ');
-        output(postgres.program("initdb").args(flags).arg(folder.join("password")))?;
+        output(postgres.program("initdb").args(flags).arg(dir.join("password")))?;
         postgres.start()?;
         Ok(postgres)
     }
@@ -36,10 +37,10 @@ impl<'a> Postgres<'a> {
     fn program(&self, name: &str) -> Command {
         let mut command = Command::new("unshare");
         command
-            .args(ON_A_MACHINE.split(' '))
+            .args(UNSHARE_OPTIONS.split(' '))
             .arg(self.programs.join(name))
             .arg("-D")
-            .arg(self.folder.join("postgres"));
+            .arg(self.dir.join("postgres"));
         command
     }
 
@@ -47,7 +48,7 @@ impl<'a> Postgres<'a> {
         let mut command = self.program("postgres");
         command.args(["-p", &self.port, "-k", "", "-c", "dynamic_shared_memory_type=mmap"]);
         self.process
-            .insert(Process::start(&mut command, &self.folder.join("postgres.log"))?)
+            .insert(Process::start(&mut command, &self.dir.join("postgres.log"))?)
             .wait_for_output("ready to accept")
     }
 
@@ -56,7 +57,7 @@ impl<'a> Postgres<'a> {
             ("COLONIES_DB_HOST", "localhost"),
             ("COLONIES_DB_PORT", &self.port),
             ("COLONIES_DB_USER", "postgres"),
-            // This one has no such extension.
+            // This PostgreSQL does not have the TimescaleDB extension.
             ("COLONIES_DB_TIMESCALEDB", "true"),
             ("COLONIES_DB_PASSWORD", PASSWORD),
         ];
@@ -67,24 +68,25 @@ impl<'a> Postgres<'a> {
         [self.variables(), vec![("COLONIES_STORE", "postgres".to_owned())]].concat()
     }
 
-    fn ask(&self, query: &str) -> anyhow::Result<String> {
+    fn query_text(&self, query: &str) -> anyhow::Result<String> {
         let mut psql = Command::new(self.programs.join("psql"));
         psql.args(["-XAt", "-h", "localhost", "-U", "postgres", "-p", &self.port, "-c", query]);
         Ok(output(psql.env("PGPASSWORD", PASSWORD))?.trim().to_owned())
     }
 
-    fn holds(&self, condition: &str) -> anyhow::Result<()> {
-        wait_until(condition, || self.ask(&format!("SELECT {condition}")).is_ok_and(|answer| answer == "t"))
+    fn wait_until_true(&self, condition: &str) -> anyhow::Result<()> {
+        wait_until(condition, || self.query_text(&format!("SELECT {condition}")).is_ok_and(|result| result == "t"))
     }
 }
 
-/// Eight executors work off 10,000 processes while leaders are killed: with the database there, away, and catching up.
+/// Has eight executors complete 10,000 processes while leaders are killed, with the database first available,
+/// then down, then catching up.
 pub fn history(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let mut postgres = Postgres::new(tools, scratch)?;
-    // What the history has is soon nowhere else.
+    // Retain so few processes that most soon exist only in the history.
     let variables =
         [postgres.for_history(), vec![("COLONIES_RETENTION_PROCESSES", "100".to_owned())]].concat();
-    let mut servers = Servers::start(tools, scratch, variables)?;
+    let mut servers = ColoniesCluster::start(tools, scratch, variables)?;
     let mut client = Process::start(
         go_client(tools, &servers.apis())?.args(["work", "10000"]),
         &scratch.join("client.log"),
@@ -94,10 +96,10 @@ pub fn history(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         match tenth {
             2 => postgres.process = None,
             6 => postgres.start().and_then(|()| servers.kill_leader())?,
-            // As for a hypertable.
+            // Change the primary key, as converting to a hypertable requires.
             7 => {
-                postgres.holds("count(*) > 0 FROM prod_processes")?;
-                postgres.ask("ALTER TABLE prod_processes DROP CONSTRAINT prod_processes_pkey, ADD PRIMARY KEY (process_id, submission_time)")?;
+                postgres.wait_until_true("count(*) > 0 FROM prod_processes")?;
+                postgres.query_text("ALTER TABLE prod_processes DROP CONSTRAINT prod_processes_pkey, ADD PRIMARY KEY (process_id, submission_time)")?;
             }
             1 | 4 | 8 => servers.kill_leader()?,
             _ => {}
@@ -109,7 +111,7 @@ pub fn history(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         "count(*) = 10000 AND count(DISTINCT args) = 10000 AND bool_and(state = 2 AND output = args) \
          FROM prod_processes WHERE funcname = 'count'",
         "count(*) = 10000 FROM prod_attributes",
-        // This table has no key that would hide a row written twice.
+        // This table has no key, so a row written twice would be visible.
         &format!("count(*) >= {logs} AND count(*) = count(DISTINCT msg) FROM prod_logs"),
         "position = (SELECT count(*) FROM prod_processes) + (SELECT count(*) FROM prod_logs) \
          + (SELECT count(*) FROM prod_processgraphs) FROM quorate_history",
@@ -118,28 +120,29 @@ pub fn history(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         "count(*) > 1 AND count(*) <= extract(epoch FROM max(submission_time) - min(submission_time)) + 2 \
          FROM prod_processgraphs",
     ] {
-        postgres.holds(condition)?;
+        postgres.wait_until_true(condition)?;
     }
-    let runs = postgres.ask(
+    let runs = postgres.query_text(
         "SELECT count(*), count(DISTINCT date_trunc('second', at)), \
          percentile_disc(0.5) WITHIN GROUP (ORDER BY at - date_trunc('second', at)), max(gap) FROM \
          (SELECT submission_time AS at, submission_time - lag(submission_time) OVER (ORDER BY submission_time) AS gap \
          FROM prod_processgraphs) runs",
     )?;
-    println!("         runs of the cron | in so many different seconds | median delay | longest gap: {runs}");
-    for number in 1..=SIZE {
+    println!("         cron runs | distinct seconds | median delay | longest gap: {runs}");
+    for number in 1..=CLUSTER_SIZE {
         let log = std::fs::read_to_string(scratch.join(format!("server{number}.log")))?;
-        ensure!(!log.contains(PASSWORD) && !log.contains("history lacks"), "{log}");
+        ensure!(!log.contains(PASSWORD) && !log.contains("history is missing"), "{log}");
     }
     Ok(())
 }
 
-/// What their server showed, ours show after an import that was killed in the middle; and what was half done goes on.
+/// Checks that Quorate returns the same data as the original server after an import that was killed halfway,
+/// and that unfinished work continues.
 pub fn migration(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let postgres = Postgres::new(tools, scratch)?;
-    let mut servers = Servers::start(tools, scratch, Vec::new())?;
-    let before = furnish_theirs(tools, &postgres, &servers.owner)?;
-    postgres.ask(
+    let mut servers = ColoniesCluster::start(tools, scratch, Vec::new())?;
+    let before = populate_original(tools, &postgres, &servers.owner)?;
+    postgres.query_text(
         "INSERT INTO prod_logs SELECT '', 'interop', 'retired', n, n::text, now() FROM generate_series(1, 20000) n; \
          INSERT INTO prod_generators VALUES ('bad', 'interop', 'never', '{}', 0, 0, now(), now(), '', '')",
     )?;
@@ -164,9 +167,9 @@ pub fn migration(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         third.output()
     );
 
-    // The same database goes on as the history.
+    // Reuse the same database for the history.
     servers.variables = postgres.for_history();
-    for number in 0..SIZE {
+    for number in 0..CLUSTER_SIZE {
         servers.all[number].process = None;
         servers.start_one(number)?;
         servers.all[number].process.as_mut().context("started")?.wait_for_output("server is ready")?;
@@ -176,43 +179,43 @@ pub fn migration(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     ensure!(differences.is_empty(), "{}", differences.join("\n"));
     output(go_client(tools, &servers.apis())?.arg("go-on"))?;
     postgres
-        .holds("count(*) = 3 AND bool_and(state = 2) FROM prod_processes WHERE funcname IN ('a', 'b', 'c')")
+        .wait_until_true("count(*) = 3 AND bool_and(state = 2) FROM prod_processes WHERE funcname IN ('a', 'b', 'c')")
 }
 
 fn show(tools: &Tools, apis: &str) -> anyhow::Result<Value> {
     Ok(serde_json::from_str(&output(go_client(tools, apis)?.arg("show"))?)?)
 }
 
-fn furnish_theirs(tools: &Tools, postgres: &Postgres<'_>, owner: &str) -> anyhow::Result<Value> {
+fn populate_original(tools: &Tools, postgres: &Postgres<'_>, owner: &str) -> anyhow::Result<Value> {
     let first = free_ports(4);
-    let mut command = their_program(tools, first)?;
+    let mut command = original_colonies(tools, first)?;
     command.args(["server", "start", "--initdb", "--insecure", "--etcdhost", "localhost", "--etcddatadir"]);
-    command.arg(postgres.folder.join("theirs")).envs(postgres.variables()).env("COLONIES_SERVER_ID", owner);
+    command.arg(postgres.dir.join("theirs")).envs(postgres.variables()).env("COLONIES_SERVER_ID", owner);
     for (flag, port) in
         ["--port", "--relayport", "--etcdclientport", "--etcdpeerport"].into_iter().zip(first..)
     {
         command.arg(flag).arg(port.to_string());
     }
-    let mut server = Process::start(&mut command, &postgres.folder.join("theirs.log"))?;
+    let mut server = Process::start(&mut command, &postgres.dir.join("theirs.log"))?;
     let api = format!("localhost:{first}");
-    wait_until("their server", || !server.is_running() || http_get(&api, "/health").is_ok())?;
+    wait_until("the original server is healthy", || !server.is_running() || http_get(&api, "/health").is_ok())?;
     output(go_client(tools, &api)?.arg("furnish")).with_context(|| server.output())?;
     show(tools, &api)
 }
 
-/// Fields that are other ones after an import.
-const UNLIKE: &[&str] = &[
-    // To the microsecond here.
+/// The fields that may differ after an import.
+const IGNORED_FIELDS: &[&str] = &[
+    // Quorate stores these with microsecond precision.
     "/createdAt",
     "/updatedAt",
     "/prioritytime",
-    // Made anew.
+    // These are regenerated.
     "/historyid",
     "/attributeid",
     "/sequencenr",
     "/lastheardfromtime",
     "/firstpack",
-    // Left empty by their server, at least at first.
+    // The original server leaves these empty, at least initially.
     "/nextrun",
     "/checkerperiod",
     "/queuesize",
@@ -221,22 +224,22 @@ const UNLIKE: &[&str] = &[
     "/waiting/spec/maxwaittime",
 ];
 
-fn compare(at: &str, theirs: &Value, ours: &Value, differences: &mut Vec<String>) {
+fn compare(path: &str, original: &Value, imported: &Value, differences: &mut Vec<String>) {
     let is_empty = |value: &Value| ["null", "[]", "{}"].contains(&value.to_string().as_str());
-    match (theirs, ours) {
-        _ if UNLIKE.iter().any(|field| at.ends_with(field)) || (is_empty(theirs) && is_empty(ours)) => {}
-        // Their server makes the processes of a workflow in any order.
-        (Value::Array(theirs), Value::Array(ours))
-            if (at.ends_with("/processids") || at.ends_with("/children"))
-                && theirs.len() == ours.len()
-                && theirs.iter().all(|id| ours.contains(id)) => {}
+    match (original, imported) {
+        _ if IGNORED_FIELDS.iter().any(|field| path.ends_with(field)) || (is_empty(original) && is_empty(imported)) => {}
+        // The original server creates the processes of a workflow in arbitrary order.
+        (Value::Array(original), Value::Array(imported))
+            if (path.ends_with("/processids") || path.ends_with("/children"))
+                && original.len() == imported.len()
+                && original.iter().all(|id| imported.contains(id)) => {}
         (Value::Object(fields), _) => fields
             .iter()
-            .for_each(|(name, value)| compare(&format!("{at}/{name}"), value, &ours[name], differences)),
-        (Value::Array(theirs), Value::Array(ours)) if theirs.len() == ours.len() => {
-            theirs.iter().zip(ours).for_each(|(theirs, ours)| compare(at, theirs, ours, differences));
+            .for_each(|(name, value)| compare(&format!("{path}/{name}"), value, &imported[name], differences)),
+        (Value::Array(original), Value::Array(imported)) if original.len() == imported.len() => {
+            original.iter().zip(imported).for_each(|(original, imported)| compare(path, original, imported, differences));
         }
-        _ if theirs != ours => differences.push(format!("{at} was {theirs}, and is {ours}")),
+        _ if original != imported => differences.push(format!("{path} was {original}, but is {imported}")),
         _ => {}
     }
 }

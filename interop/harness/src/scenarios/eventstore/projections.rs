@@ -1,4 +1,5 @@
-//! Projections, with certificates and users: each feature, then each emit once while leaders are killed or stand still.
+//! Projections with TLS and authentication: tests each feature, then checks that each event is emitted
+//! exactly once while leaders are killed or frozen.
 
 use std::path::Path;
 
@@ -6,49 +7,49 @@ use anyhow::Context as _;
 use quorate_interop::{Process, wait_until};
 use serde_json::Value;
 
-use super::{Certificates, Nodes, SIZE, finished, script};
+use super::{Certificates, EventStoreCluster, CLUSTER_SIZE, wait_for_success, script};
 use crate::tools::Tools;
 
-/// Events that the projection takes between two faults.
+/// The number of events that the projection processes between two faults.
 const EVENTS_BETWEEN: u64 = 150;
 
-/// Waits until a node says that the projection has come further.
-fn goes_on(nodes: &Nodes, number: usize) -> anyhow::Result<()> {
+/// Waits until a node reports that the projection has made progress.
+fn wait_for_progress(nodes: &EventStoreCluster, number: usize) -> anyhow::Result<()> {
     let processed = || {
-        let page: Value = serde_json::from_str(&nodes.ask(number, "GET", "/projection/load").ok()?).ok()?;
+        let page: Value = serde_json::from_str(&nodes.admin_request(number, "GET", "/projection/load").ok()?).ok()?;
         page["eventsProcessedAfterRestart"].as_u64()
     };
     let mut first = None;
-    wait_until("the projection to go on", || {
+    wait_until("the projection makes progress", || {
         processed().is_some_and(|now| now > *first.get_or_insert(now) + EVENTS_BETWEEN)
     })
 }
 
 pub fn projections(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let (certificates, stop) = (Certificates::sign(scratch)?, scratch.join("stop"));
-    let mut nodes = Nodes::start(tools, scratch, Some(certificates.clone()))?;
+    let mut nodes = EventStoreCluster::start(tools, scratch, Some(certificates.clone()))?;
     let mut command = script(tools, "eventstore_projections.py")?;
-    command.arg(nodes.clients()).args([&certificates.ca, &stop]);
+    command.arg(nodes.client_endpoints()).args([&certificates.ca, &stop]);
     let mut client = Process::start(&mut command, &scratch.join("client.log"))?;
     client.wait_for_output("features work")?;
     for is_killed in [true, false, true] {
         let mut leader = 0;
-        wait_until("all nodes", || nodes.leader().map(|found| leader = found).is_some())?;
-        goes_on(&nodes, leader)?;
-        let other = (leader + 1) % SIZE;
+        wait_until("all nodes", || nodes.leader().map(|current| leader = current).is_some())?;
+        wait_for_progress(&nodes, leader)?;
+        let other = (leader + 1) % CLUSTER_SIZE;
         if is_killed {
             nodes.processes[leader] = None;
-            goes_on(&nodes, other)?;
-            nodes.start_one(leader, &[])?;
+            wait_for_progress(&nodes, other)?;
+            nodes.start_node(leader, &[])?;
         } else {
-            // It wakes with a batch in hand that another one has folded since.
-            let process = nodes.processes[leader].as_ref().context("the leader runs")?;
+            // The frozen leader resumes with a batch that the new leader has already processed.
+            let process = nodes.processes[leader].as_ref().context("the leader is not running")?;
             process.signal("STOP")?;
-            goes_on(&nodes, other)?;
+            wait_for_progress(&nodes, other)?;
             process.signal("CONT")?;
         }
     }
     wait_until("all nodes", || nodes.leader().is_some())?;
     std::fs::write(stop, "")?;
-    finished(client)
+    wait_for_success(client)
 }
