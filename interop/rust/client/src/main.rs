@@ -1,4 +1,4 @@
-//! Drives each member of a running cluster through the `etcd-client` crate.
+//! Exercises each member of a running cluster through the `etcd-client` crate.
 //!
 //! Usage: `interop-client 127.0.0.1:2379,127.0.0.1:2479,...`
 
@@ -10,7 +10,7 @@ use etcd_client::{
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
-    let endpoints = std::env::args().nth(1).context("endpoints are needed: host:port,host:port")?;
+    let endpoints = std::env::args().nth(1).context("endpoints are required: host:port,host:port")?;
     let mut members = 0;
     for (number, endpoint) in endpoints.split(',').enumerate() {
         smoke(endpoint, number).await.with_context(|| endpoint.to_owned())?;
@@ -43,9 +43,9 @@ async fn keys(client: &mut Client, prefix: &str) -> anyhow::Result<()> {
         client.put(format!("{prefix}range/{number}"), number.to_string(), None).await?;
     }
     let options = GetOptions::new().with_prefix().with_sort(SortTarget::Key, SortOrder::Descend).with_limit(3);
-    let got = client.get(format!("{prefix}range/"), Some(options)).await?;
-    let values: Vec<&[u8]> = got.kvs().iter().map(|kv| kv.value()).collect();
-    ensure!(values == [b"9", b"8", b"7"] && got.count() == 10 && got.more(), "{values:?} of {}", got.count());
+    let range = client.get(format!("{prefix}range/"), Some(options)).await?;
+    let values: Vec<&[u8]> = range.kvs().iter().map(|kv| kv.value()).collect();
+    ensure!(values == [b"9", b"8", b"7"] && range.count() == 10 && range.more(), "{values:?} of {}", range.count());
     let txn = Txn::new()
         .when([Compare::value(key.as_str(), CompareOp::Equal, "two")])
         .and_then([TxnOp::put(key.as_str(), "three", None)])
@@ -59,23 +59,23 @@ async fn keys(client: &mut Client, prefix: &str) -> anyhow::Result<()> {
 async fn watches(client: &mut Client, prefix: &str) -> anyhow::Result<()> {
     let key = format!("{prefix}watched");
     let first = client.put(key.as_str(), "0", None).await?;
-    let revision = first.header().context("a header")?.revision();
+    let revision = first.header().context("the response has no header")?.revision();
     let mut stream = client.watch(key.as_str(), Some(WatchOptions::new().with_start_revision(revision))).await?;
     client.put(key.as_str(), "1", None).await?;
     client.delete(key.as_str(), None).await?;
-    let mut seen = Vec::new();
+    let mut events = Vec::new();
     let mut id = 0;
-    while seen.len() < 3 {
-        let answer = stream.message().await?.context("the watch was closed")?;
-        id = answer.watch_id();
-        for event in answer.events() {
-            let kv = event.kv().context("a pair")?;
-            seen.push((event.event_type(), kv.value_str()?.to_owned()));
+    while events.len() < 3 {
+        let response = stream.message().await?.context("the watch was closed")?;
+        id = response.watch_id();
+        for event in response.events() {
+            let kv = event.kv().context("the event has no key-value pair")?;
+            events.push((event.event_type(), kv.value_str()?.to_owned()));
         }
     }
-    let wanted = [(EventType::Put, "0"), (EventType::Put, "1"), (EventType::Delete, "")];
-    let wanted = wanted.map(|(kind, value)| (kind, value.to_owned()));
-    ensure!(seen == wanted, "{seen:?}");
+    let expected = [(EventType::Put, "0"), (EventType::Put, "1"), (EventType::Delete, "")];
+    let expected = expected.map(|(kind, value)| (kind, value.to_owned()));
+    ensure!(events == expected, "{seen:?}");
     stream.cancel(id).await?;
     Ok(())
 }
@@ -84,10 +84,10 @@ async fn leases(client: &mut Client, prefix: &str) -> anyhow::Result<()> {
     let key = format!("{prefix}leased");
     let lease = client.lease_grant(60, None).await?.id();
     client.put(key.as_str(), "x", Some(PutOptions::new().with_lease(lease))).await?;
-    let (mut keeper, mut answers) = client.lease_keep_alive(lease).await?;
-    keeper.keep_alive().await?;
-    let answer = answers.message().await?.context("no answer to a keep-alive")?;
-    ensure!(answer.ttl() == 60, "a TTL of {}", answer.ttl());
+    let (mut renewer, mut responses) = client.lease_keep_alive(lease).await?;
+    renewer.keep_alive().await?;
+    let response = responses.message().await?.context("no response to a keep-alive")?;
+    ensure!(response.ttl() == 60, "unexpected TTL {}", response.ttl());
     client.lease_revoke(lease).await?;
     ensure!(client.get(key, None).await?.kvs().is_empty(), "the key outlived its lease");
     Ok(())
@@ -101,8 +101,8 @@ async fn locks(client: &mut Client, prefix: &str) -> anyhow::Result<()> {
     let name = format!("{prefix}election");
     let campaign = client.campaign(name.as_str(), "me", lease).await?;
     let leader = client.leader(name.as_str()).await?;
-    ensure!(leader.kv().is_some_and(|kv| kv.value() == b"me"), "somebody else was elected");
-    let resign = etcd_client::ResignOptions::new().with_leader(campaign.leader().context("a leader")?.clone());
+    ensure!(leader.kv().is_some_and(|kv| kv.value() == b"me"), "another candidate was elected");
+    let resign = etcd_client::ResignOptions::new().with_leader(campaign.leader().context("the campaign response has no leader")?.clone());
     client.resign(Some(resign)).await?;
     client.lease_revoke(lease).await?;
     Ok(())
