@@ -269,8 +269,8 @@ impl Job {
 
 /// Returns the CPU time that all finished commands have used, if it is known.
 pub fn cpu_time() -> Option<Duration> {
-    // Fields 16 and 17 of proc_pid_stat(5): time of waited-for children in user and kernel mode.
-    // The second field is a name in parentheses that may contain spaces.
+    // Fields 16 and 17 of proc_pid_stat(5): time of waited-for children in user and kernel mode. The second
+    // field is a name in parentheses that may contain spaces.
     const TICKS_PER_SECOND: f64 = 100.0;
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(13);

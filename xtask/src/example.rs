@@ -1,4 +1,5 @@
-//! `cargo xtask example`: does to a copy of the workspace what `docs/extending.md` says, and tries what comes of it.
+//! `cargo xtask example`: applies the steps of `docs/extending.md` to a copy of the workspace, and runs the
+//! result.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,14 +9,14 @@ use anyhow::Context as _;
 use crate::command::{Job, cargo, root, target};
 use crate::steps::Outcome;
 
-/// What of `examples/counter` goes where.
+/// The parts of `examples/counter`, and where each is copied to.
 const COPIED: [(&str, &str); 3] = [
     ("model", "crates/core/models/src/counter"),
     ("api", "crates/quorate/examples/counter/api"),
     ("main.rs", "crates/quorate/examples/counter/main.rs"),
 ];
 
-/// All that changes in files that are there: the file, a line of it, and the line that is added behind that.
+/// All changes to existing files, as (file, anchor line, line to insert after it).
 const ADDED: [(&str, &str, &str); 2] = [
     ("crates/core/models/src/lib.rs", "pub mod keys;", "pub mod counter;"),
     (
@@ -26,8 +27,8 @@ const ADDED: [(&str, &str, &str); 2] = [
 ];
 
 pub fn add_counters(job: &mut Job) -> anyhow::Result<Outcome> {
-    let folder = target().join("example");
-    let copy = folder.join("workspace");
+    let dir = target().join("example");
+    let copy = dir.join("workspace");
     if copy.exists() {
         std::fs::remove_dir_all(&copy)?;
     }
@@ -40,13 +41,13 @@ pub fn add_counters(job: &mut Job) -> anyhow::Result<Outcome> {
     for (from, to) in COPIED {
         cp(&root().join("examples/counter").join(from), to)?;
     }
-    for (file, behind, line) in ADDED {
+    for (file, anchor, line) in ADDED {
         let text = std::fs::read_to_string(copy.join(file))?;
         let (head, tail) =
-            text.split_once(behind).with_context(|| format!("{file} has no line {behind:?}"))?;
-        std::fs::write(copy.join(file), format!("{head}{behind}\n{line}{tail}"))?;
+            text.split_once(anchor).with_context(|| format!("{file} has no line {anchor:?}"))?;
+        std::fs::write(copy.join(file), format!("{head}{anchor}\n{line}{tail}"))?;
     }
     let mut run = cargo(&["run", "-pquorate", "--example=counter"]);
-    job.run(run.current_dir(&copy).env("CARGO_TARGET_DIR", &folder))?;
+    job.run(run.current_dir(&copy).env("CARGO_TARGET_DIR", &dir))?;
     Ok(Outcome::Passed(job.tail(1)))
 }

@@ -90,7 +90,8 @@ fn run_task(arguments: &[&str]) -> anyhow::Result<bool> {
     }
 }
 
-/// Runs the simulator with its output on the terminal. `--mutant` needs a build that contains the planted bugs.
+/// Runs the simulator with its output on the terminal. `--mutant` needs a build that contains the planted
+/// bugs.
 fn run_simulator(options: &[&str]) -> anyhow::Result<bool> {
     let mut command = cargo(&["run", "-q", "--profile=checked", "-pquorate-sim"]);
     if options.contains(&"--mutant") {

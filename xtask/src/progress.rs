@@ -5,7 +5,8 @@ use std::io::{IsTerminal as _, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// A terminal has one line that is redrawn. Anywhere else each report is a new line, so reports are less frequent.
+/// A terminal has one line that is redrawn. Anywhere else each report is a new line, so reports are less
+/// frequent.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(500);
 const LOG_INTERVAL: Duration = Duration::from_secs(20);
 /// Keeps the line within 80 columns. A line that wraps cannot be redrawn.

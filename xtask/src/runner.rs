@@ -68,7 +68,8 @@ pub fn run_single_step(name: &str, cases: &[&str]) -> anyhow::Result<bool> {
 }
 
 /// Runs `steps` in order. A failure in the default suite ends the run, because later steps would usually fail
-/// for the same reason. The slow steps are independent of each other, so one run reports all of their failures.
+/// for the same reason. The slow steps are independent of each other, so one run reports all of their
+/// failures.
 fn run_steps(steps: &[&Step], slow_build: ServerBuild, cases: &[&str]) -> anyhow::Result<bool> {
     command::kill_children_on_signal()?;
     let start = Instant::now();

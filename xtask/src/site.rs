@@ -1,6 +1,7 @@
-//! The documentation as a site, and the links between its pages.
+//! Builds the documentation site, and checks the links between pages.
 //!
-//! Pages are written to be read in the repository. The site's root is `docs`; pages from outside of it come to lie in `project`.
+//! Pages are written to be read in the repository. The site's root is `docs`; pages from outside it are
+//! placed under `project`.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -13,10 +14,10 @@ use crate::command::{Job, files_below, root, target, write_file};
 use crate::steps::Outcome;
 use crate::tools::{LYCHEE, MDBOOK};
 
-/// Folders of `docs` whose pages come into the table of contents by themselves.
+/// The subdirectories of `docs` whose pages are added to the table of contents automatically.
 const LISTED: [(&str, &str); 2] = [("formats", "Formats"), ("decisions", "Decisions")];
 
-/// All that pages may link to.
+/// Returns all files that pages may link to.
 fn sources() -> anyhow::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for name in [
@@ -38,7 +39,7 @@ fn is_page(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "md")
 }
 
-/// The lines outside of blocks of code.
+/// Returns the lines outside code blocks.
 fn prose(text: &str) -> impl Iterator<Item = &str> {
     text.split("```").step_by(2).flat_map(str::lines)
 }
@@ -57,7 +58,7 @@ fn anchor(heading: &str) -> String {
     heading.to_lowercase().replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
 }
 
-fn leads_somewhere(page: &Path, link: &str) -> bool {
+fn link_resolves(page: &Path, link: &str) -> bool {
     let (file, part) = link.split_once('#').unwrap_or((link, ""));
     let file = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
     let has_part = |text: String| headings(&text).any(|heading| anchor(heading) == part);
@@ -69,7 +70,7 @@ pub fn links(_: &mut Job) -> anyhow::Result<Outcome> {
     for page in sources()?.iter().filter(|path| is_page(path)) {
         for link in local_links(&fs::read_to_string(page)?) {
             count += 1;
-            if !leads_somewhere(page, link) {
+            if !link_resolves(page, link) {
                 write!(broken, "\n{}: {link}", page.display())?;
             }
         }
@@ -78,21 +79,21 @@ pub fn links(_: &mut Job) -> anyhow::Result<Outcome> {
     Ok(Outcome::Passed(format!("{count} links")))
 }
 
-/// Copies a file to where the site has it, and makes its links fit.
+/// Copies a file to its location in the site, and rewrites its links accordingly.
 fn stage(file: &Path, source: &Path) -> anyhow::Result<()> {
     let name = file.strip_prefix(root())?;
     let to_root = format!("]({}", "../".repeat(name.components().count() - 1));
-    let (place, old, new) = match name.strip_prefix("docs") {
-        Ok(within) => (source.join(within), to_root.clone(), to_root.replacen("../", "", 1) + "project/"),
+    let (destination, old, new) = match name.strip_prefix("docs") {
+        Ok(relative) => (source.join(relative), to_root.clone(), to_root.replacen("../", "", 1) + "project/"),
         Err(_) => (source.join("project").join(name), format!("{to_root}docs/"), to_root + "../"),
     };
     if !is_page(file) {
-        return write_file(&place, fs::read(file)?);
+        return write_file(&destination, fs::read(file)?);
     }
     let text = fs::read_to_string(file)?.replace(&old, &new);
-    // mdBook renames these pages, but not the links to them.
+    // mdBook renames README.md pages to index, but does not update the links to them.
     write_file(
-        &place,
+        &destination,
         if name.ends_with("SUMMARY.md") { text } else { text.replace("README.md", "index.md") },
     )
 }
@@ -103,16 +104,16 @@ pub fn site(job: &mut Job) -> anyhow::Result<Outcome> {
     sources()?.iter().try_for_each(|file| stage(file, &source))?;
     fs::rename(source.join("book.toml"), book.join("book.toml"))?;
     let mut summary = fs::read_to_string(source.join("SUMMARY.md"))?;
-    for (folder, title) in LISTED {
+    for (dir, title) in LISTED {
         let mut index = format!("# {title}\n\n");
-        writeln!(summary, "- [{title}]({folder}/README.md)")?;
-        for page in files_below(&source.join(folder))?.iter().filter(|path| is_page(path)) {
+        writeln!(summary, "- [{title}]({dir}/README.md)")?;
+        for page in files_below(&source.join(dir))?.iter().filter(|path| is_page(path)) {
             let (text, name) = (fs::read_to_string(page)?, page.file_name().unwrap_or_default().display());
             let title = headings(&text).next().unwrap_or_default();
             writeln!(index, "- [{title}]({name})")?;
-            writeln!(summary, "  - [{title}]({folder}/{name})")?;
+            writeln!(summary, "  - [{title}]({dir}/{name})")?;
         }
-        write_file(&source.join(folder).join("README.md"), index)?;
+        write_file(&source.join(dir).join("README.md"), index)?;
     }
     for page in files_below(&source)?.iter().filter(|path| is_page(path) && !path.ends_with("SUMMARY.md")) {
         let name = page.strip_prefix(&source)?.display();
@@ -132,13 +133,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_are_those_of_prose_and_need_their_file_and_heading() {
+    fn links_outside_code_must_resolve_to_a_file_and_heading() {
         let text = "[`a`](a.md#b) `x[0](y)` [c](https://c)\n```\n[d](d.md)\n```\n";
         assert_eq!(local_links(text).collect::<Vec<_>>(), ["a.md#b"]);
         assert_eq!(anchor("etcd v3's `metrics`?"), "etcd-v3s-metrics");
-        let leads = |link| leads_somewhere(&root().join("docs/tls.md"), link);
+        let resolves = |link| link_resolves(&root().join("docs/tls.md"), link);
         assert_eq!(
-            ["#tls", "../README.md#quorate", "#none", "none.md"].map(leads),
+            ["#tls", "../README.md#quorate", "#none", "none.md"].map(resolves),
             [true, true, false, false]
         );
     }

@@ -1,10 +1,11 @@
-//! Ready-made programs: the machine's own, or else conda-forge's, which land under the target folder.
+//! Prebuilt tools: the host's own, or else conda-forge's, which are installed under the target directory.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use crate::command::{Job, find_installed, is_installed, target};
 
+/// An external program and the conda-forge package that provides it.
 pub struct Tool {
     program: &'static str,
     package: &'static str,
@@ -26,7 +27,7 @@ pub const MINIMUM_RUST: Tool =
 pub const SEAWEEDFS: Tool = Tool { program: "weed", package: "seaweedfs", version: "4.18" };
 
 impl Tool {
-    /// What to run.
+    /// Returns the program to run, fetching it if necessary.
     pub fn get(&self, job: &mut Job) -> anyhow::Result<PathBuf> {
         match find_installed(self.program) {
             Some(path) => Ok(path),
@@ -37,19 +38,19 @@ impl Tool {
     /// Returns the path of the conda-forge build, even if another version of the tool is installed.
     pub fn fetch(&self, job: &mut Job) -> anyhow::Result<PathBuf> {
         let Self { program, package, version } = self;
-        let folder = target().join("interop").join(package);
-        let path = folder.join("bin").join(program);
+        let dir = target().join("interop").join(package);
+        let path = dir.join("bin").join(program);
         if path.exists() {
             return Ok(path);
         }
         anyhow::ensure!(
             is_installed("micromamba"),
-            "install {program} {version}, or micromamba to have it fetched"
+            "install {program} {version}, or install micromamba so that it can be fetched"
         );
         let mut command = Command::new("micromamba");
         command.env("MAMBA_ROOT_PREFIX", target().join("interop/mamba"));
         command.args(["create", "-y", "-q", "-c", "conda-forge", &format!("{package}={version}"), "-p"]);
-        job.run(command.arg(&folder))?;
+        job.run(command.arg(&dir))?;
         Ok(path)
     }
 }

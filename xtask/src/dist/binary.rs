@@ -1,4 +1,4 @@
-//! Static binaries, for this machine's architecture and for the other.
+//! Builds static binaries, natively or by cross-compiling.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,15 +7,16 @@ use anyhow::{Context as _, ensure};
 
 use crate::command::{cargo, is_installed, output, target};
 
-/// The first that looks up names without loading libraries.
+/// The first glibc 2.x version that resolves host names without loading shared libraries.
 const GLIBC_MINOR_MIN: u32 = 34;
 
+/// A target architecture, under the names that different tools use for it.
 pub struct Architecture {
-    /// As Debian and images call it.
+    /// The name in Debian packages and container images.
     pub name: &'static str,
-    /// As compilers do.
+    /// The name in compiler target triples.
     processor: &'static str,
-    /// As `readelf` does.
+    /// The name in `readelf` output.
     machine: &'static str,
 }
 
@@ -37,7 +38,7 @@ impl Architecture {
         if self.is_native() { name.to_owned() } else { format!("{}-linux-gnu-{name}", self.processor) }
     }
 
-    /// What follows "2." in the version of the C library that is linked here.
+    /// Returns the minor version of the glibc that is linked for this architecture.
     pub fn glibc_minor(&self) -> anyhow::Result<u32> {
         let macros =
             output(Command::new(self.tool("gcc")).args(["-dM", "-E", "-include", "features.h", "-"]))?;
@@ -45,24 +46,24 @@ impl Architecture {
         Ok(minor.context("the C library is not glibc")?.parse()?)
     }
 
-    /// Says what to install, before anything takes long.
+    /// Checks the toolchain, so that a missing tool is reported before any long build.
     pub fn check_toolchain(&self) -> anyhow::Result<()> {
         let (gcc, triple) = (self.tool("gcc"), self.triple());
         ensure!(
             is_installed(&gcc),
-            "no {gcc}: install crossbuild-essential-{}, or choose with --arch",
+            "{gcc} not found: install crossbuild-essential-{}, or select another architecture with --arch",
             self.name
         );
         ensure!(self.glibc_minor()? >= GLIBC_MINOR_MIN, "{gcc} needs glibc 2.{GLIBC_MINOR_MIN} or newer");
         let library = output(Command::new("rustc").args(["--print=target-libdir", "--target", &triple]))?;
-        ensure!(Path::new(&library).exists(), "run 'rustup target add {triple}', or choose with --arch");
+        ensure!(Path::new(&library).exists(), "run 'rustup target add {triple}', or select another architecture with --arch");
         Ok(())
     }
 
-    /// `flags` are for the compiler.
+    /// Builds the binary. `flags` are passed to rustc.
     pub fn build(&self, profile: &str, flags: &str) -> anyhow::Result<Binary> {
         ensure!(self.build_command(profile, flags).status()?.success(), "the build for {} failed", self.name);
-        Binary::at(&self.binary_path(profile))
+        Binary::inspect(&self.binary_path(profile))
     }
 
     /// Returns the cargo command that builds a static binary with the additional compiler `flags`.
@@ -70,21 +71,22 @@ impl Architecture {
         let triple = self.triple();
         let mut build =
             cargo(&["build", "--locked", "-pquorate-cli", "--profile", profile, "--target", &triple]);
-        let given = std::env::var("RUSTFLAGS").unwrap_or_default();
+        let inherited = std::env::var("RUSTFLAGS").unwrap_or_default();
         build.env(
             "RUSTFLAGS",
-            format!("-Ctarget-feature=+crt-static -Clinker={} {flags} {given}", self.tool("gcc")),
+            format!("-Ctarget-feature=+crt-static -Clinker={} {flags} {inherited}", self.tool("gcc")),
         );
         build
     }
 
     /// Returns the path of the binary that [`Self::build_command`] produces.
     pub fn binary_path(&self, profile: &str) -> PathBuf {
-        let folder = if profile == "dev" { "debug" } else { profile };
-        target().join(self.triple()).join(folder).join("quorate")
+        let dir = if profile == "dev" { "debug" } else { profile };
+        target().join(self.triple()).join(dir).join("quorate")
     }
 }
 
+/// A built `quorate` executable.
 pub struct Binary {
     pub path: PathBuf,
     pub architecture: &'static Architecture,
@@ -92,15 +94,15 @@ pub struct Binary {
 }
 
 impl Binary {
-    pub fn at(path: &Path) -> anyhow::Result<Self> {
+    pub fn inspect(path: &Path) -> anyhow::Result<Self> {
         let headers = output(Command::new("readelf").arg("-hl").arg(path))?;
-        let architecture = ARCHITECTURES.iter().find(|known| headers.contains(known.machine));
+        let architecture = ARCHITECTURES.iter().find(|candidate| headers.contains(candidate.machine));
         let architecture =
             architecture.with_context(|| format!("{} is not for amd64 or arm64", path.display()))?;
         Ok(Self { path: path.canonicalize()?, architecture, is_static: !headers.contains("INTERP") })
     }
 
-    /// Runs it, in an emulator if need be.
+    /// Returns a command that runs the binary, under an emulator if necessary.
     pub fn command(&self) -> Command {
         if self.architecture.is_native() {
             return Command::new(&self.path);
@@ -110,9 +112,10 @@ impl Binary {
         emulator
     }
 
-    /// Copies it without its line tables. Names of functions stay, for backtraces and profiles.
-    pub fn install(&self, place: &Path) -> anyhow::Result<()> {
-        super::copy(&self.path, place)?;
-        output(Command::new(self.architecture.tool("strip")).arg("--strip-debug").arg(place)).map(drop)
+    /// Copies the binary to `destination` without its line tables. Function names are kept for backtraces and
+    /// profiles.
+    pub fn install(&self, destination: &Path) -> anyhow::Result<()> {
+        super::copy(&self.path, destination)?;
+        output(Command::new(self.architecture.tool("strip")).arg("--strip-debug").arg(destination)).map(drop)
     }
 }

@@ -1,11 +1,15 @@
-//! `cargo xtask dist`: archives, Debian packages, an image and a chart, from the files in `packaging`.
+//! `cargo xtask dist`: builds archives, Debian packages, a container image and a Helm chart from the files in
+//! `packaging`.
 //!
-//! Invariants: the same binaries and commit give the same bytes; `SHA256SUMS` is written last, and names all that is there.
+//! Invariants:
+//!
+//! - The output is reproducible: the same binaries and commit produce the same bytes.
+//! - `SHA256SUMS` is written last, and lists every file.
 
 mod binary;
-mod contents;
+mod sbom;
 mod deb;
-mod guided;
+mod pgo;
 mod image;
 
 use std::fs;
@@ -20,49 +24,50 @@ use binary::{ARCHITECTURES, Architecture, Binary};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Where packages are made.
-struct Workshop {
+/// The directories in which packages are built.
+struct PackageWorkspace {
     scratch: PathBuf,
     packages: PathBuf,
-    /// The time of all files, in seconds since 1970.
+    /// The modification time of all files, in seconds since the Unix epoch.
     epoch: String,
 }
 
 pub fn dist(options: &[&str]) -> anyhow::Result<bool> {
     let binaries = binaries(options)?;
-    let shop = Workshop::open()?;
+    let workspace = PackageWorkspace::open()?;
     let mut images = Vec::new();
     for binary in &binaries {
         let name = format!("quorate-{VERSION}-linux-{}", binary.architecture.name);
-        let tree = shop.scratch.join(&name);
-        // What a binary says of itself is the same everywhere, and one for this machine needs no emulator.
+        let tree = workspace.scratch.join(&name);
+        // Manual pages and completions are the same for all architectures, so prefer the native binary, which
+        // needs no emulator.
         manuals(binaries.iter().find(|other| other.architecture.is_native()).unwrap_or(binary), &tree)?;
         binary.install(&tree.join("bin/quorate"))?;
         copy(&root().join("packaging/monitoring"), &tree.join("share/quorate"))?;
         let documents = tree.join("share/doc/quorate");
-        contents::write(binary, &documents)?;
-        copy(&documents.join(contents::LIST), &shop.packages.join(format!("{name}.cdx.json")))?;
+        sbom::write(binary, &documents)?;
+        copy(&documents.join(sbom::SBOM_FILE), &workspace.packages.join(format!("{name}.cdx.json")))?;
         output(
-            shop.tar(&shop.scratch, 0)
+            workspace.tar(&workspace.scratch, 0)
                 .arg("-czf")
-                .arg(shop.packages.join(format!("{name}.tar.gz")))
+                .arg(workspace.packages.join(format!("{name}.tar.gz")))
                 .arg(name),
         )?;
-        deb::make(&shop, binary, &tree)?;
+        deb::make(&workspace, binary, &tree)?;
         if binary.is_static {
-            images.push(image::manifest(&shop, binary.architecture, &tree)?);
+            images.push(image::manifest(&workspace, binary.architecture, &tree)?);
         } else {
             println!(
-                "{} is not static: it gets no image, and needs this machine's glibc",
+                "{} is not static: no image is built for it, and it requires this host's glibc",
                 binary.path.display()
             );
         }
     }
     if !images.is_empty() {
-        image::archive(&shop, &images)?;
+        image::archive(&workspace, &images)?;
     }
-    shop.chart()?;
-    shop.close()?;
+    workspace.chart()?;
+    workspace.close()?;
     Ok(true)
 }
 
@@ -73,102 +78,102 @@ pub fn native_static_architecture() -> Option<&'static Architecture> {
         .find(|architecture| architecture.is_native() && architecture.check_toolchain().is_ok())
 }
 
-/// Those that the options name, or ask to be built.
+/// Returns the binaries given with `--binary`, or else builds the requested ones.
 fn binaries(options: &[&str]) -> anyhow::Result<Vec<Binary>> {
-    let (mut profile, mut wanted, mut ready) = (None, Vec::new(), Vec::<Binary>::new());
+    let (mut profile, mut requested, mut prebuilt) = (None, Vec::new(), Vec::<Binary>::new());
     let is_guided = options.contains(&"--guided");
     let options: Vec<&str> = options.iter().copied().filter(|option| *option != "--guided").collect();
     for option in options.chunks(2) {
         match *option {
             ["--profile", name] => profile = Some(name),
-            ["--arch", name] if ARCHITECTURES.iter().any(|known| known.name == name) => wanted.push(name),
+            ["--arch", name] if ARCHITECTURES.iter().any(|candidate| candidate.name == name) => requested.push(name),
             ["--binary", path] => {
-                let binary = Binary::at(Path::new(path))?;
+                let binary = Binary::inspect(Path::new(path))?;
                 let name = binary.architecture.name;
-                ensure!(ready.iter().all(|other| other.architecture.name != name), "two binaries for {name}");
-                ready.push(binary);
+                ensure!(prebuilt.iter().all(|other| other.architecture.name != name), "more than one binary for {name}");
+                prebuilt.push(binary);
             }
-            _ => bail!("dist does not understand {:?}", option.join(" ")),
+            _ => bail!("dist: invalid option {:?}", option.join(" ")),
         }
     }
-    if !ready.is_empty() {
+    if !prebuilt.is_empty() {
         ensure!(
-            profile.is_none() && wanted.is_empty() && !is_guided,
-            "--binary builds nothing: leave out --arch, --profile and --guided"
+            profile.is_none() && requested.is_empty() && !is_guided,
+            "--binary builds nothing: omit --arch, --profile and --guided"
         );
-        return Ok(ready);
+        return Ok(prebuilt);
     }
-    let chosen = ARCHITECTURES.iter().filter(|known| wanted.is_empty() || wanted.contains(&known.name));
-    chosen.clone().try_for_each(|architecture| architecture.check_toolchain())?;
+    let selected = ARCHITECTURES.iter().filter(|candidate| requested.is_empty() || requested.contains(&candidate.name));
+    selected.clone().try_for_each(|architecture| architecture.check_toolchain())?;
     ensure!(
-        !is_guided || chosen.clone().any(Architecture::is_native),
-        "--guided is for this machine's architecture"
+        !is_guided || selected.clone().any(Architecture::is_native),
+        "--guided requires building for this host's architecture"
     );
     let profile = profile.unwrap_or("dist");
-    let build = |one: &Architecture| {
-        if is_guided && one.is_native() { guided::build(one, profile) } else { one.build(profile, "") }
+    let build = |target_arch: &Architecture| {
+        if is_guided && target_arch.is_native() { pgo::build(target_arch, profile) } else { target_arch.build(profile, "") }
     };
-    chosen.map(build).collect()
+    selected.map(build).collect()
 }
 
-/// Manual pages and completions.
+/// Generates the manual pages and shell completions.
 fn manuals(binary: &Binary, tree: &Path) -> anyhow::Result<()> {
-    let told = output(binary.command().arg("version"))?;
-    ensure!(told.ends_with(&format!(" {VERSION}")), "{} is not of version {VERSION}", binary.path.display());
+    let version_text = output(binary.command().arg("version"))?;
+    ensure!(version_text.ends_with(&format!(" {VERSION}")), "{} is not version {VERSION}", binary.path.display());
     let pages = tree.join("share/man/man1");
     fs::create_dir_all(&pages)?;
     output(binary.command().args(["man", "--dir"]).arg(&pages))?;
     output(Command::new("gzip").arg("-9nr").arg(&pages))?;
-    for (shell, place) in [
+    for (shell, destination) in [
         ("bash", "share/bash-completion/completions/quorate"),
         ("zsh", "share/zsh/vendor-completions/_quorate"),
         ("fish", "share/fish/vendor_completions.d/quorate.fish"),
     ] {
-        write_file(&tree.join(place), output(binary.command().args(["completions", shell]))? + "\n")?;
+        write_file(&tree.join(destination), output(binary.command().args(["completions", shell]))? + "\n")?;
     }
     Ok(())
 }
 
-/// Copies a file, or all files of a folder. Of their modes only that of being a program is kept.
+/// Copies a file, or a directory recursively. Of the permissions, only the executable bit is preserved.
 fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     for file in files_below(from)? {
-        let place = if file == from { to.to_owned() } else { to.join(file.strip_prefix(from)?) };
-        write_file(&place, fs::read(&file)?)?;
+        let destination = if file == from { to.to_owned() } else { to.join(file.strip_prefix(from)?) };
+        write_file(&destination, fs::read(&file)?)?;
         if file.metadata()?.permissions().mode() & 0o100 != 0 {
-            fs::set_permissions(place, fs::Permissions::from_mode(0o755))?;
+            fs::set_permissions(destination, fs::Permissions::from_mode(0o755))?;
         }
     }
     Ok(())
 }
 
-/// What `sha256sum`, or its like, says of all files in `folder`.
-fn checksums(program: &str, folder: &Path) -> anyhow::Result<String> {
-    let files = files_below(folder)?;
-    let names = files.iter().filter_map(|file| file.strip_prefix(folder).ok());
-    Ok(output(Command::new(program).current_dir(folder).args(names))? + "\n")
+/// Returns the output of `program`, such as `sha256sum`, for all files in `dir`.
+fn checksums(program: &str, dir: &Path) -> anyhow::Result<String> {
+    let files = files_below(dir)?;
+    let names = files.iter().filter_map(|file| file.strip_prefix(dir).ok());
+    Ok(output(Command::new(program).current_dir(dir).args(names))? + "\n")
 }
 
-impl Workshop {
+impl PackageWorkspace {
     fn open() -> anyhow::Result<Self> {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-        let of_commit =
+        let commit_time =
             |_| output(Command::new("git").current_dir(root()).args(["log", "-1", "--format=%ct"]));
-        let epoch = std::env::var("SOURCE_DATE_EPOCH").or_else(of_commit).context("set SOURCE_DATE_EPOCH")?;
-        let shop =
+        let epoch = std::env::var("SOURCE_DATE_EPOCH").or_else(commit_time).context("cannot determine the commit time; set SOURCE_DATE_EPOCH")?;
+        let workspace =
             Self { scratch: target().join("xtask/dist.tmp"), packages: target().join("packages"), epoch };
-        for folder in [&shop.scratch, &shop.packages] {
-            if folder.exists() {
-                fs::remove_dir_all(folder)?;
+        for dir in [&workspace.scratch, &workspace.packages] {
+            if dir.exists() {
+                fs::remove_dir_all(dir)?;
             }
-            fs::create_dir_all(folder)?;
+            fs::create_dir_all(dir)?;
         }
-        Ok(shop)
+        Ok(workspace)
     }
 
-    /// GNU tar in `folder`, which notes nothing of this machine.
-    fn tar(&self, folder: &Path, owner: u32) -> Command {
+    /// Returns a GNU tar command that runs in `dir` and records nothing specific to this host.
+    fn tar(&self, dir: &Path, owner: u32) -> Command {
         let mut tar = Command::new("tar");
-        tar.current_dir(folder).args(["--sort=name", "--format=gnu", "--numeric-owner"]);
+        tar.current_dir(dir).args(["--sort=name", "--format=gnu", "--numeric-owner"]);
         tar.args([
             format!("--mtime=@{}", self.epoch),
             format!("--owner={owner}"),

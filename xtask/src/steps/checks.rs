@@ -73,7 +73,8 @@ pub fn minimum_rust(job: &mut Job) -> anyhow::Result<Outcome> {
     let mut command = Command::new(old_cargo);
     command.current_dir(root()).args(["check", "--workspace", "--locked"]);
     command.env("RUSTC", &rustc).env("CARGO_TARGET_DIR", target().join("msrv"));
-    // conda-forge's rustc defaults to the linker of conda's own compiler package, which is not activated here.
+    // conda-forge's rustc defaults to the linker of conda's own compiler package, which is not activated
+    // here.
     job.run(command.env("RUSTFLAGS", "-Clinker=cc"))?;
     Ok(Outcome::Passed(output(Command::new(rustc).arg("--version"))?))
 }

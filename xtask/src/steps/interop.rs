@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use super::{Outcome, build_workspace, commit_seed, debug_binary, server_binary};
-use crate::clients::{self, Client, SOURCES, Source};
+use crate::clients::{self, FetchedClient, SOURCES, ClientSource};
 use crate::command::{Job, root, target};
 
 /// The flag of libfaketime, which only the chaos test uses.
@@ -44,8 +44,8 @@ pub fn versions(job: &mut Job) -> anyhow::Result<Outcome> {
 
 pub fn console(job: &mut Job) -> anyhow::Result<Outcome> {
     let packages = match clients::BROWSER.get(job, &target().join("interop"))? {
-        Client::At(path) => path,
-        Client::Missing(reason) => return Ok(Outcome::Skipped(reason)),
+        FetchedClient::Available(path) => path,
+        FetchedClient::Missing(reason) => return Ok(Outcome::Skipped(reason)),
     };
     let screenshots = target().join("console");
     let mut node = Command::new("node");
@@ -60,8 +60,8 @@ pub fn compare_with_etcd(job: &mut Job) -> anyhow::Result<Outcome> {
     let mut binaries = Vec::new();
     for source in [clients::COMPARE, clients::NEWEST_ETCD] {
         match source.get(job, &download_dir)? {
-            Client::At(path) => binaries.push(path),
-            Client::Missing(reason) => return Ok(Outcome::Skipped(reason)),
+            FetchedClient::Available(path) => binaries.push(path),
+            FetchedClient::Missing(reason) => return Ok(Outcome::Skipped(reason)),
         }
     }
     let mut compare = Command::new(&binaries[0]);
@@ -71,13 +71,13 @@ pub fn compare_with_etcd(job: &mut Job) -> anyhow::Result<Outcome> {
 }
 
 /// Returns the clients that the chaos test uses.
-pub fn chaos_clients() -> impl Iterator<Item = &'static Source> {
+pub fn chaos_clients() -> impl Iterator<Item = &'static ClientSource> {
     const FLAGS: [&str; 4] = ["--go", "--etcdctl", "--python", FAKETIME];
     SOURCES.iter().filter(|source| FLAGS.contains(&source.flag))
 }
 
-/// Runs two short chaos tests whose faults depend on the commit: one in network namespaces, if the machine allows
-/// them, and one through proxies on loopback.
+/// Runs two short chaos tests whose faults depend on the commit: one in network namespaces, if the machine
+/// allows them, and one through proxies on loopback.
 pub fn chaos(job: &mut Job) -> anyhow::Result<Outcome> {
     const SECONDS: &str = "25";
     let fetched = FetchedClients::fetch(job, chaos_clients())?;
@@ -125,15 +125,15 @@ struct FetchedClients {
 }
 
 impl FetchedClients {
-    fn fetch<'a>(job: &mut Job, sources: impl IntoIterator<Item = &'a Source>) -> anyhow::Result<Self> {
+    fn fetch<'a>(job: &mut Job, sources: impl IntoIterator<Item = &'a ClientSource>) -> anyhow::Result<Self> {
         let download_dir = target().join("interop");
         std::fs::create_dir_all(&download_dir)?;
         let mut fetched =
             Self { arguments: Vec::new(), missing: Vec::new(), work_dir: download_dir.join("scratch") };
         for source in sources {
             match source.get(job, &download_dir)? {
-                Client::At(path) => fetched.arguments.extend([source.flag.into(), path.into()]),
-                Client::Missing(reason) => {
+                FetchedClient::Available(path) => fetched.arguments.extend([source.flag.into(), path.into()]),
+                FetchedClient::Missing(reason) => {
                     job.note(&format!("skipped: {reason}"))?;
                     fetched.missing.push(reason);
                 }
@@ -150,7 +150,8 @@ impl FetchedClients {
         Outcome::Skipped(self.missing.join("; "))
     }
 
-    /// Builds the interop harness and the server, and returns a command that runs the harness with these clients.
+    /// Builds the interop harness and the server, and returns a command that runs the harness with these
+    /// clients.
     fn harness_command(&self, job: &mut Job, subcommand: &[&str]) -> anyhow::Result<Command> {
         build_workspace(job)?;
         let mut command = debug_binary("quorate-interop");

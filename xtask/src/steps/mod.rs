@@ -72,8 +72,8 @@ pub const WITH_CASES: [&str; 3] = ["docs", "monitoring", "packages"];
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ServerBuild {
     Debug,
-    /// The release profile. It is linked statically where the toolchain allows it, so that the same binary can
-    /// go into the packages.
+    /// The release profile. It is linked statically where the toolchain allows it, so that the same binary
+    /// can go into the packages.
     Release,
 }
 
@@ -94,8 +94,8 @@ fn server_binary(job: &mut Job) -> anyhow::Result<PathBuf> {
     Ok(target().join("release/quorate"))
 }
 
-/// Returns a cargo command for the whole workspace, with the simulator's planted bugs compiled in. All steps use
-/// this selection of packages and features, because cargo would rebuild most crates for any other.
+/// Returns a cargo command for the whole workspace, with the simulator's planted bugs compiled in. All steps
+/// use this selection of packages and features, because cargo would rebuild most crates for any other.
 fn workspace_command(subcommand: &str) -> Command {
     cargo(&[subcommand, "--workspace", "--features=quorate-sim/mutants"])
 }

@@ -1,4 +1,4 @@
-//! What is inside a binary: a list in CycloneDX's form, and the licences' texts.
+//! Generates a binary's software bill of materials in CycloneDX format, and collects the licence texts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -12,19 +12,19 @@ use serde_json::{Value, json};
 use super::{Binary, VERSION};
 use crate::command::{cargo, files_below, output, root, write_file};
 
-pub const LIST: &str = "sbom.cdx.json";
+pub const SBOM_FILE: &str = "sbom.cdx.json";
 const GLIBC_NOTICES: [&str; 2] = ["/usr/share/doc/libc6/copyright", "/usr/share/common-licenses/LGPL-2.1"];
 
 #[derive(Default)]
-struct Contents {
+struct BillOfMaterials {
     components: Vec<Value>,
-    /// A line for each component.
+    /// One summary line per component.
     lines: String,
-    /// Each text once, and whose it is.
+    /// Each distinct licence text, with the components that it applies to.
     notices: BTreeMap<String, BTreeSet<String>>,
 }
 
-impl Contents {
+impl BillOfMaterials {
     fn add(&mut self, kind: &str, name: &str, version: &str, licence: &str) {
         // Older crates write "MIT/Apache-2.0".
         let licence = licence.split('/').map(str::trim).collect::<Vec<_>>().join(" OR ");
@@ -36,7 +36,7 @@ impl Contents {
     }
 
     fn notice(&mut self, name: &str, file: &Path) -> anyhow::Result<()> {
-        let text = fs::read(file).with_context(|| format!("the licence of {name}, {}", file.display()))?;
+        let text = fs::read(file).with_context(|| format!("cannot read the licence of {name}, {}", file.display()))?;
         self.notices
             .entry(String::from_utf8_lossy(&text).trim().to_owned())
             .or_default()
@@ -44,7 +44,7 @@ impl Contents {
         Ok(())
     }
 
-    /// Others' crates that are linked, without those that only tests or the build need.
+    /// Adds the third-party crates that are linked in, excluding test and build dependencies.
     fn add_crates(&mut self, triple: &str) -> anyhow::Result<()> {
         let mut tree = cargo(&["tree", "--locked", "-pquorate-cli", "--edges=normal,no-proc-macro"]);
         let linked = output(tree.args(["--prefix=none", "--target", triple]))?;
@@ -62,7 +62,7 @@ impl Contents {
             if !package["source"].is_null() {
                 self.add("cargo", name, version, text("license")?);
             }
-            // Below the top are those of what a crate brings along in C or JavaScript, ours too.
+            // Subdirectories hold the licences of bundled C or JavaScript code, in our own crates too.
             let files = files_below(&Path::new(text("manifest_path")?).with_file_name(""))?;
             files.iter().filter(|file| is_notice(file)).try_for_each(|file| self.notice(name, file))?;
         }
@@ -76,9 +76,10 @@ fn is_notice(file: &Path) -> bool {
         && ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE"].iter().any(|word| name.contains(word))
 }
 
-/// Writes [`LIST`] and `copyright`. The binary is taken to be built from this tree, with this machine's toolchain.
-pub fn write(binary: &Binary, folder: &Path) -> anyhow::Result<()> {
-    let mut contents = Contents::default();
+/// Writes [`SBOM_FILE`] and `copyright` to `dir`. The binary is assumed to be built from this tree with this
+/// host's toolchain.
+pub fn write(binary: &Binary, dir: &Path) -> anyhow::Result<()> {
+    let mut contents = BillOfMaterials::default();
     contents.add_crates(&binary.architecture.triple())?;
     contents.notice("Quorate", &root().join("LICENSE"))?;
     let rustc = output(Command::new("rustc").arg("--version"))?;
@@ -93,15 +94,15 @@ pub fn write(binary: &Binary, folder: &Path) -> anyhow::Result<()> {
         GLIBC_NOTICES.iter().try_for_each(|file| contents.notice("glibc", Path::new(file)))?;
     }
     let licence = env!("CARGO_PKG_LICENSE");
-    let whole = json!({"type": "application", "name": "quorate", "version": VERSION, "licenses": [{"expression": licence}]});
+    let application = json!({"type": "application", "name": "quorate", "version": VERSION, "licenses": [{"expression": licence}]});
     let list = json!({
         "bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1,
-        "metadata": {"component": whole}, "components": contents.components,
+        "metadata": {"component": application}, "components": contents.components,
     });
-    write_file(&folder.join(LIST), format!("{list:#}\n"))?;
-    let mut text = format!("Quorate {VERSION}: {licence}. Within it are:\n\n{}", contents.lines);
+    write_file(&dir.join(SBOM_FILE), format!("{list:#}\n"))?;
+    let mut text = format!("Quorate {VERSION}: {licence}. It includes:\n\n{}", contents.lines);
     for (notice, names) in contents.notices {
         write!(text, "\n==== {} ====\n\n{notice}\n", Vec::from_iter(names).join(", "))?;
     }
-    write_file(&folder.join("copyright"), text)
+    write_file(&dir.join("copyright"), text)
 }
