@@ -171,7 +171,10 @@ impl BenchCluster {
         }
         let deadline = Instant::now() + WAIT_MAX;
         while child.try_wait()?.is_none() {
-            anyhow::ensure!(Instant::now() < deadline, "a member is still running {WAIT_MAX:?} after {end:?}");
+            anyhow::ensure!(
+                Instant::now() < deadline,
+                "a member is still running {WAIT_MAX:?} after {end:?}"
+            );
             std::thread::sleep(POLL);
         }
         self.members[number].child = None;
@@ -218,7 +221,10 @@ impl BenchCluster {
         let target_revision = revision(leader)?;
         self.start_member(number)?;
         retry(|| {
-            anyhow::ensure!(revision(&self.members[number].client)? >= target_revision, "the learner has not caught up");
+            anyhow::ensure!(
+                revision(&self.members[number].client)? >= target_revision,
+                "the learner has not caught up"
+            );
             Ok(())
         })
     }
@@ -235,8 +241,7 @@ impl BenchCluster {
     pub fn footprint(&self) -> anyhow::Result<Footprint> {
         let resident_bytes = self.pids().map(usage::resident_bytes).sum::<anyhow::Result<u64>>()?;
         let dirs = self.members.iter().map(|member| self.dir.join(&member.name));
-        let allocated_bytes =
-            dirs.map(|dir| usage::allocated_bytes(&dir)).sum::<anyhow::Result<u64>>()?;
+        let allocated_bytes = dirs.map(|dir| usage::allocated_bytes(&dir)).sum::<anyhow::Result<u64>>()?;
         Ok(Footprint { resident_bytes, allocated_bytes })
     }
 

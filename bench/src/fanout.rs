@@ -17,9 +17,9 @@ use tokio::sync::Notify;
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
-use crate::client::{GrpcConnection, Rpc, GrpcStream, framed};
+use crate::client::{GrpcConnection, GrpcStream, Rpc, framed};
 use crate::latency::{Latencies, Quantiles};
-use crate::workload::{RequestKind, Operation, KeyOrder, Workload, all_keys};
+use crate::workload::{KeyOrder, Operation, RequestKind, Workload, all_keys};
 
 /// The number of watchers that share a connection, each on its own stream.
 const STREAMS_PER_CONNECTION: usize = 32;
@@ -63,7 +63,10 @@ pub fn run<T>(
     (time, pause): (Duration, Duration),
     mut probe: impl FnMut() -> T,
 ) -> anyhow::Result<FanoutResult<T>> {
-    ensure!(workload.operation == Operation::Put && workload.order == KeyOrder::Random, "the workload must consist of random puts");
+    ensure!(
+        workload.operation == Operation::Put && workload.order == KeyOrder::Random,
+        "the workload must consist of random puts"
+    );
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, async {
         let state = Rc::new(FanoutState::default());
@@ -138,7 +141,11 @@ async fn receive(mut stream: GrpcStream, state: &FanoutState) -> anyhow::Result<
         for event in &response.events {
             let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
             ensure!(revision > last, "revision {revision} arrived after {last}");
-            let sent = *state.sent.borrow().get(count).context("an event does not correspond to any put of this run")?;
+            let sent = *state
+                .sent
+                .borrow()
+                .get(count)
+                .context("an event does not correspond to any put of this run")?;
             state.delays.borrow_mut().record(RequestKind::Read, sent.elapsed());
             (last, count) = (revision, count + 1);
         }

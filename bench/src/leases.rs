@@ -21,10 +21,10 @@ use quorate_etcd3_wire::etcdserverpb::{
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
-use crate::client::{GrpcConnection, Rpc, GrpcStream, framed};
+use crate::client::{GrpcConnection, GrpcStream, Rpc, framed};
 use crate::cluster::{BenchCluster, SystemUnderTest};
 use crate::load::{self, LoadSpec, Pace, RunLength};
-use crate::workload::{RequestKind, Operation, KeyOrder, Workload};
+use crate::workload::{KeyOrder, Operation, RequestKind, Workload};
 
 const CLIENTS: usize = 64;
 const CONNECTIONS: usize = 16;
@@ -64,7 +64,13 @@ pub fn run(system: &SystemUnderTest, dir: &Path, params: &LeaseBenchParams) -> a
 
     let (before, start) = (cluster.cpu_time()?, Instant::now());
     let ids = local.block_on(&runtime, grant(&endpoints, params)).context("granting")?;
-    record_phase(&mut results, "grant", params.leases, start.elapsed(), cluster.cpu_time()?.saturating_sub(before));
+    record_phase(
+        &mut results,
+        "grant",
+        params.leases,
+        start.elapsed(),
+        cluster.cpu_time()?.saturating_sub(before),
+    );
     let footprint = cluster.footprint()?;
     results.push(("memory of all members".to_owned(), "MB", footprint.resident_bytes as f64 / 1e6));
 
@@ -89,7 +95,8 @@ pub fn run(system: &SystemUnderTest, dir: &Path, params: &LeaseBenchParams) -> a
         let endpoints_of_writers = endpoints.clone();
         let writers = scope.spawn(move || load::run(&load, &endpoints_of_writers, &workload, || ()));
         let (before, start) = (cluster.cpu_time()?, Instant::now());
-        let renewed_at = local.block_on(&runtime, keep_alive(&endpoints, &ids)).context("cannot renew the leases")?;
+        let renewed_at =
+            local.block_on(&runtime, keep_alive(&endpoints, &ids)).context("cannot renew the leases")?;
         let (elapsed, cpu) = (start.elapsed(), cluster.cpu_time()?.saturating_sub(before));
         let (puts, ..) = writers.join().map_err(|_| anyhow::anyhow!("the writers panicked"))??;
         Ok::<_, anyhow::Error>((renewed_at, elapsed, cpu, puts))
@@ -101,7 +108,9 @@ pub fn run(system: &SystemUnderTest, dir: &Path, params: &LeaseBenchParams) -> a
     }
 
     let (before, start) = (cluster.cpu_time()?, Instant::now());
-    let delays = local.block_on(&runtime, wait_for_expiry(&endpoints[0], params, &ids, &renewed_at)).context("while waiting for the leases to expire")?;
+    let delays = local
+        .block_on(&runtime, wait_for_expiry(&endpoints[0], params, &ids, &renewed_at))
+        .context("while waiting for the leases to expire")?;
     let cpu = cluster.cpu_time()?.saturating_sub(before);
     for (name, quantile) in [("p50", 0.5), ("p99", 0.99), ("max", 1.0)] {
         let index = ((delays.len() - 1) as f64 * quantile) as usize;
@@ -202,7 +211,12 @@ async fn keep_alive(endpoints: &[String], ids: &Rc<[i64]>) -> anyhow::Result<Ren
 }
 
 /// Waits until all leases with a key have expired. Returns their expiry delays in ascending order.
-async fn wait_for_expiry(endpoint: &str, params: &LeaseBenchParams, ids: &[i64], renewed_at: &RenewalTimes) -> anyhow::Result<Vec<Duration>> {
+async fn wait_for_expiry(
+    endpoint: &str,
+    params: &LeaseBenchParams,
+    ids: &[i64],
+    renewed_at: &RenewalTimes,
+) -> anyhow::Result<Vec<Duration>> {
     let ttl = Duration::from_secs(params.ttl_seconds.unsigned_abs());
     let mut connection = GrpcConnection::open(endpoint).await?;
     let mut end = KEY_PREFIX.as_bytes().to_vec();
@@ -226,7 +240,9 @@ async fn wait_for_expiry(endpoint: &str, params: &LeaseBenchParams, ids: &[i64],
             for event in response.events.iter().filter(|event| event.r#type == 1) {
                 let key = event.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default();
                 let id = std::str::from_utf8(&key).ok().and_then(|key| key.strip_prefix(KEY_PREFIX));
-                let id = id.and_then(|id| i64::from_str_radix(id, 16).ok()).context("a deleted key does not name a lease")?;
+                let id = id
+                    .and_then(|id| i64::from_str_radix(id, 16).ok())
+                    .context("a deleted key does not name a lease")?;
                 let due = *renewed_at.get(&id).context("an expired lease was never renewed")? + ttl;
                 ensure!(now >= due, "lease {id:x} expired {:?} too early", due - now);
                 delays.push(now - due);

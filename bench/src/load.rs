@@ -105,7 +105,10 @@ pub fn run<T>(
     mut probe: impl FnMut() -> T,
 ) -> anyhow::Result<(LoadResult, T, T)> {
     anyhow::ensure!(!endpoints.is_empty(), "at least one endpoint is required");
-    anyhow::ensure!(load.clients > 0 && load.connections > 0 && load.threads > 0, "the numbers of clients, connections and threads must be at least 1");
+    anyhow::ensure!(
+        load.clients > 0 && load.connections > 0 && load.threads > 0,
+        "the numbers of clients, connections and threads must be at least 1"
+    );
     if let (Pace::Open { .. }, RunLength::Requests(_)) = (load.pace, load.until) {
         anyhow::bail!("a rate needs a duration, not a number of requests");
     }
@@ -116,7 +119,11 @@ pub fn run<T>(
     }));
     let mut workers = Vec::new();
     for number in 0..threads {
-        workers.push(LoadWorker::start(ThreadShare::for_thread(load, threads, number, endpoints), workload, &budget)?);
+        workers.push(LoadWorker::start(
+            ThreadShare::for_thread(load, threads, number, endpoints),
+            workload,
+            &budget,
+        )?);
     }
     // Connect all clients before any of them sends a request.
     let mut connected = Ok(());
@@ -197,7 +204,9 @@ impl ThreadShare {
         let (number_f64, threads_f64) = (number as f64, threads as f64);
         Self {
             clients: own_indexes(load.clients).map(|index| index as u64).collect(),
-            endpoints: own_indexes(connections).map(|index| endpoints[index % endpoints.len()].clone()).collect(),
+            endpoints: own_indexes(connections)
+                .map(|index| endpoints[index % endpoints.len()].clone())
+                .collect(),
             requests_per_second: match load.pace {
                 Pace::Closed => None,
                 Pace::Open { requests_per_second } => Some(requests_per_second / threads_f64),

@@ -24,10 +24,10 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use serde_json::json;
 
 use crate::cluster::SystemUnderTest;
-use crate::compare::{BenchScale, BenchPart};
+use crate::compare::{BenchPart, BenchScale};
 use crate::load::{LoadSpec, Pace, RunLength};
 use crate::soak::{SoakOutput, SoakParams};
-use crate::workload::{RequestKind, Operation, KeyOrder, Workload};
+use crate::workload::{KeyOrder, Operation, RequestKind, Workload};
 
 #[derive(Debug, Parser)]
 #[command(about = "Generate load on etcd-compatible endpoints, and compare Quorate with etcd")]
@@ -222,8 +222,12 @@ fn run(options: &RunOptions) -> anyhow::Result<()> {
     let (operation, order) = match options.what {
         WorkloadKind::Put => (Operation::Put, KeyOrder::Random),
         WorkloadKind::Get => (Operation::Get { serializable }, KeyOrder::Random),
-        WorkloadKind::Range => (Operation::PrefixRange { limit: options.limit, serializable }, KeyOrder::Random),
-        WorkloadKind::Mixed => (Operation::Mixed { read_percent: options.read_percent, serializable }, KeyOrder::Random),
+        WorkloadKind::Range => {
+            (Operation::PrefixRange { limit: options.limit, serializable }, KeyOrder::Random)
+        }
+        WorkloadKind::Mixed => {
+            (Operation::Mixed { read_percent: options.read_percent, serializable }, KeyOrder::Random)
+        }
         WorkloadKind::Fill => (Operation::Fill, KeyOrder::Sequential),
         WorkloadKind::Watch => return watch(options),
     };
@@ -249,7 +253,10 @@ fn run(options: &RunOptions) -> anyhow::Result<()> {
     let (before, after) = (before?, after?);
     #[expect(clippy::cast_precision_loss, reason = "far fewer than 2^53 responses")]
     let per_response_us = |time: Duration| time.as_secs_f64() * 1e6 / outcome.responses.max(1) as f64;
-    let (reads, writes) = (outcome.latencies.quantiles_of(RequestKind::Read), outcome.latencies.quantiles_of(RequestKind::Write));
+    let (reads, writes) = (
+        outcome.latencies.quantiles_of(RequestKind::Read),
+        outcome.latencies.quantiles_of(RequestKind::Write),
+    );
     let server_cpu_us = (!options.pids.is_empty()).then(|| per_response_us(after.0.saturating_sub(before.0)));
     let client_cpu_us = per_response_us(after.1.saturating_sub(before.1));
     if options.json {
@@ -261,7 +268,12 @@ fn run(options: &RunOptions) -> anyhow::Result<()> {
         });
         println!("{report:#}");
     } else {
-        println!("{:.0} responses per second, {} in {:.2?}", outcome.rate(), outcome.responses, outcome.elapsed);
+        println!(
+            "{:.0} responses per second, {} in {:.2?}",
+            outcome.rate(),
+            outcome.responses,
+            outcome.elapsed
+        );
         for (name, quantiles) in [("reads", reads), ("writes", writes)] {
             let Some(percentiles) = quantiles else { continue };
             println!(
@@ -276,7 +288,12 @@ fn run(options: &RunOptions) -> anyhow::Result<()> {
     }
     let bad = outcome.errors + outcome.unfinished;
     let first = outcome.first_error.unwrap_or_default();
-    anyhow::ensure!(bad == 0, "{} errors, {} unfinished requests {first}", outcome.errors, outcome.unfinished);
+    anyhow::ensure!(
+        bad == 0,
+        "{} errors, {} unfinished requests {first}",
+        outcome.errors,
+        outcome.unfinished
+    );
     Ok(())
 }
 
@@ -323,9 +340,11 @@ fn compare(options: CompareOptions) -> anyhow::Result<()> {
         scale.warm_up = scale.point / 5;
     }
     let dir = std::path::absolute(options.dir.join(format!("compare-{}", std::process::id())))?;
-    let programs = compare::ComparedPrograms { quorate: options.quorate, etcds: options.etcd, bases: options.base };
-    let is_selected =
-        |part: &BenchPart| options.only.contains(part) || (options.only.is_empty() && *part != BenchPart::SystemCalls);
+    let programs =
+        compare::ComparedPrograms { quorate: options.quorate, etcds: options.etcd, bases: options.base };
+    let is_selected = |part: &BenchPart| {
+        options.only.contains(part) || (options.only.is_empty() && *part != BenchPart::SystemCalls)
+    };
     let parts: Vec<BenchPart> = BenchPart::value_variants().iter().copied().filter(is_selected).collect();
     let result = compare::compare(programs, &dir, scale, &parts);
     if result.is_ok() {
@@ -374,10 +393,18 @@ fn soak(options: SoakOptions) -> anyhow::Result<()> {
 
 fn leases(options: LeasesOptions) -> anyhow::Result<()> {
     let dir = std::path::absolute(options.dir.join(format!("leases-{}", std::process::id())))?;
-    let params =
-        leases::LeaseBenchParams { leases: options.leases, ttl_seconds: options.ttl, key_of_each: options.key_of_each };
-    let quorate = SystemUnderTest { name: "quorate", program: options.quorate, leading_args: vec!["server".to_owned()] };
-    let etcd = options.etcd.map(|program| SystemUnderTest { name: "etcd", program, leading_args: Vec::new() });
+    let params = leases::LeaseBenchParams {
+        leases: options.leases,
+        ttl_seconds: options.ttl,
+        key_of_each: options.key_of_each,
+    };
+    let quorate = SystemUnderTest {
+        name: "quorate",
+        program: options.quorate,
+        leading_args: vec!["server".to_owned()],
+    };
+    let etcd =
+        options.etcd.map(|program| SystemUnderTest { name: "etcd", program, leading_args: Vec::new() });
     for system in [Some(quorate), etcd].into_iter().flatten() {
         let results = leases::run(&system, &dir.join(system.name), &params)?;
         println!("{}: {} leases of {} s", system.name, options.leases, options.ttl);

@@ -18,7 +18,7 @@ use crate::cluster::{BenchCluster, SystemUnderTest};
 use crate::compare::{check, fill};
 use crate::latency::Quantiles;
 use crate::load::{self, LoadSpec, Pace, RunLength};
-use crate::workload::{RequestKind, Operation, KeyOrder, Workload};
+use crate::workload::{KeyOrder, Operation, RequestKind, Workload};
 
 const CLIENTS: usize = 64;
 const CONNECTIONS: usize = 8;
@@ -80,7 +80,12 @@ pub struct SoakOutput {
 
 /// Runs the soak test. A line is appended to the CSV file after each window, so a failed run still leaves its
 /// results so far.
-pub fn soak(system: &SystemUnderTest, dir: &Path, soak: &SoakParams, output: &SoakOutput) -> anyhow::Result<Vec<SoakRow>> {
+pub fn soak(
+    system: &SystemUnderTest,
+    dir: &Path,
+    soak: &SoakParams,
+    output: &SoakOutput,
+) -> anyhow::Result<Vec<SoakRow>> {
     let cluster = BenchCluster::start(system, dir)?;
     fill(&cluster, soak.keys, soak.value_size_bytes, 1)?;
     let mut csv = std::fs::File::create(&output.csv)

@@ -38,9 +38,11 @@ pub fn family_cpu_time(pid: u32) -> anyhow::Result<Duration> {
     };
     let all: std::collections::HashMap<u32, (u32, u64)> =
         std::fs::read_dir("/proc")?.flatten().filter_map(parent_and_ticks).collect();
-    let descends =
-        |from: u32| std::iter::successors(Some(from), |current| Some(all.get(current)?.0)).any(|current| current == pid);
-    let ticks: u64 = all.iter().filter(|(candidate, _)| descends(**candidate)).map(|(_, (_, ticks))| ticks).sum();
+    let descends = |from: u32| {
+        std::iter::successors(Some(from), |current| Some(all.get(current)?.0)).any(|current| current == pid)
+    };
+    let ticks: u64 =
+        all.iter().filter(|(candidate, _)| descends(**candidate)).map(|(_, (_, ticks))| ticks).sum();
     Ok(Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))
 }
 
@@ -62,7 +64,9 @@ impl KernelCounters {
             // The thread may have exited since it was listed.
             let Ok(text) = std::fs::read_to_string(thread?.path().join("schedstat")) else { continue };
             let numbers: Vec<u64> = text.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
-            let [running_nanos, _, switches] = numbers[..] else { anyhow::bail!("cannot parse schedstat: {text:?}") };
+            let [running_nanos, _, switches] = numbers[..] else {
+                anyhow::bail!("cannot parse schedstat: {text:?}")
+            };
             self.running += Duration::from_nanos(running_nanos);
             self.switches += switches;
         }

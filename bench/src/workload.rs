@@ -150,7 +150,12 @@ impl RequestSequence {
                     limit: 1,
                     ..RangeRequest::default()
                 };
-                PreparedRequest { rpc: Rpc::Range, kind: RequestKind::Read, message: framed(&request), keys_expected: 1 }
+                PreparedRequest {
+                    rpc: Rpc::Range,
+                    kind: RequestKind::Read,
+                    message: framed(&request),
+                    keys_expected: 1,
+                }
             }
             Operation::Fill => self.fill(),
         }
@@ -159,12 +164,22 @@ impl RequestSequence {
     fn put(&mut self) -> PreparedRequest {
         let request =
             PutRequest { key: key(self.key_number()), value: self.value(), ..PutRequest::default() };
-        PreparedRequest { rpc: Rpc::Put, kind: RequestKind::Write, message: framed(&request), keys_expected: 0 }
+        PreparedRequest {
+            rpc: Rpc::Put,
+            kind: RequestKind::Write,
+            message: framed(&request),
+            keys_expected: 0,
+        }
     }
 
     fn get(&mut self, serializable: bool) -> PreparedRequest {
         let request = RangeRequest { key: key(self.key_number()), serializable, ..RangeRequest::default() };
-        PreparedRequest { rpc: Rpc::Range, kind: RequestKind::Read, message: framed(&request), keys_expected: 1 }
+        PreparedRequest {
+            rpc: Rpc::Range,
+            kind: RequestKind::Read,
+            message: framed(&request),
+            keys_expected: 1,
+        }
     }
 
     fn prefix_range(&mut self, limit: u32, serializable: bool) -> PreparedRequest {
@@ -197,13 +212,20 @@ impl RequestSequence {
             })
             .collect();
         let request = TxnRequest { success: puts, ..TxnRequest::default() };
-        PreparedRequest { rpc: Rpc::Txn, kind: RequestKind::Write, message: framed(&request), keys_expected: 0 }
+        PreparedRequest {
+            rpc: Rpc::Txn,
+            kind: RequestKind::Write,
+            message: framed(&request),
+            keys_expected: 0,
+        }
     }
 
     fn key_number(&mut self) -> u64 {
         match self.workload.order {
             KeyOrder::Random => self.random.random_range(0..self.workload.keys),
-            KeyOrder::Sequential => self.workload.next_key.fetch_add(1, Ordering::Relaxed) % self.workload.keys,
+            KeyOrder::Sequential => {
+                self.workload.next_key.fetch_add(1, Ordering::Relaxed) % self.workload.keys
+            }
         }
     }
 
@@ -222,7 +244,11 @@ impl PreparedRequest {
                 if response.kvs.len() == self.keys_expected {
                     return Ok(());
                 }
-                Err(format!("a range returned {} keys, but {} are stored", response.kvs.len(), self.keys_expected))
+                Err(format!(
+                    "a range returned {} keys, but {} are stored",
+                    response.kvs.len(),
+                    self.keys_expected
+                ))
             }
             Rpc::Txn => {
                 let response = TxnResponse::decode(response.clone()).map_err(|error| error.to_string())?;
@@ -296,8 +322,9 @@ mod tests {
 
     #[test]
     fn response_without_the_key_does_not_count() {
-        let get =
-            Workload::new(Operation::Get { serializable: true }, KeyOrder::Random, 3, 0, 7).requests(0).next();
+        let get = Workload::new(Operation::Get { serializable: true }, KeyOrder::Random, 3, 0, 7)
+            .requests(0)
+            .next();
         let empty = RangeResponse::default().encode_to_vec().into();
         assert!(get.check(&empty).is_err());
         let one = RangeResponse { kvs: vec![Default::default()], count: 1, ..Default::default() };
@@ -310,7 +337,8 @@ mod tests {
         let mut requests = workload.requests(0);
         let mut keys = Vec::new();
         for _ in 0..3 {
-            let txn = TxnRequest::decode(requests.next().message.slice(5..)).expect("the message is a transaction");
+            let txn =
+                TxnRequest::decode(requests.next().message.slice(5..)).expect("the message is a transaction");
             for op in txn.success {
                 let Some(request_op::Request::RequestPut(put)) = op.request else { panic!("not a put") };
                 keys.push(put.key);

@@ -45,27 +45,61 @@ pub const SOURCES: &[ClientSource] = &[
     },
     ClientSource { flag: "--aetcd", name: "python aetcd", missing_prerequisite: no_python, fetch: aetcd },
     GATEWAY,
-    ClientSource { flag: "--colonies", name: "python pycolonies", missing_prerequisite: no_python, fetch: pycolonies },
-    ClientSource { flag: "--eventstore", name: "python kurrentdbclient", missing_prerequisite: no_python, fetch: kurrentdbclient },
+    ClientSource {
+        flag: "--colonies",
+        name: "python pycolonies",
+        missing_prerequisite: no_python,
+        fetch: pycolonies,
+    },
+    ClientSource {
+        flag: "--eventstore",
+        name: "python kurrentdbclient",
+        missing_prerequisite: no_python,
+        fetch: kurrentdbclient,
+    },
     JETCD,
-    ClientSource { flag: "--node", name: "npm etcd3 and node-etcd", missing_prerequisite: no_node, fetch: node },
-    ClientSource { flag: "--rust", name: "rust etcd-client", missing_prerequisite: no_prerequisites, fetch: rust },
+    ClientSource {
+        flag: "--node",
+        name: "npm etcd3 and node-etcd",
+        missing_prerequisite: no_node,
+        fetch: node,
+    },
+    ClientSource {
+        flag: "--rust",
+        name: "rust etcd-client",
+        missing_prerequisite: no_prerequisites,
+        fetch: rust,
+    },
     ClientSource { flag: "--h2spec", name: "h2spec", missing_prerequisite: no_go, fetch: h2spec },
     COMPARE,
     ClientSource { flag: "--promtool", name: "promtool", missing_prerequisite: no_debian, fetch: promtool },
-    ClientSource { flag: "--faketime", name: "libfaketime", missing_prerequisite: no_debian, fetch: faketime },
+    ClientSource {
+        flag: "--faketime",
+        name: "libfaketime",
+        missing_prerequisite: no_debian,
+        fetch: faketime,
+    },
 ];
 
 /// The Kubernetes control plane. It is a large download, so only the full suite uses it.
-pub const KUBERNETES: ClientSource =
-    ClientSource { flag: "--kubernetes", name: "kubernetes", missing_prerequisite: no_micromamba, fetch: kubernetes };
+pub const KUBERNETES: ClientSource = ClientSource {
+    flag: "--kubernetes",
+    name: "kubernetes",
+    missing_prerequisite: no_micromamba,
+    fetch: kubernetes,
+};
 
 /// Clients of the JSON gateway. A separate scenario exercises Patroni fully.
-pub const GATEWAY: ClientSource =
-    ClientSource { flag: "--gateway", name: "python etcd3gw and patroni", missing_prerequisite: no_python, fetch: gateway };
+pub const GATEWAY: ClientSource = ClientSource {
+    flag: "--gateway",
+    name: "python etcd3gw and patroni",
+    missing_prerequisite: no_python,
+    fetch: gateway,
+};
 
 /// The Java client.
-pub const JETCD: ClientSource = ClientSource { flag: "--jetcd", name: "jetcd", missing_prerequisite: no_java, fetch: jetcd };
+pub const JETCD: ClientSource =
+    ClientSource { flag: "--jetcd", name: "jetcd", missing_prerequisite: no_java, fetch: jetcd };
 
 /// The program in `interop/go`, built against other versions of etcd's client.
 pub const OTHER_GO: [ClientSource; 3] = [
@@ -91,22 +125,40 @@ pub const OTHER_GO: [ClientSource; 3] = [
 
 /// The clients for the slow Colonies scenarios, all of which require the first one.
 pub const COLONIES: [ClientSource; 4] = [
-    ClientSource { flag: "--colonies-go", name: "go colonies", missing_prerequisite: no_go, fetch: colonies_go },
-    ClientSource { flag: "--colonies-rust", name: "rust colonyos", missing_prerequisite: no_prerequisites, fetch: colonies_rust },
+    ClientSource {
+        flag: "--colonies-go",
+        name: "go colonies",
+        missing_prerequisite: no_go,
+        fetch: colonies_go,
+    },
+    ClientSource {
+        flag: "--colonies-rust",
+        name: "rust colonyos",
+        missing_prerequisite: no_prerequisites,
+        fetch: colonies_rust,
+    },
     ClientSource { flag: "--s3", name: "seaweedfs", missing_prerequisite: no_micromamba, fetch: seaweedfs },
     POSTGRESQL,
 ];
 
 /// The PostgreSQL server that Patroni manages.
-pub const POSTGRESQL: ClientSource =
-    ClientSource { flag: "--postgresql", name: "postgresql", missing_prerequisite: no_postgresql, fetch: postgresql };
+pub const POSTGRESQL: ClientSource = ClientSource {
+    flag: "--postgresql",
+    name: "postgresql",
+    missing_prerequisite: no_postgresql,
+    fetch: postgresql,
+};
 
 /// The newest etcd, which also takes minutes to build.
 pub const NEWEST_ETCD: ClientSource =
     ClientSource { flag: "--newest-etcd", name: "etcd 3.7", missing_prerequisite: no_go, fetch: newest_etcd };
 /// The program that compares etcd's responses with Quorate's.
-pub const COMPARE: ClientSource =
-    ClientSource { flag: "--compare", name: "comparison with etcd", missing_prerequisite: no_go, fetch: compare };
+pub const COMPARE: ClientSource = ClientSource {
+    flag: "--compare",
+    name: "comparison with etcd",
+    missing_prerequisite: no_go,
+    fetch: compare,
+};
 
 impl ClientSource {
     /// Fetches the client into its own directory under `scratch`.
@@ -243,7 +295,8 @@ pub fn virtual_environment(
             .args(["-m", "pip", "install", "-q", "--disable-pip-version-check", "-r"])
             .arg(root().join(requirements)),
     )?;
-    usable(&interpreter).with_context(|| format!("{requirements} was installed, but the check still fails"))?;
+    usable(&interpreter)
+        .with_context(|| format!("{requirements} was installed, but the check still fails"))?;
     Ok(interpreter)
 }
 
@@ -447,7 +500,9 @@ fn etcdctl_distro(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
 
 fn no_postgresql() -> Option<String> {
     if installed_postgresql().is_none() {
-        return Some("no PostgreSQL under /usr/lib/postgresql (install Debian's package 'postgresql')".to_owned());
+        return Some(
+            "no PostgreSQL under /usr/lib/postgresql (install Debian's package 'postgresql')".to_owned(),
+        );
     }
     // Namespaces are needed because PostgreSQL refuses to run as root, and because the tests kill all
     // processes of a simulated host at once.

@@ -35,7 +35,10 @@ pub fn fuzz(words: &[&str]) -> anyhow::Result<bool> {
     );
     anyhow::ensure!(is_installed("g++") || is_installed("c++"), "fuzz: libFuzzer needs a C++ compiler (g++)");
     let version = output(Command::new("rustc").arg("-vV"))?;
-    let host = version.lines().find_map(|line| line.strip_prefix("host: ")).context("rustc did not report its host triple")?;
+    let host = version
+        .lines()
+        .find_map(|line| line.strip_prefix("host: "))
+        .context("rustc did not report its host triple")?;
     let dir = target().join("fuzz");
     let mut build = cargo(&["build", "--release", "--locked", "--manifest-path", "fuzz/Cargo.toml"]);
     // With an explicit target, build scripts and procedural macros are not instrumented.

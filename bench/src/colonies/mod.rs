@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use crate::latency::Latencies;
 use crate::workload::RequestKind;
 use postgres::Postgres;
-use servers::{SignedClient, ColoniesServers};
+use servers::{ColoniesServers, SignedClient};
 
 const COLONY: &str = "bench";
 /// The executor type used for the throughput runs, and for the processes that the colony is filled with.
@@ -137,7 +137,12 @@ pub fn run(options: &ColoniesBenchOptions) -> anyhow::Result<()> {
 }
 
 /// Runs both servers alternately, each time with fresh data.
-async fn compare(options: &ColoniesBenchOptions, peer: &Path, postgres: &Path, dir: &Path) -> anyhow::Result<()> {
+async fn compare(
+    options: &ColoniesBenchOptions,
+    peer: &Path,
+    postgres: &Path,
+    dir: &Path,
+) -> anyhow::Result<()> {
     for &count in &options.executors {
         println!("{TABLE_HEADER}");
         let mut ratios = [Vec::new(), Vec::new()];
@@ -178,7 +183,8 @@ impl ColoniesBench {
     }
 
     async fn executor(&mut self, kind: &str) -> anyhow::Result<BenchExecutor> {
-        let (key, name, mut owner) = (PrivateKey::generate()?, format!("e{}", self.executors), self.owner().await?);
+        let (key, name, mut owner) =
+            (PrivateKey::generate()?, format!("e{}", self.executors), self.owner().await?);
         self.executors += 1;
         let id = hex::encode(key.identity());
         let registration =
@@ -218,7 +224,12 @@ impl ColoniesBench {
 
     /// Has all executors submit, then assign, then close their processes. Returns the total server CPU time
     /// per call for each phase, in microseconds.
-    async fn measure_throughput(&mut self, count: u32, processes: u32, label: &str) -> anyhow::Result<Vec<f64>> {
+    async fn measure_throughput(
+        &mut self,
+        count: u32,
+        processes: u32,
+        label: &str,
+    ) -> anyhow::Result<Vec<f64>> {
         let (each, mut costs) = (processes.div_ceil(count).min(PROCESSES_PER_EXECUTOR_MAX), Vec::new());
         let mut executors = Vec::new();
         for _ in 0..count {
@@ -242,8 +253,9 @@ impl ColoniesBench {
     /// Measures the latency from signing a submit until a waiting executor has received the process.
     async fn measure_assignment_latency(&mut self, count: u16, processes: u32) -> anyhow::Result<()> {
         let (kind, mut waiting) = (format!("sleeper{}", self.executors), JoinSet::new());
-        let wait =
-            async |executor: BenchExecutor| anyhow::Ok((executor.call(BenchCall::Assign, 1).await?, Instant::now()));
+        let wait = async |executor: BenchExecutor| {
+            anyhow::Ok((executor.call(BenchCall::Assign, 1).await?, Instant::now()))
+        };
         for _ in 0..count {
             waiting.spawn(wait(self.executor(&kind).await?));
         }

@@ -32,8 +32,13 @@ impl Postgres {
         let options = ["-p", &port, "-k", "", "-c", "dynamic_shared_memory_type=mmap"];
         let this = Self { child: program("postgres").args(options).stderr(log).spawn()?, port };
         let started = Instant::now();
-        while run_checked(Command::new(programs.join("pg_isready")).args(["-h", "localhost", "-p", &this.port]))
-            .is_err()
+        while run_checked(Command::new(programs.join("pg_isready")).args([
+            "-h",
+            "localhost",
+            "-p",
+            &this.port,
+        ]))
+        .is_err()
         {
             ensure!(
                 started.elapsed() < START_MAX,

@@ -54,7 +54,9 @@ impl ColoniesServers {
             addresses[kind * SERVERS + server].rsplit(':').next().unwrap_or_default()
         };
         let all: Vec<_> = (0..SERVERS)
-            .map(|index| format!("s{index}=127.0.0.1:{}:{}:{}", port(1, index), port(3, index), port(0, index)))
+            .map(|index| {
+                format!("s{index}=127.0.0.1:{}:{}:{}", port(1, index), port(3, index), port(0, index))
+            })
             .collect();
         let mut servers = Self {
             children: Vec::new(),
@@ -66,9 +68,12 @@ impl ColoniesServers {
             let mut command = Command::new(program);
             command.env_clear().env("COLONIES_SERVER_ID", hex::encode(owner.identity()));
             match &servers.database {
-                Some(database) => command.envs(COLONIES_ENVIRONMENT).env("COLONIES_DB_PORT", &database.port).envs(
-                    ["COLONIES_SERVER_PORT", "COLONIES_SERVER_HTTP_PORT"].map(|name| (name, port(0, index))),
-                ),
+                Some(database) => {
+                    command.envs(COLONIES_ENVIRONMENT).env("COLONIES_DB_PORT", &database.port).envs(
+                        ["COLONIES_SERVER_PORT", "COLONIES_SERVER_HTTP_PORT"]
+                            .map(|name| (name, port(0, index))),
+                    )
+                }
                 None => command.arg("colonies"),
             };
             command
@@ -146,7 +151,11 @@ pub struct SignedClient {
 }
 
 impl SignedClient {
-    pub async fn request<T: DeserializeOwned>(&mut self, kind: &str, mut message: Value) -> anyhow::Result<T> {
+    pub async fn request<T: DeserializeOwned>(
+        &mut self,
+        kind: &str,
+        mut message: Value,
+    ) -> anyhow::Result<T> {
         #[derive(Deserialize)]
         struct ResponseEnvelope<'a> {
             payload: &'a str,

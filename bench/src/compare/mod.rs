@@ -22,10 +22,10 @@ use serde::Serialize;
 pub use self::parts::BenchPart;
 use self::parts::measure;
 pub(crate) use self::report::median;
-use self::report::{RoundResults, ComparisonReport, lines};
+use self::report::{ComparisonReport, RoundResults, lines};
 use crate::cluster::{BenchCluster, SystemUnderTest};
-use crate::load::{self, LoadSpec, LoadResult, Pace, RunLength};
-use crate::workload::{FILL_BATCH, Operation, KeyOrder, Workload};
+use crate::load::{self, LoadResult, LoadSpec, Pace, RunLength};
+use crate::workload::{FILL_BATCH, KeyOrder, Operation, Workload};
 
 const VALUE_SIZE_BYTES: usize = 256;
 const FILL_CLIENTS: usize = 8;
@@ -63,13 +63,22 @@ pub struct ComparedPrograms {
 }
 
 /// Runs all rounds, storing data under `dir`.
-pub fn compare(programs: ComparedPrograms, dir: &Path, scale: BenchScale, parts: &[BenchPart]) -> anyhow::Result<ComparisonReport> {
+pub fn compare(
+    programs: ComparedPrograms,
+    dir: &Path,
+    scale: BenchScale,
+    parts: &[BenchPart],
+) -> anyhow::Result<ComparisonReport> {
     let quota = format!("--quota-backend-bytes={QUOTA_BYTES}");
-    let quorate_system =
-        |program| SystemUnderTest { name: "quorate", program, leading_args: vec!["server".to_owned(), quota.clone()] };
+    let quorate_system = |program| SystemUnderTest {
+        name: "quorate",
+        program,
+        leading_args: vec!["server".to_owned(), quota.clone()],
+    };
     let etcd = |program| SystemUnderTest { name: "etcd", program, leading_args: vec![quota.clone()] };
     let others = programs.etcds.into_iter().map(etcd).chain(programs.bases.into_iter().map(quorate_system));
-    let systems: Vec<SystemUnderTest> = std::iter::once(quorate_system(programs.quorate)).chain(others).collect();
+    let systems: Vec<SystemUnderTest> =
+        std::iter::once(quorate_system(programs.quorate)).chain(others).collect();
     let mut names = systems.iter().map(name).collect::<anyhow::Result<Vec<_>>>()?;
     let mut rounds = Vec::new();
     for round in 0..scale.rounds {
@@ -119,7 +128,10 @@ pub fn fill(cluster: &BenchCluster, keys: u64, value_size_bytes: usize, seed: u6
 pub fn check(outcome: &LoadResult) -> anyhow::Result<()> {
     let first = outcome.first_error.as_deref().unwrap_or("no response within 10 s");
     let (errors, unfinished) = (outcome.errors, outcome.unfinished);
-    anyhow::ensure!(errors + unfinished == 0, "{errors} errors, {unfinished} unfinished requests; first error: {first}");
+    anyhow::ensure!(
+        errors + unfinished == 0,
+        "{errors} errors, {unfinished} unfinished requests; first error: {first}"
+    );
     anyhow::ensure!(outcome.responses > 0, "no request completed");
     Ok(())
 }

@@ -8,8 +8,8 @@ use anyhow::Context as _;
 use super::report::{BetterDirection, RoundResults};
 use super::{BenchScale, VALUE_SIZE_BYTES, check, fill};
 use crate::cluster::{BenchCluster, StopMethod, SystemUnderTest};
-use crate::load::{self, LoadSpec, LoadResult, Pace, RunLength};
-use crate::workload::{RequestKind, Operation, KeyOrder, Workload};
+use crate::load::{self, LoadResult, LoadSpec, Pace, RunLength};
+use crate::workload::{KeyOrder, Operation, RequestKind, Workload};
 use crate::{fanout, keep_alives, usage};
 
 /// The maximum number of connections. With 640 clients, ten share a connection, as in etcd's published
@@ -57,8 +57,12 @@ pub(super) fn measure(
     seed: u64,
     parts: &[BenchPart],
 ) -> anyhow::Result<RoundResults> {
-    let mut system_run =
-        SystemRun { cluster: BenchCluster::start(system, dir)?, scale, results: RoundResults::default(), seed };
+    let mut system_run = SystemRun {
+        cluster: BenchCluster::start(system, dir)?,
+        scale,
+        results: RoundResults::default(),
+        seed,
+    };
     let mut is_filled = false;
     for &part in parts {
         if part != BenchPart::Idle && !std::mem::replace(&mut is_filled, true) {
@@ -78,8 +82,16 @@ impl SystemRun {
             BenchPart::Idle => self.idle()?,
             BenchPart::Footprint => {
                 let (footprint, keys) = (self.cluster.footprint()?, self.scale.keys);
-                self.record_cost(format!("memory at {keys} keys"), "MB", footprint.resident_bytes as f64 / 1e6);
-                self.record_cost(format!("disk at {keys} keys"), "MB", footprint.allocated_bytes as f64 / 1e6);
+                self.record_cost(
+                    format!("memory at {keys} keys"),
+                    "MB",
+                    footprint.resident_bytes as f64 / 1e6,
+                );
+                self.record_cost(
+                    format!("disk at {keys} keys"),
+                    "MB",
+                    footprint.allocated_bytes as f64 / 1e6,
+                );
             }
             BenchPart::Puts => {
                 for load in
@@ -187,7 +199,11 @@ impl SystemRun {
         std::thread::sleep(OBSERVATION_TIME);
         let idle = self.cluster.counts()?.running.saturating_sub(before).div_duration_f64(OBSERVATION_TIME);
         self.record_cost("idle: server CPU".to_owned(), "ms/s", idle * 1e3);
-        self.record_cost("empty: disk".to_owned(), "MB", self.cluster.footprint()?.allocated_bytes as f64 / 1e6);
+        self.record_cost(
+            "empty: disk".to_owned(),
+            "MB",
+            self.cluster.footprint()?.allocated_bytes as f64 / 1e6,
+        );
         Ok(())
     }
 
@@ -221,7 +237,11 @@ impl SystemRun {
         let each = |after: u64, before: u64| after.saturating_sub(before) as f64 / outcome.responses as f64;
         self.record_cost(metric("context switches"), "", each(after.switches, before.switches));
         if operation == Operation::Put {
-            self.record_cost(metric("written to disks"), "B", each(after.written_bytes, before.written_bytes));
+            self.record_cost(
+                metric("written to disks"),
+                "B",
+                each(after.written_bytes, before.written_bytes),
+            );
         }
         Ok(())
     }
@@ -239,7 +259,11 @@ impl SystemRun {
         let (calls, ran) = usage::system_calls(self.cluster.pids(), run)?;
         let outcome = ran?.0;
         check(&outcome)?;
-        self.record_cost(format!("{}: system calls", load_label(name, &load)), "", calls as f64 / outcome.responses as f64);
+        self.record_cost(
+            format!("{}: system calls", load_label(name, &load)),
+            "",
+            calls as f64 / outcome.responses as f64,
+        );
         Ok(())
     }
 
@@ -273,7 +297,9 @@ fn load_label(name: &str, load: &LoadSpec) -> String {
     match (load.pace, load.clients) {
         (Pace::Closed, 1) => format!("{name}, 1 client"),
         (Pace::Closed, clients) => format!("{name}, {clients} clients"),
-        (Pace::Open { requests_per_second }, _) => format!("{name}, {requests_per_second:.0} scheduled per second"),
+        (Pace::Open { requests_per_second }, _) => {
+            format!("{name}, {requests_per_second:.0} scheduled per second")
+        }
     }
 }
 

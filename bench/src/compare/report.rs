@@ -84,8 +84,13 @@ pub fn lines(rounds: &[Vec<RoundResults>]) -> Vec<ReportRow> {
         };
         let medians: Vec<f64> = (0..first.len()).map(|system| median(values_of(system).collect())).collect();
         let advantage_over = |other: &usize| times_better(1.0, medians[*other]);
-        let best = (1..first.len()).min_by(|a, b| advantage_over(a).total_cmp(&advantage_over(b))).expect("there is at least one competitor");
-        let ratios: Vec<f64> = values_of(0).zip(values_of(best)).map(|(quorate_value, other_value)| times_better(quorate_value, other_value)).collect();
+        let best = (1..first.len())
+            .min_by(|a, b| advantage_over(a).total_cmp(&advantage_over(b)))
+            .expect("there is at least one competitor");
+        let ratios: Vec<f64> = values_of(0)
+            .zip(values_of(best))
+            .map(|(quorate_value, other_value)| times_better(quorate_value, other_value))
+            .collect();
         ReportRow {
             what: what.clone(),
             unit,
@@ -140,8 +145,10 @@ impl ComparisonReport {
         let most =
             lines.iter().flat_map(|line| [Some(line.ratio_max), line.aim]).flatten().fold(2.0, f64::max);
         let (least, most) = (least / 1.2, most.min(1e4) * 1.2);
-        let title =
-            format!("Times better than the best of {}: median, spread, and target (x)", self.names.join(", "));
+        let title = format!(
+            "Times better than the best of {}: median, spread, and target (x)",
+            self.names.join(", ")
+        );
         let mut chart = ChartBuilder::on(&area.titled(&title, ("sans-serif", 18))?)
             .margin(12)
             .margin_left(400)

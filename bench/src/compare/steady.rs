@@ -32,7 +32,9 @@ impl SystemRun {
             system_run.cluster.restart_one(last, StopMethod::Kill).map(drop)
         })?;
         let learner = self.cluster.add_learner(leader)?;
-        self.measure_during(" while a member joins", written, |system_run| system_run.cluster.catch_up(learner, leader))
+        self.measure_during(" while a member joins", written, |system_run| {
+            system_run.cluster.catch_up(learner, leader)
+        })
     }
 
     fn measure_during(
@@ -74,12 +76,16 @@ fn keep_busy() {
 
 fn list(endpoint: &str) -> anyhow::Result<()> {
     let request = pb::RangeRequest { key: key(0), range_end: key(LISTED_KEYS), ..Default::default() };
-    with_connection(endpoint, async |connection| Ok(connection.unary(Rpc::Range, framed(&request)).await.map(drop)?))
+    with_connection(endpoint, async |connection| {
+        Ok(connection.unary(Rpc::Range, framed(&request)).await.map(drop)?)
+    })
 }
 
 fn compact(endpoint: &str) -> anyhow::Result<()> {
     let request = pb::CompactionRequest { revision: crate::cluster::revision(endpoint)?, physical: true };
-    with_connection(endpoint, async |connection| Ok(connection.unary(Rpc::Compact, framed(&request)).await.map(drop)?))
+    with_connection(endpoint, async |connection| {
+        Ok(connection.unary(Rpc::Compact, framed(&request)).await.map(drop)?)
+    })
 }
 
 fn save(endpoint: &str) -> anyhow::Result<()> {

@@ -10,7 +10,7 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::time::Instant;
 
 use super::schedule::Schedule;
-use super::{LoadResult, ThreadShare, MeasuredWindow};
+use super::{LoadResult, MeasuredWindow, ThreadShare};
 use crate::client::GrpcConnection;
 use crate::latency::Latencies;
 use crate::workload::{RequestSequence, Workload};
@@ -34,8 +34,14 @@ pub(super) async fn drive(
         // Wait for the window to open: earlier requests would not be counted, and a short run could finish
         // before it.
         tokio::time::sleep_until(window.first_request).await;
-        return drive_clients(share, connections, workload, window, &RequestPacer::Budget(Arc::clone(budget)))
-            .await;
+        return drive_clients(
+            share,
+            connections,
+            workload,
+            window,
+            &RequestPacer::Budget(Arc::clone(budget)),
+        )
+        .await;
     };
     let schedule = Schedule::new(window.first_request, window.end, rate, share.phase);
     let (sender, receiver) = mpsc::channel(DUE_MAX);
@@ -64,8 +70,8 @@ impl RequestPacer {
     async fn next(&self, end: Instant) -> Option<Instant> {
         match self {
             Self::Budget(budget) => {
-                let remaining =
-                    budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1));
+                let remaining = budget
+                    .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1));
                 Some(Instant::now()).filter(|&now| remaining.is_ok() && now < end)
             }
             Self::Due(due) => due.lock().await.recv().await,
@@ -159,7 +165,13 @@ impl Recorder {
         self.in_flight += u64::from(self.window.contains(due));
     }
 
-    fn end(&mut self, kind: crate::workload::RequestKind, due: Instant, now: Instant, checked: Result<(), String>) {
+    fn end(
+        &mut self,
+        kind: crate::workload::RequestKind,
+        due: Instant,
+        now: Instant,
+        checked: Result<(), String>,
+    ) {
         let measured = self.window.contains(due);
         self.in_flight -= u64::from(measured);
         match checked {
@@ -202,7 +214,7 @@ mod tests {
 
     use super::*;
     use crate::client::framed;
-    use crate::workload::{RequestKind, Operation, KeyOrder};
+    use crate::workload::{KeyOrder, Operation, RequestKind};
 
     /// Runs a server that responds to each put after `delay`, and not at all during `stall`.
     async fn serve(
@@ -221,7 +233,8 @@ mod tests {
                     tokio::time::sleep_until(stall.1).await;
                 }
                 served.set(served.get() + 1);
-                let mut body = respond.send_response(Response::new(()), false).expect("send the response headers");
+                let mut body =
+                    respond.send_response(Response::new(()), false).expect("send the response headers");
                 body.send_data(framed(&PutResponse::default()), false).expect("send the response body");
                 let mut trailers = HeaderMap::new();
                 trailers.insert("grpc-status", HeaderValue::from_static("0"));
@@ -239,7 +252,10 @@ mod tests {
         let (client_io, server_io) = tokio::io::duplex(1 << 16);
         let served = Rc::new(Cell::new(0));
         tokio::task::spawn_local(serve(server_io, delay, stall, Rc::clone(&served)));
-        TestServer { connection: GrpcConnection::over(client_io, "127.0.0.1:1").await.expect("the connection opens"), served }
+        TestServer {
+            connection: GrpcConnection::over(client_io, "127.0.0.1:1").await.expect("the connection opens"),
+            served,
+        }
     }
 
     fn window(start: Instant, seconds: u64) -> MeasuredWindow {
@@ -366,8 +382,12 @@ mod tests {
                     respond.send_response(response, true).expect("send the response headers");
                 }
             });
-            let mut connection = GrpcConnection::over(client_io, "127.0.0.1:1").await.expect("the connection opens");
-            let error = connection.unary(crate::client::Rpc::Put, Bytes::new()).await.expect_err("the request is rejected");
+            let mut connection =
+                GrpcConnection::over(client_io, "127.0.0.1:1").await.expect("the connection opens");
+            let error = connection
+                .unary(crate::client::Rpc::Put, Bytes::new())
+                .await
+                .expect_err("the request is rejected");
             assert!(error.to_string().contains("gRPC status 8: too many requests"), "{error}");
         });
     }

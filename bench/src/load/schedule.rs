@@ -67,7 +67,8 @@ mod tests {
     fn phase_interleaves_the_threads() {
         let start = Instant::now();
         let with_phase = |phase| Schedule::new(start, start + Duration::from_secs(1), 10.0, phase);
-        let first = |phase| with_phase(phase).due_times().next().expect("ten requests are due").duration_since(start);
+        let first =
+            |phase| with_phase(phase).due_times().next().expect("ten requests are due").duration_since(start);
         assert_eq!((first(0.0), first(0.5)), (Duration::ZERO, Duration::from_millis(50)));
     }
 }

@@ -73,9 +73,17 @@ async fn measure(options: &StreamsBenchOptions) -> anyhow::Result<()> {
     let (time, streams, events) = (Duration::from_secs(options.seconds), options.streams, options.events);
     for (round, &writers) in options.writers.iter().enumerate() {
         let next = move |client, iteration, random: &mut _| {
-            Some(requests::append(&format!("written-{round}-{client}"), iteration..iteration + 1, EVENT_BYTES, random))
+            Some(requests::append(
+                &format!("written-{round}-{client}"),
+                iteration..iteration + 1,
+                EVENT_BYTES,
+                random,
+            ))
         };
-        println!("appends, {writers} writers: {}", load(&nodes, RequestKind::Write, writers, time, next).await?);
+        println!(
+            "appends, {writers} writers: {}",
+            load(&nodes, RequestKind::Write, writers, time, next).await?
+        );
     }
     println!("latency from an append to its delivery on another node: {}", delay(&nodes, time).await?);
     let filled_bytes = options.filled_bytes;
@@ -115,7 +123,11 @@ async fn measure(options: &StreamsBenchOptions) -> anyhow::Result<()> {
 }
 
 /// Measures how a large append affects a writer of small events on the same node.
-async fn measure_during_large_append(nodes: &EventStoreNodes, events: u64, bytes: usize) -> anyhow::Result<String> {
+async fn measure_during_large_append(
+    nodes: &EventStoreNodes,
+    events: u64,
+    bytes: usize,
+) -> anyhow::Result<String> {
     let (mut large, mut small) = (nodes.connect(0).await?, nodes.connect(0).await?);
     let (mut random, mut samples) = (SmallRng::seed_from_u64(0), Vec::new());
     let request = requests::append(&format!("large-{events}"), 0..events, bytes, &mut random);
@@ -131,7 +143,11 @@ async fn measure_during_large_append(nodes: &EventStoreNodes, events: u64, bytes
     }
     large.await??;
     let longest = samples.iter().max().copied().unwrap_or_default();
-    Ok(format!("{:.1?}; concurrent small appends: {}, longest {longest:.0?}", started.elapsed(), quantiles(&samples)?))
+    Ok(format!(
+        "{:.1?}; concurrent small appends: {}, longest {longest:.0?}",
+        started.elapsed(),
+        quantiles(&samples)?
+    ))
 }
 
 /// Runs `clients` clients for `time`, or until `next` returns no request for a client and its iteration.
@@ -182,7 +198,10 @@ async fn call(connection: &mut GrpcConnection, kind: RequestKind, request: Bytes
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
-    ensure!(matches!(response, Some(append_resp::Result::Success(_))), "an append was rejected: {response:?}");
+    ensure!(
+        matches!(response, Some(append_resp::Result::Success(_))),
+        "an append was rejected: {response:?}"
+    );
     Ok(())
 }
 

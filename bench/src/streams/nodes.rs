@@ -31,13 +31,8 @@ impl EventStoreNodes {
     pub async fn bootstrap(program: &Path, dir: &Path, count: usize) -> anyhow::Result<Self> {
         std::fs::create_dir(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let addresses = free_addresses(2 * count)?;
-        let mut nodes = Self {
-            count,
-            program: program.to_owned(),
-            dir: dir.to_owned(),
-            addresses,
-            children: Vec::new(),
-        };
+        let mut nodes =
+            Self { count, program: program.to_owned(), dir: dir.to_owned(), addresses, children: Vec::new() };
         nodes.start().await?;
         Ok(nodes)
     }
@@ -61,8 +56,13 @@ impl EventStoreNodes {
         }
         for number in 0..self.count {
             while self.probe(number).await.is_err() {
-                let may_still_start = self.children[number].try_wait()?.is_none() && started.elapsed() < WAIT_MAX;
-                ensure!(may_still_start, "a node failed to start serving: {}", std::fs::read_to_string(log(number))?);
+                let may_still_start =
+                    self.children[number].try_wait()?.is_none() && started.elapsed() < WAIT_MAX;
+                ensure!(
+                    may_still_start,
+                    "a node failed to start serving: {}",
+                    std::fs::read_to_string(log(number))?
+                );
                 tokio::time::sleep(POLL).await;
             }
         }

@@ -25,8 +25,10 @@ pub fn append(stream: &str, revisions: Range<u64>, bytes: usize, random: &mut Sm
     let before = revisions.start.checked_sub(1);
     let expected =
         before.map_or(ExpectedStreamRevision::NoStream(Empty {}), ExpectedStreamRevision::Revision);
-    let options =
-        append_req::Options { stream_identifier: stream_identifier(stream), expected_stream_revision: Some(expected) };
+    let options = append_req::Options {
+        stream_identifier: stream_identifier(stream),
+        expected_stream_revision: Some(expected),
+    };
     let data = Bytes::from(vec![b'x'; bytes]);
     let events = revisions.map(|_| {
         let id = uuid::Structured {

@@ -101,7 +101,12 @@ impl Daemon {
     }
 
     /// Records a payment. The caller must hold the channel's lock.
-    async fn pay(&self, lock: &Lock, id: ChannelId, amount: u64) -> Result<Outcome<PaymentRejection>, StorageError> {
+    async fn pay(
+        &self,
+        lock: &Lock,
+        id: ChannelId,
+        amount: u64,
+    ) -> Result<Outcome<PaymentRejection>, StorageError> {
         let key = Self::channel_key(id);
         let plan = Plan::on([&key]).fenced_by(lock.token());
         self.storage
@@ -150,7 +155,8 @@ impl Daemon {
     /// Consumes prepaid units. The used amount never exceeds the planned amount plus the refunds.
     async fn use_prepaid(&self, units: u64) -> Result<Outcome<PaymentRejection>, StorageError> {
         let [used, planned, refund] = ["prepaid/U", "prepaid/P", "prepaid/R"].map(str::to_owned);
-        let plan = TypedPlan::on([used.clone(), planned.clone(), refund.clone()]).retry(contended_retry_policy());
+        let plan =
+            TypedPlan::on([used.clone(), planned.clone(), refund.clone()]).retry(contended_retry_policy());
         self.counters
             .execute(plan, |snapshot| {
                 let value = |key: &String| Ok::<_, StorageError>(snapshot.get(key)?.unwrap_or(0));
@@ -212,7 +218,10 @@ impl Replica {
 fn free_ports() -> std::io::Result<Vec<(u16, u16)>> {
     let bind = || std::net::TcpListener::bind("127.0.0.1:0");
     let listeners = [(bind()?, bind()?), (bind()?, bind()?), (bind()?, bind()?)];
-    listeners.iter().map(|(client, peer)| Ok((client.local_addr()?.port(), peer.local_addr()?.port()))).collect()
+    listeners
+        .iter()
+        .map(|(client, peer)| Ok((client.local_addr()?.port(), peer.local_addr()?.port())))
+        .collect()
 }
 
 /// Returns the configurations of three replicas, each with an embedded member.
@@ -352,7 +361,10 @@ async fn crash_between_lock_and_commit(replicas: &[Arc<Replica>]) -> Result<(), 
         .storage
         .execute(&plan, |_| Ok(Decision::Commit(vec![Write::put(&key, "late")])))
         .await?;
-    check(late == Outcome::ConditionFailed { stale_token: true }, "a late commit is rejected because of its stale fencing token")?;
+    check(
+        late == Outcome::ConditionFailed { stale_token: true },
+        "a late commit is rejected because of its stale fencing token",
+    )?;
     check(replicas[1].daemon.pay(&next, id, 1).await?.is_committed(), "the new holder commits")?;
     next.unlock().await?;
     check(replicas[2].daemon.read_channel(id).await?.spent == 1, "only the new holder's payment was applied")

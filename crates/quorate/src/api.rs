@@ -6,6 +6,6 @@
 
 pub use quorate_net::HttpStatus;
 pub use quorate_net::listener::{
-    ResponseFuture, Body, BodyBudget, BodyError, Api, JSON, BodySender, RequestBody, ShutdownSignal, TEXT, ApiHandler,
-    not_allowed, not_found, body_channel, reply,
+    Api, ApiHandler, Body, BodyBudget, BodyError, BodySender, JSON, RequestBody, ResponseFuture,
+    ShutdownSignal, TEXT, body_channel, not_allowed, not_found, reply,
 };

@@ -10,7 +10,7 @@ use crate::server::SHARED_APIS;
 use crate::{Server, StartError};
 
 pub use quorate_api_balsa::server::Settings;
-pub use quorate_api_balsa::{NullSink, ConsoleSink};
+pub use quorate_api_balsa::{ConsoleSink, NullSink};
 
 /// Starts a node: opens its data, or bootstraps or joins a cluster, and binds its ports. Console output goes
 /// to `sink`.

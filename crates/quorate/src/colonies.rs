@@ -21,7 +21,8 @@ use crate::{MemberStopped, StartError, server};
 
 pub use quorate_api_colonies::server::{NotReadyError, Settings};
 pub use quorate_api_colonies::{
-    ColonyCensus, BootstrapError, HistoryBacklog, HistoryError, HistoryMark, NoncePolicy, HistoryPage, ServerPorts, ClusterSettings,
+    BootstrapError, ClusterSettings, ColonyCensus, HistoryBacklog, HistoryError, HistoryMark, HistoryPage,
+    NoncePolicy, ServerPorts,
 };
 
 /// A running Colonies server. If it is dropped without [`Server::shutdown`], it stops immediately.
@@ -93,6 +94,9 @@ impl Server {
 /// # Errors
 /// Returns [`NotReadyError`] if the member stopped or the cluster rejected the settings. Retrying does not
 /// help; fix the cause and restart the server.
-pub async fn bootstrap_cluster(member: &server::Server, policy: &ClusterSettings) -> Result<(), NotReadyError> {
+pub async fn bootstrap_cluster(
+    member: &server::Server,
+    policy: &ClusterSettings,
+) -> Result<(), NotReadyError> {
     quorate_api_colonies::server::bootstrap_cluster(&member.0, policy).await
 }

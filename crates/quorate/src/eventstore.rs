@@ -21,7 +21,7 @@ use crate::Server;
 use crate::server::SHARED_APIS;
 
 pub use quorate_api_eventstore::server::{
-    Certificates, GossipError, NetworkAddress, GossipSeeds, Settings, StartError, port,
+    Certificates, GossipError, GossipSeeds, NetworkAddress, Settings, StartError, port,
 };
 pub use quorate_api_eventstore::{InitialAccounts, NodeAddress, ProjectionsConfig, VERSION};
 

@@ -76,19 +76,19 @@ pub use quorate_client as client;
 #[cfg(feature = "etcd3")]
 pub use quorate_client::Client;
 pub use quorate_ids::{ClusterId, MemberId};
-pub use quorate_member::{MemberHandle, InitialState, JoinConfig, ListenAddress};
+pub use quorate_member::{InitialState, JoinConfig, ListenAddress, MemberHandle};
 pub use quorate_net::listener::WebRules;
 pub use quorate_replica::RequestError;
-pub use quorate_replica::joining::{JoinPolicy, AdmittedMember, JoinError, JoinRejection};
-pub use quorate_server::initial_cluster::{ClusterError, InitialMember};
+pub use quorate_replica::joining::{AdmittedMember, JoinError, JoinPolicy, JoinRejection};
 pub use quorate_server::data_dir::DataDirError;
+pub use quorate_server::initial_cluster::{ClusterError, InitialMember};
 pub use quorate_server::marker::MarkerError;
-pub use quorate_server::validation::ConfigError;
 pub use quorate_server::ports::ApiPort;
 pub use quorate_server::server::{MemberStopped, StartError};
 pub use quorate_server::traces::TraceSettings;
 pub use quorate_server::url::{Url, UrlError};
+pub use quorate_server::validation::ConfigError;
 #[cfg(feature = "snet")]
 pub use quorate_snet_storage as storage;
-pub use quorate_tls::{TlsSettings as TlsSettings, TlsError, TlsVersion as TlsVersion, TlsVersionRange as TlsVersions};
+pub use quorate_tls::{TlsError, TlsSettings, TlsVersion, TlsVersionRange as TlsVersions};
 pub use server::Server;

@@ -9,7 +9,7 @@ use quorate_server::server::SharedApis;
 
 #[cfg(feature = "etcd3")]
 use crate::{Client, Config, StartError};
-use crate::{ClusterId, MemberHandle, MemberId, MemberStopped, ListenAddress};
+use crate::{ClusterId, ListenAddress, MemberHandle, MemberId, MemberStopped};
 
 /// The implementations that servers of every protocol borrow from other API crates.
 #[cfg(any(feature = "etcd3", feature = "etcd2", feature = "eventstore"))]

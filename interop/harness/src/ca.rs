@@ -26,7 +26,8 @@ impl Ca {
         params.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate().expect("key generation succeeds");
         let file = dir.join(format!("{name}.pem"));
-        std::fs::write(&file, params.self_signed(&key).expect("signing succeeds").pem()).expect("the file is writable");
+        std::fs::write(&file, params.self_signed(&key).expect("signing succeeds").pem())
+            .expect("the file is writable");
         Self { issuer: Issuer::new(params, key), file }
     }
 
@@ -52,7 +53,9 @@ impl Ca {
     /// # Panics
     /// Panics if the directory is not writable.
     pub fn sign_for_host(&self, dir: &Path, name: &str, host: &str) -> (PathBuf, PathBuf) {
-        let hosts = CertificateParams::new(vec![host.to_owned()]).expect("the certificate parameters are valid").subject_alt_names;
+        let hosts = CertificateParams::new(vec![host.to_owned()])
+            .expect("the certificate parameters are valid")
+            .subject_alt_names;
         self.sign_with(dir, name, |params| params.subject_alt_names = hosts)
     }
 
@@ -73,7 +76,8 @@ impl Ca {
         name: &str,
         customize: impl FnOnce(&mut CertificateParams),
     ) -> (PathBuf, PathBuf) {
-        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("the certificate parameters are valid");
+        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()])
+            .expect("the certificate parameters are valid");
         params.distinguished_name.push(DnType::CommonName, name);
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];

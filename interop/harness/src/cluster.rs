@@ -203,11 +203,19 @@ impl Cluster {
     }
 
     /// Configures one member for each placement, without starting them. The logs are written to `dir`.
-    pub fn configure_at(binary: &Path, dir: &Path, placements: &[MemberPlacement], flags: &[&str]) -> anyhow::Result<Self> {
+    pub fn configure_at(
+        binary: &Path,
+        dir: &Path,
+        placements: &[MemberPlacement],
+        flags: &[&str],
+    ) -> anyhow::Result<Self> {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let names: Vec<String> = (1..=placements.len()).map(|number| format!("m{number}")).collect();
-        let initial_members: Vec<String> =
-            names.iter().zip(placements).map(|(name, placement)| format!("{name}=http://{}", placement.peer)).collect();
+        let initial_members: Vec<String> = names
+            .iter()
+            .zip(placements)
+            .map(|(name, placement)| format!("{name}=http://{}", placement.peer))
+            .collect();
         let members = names
             .iter()
             .zip(placements)
@@ -281,7 +289,8 @@ impl Cluster {
     /// Makes all members require TLS and a client certificate from `ca` on both ports, starting with their
     /// next start.
     pub fn secure(&mut self, ca: &Ca, dir: &Path) {
-        let urls: Vec<Vec<String>> = self.members.iter().map(|member| member.https_flags(&self.members)).collect();
+        let urls: Vec<Vec<String>> =
+            self.members.iter().map(|member| member.https_flags(&self.members)).collect();
         for (member, urls) in self.members.iter_mut().zip(urls) {
             let host = member.client.rsplit_once(':').map_or("127.0.0.1", |(host, _)| host);
             let (cert, key) = ca.sign_for_host(dir, &format!("{}-server", member.name), host);

@@ -41,7 +41,11 @@ impl DelayProxy {
     }
 }
 
-fn spawn_forwarders(inbound: &TcpStream, outbound: &TcpStream, delay: &Arc<AtomicU64>) -> std::io::Result<()> {
+fn spawn_forwarders(
+    inbound: &TcpStream,
+    outbound: &TcpStream,
+    delay: &Arc<AtomicU64>,
+) -> std::io::Result<()> {
     for (from, to) in [(inbound, outbound), (outbound, inbound)] {
         from.set_nodelay(true)?;
         let (from, to, delay) = (from.try_clone()?, to.try_clone()?, Arc::clone(delay));

@@ -7,18 +7,18 @@
 
 mod ca;
 mod cluster;
+mod delay_proxy;
 mod http;
 mod machine;
 mod ports;
 mod process;
-mod delay_proxy;
 
 pub use self::http::{
     exchange as http_exchange, get as http_get, get_within as http_get_within, send as http_send,
 };
 pub use ca::Ca;
-pub use cluster::{Cluster, MemberPlacement, Member};
+pub use cluster::{Cluster, Member, MemberPlacement};
+pub use delay_proxy::DelayProxy;
 pub use machine::Machine;
 pub use ports::{free_port, free_ports};
 pub use process::{Process, WAIT_MAX, wait_until};
-pub use delay_proxy::DelayProxy;

@@ -90,7 +90,10 @@ fn options(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Option
             "--sizes" => {
                 let sizes = value.split(',').map(str::parse);
                 tools.sizes = sizes.collect::<Result<_, _>>()?;
-                anyhow::ensure!(tools.sizes.iter().all(|size| *size > 0), "--sizes: each cluster size must be at least 1");
+                anyhow::ensure!(
+                    tools.sizes.iter().all(|size| *size > 0),
+                    "--sizes: each cluster size must be at least 1"
+                );
             }
             "--h2spec" => tools.h2spec = Some(value.into()),
             "--kubernetes" => tools.kubernetes = Some(value.into()),

@@ -23,7 +23,8 @@ pub struct Process {
 impl Process {
     /// Starts `command` and appends its output to the file `log`.
     pub fn start(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
-        let file = OpenOptions::new().create(true).append(true).open(log).context("cannot open the log file")?;
+        let file =
+            OpenOptions::new().create(true).append(true).open(log).context("cannot open the log file")?;
         let log_start = usize::try_from(file.metadata()?.len())?;
         let child = command
             .stdin(Stdio::null())
@@ -69,7 +70,10 @@ impl Process {
     /// Returns the resident memory of the process, in KiB.
     pub fn memory_kib(&self) -> anyhow::Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("the process status has no VmRSS line")?;
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmRSS:"))
+            .context("the process status has no VmRSS line")?;
         Ok(line.trim().trim_end_matches(" kB").parse()?)
     }
 

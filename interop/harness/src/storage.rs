@@ -57,7 +57,10 @@ async fn check_with_etcdctl(tools: &Tools, endpoints: &str) -> anyhow::Result<()
     etcdctl(&["put", key, "by etcdctl"])?;
     let entry = storage.get(key.as_bytes()).await?.context("the key that etcdctl wrote is missing")?;
     ensure!(entry.value == "by etcdctl", "the library read {entry:?}");
-    ensure!(storage.compare_and_swap(key.as_bytes(), b"by etcdctl", b"by the library").await?, "the compare-and-swap failed");
+    ensure!(
+        storage.compare_and_swap(key.as_bytes(), b"by etcdctl", b"by the library").await?,
+        "the compare-and-swap failed"
+    );
     let printed = etcdctl(&["get", "net//", "--prefix"])?;
     ensure!(printed == format!("{key}\nby the library\n"), "etcdctl read {printed:?}");
     // etcdctl and the library use the same lock queue.
@@ -70,7 +73,9 @@ async fn check_with_etcdctl(tools: &Tools, endpoints: &str) -> anyhow::Result<()
     let child = waiter.spawn().context("cannot start etcdctl lock")?;
     let mut waiting = 0;
     while waiting == 0 {
-        let state = quorate_snet_storage::inspect_lock(&*storage, b"net//lock").await?.context("the lock is not held")?;
+        let state = quorate_snet_storage::inspect_lock(&*storage, b"net//lock")
+            .await?
+            .context("the lock is not held")?;
         ensure!(state.holder.owner == "library", "{state:?}");
         waiting = state.waiting;
     }
@@ -139,16 +144,28 @@ async fn check_opaque_keys(
     let response = tokio::task::block_in_place(|| call_python(&request))?;
     for (number, key) in library_keys.iter().enumerate() {
         let actual = &response["read"][hex(key)];
-        ensure!(*actual == hex(&value(number, key)), "etcd3 read {actual} for the key {}", key.escape_ascii());
+        ensure!(
+            *actual == hex(&value(number, key)),
+            "etcd3 read {actual} for the key {}",
+            key.escape_ascii()
+        );
     }
     let swapped = serde_json::json!(vec![true; library_keys.len()]);
-    ensure!(response["swapped"] == swapped, "etcd3 could not swap all values that the library wrote: {}", response["swapped"]);
+    ensure!(
+        response["swapped"] == swapped,
+        "etcd3 could not swap all values that the library wrote: {}",
+        response["swapped"]
+    );
     // Both clients must list the same entries, and the library must be able to swap the values that etcd3
     // wrote.
     let listed = storage.get_prefix(prefix).await?;
     let library_entries: serde_json::Map<String, serde_json::Value> =
         listed.iter().map(|entry| (hex(&entry.key), hex(&entry.value).into())).collect();
-    ensure!(response["prefix"] == serde_json::Value::Object(library_entries), "etcd3 listed {}, but the library listed {listed:?}", response["prefix"]);
+    ensure!(
+        response["prefix"] == serde_json::Value::Object(library_entries),
+        "etcd3 listed {}, but the library listed {listed:?}",
+        response["prefix"]
+    );
     ensure!(listed.len() == OPAQUE_KEYS.len(), "unexpected number of keys: {}", listed.len());
     for (number, key) in library_keys.iter().enumerate() {
         let stored = storage.get(key).await?.context("the key that etcd3 swapped is missing")?;

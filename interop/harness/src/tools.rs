@@ -217,7 +217,10 @@ impl Tools {
         endpoints: &str,
         acknowledged: &Path,
     ) -> anyhow::Result<WriteWorkload> {
-        command.arg(endpoints).arg(acknowledged).args(self.credentials.iter().flat_map(ClientCredentials::to_arguments));
+        command
+            .arg(endpoints)
+            .arg(acknowledged)
+            .args(self.credentials.iter().flat_map(ClientCredentials::to_arguments));
         let child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -270,7 +273,9 @@ impl WriteWorkload {
     /// Waits until `additional` additional puts have been acknowledged.
     pub fn wait_for(&self, additional: usize) -> anyhow::Result<()> {
         let target = self.acknowledged() + additional;
-        quorate_interop::wait_until(&format!("{additional} more puts are acknowledged"), || self.acknowledged() >= target)
+        quorate_interop::wait_until(&format!("{additional} more puts are acknowledged"), || {
+            self.acknowledged() >= target
+        })
     }
 
     /// Stops the workload and returns its output.
@@ -306,7 +311,9 @@ impl ContentionWorkload {
     pub fn wait_for(&self, additional: usize) -> anyhow::Result<()> {
         let acquired_count = || self.acquired.load(Ordering::Relaxed);
         let target = acquired_count() + additional;
-        quorate_interop::wait_until(&format!("{additional} more locks are acquired"), || acquired_count() >= target)
+        quorate_interop::wait_until(&format!("{additional} more locks are acquired"), || {
+            acquired_count() >= target
+        })
     }
 
     /// Stops the clients and returns their summary. Fails if they observed a violation.

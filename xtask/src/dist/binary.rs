@@ -56,7 +56,10 @@ impl Architecture {
         );
         ensure!(self.glibc_minor()? >= GLIBC_MINOR_MIN, "{gcc} needs glibc 2.{GLIBC_MINOR_MIN} or newer");
         let library = output(Command::new("rustc").args(["--print=target-libdir", "--target", &triple]))?;
-        ensure!(Path::new(&library).exists(), "run 'rustup target add {triple}', or select another architecture with --arch");
+        ensure!(
+            Path::new(&library).exists(),
+            "run 'rustup target add {triple}', or select another architecture with --arch"
+        );
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use super::{Binary, VERSION, PackageWorkspace, checksums, copy};
+use super::{Binary, PackageWorkspace, VERSION, checksums, copy};
 use crate::command::{files_below, output, root, write_file};
 
 pub fn make(workspace: &PackageWorkspace, binary: &Binary, tree: &Path) -> anyhow::Result<()> {

@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::binary::Architecture;
-use super::{VERSION, PackageWorkspace, copy};
+use super::{PackageWorkspace, VERSION, copy};
 use crate::command::{output, write_file};
 
 /// The user and group ID of distroless images. The Helm chart uses the same one.
@@ -21,7 +21,8 @@ fn digest(file: &Path) -> anyhow::Result<String> {
 
 /// Moves a file into the blob store, and returns its descriptor.
 fn blob(workspace: &PackageWorkspace, kind: &str, file: &Path) -> anyhow::Result<Value> {
-    let (digest, size, blobs) = (digest(file)?, file.metadata()?.len(), workspace.scratch.join("image/blobs"));
+    let (digest, size, blobs) =
+        (digest(file)?, file.metadata()?.len(), workspace.scratch.join("image/blobs"));
     fs::create_dir_all(blobs.join("sha256"))?;
     fs::rename(file, blobs.join(digest.replace(':', "/")))?;
     Ok(json!({"mediaType": format!("{MEDIA}.{kind}"), "digest": digest, "size": size}))
@@ -34,7 +35,11 @@ fn document(workspace: &PackageWorkspace, kind: &str, content: &Value) -> anyhow
 }
 
 /// Builds the image of one architecture from the files of its archive, and returns its descriptor.
-pub fn manifest(workspace: &PackageWorkspace, architecture: &Architecture, tree: &Path) -> anyhow::Result<Value> {
+pub fn manifest(
+    workspace: &PackageWorkspace,
+    architecture: &Architecture,
+    tree: &Path,
+) -> anyhow::Result<Value> {
     let (files, layer) = (workspace.scratch.join(architecture.name), workspace.scratch.join("layer"));
     for dir in ["bin", "share/doc"] {
         copy(&tree.join(dir), &files.join("usr").join(dir))?;
@@ -87,5 +92,6 @@ pub fn archive(workspace: &PackageWorkspace, manifests: &[Value]) -> anyhow::Res
     write_file(&layout.join("index.json"), index(&[all]).to_string())?;
     write_file(&layout.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
     let file = workspace.packages.join(format!("quorate-{VERSION}-image.tar"));
-    output(workspace.tar(&layout, 0).arg("-cf").arg(file).args(["oci-layout", "index.json", "blobs"])).map(drop)
+    output(workspace.tar(&layout, 0).arg("-cf").arg(file).args(["oci-layout", "index.json", "blobs"]))
+        .map(drop)
 }

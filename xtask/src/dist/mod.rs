@@ -7,10 +7,10 @@
 //! - `SHA256SUMS` is written last, and lists every file.
 
 mod binary;
-mod sbom;
 mod deb;
-mod pgo;
 mod image;
+mod pgo;
+mod sbom;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -48,7 +48,8 @@ pub fn dist(options: &[&str]) -> anyhow::Result<bool> {
         sbom::write(binary, &documents)?;
         copy(&documents.join(sbom::SBOM_FILE), &workspace.packages.join(format!("{name}.cdx.json")))?;
         output(
-            workspace.tar(&workspace.scratch, 0)
+            workspace
+                .tar(&workspace.scratch, 0)
                 .arg("-czf")
                 .arg(workspace.packages.join(format!("{name}.tar.gz")))
                 .arg(name),
@@ -86,11 +87,16 @@ fn binaries(options: &[&str]) -> anyhow::Result<Vec<Binary>> {
     for option in options.chunks(2) {
         match *option {
             ["--profile", name] => profile = Some(name),
-            ["--arch", name] if ARCHITECTURES.iter().any(|candidate| candidate.name == name) => requested.push(name),
+            ["--arch", name] if ARCHITECTURES.iter().any(|candidate| candidate.name == name) => {
+                requested.push(name)
+            }
             ["--binary", path] => {
                 let binary = Binary::inspect(Path::new(path))?;
                 let name = binary.architecture.name;
-                ensure!(prebuilt.iter().all(|other| other.architecture.name != name), "more than one binary for {name}");
+                ensure!(
+                    prebuilt.iter().all(|other| other.architecture.name != name),
+                    "more than one binary for {name}"
+                );
                 prebuilt.push(binary);
             }
             _ => bail!("dist: invalid option {:?}", option.join(" ")),
@@ -103,7 +109,8 @@ fn binaries(options: &[&str]) -> anyhow::Result<Vec<Binary>> {
         );
         return Ok(prebuilt);
     }
-    let selected = ARCHITECTURES.iter().filter(|candidate| requested.is_empty() || requested.contains(&candidate.name));
+    let selected =
+        ARCHITECTURES.iter().filter(|candidate| requested.is_empty() || requested.contains(&candidate.name));
     selected.clone().try_for_each(|architecture| architecture.check_toolchain())?;
     ensure!(
         !is_guided || selected.clone().any(Architecture::is_native),
@@ -111,7 +118,11 @@ fn binaries(options: &[&str]) -> anyhow::Result<Vec<Binary>> {
     );
     let profile = profile.unwrap_or("dist");
     let build = |target_arch: &Architecture| {
-        if is_guided && target_arch.is_native() { pgo::build(target_arch, profile) } else { target_arch.build(profile, "") }
+        if is_guided && target_arch.is_native() {
+            pgo::build(target_arch, profile)
+        } else {
+            target_arch.build(profile, "")
+        }
     };
     selected.map(build).collect()
 }
@@ -119,7 +130,11 @@ fn binaries(options: &[&str]) -> anyhow::Result<Vec<Binary>> {
 /// Generates the manual pages and shell completions.
 fn manuals(binary: &Binary, tree: &Path) -> anyhow::Result<()> {
     let version_text = output(binary.command().arg("version"))?;
-    ensure!(version_text.ends_with(&format!(" {VERSION}")), "{} is not version {VERSION}", binary.path.display());
+    ensure!(
+        version_text.ends_with(&format!(" {VERSION}")),
+        "{} is not version {VERSION}",
+        binary.path.display()
+    );
     let pages = tree.join("share/man/man1");
     fs::create_dir_all(&pages)?;
     output(binary.command().args(["man", "--dir"]).arg(&pages))?;
@@ -158,7 +173,9 @@ impl PackageWorkspace {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         let commit_time =
             |_| output(Command::new("git").current_dir(root()).args(["log", "-1", "--format=%ct"]));
-        let epoch = std::env::var("SOURCE_DATE_EPOCH").or_else(commit_time).context("cannot determine the commit time; set SOURCE_DATE_EPOCH")?;
+        let epoch = std::env::var("SOURCE_DATE_EPOCH")
+            .or_else(commit_time)
+            .context("cannot determine the commit time; set SOURCE_DATE_EPOCH")?;
         let workspace =
             Self { scratch: target().join("xtask/dist.tmp"), packages: target().join("packages"), epoch };
         for dir in [&workspace.scratch, &workspace.packages] {

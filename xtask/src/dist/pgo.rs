@@ -33,7 +33,8 @@ pub fn build(architecture: &Architecture, profile: &str) -> anyhow::Result<Binar
     }
     let (counts, merged) = (dir.join("counts"), dir.join("merged.profdata"));
     fs::create_dir_all(&counts)?;
-    let flags = format!("-Cprofile-generate={}/%c {COUNTER_RELOCATION} {NO_VALUE_PROFILING}", counts.display());
+    let flags =
+        format!("-Cprofile-generate={}/%c {COUNTER_RELOCATION} {NO_VALUE_PROFILING}", counts.display());
     let instrumented = architecture.build(profile, &flags)?;
     for (number, words) in TRAINING.into_iter().enumerate() {
         let mut bench = cargo(&["run", "--locked", "--profile", profile, "-pquorate-bench", "--"]);

@@ -36,7 +36,8 @@ impl BillOfMaterials {
     }
 
     fn notice(&mut self, name: &str, file: &Path) -> anyhow::Result<()> {
-        let text = fs::read(file).with_context(|| format!("cannot read the licence of {name}, {}", file.display()))?;
+        let text = fs::read(file)
+            .with_context(|| format!("cannot read the licence of {name}, {}", file.display()))?;
         self.notices
             .entry(String::from_utf8_lossy(&text).trim().to_owned())
             .or_default()

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use super::{Outcome, build_workspace, commit_seed, debug_binary, server_binary};
-use crate::clients::{self, FetchedClient, SOURCES, ClientSource};
+use crate::clients::{self, ClientSource, FetchedClient, SOURCES};
 use crate::command::{Job, root, target};
 
 /// The flag of libfaketime, which only the chaos test uses.

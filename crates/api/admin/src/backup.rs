@@ -18,12 +18,12 @@ use ::http::{Method, Request, Response, StatusCode};
 use quorate_member::MemberHandle;
 use quorate_models::{accounts, is_auth_enabled};
 use quorate_net::listener::{
-    ResponseFuture, Body, ClientCertNames, Api, BodySender, RequestBody, ShutdownSignal, TEXT, ApiHandler, not_allowed,
-    body_channel, reply,
+    Api, ApiHandler, Body, BodySender, ClientCertNames, RequestBody, ResponseFuture, ShutdownSignal, TEXT,
+    body_channel, not_allowed, reply,
 };
 use quorate_net::passwords::{COST_DEFAULT, PasswordHasher, basic_auth};
 use quorate_replica::RequestError;
-use quorate_store::{CheckpointExport, CHUNK_BYTES};
+use quorate_store::{CHUNK_BYTES, CheckpointExport};
 use tokio::sync::Semaphore;
 
 /// The path of the backup endpoint.
@@ -175,16 +175,22 @@ impl BackupState {
         for file in export.files() {
             let mut crc = 0;
             for offset in (0..file.len).step_by(CHUNK_BYTES) {
-                if tokio::time::timeout(STALL_TIMEOUT, outgoing.wait_until_below(CHUNK_BYTES)).await != Ok(true) {
+                if tokio::time::timeout(STALL_TIMEOUT, outgoing.wait_until_below(CHUNK_BYTES)).await
+                    != Ok(true)
+                {
                     return Err("the client stopped reading".to_owned());
                 }
                 let (export, name) = (Arc::clone(export), file.name.clone());
                 let chunk =
                     self.handle.blocking(move |_| export.read_chunk(&name, offset, CHUNK_BYTES)).await;
-                let bytes = chunk.ok_or("the member is shutting down")?.map_err(|error| error.to_string())?.bytes;
+                let bytes =
+                    chunk.ok_or("the member is shutting down")?.map_err(|error| error.to_string())?.bytes;
                 crc = crc32c::crc32c_append(crc, &bytes);
                 if offset + bytes.len() as u64 == file.len && crc != file.crc {
-                    return Err(format!("the file {} is corrupt; take the backup from another member", file.name));
+                    return Err(format!(
+                        "the file {} is corrupt; take the backup from another member",
+                        file.name
+                    ));
                 }
                 outgoing.push(bytes);
             }

@@ -18,7 +18,12 @@ const STATES: [&str; 5] = ["waiting", "running", "successful", "failed", "cancel
 /// Returns a registry with the current values, read from this member's local state.
 pub fn summary_metrics(handle: &MemberHandle) -> Registry {
     let gauges = GaugeRegistry(Registry::new());
-    gauges.add_labeled_gauges("quorate_build_info", "The version of Quorate.", "version", [(env!("CARGO_PKG_VERSION"), 1)]);
+    gauges.add_labeled_gauges(
+        "quorate_build_info",
+        "The version of Quorate.",
+        "version",
+        [(env!("CARGO_PKG_VERSION"), 1)],
+    );
     gauges.add_gauge(
         "quorate_disk_full",
         "Whether this member's disk is full (1) or not (0).",
@@ -27,7 +32,12 @@ pub fn summary_metrics(handle: &MemberHandle) -> Registry {
     let members = handle.members();
     let learners = members.iter().filter(|member| member.is_learner).count() as u64;
     let roles = [("voter", members.len() as u64 - learners), ("learner", learners)];
-    gauges.add_labeled_gauges("quorate_members", "Number of members in the member list, whether or not they are running.", "role", roles);
+    gauges.add_labeled_gauges(
+        "quorate_members",
+        "Number of members in the member list, whether or not they are running.",
+        "role",
+        roles,
+    );
     let bytes = keys::data_bytes(&handle.store().read());
     gauges.add_gauge("quorate_store_live_bytes", "Bytes of live data across all models.", bytes);
     gauges.add_stream_gauges(&handle.store().read());
@@ -52,7 +62,13 @@ impl GaugeRegistry {
         add(&self.0, IntGauge::new(name, help)).set(value.cast_signed());
     }
 
-    fn add_labeled_gauges(&self, name: &str, help: &str, label: &str, values: impl IntoIterator<Item = (&'static str, u64)>) {
+    fn add_labeled_gauges(
+        &self,
+        name: &str,
+        help: &str,
+        label: &str,
+        values: impl IntoIterator<Item = (&'static str, u64)>,
+    ) {
         let gauges = add(&self.0, IntGaugeVec::new(Opts::new(name, help), &[label]));
         for (label_value, value) in values {
             gauges.with_label_values(&[label_value]).set(value.cast_signed());
@@ -65,7 +81,11 @@ impl GaugeRegistry {
             "Total number of events ever appended.",
             streams::last_position(tables),
         );
-        self.add_gauge("quorate_streams", "Number of streams, including virtual streams.", tables.len(streams::tables::STREAMS));
+        self.add_gauge(
+            "quorate_streams",
+            "Number of streams, including virtual streams.",
+            tables.len(streams::tables::STREAMS),
+        );
     }
 
     fn add_job_gauges(&self, tables: &Tables) {
@@ -79,8 +99,22 @@ impl GaugeRegistry {
                 workflows[state].1 += counts.graphs[state];
             }
         }
-        self.add_gauge("quorate_colonies_executors", "Number of executors in all colonies, in any state.", executors);
-        self.add_labeled_gauges("quorate_colonies_processes", "Number of processes stored in all colonies.", "state", processes);
-        self.add_labeled_gauges("quorate_colonies_workflows", "Number of workflows stored in all colonies.", "state", workflows);
+        self.add_gauge(
+            "quorate_colonies_executors",
+            "Number of executors in all colonies, in any state.",
+            executors,
+        );
+        self.add_labeled_gauges(
+            "quorate_colonies_processes",
+            "Number of processes stored in all colonies.",
+            "state",
+            processes,
+        );
+        self.add_labeled_gauges(
+            "quorate_colonies_workflows",
+            "Number of workflows stored in all colonies.",
+            "state",
+            workflows,
+        );
     }
 }

@@ -30,7 +30,10 @@ impl ProcessMetrics {
         let counter = |name: &str, help: &str| add(registry, Counter::new(name, help));
         Self {
             cpu_seconds: counter("process_cpu_seconds_total", "Total user and system CPU time in seconds."),
-            virtual_bytes_max: gauge("process_virtual_memory_max_bytes", "Maximum virtual memory size in bytes."),
+            virtual_bytes_max: gauge(
+                "process_virtual_memory_max_bytes",
+                "Maximum virtual memory size in bytes.",
+            ),
             received_bytes: counter(
                 "process_network_receive_bytes_total",
                 "Bytes received in the process's network namespace.",
@@ -43,7 +46,10 @@ impl ProcessMetrics {
             max_fds: gauge("process_max_fds", "Maximum number of open file descriptors."),
             resident_bytes: gauge("process_resident_memory_bytes", "Resident memory size in bytes."),
             virtual_bytes: gauge("process_virtual_memory_bytes", "Virtual memory size in bytes."),
-            start_seconds: gauge("process_start_time_seconds", "Start time of the process in seconds since the Unix epoch."),
+            start_seconds: gauge(
+                "process_start_time_seconds",
+                "Start time of the process in seconds since the Unix epoch.",
+            ),
             fds_used: gauge("os_fd_used", "Number of open file descriptors."),
             fds_limit: gauge("os_fd_limit", "Maximum number of open file descriptors."),
         }

@@ -49,7 +49,11 @@ impl BalsaConsole {
 
     /// Logs a line with the date and time.
     pub fn log(&self, text: &str) {
-        self.sink.log(&format!("{} {}", Timestamp::now().strftime("%Y/%m/%d %H:%M:%S"), strip_control_chars(text)));
+        self.sink.log(&format!(
+            "{} {}",
+            Timestamp::now().strftime("%Y/%m/%d %H:%M:%S"),
+            strip_control_chars(text)
+        ));
     }
 
     /// Logs a line with the seconds since startup and a source location.
@@ -90,9 +94,10 @@ impl BalsaConsole {
         let address =
             |peer: &Option<PeerInfo>| peer.as_ref().map(|peer| field(&peer.address)).unwrap_or_default();
         match event {
-            MemberEvent::InitialConfiguration { index, servers } => {
-                ("INFO", format!("initial configuration: index={index} servers={}", field(&format_peers(servers))))
-            }
+            MemberEvent::InitialConfiguration { index, servers } => (
+                "INFO",
+                format!("initial configuration: index={index} servers={}", field(&format_peers(servers))),
+            ),
             MemberEvent::Consensus(Observation::Follower { leader }) => {
                 let (node, leader) = (self.node("Follower"), address(leader));
                 ("INFO", format!("entering follower state: follower={node} leader={leader}"))
@@ -145,9 +150,11 @@ impl BalsaConsole {
                     "failed to get previous log: previous-index={previous} last-index={last} error=\"log not found\""
                 ),
             ),
-            MemberEvent::Consensus(Observation::PreviousDiffers { local_term: ours, leader_term: theirs, .. }) => {
-                ("WARN", format!("previous log term mis-match: ours={ours} remote={theirs}"))
-            }
+            MemberEvent::Consensus(Observation::PreviousDiffers {
+                local_term: ours,
+                leader_term: theirs,
+                ..
+            }) => ("WARN", format!("previous log term mis-match: ours={ours} remote={theirs}")),
             MemberEvent::Lost { count } | MemberEvent::Consensus(Observation::Lost { count }) => {
                 ("WARN", format!("dropped events that arrived too fast to print: count={count}"))
             }
@@ -266,10 +273,17 @@ mod tests {
             ),
             (MemberEvent::Consensus(Observation::VotesNeeded { needed: 1 }), "[DEBUG] raft: votes: needed=1"),
             (
-                MemberEvent::Consensus(Observation::VoteGranted { from: peer(1, false), term: Term(2), tally: 1 }),
+                MemberEvent::Consensus(Observation::VoteGranted {
+                    from: peer(1, false),
+                    term: Term(2),
+                    tally: 1,
+                }),
                 "[DEBUG] raft: vote granted: from=n1 term=2 tally=1",
             ),
-            (MemberEvent::Consensus(Observation::ElectionWon { tally: 1 }), "[INFO] raft: election won: tally=1"),
+            (
+                MemberEvent::Consensus(Observation::ElectionWon { tally: 1 }),
+                "[INFO] raft: election won: tally=1",
+            ),
             (
                 MemberEvent::Consensus(Observation::Leader { term: Term(2) }),
                 "[INFO] raft: entering leader state: leader=\"Node at 127.0.0.1:9000 [Leader]\"",
@@ -294,7 +308,10 @@ mod tests {
                  servers=\"[{Suffrage:Voter ID:n1 Address:127.0.0.1:9000} {Suffrage:Nonvoter ID:n2 \
                  Address:127.0.0.1:9001}]\"",
             ),
-            (MemberEvent::AddedPeer { peer: n2.clone() }, "[INFO] raft: added peer, starting replication: peer=n2"),
+            (
+                MemberEvent::AddedPeer { peer: n2.clone() },
+                "[INFO] raft: added peer, starting replication: peer=n2",
+            ),
             (
                 MemberEvent::Consensus(Observation::AppendRejected { peer: staged, next: LogIndex(3) }),
                 "[WARN] raft: appendEntries rejected, sending older logs: peer=\"{Voter n2 127.0.0.1:9001}\" next=3",
@@ -304,7 +321,10 @@ mod tests {
                 "[INFO] raft: pipelining replication: peer=\"{Voter n2 127.0.0.1:9001}\"",
             ),
             (
-                MemberEvent::Consensus(Observation::PreviousMissing { previous: LogIndex(3), last: LogIndex(2) }),
+                MemberEvent::Consensus(Observation::PreviousMissing {
+                    previous: LogIndex(3),
+                    last: LogIndex(2),
+                }),
                 "[WARN] raft: failed to get previous log: previous-index=3 last-index=2 error=\"log not found\"",
             ),
         ] {
@@ -377,7 +397,9 @@ mod tests {
     #[test]
     fn timestamps_are_formatted_with_milliseconds() {
         let timestamp = |seconds: i64, millis: i64| {
-            format_timestamp(Timestamp::from_millisecond(seconds * 1000 + millis).expect("the timestamp is in range"))
+            format_timestamp(
+                Timestamp::from_millisecond(seconds * 1000 + millis).expect("the timestamp is in range"),
+            )
         };
         assert_eq!(timestamp(0, 0), "1970-01-01T00:00:00.000+0000");
         assert_eq!(timestamp(1_612_249_288, 7), "2021-02-02T07:01:28.007+0000");

@@ -19,8 +19,11 @@ pub fn parameters(form: &[u8], query: &[u8]) -> bool {
             assert!((1..=1 << 40).contains(&number));
         }
     }
-    let _ =
-        (parameters.allow_only(&["key", "value"]), members::node_id(&parameters), members::address(&parameters));
+    let _ = (
+        parameters.allow_only(&["key", "value"]),
+        members::node_id(&parameters),
+        members::address(&parameters),
+    );
     true
 }
 

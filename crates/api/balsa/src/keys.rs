@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorate_api_etcd3::{responses, lease};
+use quorate_api_etcd3::{lease, responses};
 use quorate_ids::Revision;
 use quorate_models::keys::{
-    self, Command, DeleteRange, Keys, KeysError, ScanProgress, Put, RANGE_SLICE_KEYS, RangeEnd, RangeQuery,
-    RangeResume, KeysResult, range_slice, resolve_revision,
+    self, Command, DeleteRange, Keys, KeysError, KeysResult, Put, RANGE_SLICE_KEYS, RangeEnd, RangeQuery,
+    RangeResume, ScanProgress, range_slice, resolve_revision,
 };
 use quorate_replica::AppliedResult;
 use serde_json::json;
@@ -64,14 +64,20 @@ impl BalsaState {
     fn requested_key<'a>(&self, parameters: &'a Parameters) -> Result<&'a [u8], BalsaResponse> {
         let stored_key = parameters.required("key")?;
         if self.is_hidden(stored_key) {
-            let reason = format!("key {:?} begins with the prefix reserved for restores; use another name", lossy_string(stored_key));
+            let reason = format!(
+                "key {:?} begins with the prefix reserved for restores; use another name",
+                lossy_string(stored_key)
+            );
             return Err(BalsaResponse::bad_request(&reason));
         }
         Ok(stored_key)
     }
 
     /// Proposes a command and waits until it is applied. A rejection by the model is returned as an error.
-    pub(super) async fn propose(&self, command: &Command) -> Result<AppliedResult<KeysResult>, BalsaResponse> {
+    pub(super) async fn propose(
+        &self,
+        command: &Command,
+    ) -> Result<AppliedResult<KeysResult>, BalsaResponse> {
         let command = keys::encode(command);
         let bytes_max = self.config.request_bytes_max;
         if command.len() > bytes_max {
@@ -132,10 +138,15 @@ impl BalsaState {
             Some(seconds) => Some(self.grant_lease(seconds).await?),
             None => None,
         };
-        let put = Put::new(self.stored_key(stored_key), Bytes::copy_from_slice(value), lease.map_or(0, |(id, _)| id));
+        let put = Put::new(
+            self.stored_key(stored_key),
+            Bytes::copy_from_slice(value),
+            lease.map_or(0, |(id, _)| id),
+        );
         let applied = self.propose(&Command::Put(put)).await?;
         let KeysResult::Put(_) = applied.reply else { return Err(unexpected_result(&applied.reply)) };
-        let mut response = json!({ "key": lossy_string(stored_key), "index": applied.index.0, "term": applied.term.0 });
+        let mut response =
+            json!({ "key": lossy_string(stored_key), "index": applied.index.0, "term": applied.term.0 });
         if let Some((_, seconds)) = lease {
             response["ttl"] = seconds.into();
         }
@@ -163,7 +174,9 @@ impl BalsaState {
         let local = match parse_consistency {
             ReadConsistency::Local => true,
             ReadConsistency::Leader => self.handle.status().is_leader,
-            ReadConsistency::MaxStaleness(age) => self.last_quorum_round().is_some_and(|began| began.elapsed() <= age),
+            ReadConsistency::MaxStaleness(age) => {
+                self.last_quorum_round().is_some_and(|began| began.elapsed() <= age)
+            }
             ReadConsistency::Linearizable => false,
         };
         if !local {
@@ -197,9 +210,9 @@ impl BalsaState {
             (None | Some("linearizable"), None) => Ok(ReadConsistency::Linearizable),
             (Some("leader"), None) => Ok(ReadConsistency::Leader),
             (Some("local"), None) => Ok(ReadConsistency::Local),
-            (Some(other), None) => {
-                Err(BalsaResponse::bad_request(&format!("level: {other:?} is not one of local, leader, linearizable")))
-            }
+            (Some(other), None) => Err(BalsaResponse::bad_request(&format!(
+                "level: {other:?} is not one of local, leader, linearizable"
+            ))),
         }
     }
 
@@ -241,7 +254,8 @@ impl BalsaState {
         let mut resume = RangeResume::default();
         let mut progress = ScanProgress::More;
         while progress == ScanProgress::More && !more {
-            progress = range_slice(&self.handle.store().read(), &query, revision, &mut resume, RANGE_SLICE_KEYS)?;
+            progress =
+                range_slice(&self.handle.store().read(), &query, revision, &mut resume, RANGE_SLICE_KEYS)?;
             for kv in resume.take_results().into_iter().filter(|kv| !self.is_hidden(&kv.key)) {
                 if names.len() as u64 == limit || bytes > KEYS_BYTES_MAX {
                     more = true;
@@ -261,7 +275,9 @@ impl BalsaState {
         self.check_forwarding(parameters)?;
         let delete = DeleteRange { key: self.stored_key(stored_key), end: RangeEnd::Single, prev_kv: false };
         let applied = self.propose(&Command::DeleteRange(delete)).await?;
-        let KeysResult::DeleteRange(reply) = &applied.reply else { return Err(unexpected_result(&applied.reply)) };
+        let KeysResult::DeleteRange(reply) = &applied.reply else {
+            return Err(unexpected_result(&applied.reply));
+        };
         Ok(BalsaResponse::ok(&json!({
             "key": lossy_string(stored_key),
             "removed": reply.deleted,

@@ -13,7 +13,6 @@
 
 #![forbid(unsafe_code)]
 
-mod response;
 mod console;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -21,6 +20,7 @@ mod keys;
 mod log;
 mod members;
 mod parameters;
+mod response;
 pub mod server;
 pub mod settings;
 mod snapshot;
@@ -33,13 +33,14 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use quorate_member::MemberHandle;
 use quorate_net::listener::{
-    ResponseFuture, ApiKind, Body, BodyBudget, Api, RequestBody, BodyReservation, ShutdownSignal, ApiHandler, read_full_body,
+    Api, ApiHandler, ApiKind, Body, BodyBudget, BodyReservation, RequestBody, ResponseFuture, ShutdownSignal,
+    read_full_body,
 };
 
 use parameters::Parameters;
 
+pub use console::{BalsaConsole, ConsoleSink, NullSink};
 pub use response::BalsaResponse;
-pub use console::{BalsaConsole, NullSink, ConsoleSink};
 
 /// The configuration of the balsa API.
 #[derive(Clone)]
@@ -295,18 +296,26 @@ impl BalsaState {
         }
     }
 
-    async fn read_body(&self, body: RequestBody, is_form: bool, share: &BodyReservation) -> Result<Bytes, BalsaResponse> {
+    async fn read_body(
+        &self,
+        body: RequestBody,
+        is_form: bool,
+        share: &BodyReservation,
+    ) -> Result<Bytes, BalsaResponse> {
         // Form encoding can expand each byte to three.
         let form_bytes_max = self.config.request_bytes_max.saturating_mul(3);
         let bytes_max = if is_form { form_bytes_max } else { BODY_BYTES_MAX };
         match tokio::time::timeout(BODY_TIMEOUT, read_full_body(body, bytes_max, share)).await {
             Ok(result) => result.map_err(BalsaResponse::from),
-            Err(_) => Err(BalsaResponse::error(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")),
+            Err(_) => {
+                Err(BalsaResponse::error(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"))
+            }
         }
     }
 }
 
 /// Compares in constant time, so that timing does not reveal how much of the token is correct.
 fn constant_time_eq(presented: &[u8], token: &[u8]) -> bool {
-    presented.len() == token.len() && presented.iter().zip(token).fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
+    presented.len() == token.len()
+        && presented.iter().zip(token).fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
 }

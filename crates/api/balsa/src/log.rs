@@ -22,7 +22,8 @@ impl BalsaState {
         let limit = parameters.number("limit", 1, ENTRIES_MAX)?.unwrap_or(ENTRIES_DEFAULT);
         let entries_max = usize::try_from(limit).unwrap_or(usize::MAX);
         let view = self.handle.log_view(LogIndex(from), entries_max).await?;
-        let entries: Vec<Value> = view.entries.iter().map(|describe_entry| self.describe_entry(describe_entry)).collect();
+        let entries: Vec<Value> =
+            view.entries.iter().map(|describe_entry| self.describe_entry(describe_entry)).collect();
         Ok(BalsaResponse::ok(&json!({
             "first": view.first.0,
             "last": view.last.0,
@@ -35,10 +36,15 @@ impl BalsaState {
         let (kind, description) = match &describe_entry.content {
             LogContent::NewTerm => ("noop", format!("a leader begins term {}", describe_entry.term)),
             LogContent::Membership(request) => ("configuration", describe_membership_change(request)),
-            LogContent::Command { model: ModelId::KEYS, command: describe_command } => match keys::decode(describe_command) {
-                Ok(describe_command) => ("command", self.describe_command(&describe_command)),
-                Err(error) => ("command", format!("{} bytes that cannot be decoded: {error}", describe_command.len())),
-            },
+            LogContent::Command { model: ModelId::KEYS, command: describe_command } => {
+                match keys::decode(describe_command) {
+                    Ok(describe_command) => ("command", self.describe_command(&describe_command)),
+                    Err(error) => (
+                        "command",
+                        format!("{} bytes that cannot be decoded: {error}", describe_command.len()),
+                    ),
+                }
+            }
             LogContent::Command { model, command: describe_command } => {
                 ("command", format!("{} bytes for model {}", describe_command.len(), model.0))
             }
@@ -53,11 +59,15 @@ impl BalsaState {
                 let user = authority.user.as_deref().unwrap_or("the member");
                 format!("{} for {user:?}", self.describe_command(describe_command))
             }
-            Command::ChangeUsers { change: describe_membership_change, .. } => describe_users_change(describe_membership_change),
+            Command::ChangeUsers { change: describe_membership_change, .. } => {
+                describe_users_change(describe_membership_change)
+            }
             Command::Put(describe_put) => self.describe_put(describe_put),
             Command::DeleteRange(describe_delete) => self.describe_delete(describe_delete),
             Command::Txn(txn) => {
-                let branch = |ops: &[Op]| ops.iter().map(|describe_op| self.describe_op(describe_op)).collect::<Vec<_>>().join("; ");
+                let branch = |ops: &[Op]| {
+                    ops.iter().map(|describe_op| self.describe_op(describe_op)).collect::<Vec<_>>().join("; ")
+                };
                 let (success, failure) = (branch(&txn.success), branch(&txn.failure));
                 format!("TXN of {} compares: [{success}] else [{failure}]", txn.compare.len())
             }
@@ -91,8 +101,13 @@ impl BalsaState {
     }
 
     fn describe_put(&self, describe_put: &Put) -> String {
-        let lease = if describe_put.lease == 0 { String::new() } else { format!(" lease {:x}", describe_put.lease) };
-        format!("SET {} = {}{lease}", self.display_key(&describe_put.key), truncate_for_display(&describe_put.value))
+        let lease =
+            if describe_put.lease == 0 { String::new() } else { format!(" lease {:x}", describe_put.lease) };
+        format!(
+            "SET {} = {}{lease}",
+            self.display_key(&describe_put.key),
+            truncate_for_display(&describe_put.value)
+        )
     }
 
     fn describe_delete(&self, describe_delete: &DeleteRange) -> String {
@@ -137,7 +152,9 @@ fn describe_membership_change(request: &MembershipRequest) -> String {
         MembershipRequest::Publish { id, name, client_urls } => {
             format!("{id} is {name} and serves clients at {}", client_urls.join(", "))
         }
-        MembershipRequest::RecordIncarnation { id, incarnation } => format!("{id} has the data directory ID {incarnation}"),
+        MembershipRequest::RecordIncarnation { id, incarnation } => {
+            format!("{id} has the data directory ID {incarnation}")
+        }
     }
 }
 

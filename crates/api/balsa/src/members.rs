@@ -51,14 +51,20 @@ fn parse_host(text: &str) -> Result<String, BalsaResponse> {
 fn parse_port(name: &str, text: &str) -> Result<u16, BalsaResponse> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let port = digits.then(|| text.parse::<u16>().ok()).flatten().filter(|port| *port > 0);
-    port.ok_or_else(|| BalsaResponse::bad_request(&format!("{name}: {text:?} is not a port: use a number between 1 and 65535")))
+    port.ok_or_else(|| {
+        BalsaResponse::bad_request(&format!(
+            "{name}: {text:?} is not a port: use a number between 1 and 65535"
+        ))
+    })
 }
 
 /// Parses the Raft address from `raftAddr`, or from `raftPort` and `raftHost`.
 pub(super) fn address(parameters: &Parameters) -> Result<RaftAddress, BalsaResponse> {
     if let Some(addr) = parameters.text("raftAddr")? {
         if parameters.has("raftPort") || parameters.has("raftHost") {
-            return Err(BalsaResponse::bad_request("set either raftAddr, or raftPort with raftHost, but not both"));
+            return Err(BalsaResponse::bad_request(
+                "set either raftAddr, or raftPort with raftHost, but not both",
+            ));
         }
         let split = addr.rsplit_once(':');
         let (host, port) = split.ok_or_else(|| {
@@ -75,7 +81,9 @@ pub(super) fn address(parameters: &Parameters) -> Result<RaftAddress, BalsaRespo
 pub(super) fn node_id(parameters: &Parameters) -> Result<&str, BalsaResponse> {
     let name = parameters.required_text("nodeId")?;
     if name.len() > NODE_ID_BYTES_MAX {
-        return Err(BalsaResponse::bad_request(&format!("nodeId: must not be longer than {NODE_ID_BYTES_MAX} bytes")));
+        return Err(BalsaResponse::bad_request(&format!(
+            "nodeId: must not be longer than {NODE_ID_BYTES_MAX} bytes"
+        )));
     }
     if name.chars().any(|c| c.is_control() || matches!(c, ',' | '=')) {
         return Err(BalsaResponse::bad_request("nodeId: must not contain ',', '=' or control characters"));
@@ -96,7 +104,9 @@ pub(super) fn http_address(member: &Member) -> String {
 fn join_error_response(error: JoinError) -> BalsaResponse {
     match error {
         JoinError::Unreachable { .. } => BalsaResponse::error(StatusCode::BAD_GATEWAY, error),
-        JoinError::Rejected(JoinRejection::MissingNameOrUrl) => BalsaResponse::bad_request(&error.to_string()),
+        JoinError::Rejected(JoinRejection::MissingNameOrUrl) => {
+            BalsaResponse::bad_request(&error.to_string())
+        }
         JoinError::Rejected(
             rejection @ JoinRejection::Cluster(
                 MembershipRejection::InProgress
@@ -138,7 +148,10 @@ impl BalsaState {
         let found = members.iter().find(|member| member.name == name);
         let found = found.or_else(|| members.iter().find(|member| member.id.to_string() == name));
         found.cloned().ok_or_else(|| {
-            BalsaResponse::error(StatusCode::NOT_FOUND, format!("node {name:?} is not a member of this cluster"))
+            BalsaResponse::error(
+                StatusCode::NOT_FOUND,
+                format!("node {name:?} is not a member of this cluster"),
+            )
         })
     }
 
@@ -176,7 +189,11 @@ impl BalsaState {
     }
 
     /// Removes a node. If `defaults_to_self` is set and the request names no node, this node is removed.
-    pub(super) async fn remove_node(&self, parameters: &Parameters, defaults_to_self: bool) -> Result<BalsaResponse, BalsaResponse> {
+    pub(super) async fn remove_node(
+        &self,
+        parameters: &Parameters,
+        defaults_to_self: bool,
+    ) -> Result<BalsaResponse, BalsaResponse> {
         parameters.allow_only(&["nodeId"])?;
         let id = match defaults_to_self && !parameters.has("nodeId") {
             true => self.handle.identity().member,
@@ -190,10 +207,12 @@ impl BalsaState {
             }
         };
         match self.remove(id).await {
-            Ok(()) => Ok(BalsaResponse::ok(&json!({ "removed": id.to_string(), "members": self.members_json() }))),
-            Err(RequestError::Rejected { reason: MembershipRejection::NotFound }) => {
-                Err(BalsaResponse::error(StatusCode::NOT_FOUND, "the node is no longer a member of this cluster"))
+            Ok(()) => {
+                Ok(BalsaResponse::ok(&json!({ "removed": id.to_string(), "members": self.members_json() })))
             }
+            Err(RequestError::Rejected { reason: MembershipRejection::NotFound }) => Err(
+                BalsaResponse::error(StatusCode::NOT_FOUND, "the node is no longer a member of this cluster"),
+            ),
             Err(RequestError::Rejected {
                 reason: reason @ (MembershipRejection::InProgress | MembershipRejection::Unhealthy),
             }) => Err(BalsaResponse::error(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}; try again"))),

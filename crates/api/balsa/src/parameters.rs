@@ -29,7 +29,9 @@ pub(super) fn is_form(headers: &HeaderMap) -> Result<bool, BalsaResponse> {
     match media_type(headers) {
         content_type if content_type.starts_with("multipart/") => Err(BalsaResponse::error(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            format!("a {content_type} body is not supported; send parameters in the query string or as {FORM}"),
+            format!(
+                "a {content_type} body is not supported; send parameters in the query string or as {FORM}"
+            ),
         )),
         _ => Ok(has_form(headers)),
     }
@@ -67,9 +69,9 @@ impl Parameters {
     pub fn allow_only(&self, allowed: &[&str]) -> Result<(), BalsaResponse> {
         match self.values.keys().find(|name| *name != "token" && !allowed.contains(&name.as_str())) {
             None => Ok(()),
-            Some(name) if allowed.is_empty() => {
-                Err(BalsaResponse::bad_request(&format!("unknown parameter {name:?}; this endpoint takes no parameters")))
-            }
+            Some(name) if allowed.is_empty() => Err(BalsaResponse::bad_request(&format!(
+                "unknown parameter {name:?}; this endpoint takes no parameters"
+            ))),
             Some(name) => Err(BalsaResponse::bad_request(&format!(
                 "unknown parameter {name:?}; the parameters are: {}",
                 allowed.join(", ")
@@ -96,7 +98,8 @@ impl Parameters {
     pub fn text(&self, name: &str) -> Result<Option<&str>, BalsaResponse> {
         let Some(value) = self.get(name) else { return Ok(None) };
         let text = std::str::from_utf8(value);
-        text.map(Some).map_err(|_| BalsaResponse::bad_request(&format!("{name}: the value is not valid UTF-8")))
+        text.map(Some)
+            .map_err(|_| BalsaResponse::bad_request(&format!("{name}: the value is not valid UTF-8")))
     }
 
     pub fn required_text(&self, name: &str) -> Result<&str, BalsaResponse> {
@@ -109,7 +112,9 @@ impl Parameters {
             None => Ok(default),
             Some("" | "true" | "1" | "yes") => Ok(true),
             Some("false" | "0" | "no") => Ok(false),
-            Some(other) => Err(BalsaResponse::bad_request(&format!("{name}: {other:?} is neither true nor false"))),
+            Some(other) => {
+                Err(BalsaResponse::bad_request(&format!("{name}: {other:?} is neither true nor false")))
+            }
         }
     }
 
@@ -131,7 +136,9 @@ impl Parameters {
         let number = digits.then(|| text.parse().ok()).flatten();
         match number.filter(|number| (low..=high).contains(number)) {
             Some(number) => Ok(Some(number)),
-            None => Err(BalsaResponse::bad_request(&format!("{name}: {text:?} is not a number between {low} and {high}"))),
+            None => Err(BalsaResponse::bad_request(&format!(
+                "{name}: {text:?} is not a number between {low} and {high}"
+            ))),
         }
     }
 }
@@ -152,7 +159,8 @@ fn parse_duration(text: &str) -> Option<Duration> {
 
 /// Decodes percent escapes, and `+` as a space.
 fn decode(text: &[u8]) -> Result<Vec<u8>, BalsaResponse> {
-    unescape(text, true).map_err(|_| BalsaResponse::bad_request("a '%' is not followed by two hexadecimal digits"))
+    unescape(text, true)
+        .map_err(|_| BalsaResponse::bad_request("a '%' is not followed by two hexadecimal digits"))
 }
 
 #[cfg(test)]
@@ -188,7 +196,8 @@ mod tests {
         {
             assert_eq!(parse_duration(text), Some(Duration::from_millis(millis)), "{text}");
         }
-        for invalid in ["", "s", "-1s", "1.5s", "5 s", "5d", "99999999999999999999s", "18446744073709551615h"] {
+        for invalid in ["", "s", "-1s", "1.5s", "5 s", "5d", "99999999999999999999s", "18446744073709551615h"]
+        {
             assert_eq!(parse_duration(invalid), None, "{invalid}");
         }
     }

@@ -118,7 +118,9 @@ impl From<RequestError> for BalsaResponse {
         let text = error.to_string();
         match error.http_status() {
             _ if error == RequestError::NoLeader => Self::no_leader(),
-            StatusCode::GATEWAY_TIMEOUT => Self::unknown_outcome(&json!({ "error": text, "outcome": "unknown" })),
+            StatusCode::GATEWAY_TIMEOUT => {
+                Self::unknown_outcome(&json!({ "error": text, "outcome": "unknown" }))
+            }
             StatusCode::SERVICE_UNAVAILABLE => Self::unavailable(&json!({ "error": text })),
             status => Self::error(status, text),
         }

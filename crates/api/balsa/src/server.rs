@@ -10,17 +10,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api_etcd3::server::default_apis;
-use quorate_member::{MemberHandle, JoinConfig, Observer, RunningMember, observer};
+use quorate_member::{JoinConfig, MemberHandle, Observer, RunningMember, observer};
 use quorate_net::listener::{Api, ApiSet};
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
 use quorate_server::data_dir::refuse;
-use quorate_server::validation::{ConfigError, ValidatedConfig};
 use quorate_server::ports::listen_config;
-use quorate_server::server::{ServerParts, Server, SharedApis, StartError};
+use quorate_server::server::{Server, ServerParts, SharedApis, StartError};
 use quorate_server::tls;
 use quorate_server::traces::TraceExporter;
-use quorate_tls::TlsSettings as TlsSettings;
+use quorate_server::validation::{ConfigError, ValidatedConfig};
+use quorate_tls::TlsSettings;
 
 use crate::{BalsaApi, BalsaConsole, ConsoleSink};
 
@@ -143,7 +143,11 @@ impl Settings {
 /// # Errors
 /// Returns a [`StartError`] if the settings are invalid, the volume cannot be used, a port cannot be bound,
 /// or the join fails. Fix the cause named in the message and call it again.
-pub fn start(settings: &Settings, sink: Arc<dyn ConsoleSink>, shared: SharedApis) -> Result<Server, StartError> {
+pub fn start(
+    settings: &Settings,
+    sink: Arc<dyn ConsoleSink>,
+    shared: SharedApis,
+) -> Result<Server, StartError> {
     settings.check()?;
     refuse(&settings.volume_dir, "balsa")?;
     let token = bootstrap_token(&settings.volume_dir).map_err(|source| {
@@ -180,7 +184,8 @@ pub fn start(settings: &Settings, sink: Arc<dyn ConsoleSink>, shared: SharedApis
     let api_config = validated.clone();
     let api_binder = Box::new(move |member: &RunningMember| {
         let etcd = default_apis(&member.handle(), &api_config);
-        let mut apis: Vec<Arc<dyn Api>> = vec![Arc::new(BalsaApi::new(member.handle(), api_settings.clone()))];
+        let mut apis: Vec<Arc<dyn Api>> =
+            vec![Arc::new(BalsaApi::new(member.handle(), api_settings.clone()))];
         // etcd clients cannot send the token, so they are served only if none is required.
         if api_settings.token.is_none() {
             apis.extend(etcd.iter().cloned());
@@ -215,7 +220,8 @@ pub fn api_with_prefix(handle: &MemberHandle, validated: &ValidatedConfig, prefi
 fn spawn_console_thread(console: Arc<BalsaConsole>) -> Result<Observer, quorate_member::StartError> {
     let (observer, events) = observer(QUEUED_EVENTS_MAX);
     let thread = std::thread::Builder::new().name("quorate-console".to_owned());
-    let to_start_error = |source| quorate_member::StartError::Io { context: "starting the console".to_owned(), source };
+    let to_start_error =
+        |source| quorate_member::StartError::Io { context: "starting the console".to_owned(), source };
     thread.spawn(move || console.follow(&events)).map_err(to_start_error)?;
     Ok(observer)
 }

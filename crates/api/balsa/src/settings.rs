@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use quorate_tls::TlsSettings as TlsSettings;
+use quorate_tls::TlsSettings;
 use tracing::level_filters::LevelFilter;
 
 use crate::server::Settings;
@@ -53,7 +53,9 @@ impl BalsaEnvironment {
         settings.http_tls = reader.tls("HTTP");
         settings.raft_tls = reader.tls("RAFT");
         if settings.raft_tls.has_certificate() && settings.raft_tls.trusted_ca_file.is_none() {
-            reader.problem("RAFT_CERT_FILE needs RAFT_CA_FILE, which the nodes use to verify each other".to_owned());
+            reader.problem(
+                "RAFT_CERT_FILE needs RAFT_CA_FILE, which the nodes use to verify each other".to_owned(),
+            );
         }
         settings.snapshot_entries = reader.number("RAFT_SNAPSHOT_ENTRIES", settings.snapshot_entries, 1);
         let retained = u64::try_from(settings.log_retained_bytes).unwrap_or(u64::MAX);
@@ -190,10 +192,12 @@ impl EnvReader<'_> {
         match self.flag("RAFT_BOOTSTRAP") {
             Some(true) if joins => self.problem(
                 "RAFT_BOOTSTRAP=true bootstraps a new cluster, but RAFT_JOIN joins an existing one: set \
-                 only one of them".to_owned(),
+                 only one of them"
+                    .to_owned(),
             ),
             Some(false) if !joins => self.problem(
-                "RAFT_BOOTSTRAP=false does not bootstrap a cluster: set RAFT_JOIN to the cluster to join".to_owned(),
+                "RAFT_BOOTSTRAP=false does not bootstrap a cluster: set RAFT_JOIN to the cluster to join"
+                    .to_owned(),
             ),
             _ => {}
         }

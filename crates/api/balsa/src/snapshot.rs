@@ -24,8 +24,8 @@ use bytes::Bytes;
 use quorate_api_etcd3::responses;
 use quorate_ids::{LogIndex, Revision};
 use quorate_models::keys::{
-    self, Command, KeyValue, Keys, KeysError, LeaseStatus, LeaseQuery, MovePrefix, Op, ScanProgress, Put, RangeEnd,
-    RangeQuery, RangeResume, KeysResult, Txn, range_slice, resolve_revision,
+    self, Command, KeyValue, Keys, KeysError, KeysResult, LeaseQuery, LeaseStatus, MovePrefix, Op, Put,
+    RangeEnd, RangeQuery, RangeResume, ScanProgress, Txn, range_slice, resolve_revision,
 };
 use quorate_net::listener::{BodySender, body_channel};
 use quorate_replica::RequestError;
@@ -75,7 +75,9 @@ impl BalsaState {
             }
             "download" => self.download().await,
             "restore" => self.restore(&body, parameters.flag("replace", false)?).await,
-            other => Err(BalsaResponse::bad_request(&format!("op: {other:?} is not one of take, download, restore"))),
+            other => Err(BalsaResponse::bad_request(&format!(
+                "op: {other:?} is not one of take, download, restore"
+            ))),
         }
     }
 
@@ -150,7 +152,8 @@ impl BalsaState {
     /// command. Until then they are attached to a lease, so an interrupted restore leaves nothing behind and
     /// is never visible.
     async fn restore(&self, body: &[u8], replace: bool) -> Result<BalsaResponse, BalsaResponse> {
-        let pairs = parse(body).map_err(|reason| BalsaResponse::bad_request(&format!("restore: {reason}")))?;
+        let pairs =
+            parse(body).map_err(|reason| BalsaResponse::bad_request(&format!("restore: {reason}")))?;
         self.check_pairs(&pairs)?;
         self.check_space()?;
         let lease = self.grant_lease(STAGING_TTL_SECONDS).await?.0;
@@ -166,7 +169,8 @@ impl BalsaState {
     fn check_pairs(&self, pairs: &KeyValuePairs) -> Result<(), BalsaResponse> {
         // An allowance for the encoding overhead of the command.
         const COMMAND_OVERHEAD_BYTES: usize = 256;
-        let pair_bytes_max = self.config.request_bytes_max.saturating_sub(COMMAND_OVERHEAD_BYTES + self.config.prefix.len());
+        let pair_bytes_max =
+            self.config.request_bytes_max.saturating_sub(COMMAND_OVERHEAD_BYTES + self.config.prefix.len());
         for (key, value) in pairs {
             let too_long = key.len() + self.config.prefix.len() + STAGING_PREFIX.len() + STAGING_ID_BYTES
                 > keys::USER_KEY_BYTES_MAX;
@@ -176,14 +180,22 @@ impl BalsaState {
                 return Err(BalsaResponse::too_large(&reason));
             }
             if self.is_hidden(key) {
-                let reason = format!("restore: key {:?} begins with the prefix reserved for restores", lossy_string(key));
+                let reason = format!(
+                    "restore: key {:?} begins with the prefix reserved for restores",
+                    lossy_string(key)
+                );
                 return Err(BalsaResponse::bad_request(&reason));
             }
         }
         Ok(())
     }
 
-    async fn stage_and_move(&self, lease: i64, pairs: &KeyValuePairs, replace: bool) -> Result<RestoreResult, BalsaResponse> {
+    async fn stage_and_move(
+        &self,
+        lease: i64,
+        pairs: &KeyValuePairs,
+        replace: bool,
+    ) -> Result<RestoreResult, BalsaResponse> {
         let (to, from) = (self.stored_key(b""), self.staging_prefix(lease));
         let bytes_max = BATCH_BYTES_MAX.min(self.config.request_bytes_max / 2);
         let mut renewed = Instant::now();
@@ -213,7 +225,11 @@ impl BalsaState {
 
     /// Moves the staged keys into place, retrying while the outcome is unknown. A retry reveals the outcome,
     /// because it finds no staged keys if the first move succeeded.
-    async fn move_in_place(&self, lease: i64, move_command: MovePrefix) -> Result<RestoreResult, BalsaResponse> {
+    async fn move_in_place(
+        &self,
+        lease: i64,
+        move_command: MovePrefix,
+    ) -> Result<RestoreResult, BalsaResponse> {
         let command = keys::encode(&Command::Move(move_command));
         let mut unknown_since: Option<Instant> = None;
         loop {
@@ -341,7 +357,11 @@ pub(super) type KeyValuePairs = Vec<(Vec<u8>, Vec<u8>)>;
 pub(super) fn parse(body: &[u8]) -> Result<KeyValuePairs, String> {
     const TRUNCATED: &str = "the snapshot is truncated: its last line is missing";
     let Some(trimmed) = body.strip_suffix(b"\n") else {
-        return Err(if body.is_empty() { "the request has no body".to_owned() } else { TRUNCATED.to_owned() });
+        return Err(if body.is_empty() {
+            "the request has no body".to_owned()
+        } else {
+            TRUNCATED.to_owned()
+        });
     };
     let last_line_start = trimmed.iter().rposition(|byte| *byte == b'\n').ok_or(TRUNCATED)? + 1;
     let (checked, last) = body.split_at(last_line_start);
@@ -349,8 +369,10 @@ pub(super) fn parse(body: &[u8]) -> Result<KeyValuePairs, String> {
     let expected = last.get("crc32c").and_then(Value::as_str).ok_or(TRUNCATED)?;
     let computed = format!("{:08x}", crc32c::crc32c(checked));
     if expected != computed {
-        return Err(format!("checksum mismatch: computed {computed}, but the last line has {expected}; the snapshot was \
-             modified"));
+        return Err(format!(
+            "checksum mismatch: computed {computed}, but the last line has {expected}; the snapshot was \
+             modified"
+        ));
     }
     let mut lines = checked.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let header: Value = lines
@@ -375,7 +397,10 @@ pub(super) fn parse(body: &[u8]) -> Result<KeyValuePairs, String> {
         return Err(format!("line {} has a duplicate key", duplicate + 2));
     }
     if last.get("keys").and_then(Value::as_u64) != Some(pairs.len() as u64) {
-        return Err(format!("the snapshot contains {} keys, which does not match the count in its last line", pairs.len()));
+        return Err(format!(
+            "the snapshot contains {} keys, which does not match the count in its last line",
+            pairs.len()
+        ));
     }
     Ok(pairs)
 }
@@ -427,7 +452,8 @@ mod tests {
         }
         let one = r#"{"key":"a","value":"1"}"#;
         assert!(parse(&snapshot_body(&[one], 2)).is_err());
-        let duplicate = parse(&snapshot_body(&[one, r#"{"key_hex":"61","value":"2"}"#], 2)).expect_err("twice");
+        let duplicate =
+            parse(&snapshot_body(&[one, r#"{"key_hex":"61","value":"2"}"#], 2)).expect_err("twice");
         assert_eq!(duplicate, "line 3 has a duplicate key");
     }
 

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_api_balsa::{BalsaApi, Config, BalsaConsole, ConsoleSink};
+use quorate_api_balsa::{BalsaApi, BalsaConsole, Config, ConsoleSink};
 use quorate_api_etcd3::{self as etcd3, Etcd3Api};
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_etcd3_wire::etcdserverpb::kv_client::KvClient;
 use quorate_member::{RunningMember, start};
-use quorate_net::listener::{BodyBudget, Api, ApiSet, ListenConfig, RunningListener, serve};
+use quorate_net::listener::{Api, ApiSet, BodyBudget, ListenConfig, RunningListener, serve};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -97,11 +97,20 @@ impl Node {
         // The server may reject the request and close the connection before a large body has been sent.
         let _ = stream.write_all(body).await;
         let mut response = Vec::new();
-        let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await.expect("the response arrives in time");
+        let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response))
+            .await
+            .expect("the response arrives in time");
         read.expect("the response can be read");
-        let header_end = response.windows(4).position(|window| window == b"\r\n\r\n").expect("the response has a header section");
+        let header_end = response
+            .windows(4)
+            .position(|window| window == b"\r\n\r\n")
+            .expect("the response has a header section");
         let head = String::from_utf8_lossy(&response[..header_end]).into_owned();
-        let status = head.split(' ').nth(1).and_then(|text| text.parse().ok()).expect("the response has a status code");
+        let status = head
+            .split(' ')
+            .nth(1)
+            .and_then(|text| text.parse().ok())
+            .expect("the response has a status code");
         HttpResponse { status, head, body: response[header_end + 4..].to_vec() }
     }
 
@@ -159,7 +168,8 @@ async fn set_value_is_readable_with_every_method_and_by_etcd_clients() {
         node.expect(&format!("/get?key=greeting&level={level}"), 200, "hello there").await;
     }
     let range = pb::RangeRequest { key: "balsa/greeting".into(), ..Default::default() };
-    let range_response = node.etcd().await.range(range).await.expect("the range request succeeds").into_inner();
+    let range_response =
+        node.etcd().await.range(range).await.expect("the range request succeeds").into_inner();
     assert_eq!(range_response.kvs[0].value, "hello there");
     let put = pb::PutRequest { key: "balsa/other".into(), value: "from etcd".into(), ..Default::default() };
     node.etcd().await.put(put).await.expect("the put succeeds");
@@ -415,10 +425,16 @@ async fn body_over_memory_budget_is_rejected_and_accepted_on_retry() {
         .expect("sent");
     let form = format!("key=k&value={}", "v".repeat(500));
     let content_type = "Content-Type: application/x-www-form-urlencoded\r\n";
-    quorate_raw_http::until("the slow request has reserved its memory", async || budget.bytes_left() < 200).await;
+    quorate_raw_http::until("the slow request has reserved its memory", async || budget.bytes_left() < 200)
+        .await;
     let rejected = node.send("POST", "/set", content_type, form.as_bytes()).await;
     assert_eq!(rejected.status, 503, "{}", rejected.text());
-    assert!(rejected.json()["error"].as_str().expect("the response has an error message").contains("nothing was changed, try again"));
+    assert!(
+        rejected.json()["error"]
+            .as_str()
+            .expect("the response has an error message")
+            .contains("nothing was changed, try again")
+    );
     assert!(rejected.head.to_ascii_lowercase().contains("retry-after: 1"), "{}", rejected.head);
     slow.write_all(b"vvvvv").await.expect("sent");
     let mut response = [0; 12];

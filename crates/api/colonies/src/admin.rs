@@ -4,15 +4,15 @@ use std::ops::ControlFlow;
 
 use quorate_admin::overview::all_colonies;
 use quorate_colonies_wire::objects::{self, Backend, Node, ServerInfo, Statistics};
-use quorate_models::jobs::{self, JobsAction, ExecutorState, ObjectNumber, JobsRejection, ObjectKind};
+use quorate_models::jobs::{self, ExecutorState, JobsAction, JobsRejection, ObjectKind, ObjectNumber};
 use quorate_store::Tables;
 use serde_json::json;
 
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
-use super::message::identity;
 use super::error::ColoniesError;
-use super::{ServerPorts, ColoniesState};
+use super::message::identity;
+use super::{ColoniesState, ServerPorts};
 
 pub(super) fn render_colony(colony: &jobs::Colony) -> objects::Colony {
     objects::Colony { colonyid: colony.id.to_string(), name: colony.name.to_string() }
@@ -21,7 +21,9 @@ pub(super) fn render_colony(colony: &jobs::Colony) -> objects::Colony {
 impl ColoniesState {
     pub(super) fn version(&self) -> HandlerResult {
         let (version, build_time) = (&self.config.version, &self.config.build_time);
-        Ok(ResponsePayload::json(&json!({ "buildversion": version, "buildtime": build_time, "msgtype": "versionmsg" })))
+        Ok(ResponsePayload::json(
+            &json!({ "buildversion": version, "buildtime": build_time, "msgtype": "versionmsg" }),
+        ))
     }
 
     pub(super) fn server_info(&self) -> HandlerResult {
@@ -99,9 +101,10 @@ impl ColoniesState {
         let added = self.propose_stored(call.signer, JobsAction::AddColony { name, id }).await;
         added.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
-                JobsRejection::Exists(_) => {
-                    Some(ColoniesError::bad_request(format!("A Colony with name <{}> already exists", colony.name)))
-                }
+                JobsRejection::Exists(_) => Some(ColoniesError::bad_request(format!(
+                    "A Colony with name <{}> already exists",
+                    colony.name
+                ))),
                 _ => None,
             })
         })?;
@@ -125,7 +128,9 @@ impl ColoniesState {
     pub(super) async fn colonies(&self, call: &SignedCall) -> HandlerResult {
         self.require_server_owner(call).await?;
         let colonies = all_colonies(&self.handle.store().read());
-        Ok(ResponsePayload::json(&colonies.iter().map(|colony| render_colony(&colony.value)).collect::<Vec<_>>()))
+        Ok(ResponsePayload::json(
+            &colonies.iter().map(|colony| render_colony(&colony.value)).collect::<Vec<_>>(),
+        ))
     }
 
     pub(super) async fn colony(&self, call: &SignedCall) -> HandlerResult {
@@ -142,7 +147,9 @@ impl ColoniesState {
         }
         let to = identity(id, "Failed to change colony Id, new colony Id is not 64 characters")?;
         self.propose_stored(call.signer, JobsAction::ChangeColony { name: name.clone(), to }).await?;
-        Ok(ResponsePayload::json(&json!({ "colonyname": name.as_str(), "colonyid": id, "msgtype": call.kind })))
+        Ok(ResponsePayload::json(
+            &json!({ "colonyname": name.as_str(), "colonyid": id, "msgtype": call.kind }),
+        ))
     }
 
     pub(super) async fn pause(&self, call: &SignedCall, paused: bool) -> HandlerResult {

@@ -3,9 +3,10 @@
 use quorate_colonies_wire::objects::{
     self, BlueprintDefinition, BlueprintHistory, FunctionSpec, Handler, WorkflowSpec,
 };
-use quorate_colonies_wire::{normalize_json, format_time};
+use quorate_colonies_wire::{format_time, normalize_json};
 use quorate_models::jobs::{
-    self, JobsAction, BlueprintChange, BlueprintDefinition, StoredObject, JobSpec, Name, NewBlueprint, NewCron, ObjectNumber, JobsRejection, reconcile_cron_name,
+    self, BlueprintChange, BlueprintDefinition, JobSpec, JobsAction, JobsRejection, Name, NewBlueprint,
+    NewCron, ObjectNumber, StoredObject, reconcile_cron_name,
 };
 use quorate_store::BodyLocation;
 use serde::de::DeserializeOwned;
@@ -13,9 +14,9 @@ use serde_json::{Map, Value};
 
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
+use super::error::ColoniesError;
 use super::message::name;
 use super::registrations::to_document;
-use super::error::ColoniesError;
 use super::{ColoniesState, schema, specs};
 
 /// The interval between periodic reconciliations of one kind of blueprint.
@@ -24,7 +25,13 @@ const RECONCILE_INTERVAL_SECS: i64 = 60;
 const HISTORY_MAX: usize = 100;
 
 /// Returns the specification of a function that handles blueprints.
-fn handler_spec(colony: &Name, location: &str, executor_type: &str, function: &str, kwargs: Value) -> FunctionSpec {
+fn handler_spec(
+    colony: &Name,
+    location: &str,
+    executor_type: &str,
+    function: &str,
+    kwargs: Value,
+) -> FunctionSpec {
     let mut spec = FunctionSpec {
         nodename: format!("{executor_type}-{function}"),
         funcname: function.to_owned(),
@@ -77,7 +84,8 @@ impl ColoniesState {
             kind: name("kind", &definition.spec.names.kind)?,
             ..BlueprintDefinition::default()
         };
-        let action = JobsAction::AddDefinition { colony, definition: row, document: to_document(&definition) };
+        let action =
+            JobsAction::AddDefinition { colony, definition: row, document: to_document(&definition) };
         let number = self.propose_stored(call.signer, action).await.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::Exists(_) => Some(ColoniesError::new(
@@ -87,13 +95,17 @@ impl ColoniesState {
                 _ => None,
             })
         })?;
-        Ok(ResponsePayload::json(&with_valid_times(BlueprintDefinition { blueprintdefinitionid: self.id(number), ..definition })))
+        Ok(ResponsePayload::json(&with_valid_times(BlueprintDefinition {
+            blueprintdefinitionid: self.id(number),
+            ..definition
+        })))
     }
 
     pub(super) async fn definition(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("name")?);
         self.read_index().await?;
-        let stored = self.find_object::<BlueprintDefinition>(self.member_or_owner(call.signer, &colony)?, &name);
+        let stored =
+            self.find_object::<BlueprintDefinition>(self.member_or_owner(call.signer, &colony)?, &name);
         let stored = stored.ok_or_else(|| ColoniesError::not_found("Blueprint definition not found"))?;
         Ok(ResponsePayload::json(&self.render_definition(&colony, &stored).await?))
     }
@@ -102,7 +114,9 @@ impl ColoniesState {
         let colony = call.message.name("colonyname")?;
         self.read_index().await?;
         let mut rendered = Vec::new();
-        for definition in self.list_objects::<BlueprintDefinition>(self.member_or_owner(call.signer, &colony)?, b"") {
+        for definition in
+            self.list_objects::<BlueprintDefinition>(self.member_or_owner(call.signer, &colony)?, b"")
+        {
             rendered.push(self.render_definition(&colony, &definition).await?);
         }
         Ok(ResponsePayload::json(&rendered))
@@ -110,10 +124,19 @@ impl ColoniesState {
 
     pub(super) async fn remove_definition(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("namespace")?, call.message.name("name")?);
-        let removed =
-            self.propose(call.signer, JobsAction::RemoveDefinition { colony: colony.clone(), name: name.clone() }).await;
-        let kind =
-            || Some(self.find_object::<BlueprintDefinition>(self.member_or_owner(call.signer, &colony).ok()?, &name)?.value.kind);
+        let removed = self
+            .propose(call.signer, JobsAction::RemoveDefinition { colony: colony.clone(), name: name.clone() })
+            .await;
+        let kind = || {
+            Some(
+                self.find_object::<BlueprintDefinition>(
+                    self.member_or_owner(call.signer, &colony).ok()?,
+                    &name,
+                )?
+                .value
+                .kind,
+            )
+        };
         removed.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::NotFound(_) => Some(ColoniesError::not_found(format!(
@@ -139,8 +162,10 @@ impl ColoniesState {
         if kind.is_empty() {
             return Err(ColoniesError::bad_request("blueprint kind is required"));
         }
-        let stored =
-            self.list_objects::<BlueprintDefinition>(number, b"").into_iter().find(|stored| stored.value.kind.as_str() == kind);
+        let stored = self
+            .list_objects::<BlueprintDefinition>(number, b"")
+            .into_iter()
+            .find(|stored| stored.value.kind.as_str() == kind);
         let stored = stored.ok_or_else(|| {
             ColoniesError::bad_request(format!(
                 "BlueprintDefinition for kind '{kind}' not found in namespace '{colony}'"
@@ -180,17 +205,17 @@ impl ColoniesState {
         call: &SignedCall,
         verb: &str,
     ) -> Result<(Name, ObjectNumber, objects::Blueprint, Handler), ColoniesError> {
-        let blueprint: objects::Blueprint = call
-            .message
-            .object("blueprint")?
-            .ok_or_else(|| ColoniesError::bad_request(format!("Failed to {verb} blueprint, blueprint is nil")))?;
+        let blueprint: objects::Blueprint = call.message.object("blueprint")?.ok_or_else(|| {
+            ColoniesError::bad_request(format!("Failed to {verb} blueprint, blueprint is nil"))
+        })?;
         let colony = name("colonyname", &blueprint.metadata.colonyname)?;
         self.read_index().await?;
         let number = self.member_or_owner(call.signer, &colony)?;
         let definition = self.definition_of(number, &colony, &blueprint.kind).await?;
         if let Some(schema) = &definition.spec.schema {
-            schema::check(&blueprint.spec, schema)
-                .map_err(|reason| ColoniesError::bad_request(format!("blueprint validation failed: {reason}")))?;
+            schema::check(&blueprint.spec, schema).map_err(|reason| {
+                ColoniesError::bad_request(format!("blueprint validation failed: {reason}"))
+            })?;
         }
         Ok((colony, number, blueprint, definition.spec.handler))
     }
@@ -207,7 +232,8 @@ impl ColoniesState {
         }
         let kwargs = serde_json::json!({ "kind": blueprint.kind, "blueprintName": blueprint.metadata.name });
         let location = &blueprint.metadata.locationname;
-        specs::job(handler_spec(colony, location, &handler.executor_type, &handler.function_name, kwargs)).map(Some)
+        specs::job(handler_spec(colony, location, &handler.executor_type, &handler.function_name, kwargs))
+            .map(Some)
     }
 
     /// Returns the cron that reconciles the blueprints of one kind at one location.
@@ -238,7 +264,10 @@ impl ColoniesState {
         }))
     }
 
-    pub(super) fn blueprint_row(blueprint: &objects::Blueprint, generation: u64) -> Result<jobs::Blueprint, ColoniesError> {
+    pub(super) fn blueprint_row(
+        blueprint: &objects::Blueprint,
+        generation: u64,
+    ) -> Result<jobs::Blueprint, ColoniesError> {
         Ok(jobs::Blueprint {
             name: name("name", &blueprint.metadata.name)?,
             kind: name("kind", &blueprint.kind)?,
@@ -261,18 +290,19 @@ impl ColoniesState {
             cron: self.reconcile_cron(&colony, &blueprint, &handler)?,
             job: self.reconcile_job(&colony, &blueprint, &handler)?,
         };
-        let number = self.propose_stored(call.signer, JobsAction::AddBlueprint(new)).await.map_err(|failure| {
-            failure.into_error_with(|rejection| match rejection {
-                JobsRejection::Exists(_) => Some(ColoniesError::new(
-                    409,
-                    format!(
-                        "blueprint with name '{}' already exists in colony '{colony}'",
-                        blueprint.metadata.name
-                    ),
-                )),
-                _ => None,
-            })
-        })?;
+        let number =
+            self.propose_stored(call.signer, JobsAction::AddBlueprint(new)).await.map_err(|failure| {
+                failure.into_error_with(|rejection| match rejection {
+                    JobsRejection::Exists(_) => Some(ColoniesError::new(
+                        409,
+                        format!(
+                            "blueprint with name '{}' already exists in colony '{colony}'",
+                            blueprint.metadata.name
+                        ),
+                    )),
+                    _ => None,
+                })
+            })?;
         self.blueprint_response(&colony, number).await
     }
 
@@ -337,7 +367,11 @@ impl ColoniesState {
         let stored = self.find_object::<jobs::Blueprint>(number, &name).ok_or_else(missing)?;
         let mut blueprint = self.render_blueprint(&colony, &stored).await?;
         blueprint.status = call.message.object::<Map<String, Value>>("status")?.unwrap_or_default();
-        self.propose(call.signer, JobsAction::DescribeBlueprint { colony, name, document: to_document(&blueprint) }).await?;
+        self.propose(
+            call.signer,
+            JobsAction::DescribeBlueprint { colony, name, document: to_document(&blueprint) },
+        )
+        .await?;
         Ok(ResponsePayload::done())
     }
 
@@ -364,8 +398,9 @@ impl ColoniesState {
             _ => None,
         };
         let removed = self.propose(call.signer, JobsAction::RemoveBlueprint { colony, name, job }).await;
-        removed
-            .map_err(|failure| failure.into_error_with(|rejection| matches!(rejection, JobsRejection::NotFound(_)).then(missing)))?;
+        removed.map_err(|failure| {
+            failure.into_error_with(|rejection| matches!(rejection, JobsRejection::NotFound(_)).then(missing))
+        })?;
         Ok(ResponsePayload::done())
     }
 
@@ -379,7 +414,12 @@ impl ColoniesState {
         let limit = usize::try_from(call.message.number("limit")?).unwrap_or(0);
         let limit = if limit == 0 { HISTORY_MAX } else { limit.min(HISTORY_MAX) };
         let mut rendered = Vec::new();
-        for change in self.list_objects::<BlueprintChange>(stored.value.colony, &stored.number.key()).iter().rev().take(limit) {
+        for change in self
+            .list_objects::<BlueprintChange>(stored.value.colony, &stored.number.key())
+            .iter()
+            .rev()
+            .take(limit)
+        {
             let document: BlueprintHistory = self.load_normalized(change.body, &["spec"]).await?;
             rendered.push(BlueprintHistory {
                 historyid: self.id(change.number),
@@ -409,7 +449,9 @@ impl ColoniesState {
             ("function name", handler.function_name.is_empty()),
         ] {
             if is_missing {
-                return Err(ColoniesError::bad_request(format!("Blueprint has no handler with {what} defined")));
+                return Err(ColoniesError::bad_request(format!(
+                    "Blueprint has no handler with {what} defined"
+                )));
             }
         }
         if force {
@@ -428,8 +470,13 @@ impl ColoniesState {
             kwargs["force"] = true.into();
         }
         let location = stored.value.location.as_str();
-        let job =
-            specs::job(handler_spec(&colony, location, &handler.executor_type, &handler.function_name, kwargs))?;
+        let job = specs::job(handler_spec(
+            &colony,
+            location,
+            &handler.executor_type,
+            &handler.function_name,
+            kwargs,
+        ))?;
         let process = self.propose_stored(call.signer, JobsAction::Submit { colony, job }).await?;
         self.process_response(process, missing()).await
     }

@@ -1,7 +1,7 @@
 //! The commands that a server proposes at startup to set the cluster's owner and its cluster-wide settings.
 
 use quorate_member::MemberHandle;
-use quorate_models::jobs::{self, JobsAction, Command, Identity, Jobs, JobsRejection, JobsResult, Salt};
+use quorate_models::jobs::{self, Command, Identity, Jobs, JobsAction, JobsRejection, JobsResult, Salt};
 use quorate_replica::RequestError;
 
 /// The cluster's owner and the cluster-wide settings with which a server is started.
@@ -53,7 +53,9 @@ impl Default for ClusterSettings {
 pub enum BootstrapError {
     #[error("the server ID {0:?} must have 64 hexadecimal digits")]
     InvalidId(String),
-    #[error("this cluster is owned by a different server ID; start this server with the same ID as the others")]
+    #[error(
+        "this cluster is owned by a different server ID; start this server with the same ID as the others"
+    )]
     AnotherOwner,
     #[error("this cluster has no owner yet; start a server with the owner's ID in COLONIES_SERVER_ID")]
     NoOwner,
@@ -104,7 +106,8 @@ async fn set_policy(handle: &MemberHandle, requested: &ClusterSettings) -> Resul
         );
     }
     let backlog_max = requested.backlog_max.unwrap_or(current.backlog_max);
-    let policy = jobs::JobsPolicy { backlog_max, lease_secs: requested.lease_secs, logs_max: requested.logs_max };
+    let policy =
+        jobs::JobsPolicy { backlog_max, lease_secs: requested.lease_secs, logs_max: requested.logs_max };
     if policy == current {
         return Ok(());
     }

@@ -2,11 +2,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorate_colonies_wire::objects::MsgEntry;
 use quorate_colonies_wire::format_time;
+use quorate_colonies_wire::objects::MsgEntry;
 use quorate_models::jobs::{
-    JobsAction, CHANNEL_PAYLOAD_BYTES_MAX, Identity, ColonyMember, Name, ObjectNumber, Process, JobsRejection, ProcessBody, entries,
-    process_and_body,
+    CHANNEL_PAYLOAD_BYTES_MAX, ColonyMember, Identity, JobsAction, JobsRejection, Name, ObjectNumber,
+    Process, ProcessBody, entries, process_and_body,
 };
 use serde_json::Value;
 
@@ -52,14 +52,20 @@ impl ColoniesState {
             channel: call.message.name("name")?,
             sequence: call.message.number("sequence")?,
             in_reply_to: call.message.number("inreplyto")?,
-            kind: if kind.is_empty() { Name::try_from("data").expect("the name is short enough") } else { kind },
+            kind: if kind.is_empty() {
+                Name::try_from("data").expect("the name is short enough")
+            } else {
+                kind
+            },
             payload,
         };
         self.propose(call.signer, action).await.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::NoProcess => Some(no_process()),
                 JobsRejection::NoChannel => Some(no_channel()),
-                JobsRejection::NotOwner => Some(ColoniesError::new(403, "Not authorized to write to channel")),
+                JobsRejection::NotOwner => {
+                    Some(ColoniesError::new(403, "Not authorized to write to channel"))
+                }
                 _ => None,
             })
         })?;
@@ -75,7 +81,10 @@ impl ColoniesState {
     }
 
     /// Returns the channel that a request names, if the caller is the process's submitter or its executor.
-    pub(super) async fn readable_channel(&self, call: &SignedCall) -> Result<(ObjectNumber, Name), ColoniesError> {
+    pub(super) async fn readable_channel(
+        &self,
+        call: &SignedCall,
+    ) -> Result<(ObjectNumber, Name), ColoniesError> {
         let (number, process) = self.authorized_process(call, no_process()).await?;
         let channel = call.message.name("name")?;
         let body = process_and_body(&self.handle.store().read(), number).ok_or_else(no_process)?.1;

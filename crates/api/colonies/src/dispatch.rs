@@ -4,13 +4,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_models::jobs::{self, JobsAction, Command, ObjectId, Identity, Jobs, ColonyMember, Name, ObjectNumber, Salt};
+use quorate_models::jobs::{
+    self, ColonyMember, Command, Identity, Jobs, JobsAction, Name, ObjectId, ObjectNumber, Salt,
+};
 use quorate_store::BodyLocation;
 
 use super::ColoniesState;
 use super::envelope::ResponsePayload;
+use super::error::{ColoniesError, ProposalError};
 use super::message::RequestMessage;
-use super::error::{ProposalError, ColoniesError};
 
 /// A request whose signer has been recovered.
 pub(super) struct SignedCall {
@@ -139,7 +141,11 @@ impl ColoniesState {
     }
 
     /// Proposes an action and waits until it is applied.
-    pub(super) async fn propose(&self, signer: Identity, action: JobsAction) -> Result<jobs::JobsResult, ProposalError> {
+    pub(super) async fn propose(
+        &self,
+        signer: Identity,
+        action: JobsAction,
+    ) -> Result<jobs::JobsResult, ProposalError> {
         if matches!(
             action,
             JobsAction::RemoveProcesses(_) | JobsAction::RemoveGraphs(_) | JobsAction::RemoveColony { .. }
@@ -157,7 +163,11 @@ impl ColoniesState {
     }
 
     /// Proposes an action that creates or changes an object, and returns the object's number.
-    pub(super) async fn propose_stored(&self, signer: Identity, action: JobsAction) -> Result<ObjectNumber, ProposalError> {
+    pub(super) async fn propose_stored(
+        &self,
+        signer: Identity,
+        action: JobsAction,
+    ) -> Result<ObjectNumber, ProposalError> {
         match self.propose(signer, action).await? {
             jobs::JobsResult::Stored(number) => Ok(number),
             other => unreachable!("an action that creates an object returned {other:?}"),
@@ -222,7 +232,11 @@ impl ColoniesState {
     }
 
     /// Checks that the caller is a member or the owner of the colony, and returns the colony's number.
-    pub(super) fn member_or_owner(&self, signer: Identity, colony: &Name) -> Result<ObjectNumber, ColoniesError> {
+    pub(super) fn member_or_owner(
+        &self,
+        signer: Identity,
+        colony: &Name,
+    ) -> Result<ObjectNumber, ColoniesError> {
         let tables = self.handle.store().read();
         match jobs::member(&tables, colony, signer, true) {
             Ok((colony, _)) => Ok(colony.number),

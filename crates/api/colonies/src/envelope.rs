@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::dispatch::SignedCall;
-use super::message::RequestMessage;
 use super::error::ColoniesError;
+use super::message::RequestMessage;
 use super::signers::SignerCache;
 
 /// The message types that need no signature.
@@ -64,7 +64,8 @@ impl ResponsePayload {
     }
 
     fn to_envelope(&self, error: bool) -> String {
-        let envelope = ResponseEnvelope { payloadtype: &self.kind, payload: STANDARD.encode(&self.json), error };
+        let envelope =
+            ResponseEnvelope { payloadtype: &self.kind, payload: STANDARD.encode(&self.json), error };
         serde_json::to_string(&envelope).expect("strings are serializable")
     }
 }
@@ -73,9 +74,11 @@ impl ResponsePayload {
 pub(super) fn serialize(outcome: &Result<ResponsePayload, ColoniesError>) -> String {
     match outcome {
         Ok(payload) => payload.to_envelope(false),
-        Err(ColoniesError { status, message }) => ResponsePayload::json(&json!({ "status": status, "message": message }))
-            .with_default_kind("error".to_owned())
-            .to_envelope(true),
+        Err(ColoniesError { status, message }) => {
+            ResponsePayload::json(&json!({ "status": status, "message": message }))
+                .with_default_kind("error".to_owned())
+                .to_envelope(true)
+        }
     }
 }
 
@@ -90,10 +93,15 @@ async fn reserve_for_parsing(json: &[u8], share: &BodyReservation) -> Result<(),
 }
 
 /// Unwraps a request and recovers its signer. The memory used is counted in `share`.
-pub(super) async fn open(body: &[u8], signers: &SignerCache, share: &BodyReservation) -> Result<SignedCall, ColoniesError> {
+pub(super) async fn open(
+    body: &[u8],
+    signers: &SignerCache,
+    share: &BodyReservation,
+) -> Result<SignedCall, ColoniesError> {
     reserve_for_parsing(body, share).await?;
-    let invalid_json =
-        |error: serde_json::Error| ColoniesError::bad_request(format!("the request is not valid JSON: {error}"));
+    let invalid_json = |error: serde_json::Error| {
+        ColoniesError::bad_request(format!("the request is not valid JSON: {error}"))
+    };
     let envelope: Value = serde_json::from_slice(body).map_err(invalid_json)?;
     let RequestEnvelope { payloadtype: kind, payload, signature } =
         serde_json::from_value(normalize_json(envelope, &[])).map_err(invalid_json)?;

@@ -47,7 +47,10 @@ pub(super) enum ProposalError {
 impl ProposalError {
     /// Converts this to the client's error. `say` supplies the request-specific error for a rejection, if
     /// there is one.
-    pub fn into_error_with(self, specific: impl FnOnce(&JobsRejection) -> Option<ColoniesError>) -> ColoniesError {
+    pub fn into_error_with(
+        self,
+        specific: impl FnOnce(&JobsRejection) -> Option<ColoniesError>,
+    ) -> ColoniesError {
         match self {
             Self::Other(error) => error,
             Self::Rejected(JobsRejection::Denied(denied)) => denied.into(),
@@ -66,7 +69,10 @@ fn default_error(rejection: &JobsRejection) -> ColoniesError {
     let status = match rejection {
         JobsRejection::NoOwner => 503,
         JobsRejection::NotOwner | JobsRejection::NotAnExecutor | JobsRejection::AnotherOwner => 403,
-        JobsRejection::NotFound(_) | JobsRejection::NoProcess | JobsRejection::NoGraph | JobsRejection::NoChannel => 404,
+        JobsRejection::NotFound(_)
+        | JobsRejection::NoProcess
+        | JobsRejection::NoGraph
+        | JobsRejection::NoChannel => 404,
         JobsRejection::InUse(_) => 409,
         JobsRejection::ColonyFull(_) => 429,
         _ => 400,

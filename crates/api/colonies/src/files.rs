@@ -1,17 +1,23 @@
 //! Handlers for files and snapshots. Only metadata is stored here; it refers to content that is stored
 //! elsewhere.
 
-use quorate_colonies_wire::{objects, format_time};
-use quorate_models::jobs::{self, JobsAction, StoredObject, JsonDocument, Name, JobsRejection, files, labels};
+use quorate_colonies_wire::{format_time, objects};
+use quorate_models::jobs::{
+    self, JobsAction, JobsRejection, JsonDocument, Name, StoredObject, files, labels,
+};
 
 use super::ColoniesState;
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
-use super::message::name;
 use super::error::ColoniesError;
+use super::message::name;
 
 impl ColoniesState {
-    async fn render_file(&self, colony: &Name, file: &StoredObject<jobs::File>) -> Result<objects::File, ColoniesError> {
+    async fn render_file(
+        &self,
+        colony: &Name,
+        file: &StoredObject<jobs::File>,
+    ) -> Result<objects::File, ColoniesError> {
         let document: objects::File = self.document(file.body).await?;
         Ok(objects::File {
             fileid: self.id(file.number),
@@ -36,10 +42,12 @@ impl ColoniesState {
             ..jobs::File::default()
         };
         let document = JsonDocument(serde_json::to_string(&file).expect("the object is serializable"));
-        let number =
-            self.propose_stored(call.signer, JobsAction::AddFile { colony: colony.clone(), file: row, document }).await?;
+        let number = self
+            .propose_stored(call.signer, JobsAction::AddFile { colony: colony.clone(), file: row, document })
+            .await?;
         let stored = jobs::get(&self.handle.store().read(), number);
-        let stored = stored.ok_or_else(|| ColoniesError::new(500, "Failed to add file, it was removed concurrently"))?;
+        let stored = stored
+            .ok_or_else(|| ColoniesError::new(500, "Failed to add file, it was removed concurrently"))?;
         Ok(ResponsePayload::json(&self.render_file(&colony, &stored).await?))
     }
 
@@ -159,19 +167,26 @@ impl ColoniesState {
             })
         })?;
         let stored = jobs::get(&self.handle.store().read(), number);
-        let stored =
-            stored.ok_or_else(|| ColoniesError::new(500, "Failed to create snapshot, it was removed concurrently"))?;
+        let stored = stored.ok_or_else(|| {
+            ColoniesError::new(500, "Failed to create snapshot, it was removed concurrently")
+        })?;
         Ok(ResponsePayload::json(&self.render_snapshot(&colony, &stored).await?))
     }
 
     /// Returns the snapshot that a request identifies by ID or by name.
-    fn named_snapshot(&self, call: &SignedCall, verb: &str) -> Result<StoredObject<jobs::Snapshot>, ColoniesError> {
+    fn named_snapshot(
+        &self,
+        call: &SignedCall,
+        verb: &str,
+    ) -> Result<StoredObject<jobs::Snapshot>, ColoniesError> {
         let (colony, _) = self.member(call.signer, &call.message.name("colonyname")?, true)?;
         let (id, name) = (call.message.text("snapshotid"), call.message.name("name")?);
         let stored = match () {
             () if !id.is_empty() => self.object_by_id(id),
             () if !name.is_empty() => self.find_object(colony, &name),
-            () => return Err(ColoniesError::new(500, format!("Failed to {verb} snapshot, malformatted msg"))),
+            () => {
+                return Err(ColoniesError::new(500, format!("Failed to {verb} snapshot, malformatted msg")));
+            }
         };
         let stored = stored.filter(|snapshot: &StoredObject<jobs::Snapshot>| snapshot.value.colony == colony);
         stored.ok_or_else(|| {
@@ -204,7 +219,8 @@ impl ColoniesState {
     }
 
     pub(super) async fn remove_snapshots(&self, call: &SignedCall) -> HandlerResult {
-        self.propose(call.signer, JobsAction::RemoveSnapshots { colony: call.message.name("colonyname")? }).await?;
+        self.propose(call.signer, JobsAction::RemoveSnapshots { colony: call.message.name("colonyname")? })
+            .await?;
         Ok(ResponsePayload::done())
     }
 }

@@ -3,26 +3,27 @@
 use std::ops::ControlFlow;
 
 use quorate_colonies_wire::objects::{FunctionSpec, WorkflowSpec, state};
-use quorate_models::jobs::{self, JobsAction, NewChild, ListFilter, ObjectNumber, JobsRejection, Selection};
+use quorate_models::jobs::{self, JobsAction, JobsRejection, ListFilter, NewChild, ObjectNumber, Selection};
 
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
-use super::processes::{count, state_of};
 use super::error::ColoniesError;
+use super::processes::{count, state_of};
 use super::{ColoniesState, specs};
 
 impl ColoniesState {
     pub(super) async fn submit_workflow(&self, call: &SignedCall) -> HandlerResult {
-        let workflow: WorkflowSpec = call
-            .message
-            .object("spec")?
-            .ok_or_else(|| ColoniesError::bad_request("Failed to submit workflow, msg.WorkflowSpec is nil"))?;
+        let workflow: WorkflowSpec = call.message.object("spec")?.ok_or_else(|| {
+            ColoniesError::bad_request("Failed to submit workflow, msg.WorkflowSpec is nil")
+        })?;
         let colony = super::message::name("colonyname", &workflow.colonyname)?;
         let jobs = specs::jobs(workflow)?;
         if jobs.is_empty() {
             return Err(ColoniesError::bad_request("Failed to submit workflow, it has no functions"));
         }
-        let graph = self.propose_stored(call.signer, JobsAction::SubmitGraph { colony: colony.clone(), jobs }).await?;
+        let graph = self
+            .propose_stored(call.signer, JobsAction::SubmitGraph { colony: colony.clone(), jobs })
+            .await?;
         self.graph_response(colony.as_str(), graph).await
     }
 
@@ -44,23 +45,32 @@ impl ColoniesState {
             insert: call.message.flag("insert"),
             job: specs::job(spec)?,
         };
-        let number = self.propose_stored(call.signer, JobsAction::AddChild(child)).await.map_err(|failure| {
-            failure.into_error_with(|rejection| {
-                let message = match rejection {
-                    JobsRejection::NotAssigned | JobsRejection::NotRunning => {
-                        format!("Process with Id {parent} is not running")
-                    }
-                    JobsRejection::NotOwner => {
-                        format!("Process with Id {parent} is not assigned to executor with Id {}", call.signer)
-                    }
-                    JobsRejection::NoGraph => format!("Process with Id {parent} does not belong to a processgraph"),
-                    _ => return None,
-                };
-                Some(ColoniesError::bad_request(message))
-            })
-        })?;
-        self.process_response(number, ColoniesError::new(500, "Failed to submit process spec, addedProcess is nil"))
-            .await
+        let number =
+            self.propose_stored(call.signer, JobsAction::AddChild(child)).await.map_err(|failure| {
+                failure.into_error_with(|rejection| {
+                    let message = match rejection {
+                        JobsRejection::NotAssigned | JobsRejection::NotRunning => {
+                            format!("Process with Id {parent} is not running")
+                        }
+                        JobsRejection::NotOwner => {
+                            format!(
+                                "Process with Id {parent} is not assigned to executor with Id {}",
+                                call.signer
+                            )
+                        }
+                        JobsRejection::NoGraph => {
+                            format!("Process with Id {parent} does not belong to a processgraph")
+                        }
+                        _ => return None,
+                    };
+                    Some(ColoniesError::bad_request(message))
+                })
+            })?;
+        self.process_response(
+            number,
+            ColoniesError::new(500, "Failed to submit process spec, addedProcess is nil"),
+        )
+        .await
     }
 
     pub(super) async fn graph(&self, call: &SignedCall) -> HandlerResult {
@@ -116,19 +126,18 @@ impl ColoniesState {
 
     pub(super) async fn remove_graphs(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
-        let state =
-            match call.message.number("state")? {
-                state::ANY => None,
-                state::RUNNING => {
-                    return Err(ColoniesError::bad_request("not possible to remove running processgraphs"));
-                }
-                number => {
-                    let state = state_of(number);
-                    Some(state.ok_or_else(|| {
-                        ColoniesError::bad_request("invalid state when deleting all processgraphs")
-                    })?)
-                }
-            };
+        let state = match call.message.number("state")? {
+            state::ANY => None,
+            state::RUNNING => {
+                return Err(ColoniesError::bad_request("not possible to remove running processgraphs"));
+            }
+            number => {
+                let state = state_of(number);
+                Some(state.ok_or_else(|| {
+                    ColoniesError::bad_request("invalid state when deleting all processgraphs")
+                })?)
+            }
+        };
         self.propose(call.signer, JobsAction::RemoveGraphs(Selection::All { colony, state })).await?;
         Ok(ResponsePayload::done())
     }

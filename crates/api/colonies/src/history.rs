@@ -12,11 +12,11 @@ use quorate_admin::overview::all_colonies;
 use quorate_colonies_wire::objects;
 use quorate_member::MemberHandle;
 use quorate_models::jobs::tables::JOBS_BACKLOG;
-use quorate_models::jobs::{self, JobsAction, HistoryItem, ObjectId, Identity, ObjectNumber, BacklogEntry};
+use quorate_models::jobs::{self, BacklogEntry, HistoryItem, Identity, JobsAction, ObjectId, ObjectNumber};
 
 use super::admin::{add_colony_statistics, render_colony};
 use super::error::ColoniesError;
-use super::{Colonies, Config, ColoniesState};
+use super::{Colonies, ColoniesState, Config};
 
 const PAGE_ENTRIES_MAX: usize = 1000;
 /// A page ends with the first entry that takes it over this size.
@@ -86,7 +86,10 @@ impl HistoryBacklog {
     pub fn new(handle: MemberHandle) -> Self {
         let [backlog_len, backlog_age] = [
             ("quorate_colonies_history_backlog", "Number of entries waiting to be written to the history."),
-            ("quorate_colonies_history_backlog_age_seconds", "Age of the oldest entry waiting to be written to the history."),
+            (
+                "quorate_colonies_history_backlog_age_seconds",
+                "Age of the oldest entry waiting to be written to the history.",
+            ),
         ]
         .map(|(name, help)| {
             let gauge = IntGauge::new(name, help).expect("the name is valid");
@@ -150,21 +153,26 @@ impl HistoryBacklog {
                 let Some(json) = shared.render_process(number).await? else { return Ok(0) };
                 let process = serde_json::from_str(json.get());
                 page.processes.push(
-                    process
-                        .map_err(|error| ColoniesError::new(500, format!("cannot parse a process: {error}")))?,
+                    process.map_err(|error| {
+                        ColoniesError::new(500, format!("cannot parse a process: {error}"))
+                    })?,
                 );
                 Ok(json.get().len())
             }
             HistoryItem::Graph(number) => {
                 let Some(graph) = jobs::get_graph(&store.read(), number) else { return Ok(0) };
-                page.graphs.extend(shared.render_graph(shared.colony_name(graph.colony).as_str(), number).await?);
+                page.graphs
+                    .extend(shared.render_graph(shared.colony_name(graph.colony).as_str(), number).await?);
                 Ok(0)
             }
             HistoryItem::Log { colony, log_index } => {
                 let _pin = store.pin();
-                let Some(log) = jobs::log(&store.read(), colony, entry.time_ns, log_index) else { return Ok(0) };
+                let Some(log) = jobs::log(&store.read(), colony, entry.time_ns, log_index) else {
+                    return Ok(0);
+                };
                 let rendered = shared.render_log(&log, shared.load_text(log.message).await?);
-                page.logs.push(objects::Log { colonyname: shared.colony_name(colony).to_string(), ..rendered });
+                page.logs
+                    .push(objects::Log { colonyname: shared.colony_name(colony).to_string(), ..rendered });
                 Ok(log.message.len as usize)
             }
         }
@@ -172,7 +180,10 @@ impl HistoryBacklog {
 
     /// Reports that the history has durably stored everything up to this position.
     pub async fn mark_written(&self, through: u64) -> Result<(), HistoryError> {
-        self.shared.propose(Identity::default(), JobsAction::MarkWritten { through }).await.map_err(ColoniesError::from)?;
+        self.shared
+            .propose(Identity::default(), JobsAction::MarkWritten { through })
+            .await
+            .map_err(ColoniesError::from)?;
         Ok(())
     }
 
@@ -216,7 +227,11 @@ mod tests {
 
     #[test]
     fn reused_position_with_later_time_is_not_covered() {
-        let entry = |position, time_ns| BacklogEntry { position, time_ns, item: HistoryItem::Process(ObjectNumber(1)) };
+        let entry = |position, time_ns| BacklogEntry {
+            position,
+            time_ns,
+            item: HistoryItem::Process(ObjectNumber(1)),
+        };
         let mark = HistoryMark { position: 12, time_ns: 100 };
         assert!(mark.covers(&entry(5, 90)) && mark.covers(&entry(12, 100)));
         assert!(!mark.covers(&entry(13, 100)) && !mark.covers(&entry(6, 101)));

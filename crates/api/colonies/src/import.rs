@@ -3,20 +3,24 @@
 
 use std::collections::HashMap;
 
-use quorate_colonies_wire::import::{self as wire, RECORDS_MAX, ImportRecord};
+use quorate_colonies_wire::import::{self as wire, ImportRecord, RECORDS_MAX};
 use quorate_colonies_wire::objects::{self, attribute_type};
 use quorate_colonies_wire::{normalize_json, parse_time_nanos};
-use quorate_models::jobs::import::{ImportBatch, ImportItem, ImportedProcess, ImportedObject, ProcessTimes, progress};
-use quorate_models::jobs::{self, JobsAction, ExecutorState, GraphBody, ProcessOutcome, JobsRejection, DurationStats};
+use quorate_models::jobs::import::{
+    ImportBatch, ImportItem, ImportedObject, ImportedProcess, ProcessTimes, progress,
+};
+use quorate_models::jobs::{
+    self, DurationStats, ExecutorState, GraphBody, JobsAction, JobsRejection, ProcessOutcome,
+};
 use serde_json::Value;
 
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
+use super::error::ColoniesError;
 use super::message::{identity, name};
-use super::registrations::{executor_row, to_document};
 use super::processes::state_of;
 use super::recurring::new_generator;
-use super::error::ColoniesError;
+use super::registrations::{executor_row, to_document};
 use super::{ColoniesState, specs};
 
 impl ColoniesState {
@@ -42,7 +46,10 @@ impl ColoniesState {
         let batch = ImportBatch {
             source: call.message.name("source")?,
             after: call.message.object("after")?.unwrap_or_default(),
-            items: records.into_iter().map(|json| self.import_item(&record(json)?)).collect::<Result<_, _>>()?,
+            items: records
+                .into_iter()
+                .map(|json| self.import_item(&record(json)?))
+                .collect::<Result<_, _>>()?,
         };
         self.propose(call.signer, JobsAction::Import(batch)).await.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
@@ -58,9 +65,11 @@ impl ColoniesState {
     fn import_item(&self, record: &ImportRecord) -> Result<Option<ImportItem>, ColoniesError> {
         let (colony, id, object): (&str, &str, _) = match record {
             ImportRecord::LeftOut => return Ok(None),
-            ImportRecord::Colony(source) => {
-                (&source.name, "", ImportedObject::Colony { owner: identity(&source.colonyid, "invalid colony Id")? })
-            }
+            ImportRecord::Colony(source) => (
+                &source.name,
+                "",
+                ImportedObject::Colony { owner: identity(&source.colonyid, "invalid colony Id")? },
+            ),
             ImportRecord::User(source) => (&source.colonyname, "", user(source)?),
             ImportRecord::Executor(source) => (&source.colonyname, "", executor(source)?),
             ImportRecord::Location(source) => {
@@ -70,30 +79,52 @@ impl ColoniesState {
             ImportRecord::Function(source) => (&source.colonyname, &source.functionid, function(source)?),
             ImportRecord::File(source) => {
                 let (label, name) = (name("label", &source.label)?, name("name", &source.name)?);
-                let row = jobs::File { label, name, added: parse_time_nanos(&source.added), ..Default::default() };
+                let row =
+                    jobs::File { label, name, added: parse_time_nanos(&source.added), ..Default::default() };
                 (&source.colonyname, &source.fileid, ImportedObject::File(row, to_document(source)))
             }
             ImportRecord::Snapshot(source) => {
                 let (label, name) = (name("label", &source.label)?, name("name", &source.name)?);
-                let row = jobs::Snapshot { label, name, added: parse_time_nanos(&source.added), ..Default::default() };
+                let row = jobs::Snapshot {
+                    label,
+                    name,
+                    added: parse_time_nanos(&source.added),
+                    ..Default::default()
+                };
                 let files = source.fileids.iter().filter_map(|id| imported_id(id)).collect();
                 (&source.colonyname, &source.snapshotid, ImportedObject::Snapshot { row, files })
             }
             ImportRecord::Definition(source) => {
-                let (kind, name) = (name("kind", &source.spec.names.kind)?, name("name", &source.metadata.name)?);
+                let (kind, name) =
+                    (name("kind", &source.spec.names.kind)?, name("name", &source.metadata.name)?);
                 let row = jobs::BlueprintDefinition { name, kind, ..Default::default() };
-                (&source.metadata.colonyname, &source.blueprintdefinitionid, ImportedObject::Definition(row, to_document(source)))
+                (
+                    &source.metadata.colonyname,
+                    &source.blueprintdefinitionid,
+                    ImportedObject::Definition(row, to_document(source)),
+                )
             }
             ImportRecord::Blueprint(source) => {
                 let row = Self::blueprint_row(source, source.metadata.generation.max(0).unsigned_abs())?;
-                let (created, updated) = (parse_time_nanos(&source.metadata.created_at), parse_time_nanos(&source.metadata.updated_at));
+                let (created, updated) = (
+                    parse_time_nanos(&source.metadata.created_at),
+                    parse_time_nanos(&source.metadata.updated_at),
+                );
                 let row = jobs::Blueprint { created, updated, ..row };
-                (&source.metadata.colonyname, &source.blueprintid, ImportedObject::Blueprint(row, to_document(source)))
+                (
+                    &source.metadata.colonyname,
+                    &source.blueprintid,
+                    ImportedObject::Blueprint(row, to_document(source)),
+                )
             }
             ImportRecord::Change(source) => (&source.namespace, &source.historyid, change(source)),
             ImportRecord::Process(source) => {
                 let process = &source.process;
-                (&process.spec.conditions.colonyname, &process.processid, ImportedObject::Process(Box::new(run(source)?)))
+                (
+                    &process.spec.conditions.colonyname,
+                    &process.processid,
+                    ImportedObject::Process(Box::new(run(source)?)),
+                )
             }
             ImportRecord::Workflow { graph, members } => {
                 (&graph.colonyname, &graph.processgraphid, workflow(graph, members)?)
@@ -102,7 +133,11 @@ impl ColoniesState {
                 let (process, executor) =
                     (imported_id(&source.processid), name("executorname", &source.executorname)?);
                 let message = source.message.clone();
-                (&source.colonyname, "", ImportedObject::Log { process, executor, time_ns: source.timestamp, message })
+                (
+                    &source.colonyname,
+                    "",
+                    ImportedObject::Log { process, executor, time_ns: source.timestamp, message },
+                )
             }
             ImportRecord::Generator(source) => (&source.colonyname, &source.generatorid, generator(source)?),
             ImportRecord::Argument { colonyname, generatorid, arg } => {
@@ -217,9 +252,10 @@ fn times(texts: [&str; 3]) -> ProcessTimes {
     ProcessTimes { submitted, started, ended }
 }
 
-fn run(wire::ProcessRecord { process, executorname }: &wire::ProcessRecord) -> Result<ImportedProcess, ColoniesError> {
-    let state =
-        state_of(process.state).ok_or_else(|| ColoniesError::bad_request("invalid process state"))?;
+fn run(
+    wire::ProcessRecord { process, executorname }: &wire::ProcessRecord,
+) -> Result<ImportedProcess, ColoniesError> {
+    let state = state_of(process.state).ok_or_else(|| ColoniesError::bad_request("invalid process state"))?;
     let outcome = if state == jobs::ProcessState::Failed && !process.errors.is_empty() {
         Some(ProcessOutcome::Failure { errors: to_document(&process.errors).0 })
     } else {
@@ -248,7 +284,10 @@ fn run(wire::ProcessRecord { process, executorname }: &wire::ProcessRecord) -> R
     })
 }
 
-fn workflow(graph: &objects::ProcessGraph, members: &[wire::ProcessRecord]) -> Result<ImportedObject, ColoniesError> {
+fn workflow(
+    graph: &objects::ProcessGraph,
+    members: &[wire::ProcessRecord],
+) -> Result<ImportedObject, ColoniesError> {
     let indexes: HashMap<&String, u32> =
         members.iter().map(|member| &member.process.processid).zip(0..).collect();
     let member = |member: &wire::ProcessRecord| {

@@ -15,31 +15,31 @@
 #![forbid(unsafe_code)]
 
 mod admin;
-mod response_budget;
 mod blueprints;
-mod dispatch;
-mod channels;
-mod envelope;
-mod files;
 mod bootstrap;
+mod channels;
+mod dispatch;
+mod envelope;
+mod error;
+mod files;
 mod graphs;
 mod history;
 mod import;
-mod waiters;
 mod logs;
 mod message;
-mod registrations;
 mod processes;
 mod pubsub;
 mod recurring;
-mod error;
+mod registrations;
+mod render;
 mod replays;
+mod response_budget;
 mod schema;
 pub mod server;
 pub mod settings;
-mod render;
 mod signers;
 mod specs;
+mod waiters;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -51,12 +51,13 @@ use quorate_member::MemberHandle;
 use quorate_models::jobs::{self, JobsRejection};
 use quorate_net::listener::websocket::{self, WebSocketAcceptor};
 use quorate_net::listener::{
-    ResponseFuture, ApiKind, Body, BodyBudget, MemoryBudget, Api, RequestBody, BodyReservation, SpanName, ShutdownSignal, ApiHandler, read_full_body,
+    Api, ApiHandler, ApiKind, Body, BodyBudget, BodyReservation, MemoryBudget, RequestBody, ResponseFuture,
+    ShutdownSignal, SpanName, read_full_body,
 };
 
 use envelope::ResponsePayload;
+use error::{ColoniesError, ProposalError};
 use waiters::WaiterRegistry;
-use error::{ProposalError, ColoniesError};
 
 pub use bootstrap::{BootstrapError, ClusterSettings, bootstrap};
 pub use history::{ColonyCensus, HistoryBacklog, HistoryError, HistoryMark, HistoryPage};
@@ -214,7 +215,8 @@ impl ColoniesState {
         // The reservation is held until the response is ready, because the body or its parsed form stays in
         // memory until then.
         let share = self.config.bodies.reservation();
-        let reading = read_full_body(request.into_body(), self.config.request_bytes_max.saturating_mul(2), &share);
+        let reading =
+            read_full_body(request.into_body(), self.config.request_bytes_max.saturating_mul(2), &share);
         let read = match tokio::time::timeout(BODY_TIMEOUT, reading).await {
             Ok(read) => read.map_err(|body_error| ColoniesError::bad_request(body_error.to_string())),
             Err(_) => Err(ColoniesError::new(408, "timed out while reading the request body")),
@@ -228,12 +230,17 @@ impl ColoniesState {
         if self.is_bootstrapped.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let is_bootstrapped = jobs::meta(&self.handle.store().read()).is_some_and(|meta| meta.is_bootstrapped());
+        let is_bootstrapped =
+            jobs::meta(&self.handle.store().read()).is_some_and(|meta| meta.is_bootstrapped());
         self.is_bootstrapped.store(is_bootstrapped, Ordering::Relaxed);
         if is_bootstrapped { Ok(()) } else { Err(ProposalError::Rejected(JobsRejection::NoOwner).into()) }
     }
 
-    async fn admit(&self, body: &[u8], share: &BodyReservation) -> Result<dispatch::SignedCall, ColoniesError> {
+    async fn admit(
+        &self,
+        body: &[u8],
+        share: &BodyReservation,
+    ) -> Result<dispatch::SignedCall, ColoniesError> {
         let call = envelope::open(body, &self.signers, share).await?;
         self.check_bootstrapped()?;
         self.reject_replay(&call).await?;
@@ -252,7 +259,8 @@ impl ColoniesState {
         }
         self.renew_leases_if_due(&call).await;
         let kind = call.kind.clone();
-        let text = |payload: ResponsePayload| Bytes::from(envelope::serialize(&Ok(payload.with_default_kind(kind))));
+        let text =
+            |payload: ResponsePayload| Bytes::from(envelope::serialize(&Ok(payload.with_default_kind(kind))));
         if !call.is_read_only() {
             return self.dispatch(call).await.map(text);
         }

@@ -1,7 +1,7 @@
 //! Handlers for logs.
 
 use quorate_colonies_wire::objects;
-use quorate_models::jobs::{self, JobsAction, Executor, LogQuery, LogSource, JobsRejection, logs};
+use quorate_models::jobs::{self, Executor, JobsAction, JobsRejection, LogQuery, LogSource, logs};
 
 use super::ColoniesState;
 use super::dispatch::{HandlerResult, SignedCall};
@@ -40,17 +40,19 @@ impl ColoniesState {
     pub(super) async fn add_executor_log(&self, call: &SignedCall) -> HandlerResult {
         let (colony, executor) = (call.message.name("colonyname")?, call.message.name("executorname")?);
         let message = call.message.text("message").to_owned();
-        self.propose(call.signer, JobsAction::AddExecutorLog { colony, executor, message }).await.map_err(|failure| {
-            failure.into_error_with(|rejection| match rejection {
-                JobsRejection::NotAnExecutor | JobsRejection::NotFound(_) => {
-                    Some(ColoniesError::new(403, "Failed to add executor log, executor not found"))
-                }
-                JobsRejection::NotOwner => {
-                    Some(ColoniesError::new(403, "Failed to add executor log, executor name mismatch"))
-                }
-                _ => None,
-            })
-        })?;
+        self.propose(call.signer, JobsAction::AddExecutorLog { colony, executor, message }).await.map_err(
+            |failure| {
+                failure.into_error_with(|rejection| match rejection {
+                    JobsRejection::NotAnExecutor | JobsRejection::NotFound(_) => {
+                        Some(ColoniesError::new(403, "Failed to add executor log, executor not found"))
+                    }
+                    JobsRejection::NotOwner => {
+                        Some(ColoniesError::new(403, "Failed to add executor log, executor name mismatch"))
+                    }
+                    _ => None,
+                })
+            },
+        )?;
         Ok(ResponsePayload::done())
     }
 
@@ -63,8 +65,8 @@ impl ColoniesState {
             self.read_index().await?;
             let (colony, _) = self.member(call.signer, &call.message.name("colonyname")?, true)?;
             let executor = self.find_object::<Executor>(colony, &executor);
-            let executor =
-                executor.ok_or_else(|| ColoniesError::new(500, "Failed to get logs, executor does not exist"))?;
+            let executor = executor
+                .ok_or_else(|| ColoniesError::new(500, "Failed to get logs, executor does not exist"))?;
             LogSource::Colony { colony, executor: Some(executor.number) }
         };
         let count = call.message.number("count")?;
@@ -107,7 +109,9 @@ impl ColoniesState {
         let (colony, _) = self.member(call.signer, &name, true)?;
         let (count, days) = (call.message.number("count")?, call.message.number("days")?);
         if count > SEARCH_RESULTS_MAX {
-            return Err(ColoniesError::bad_request(format!("Count exceeds max log count ({SEARCH_RESULTS_MAX})")));
+            return Err(ColoniesError::bad_request(format!(
+                "Count exceeds max log count ({SEARCH_RESULTS_MAX})"
+            )));
         }
         if days > DAYS_MAX {
             return Err(ColoniesError::bad_request(format!("Count exceeds max day count ({DAYS_MAX})")));

@@ -22,9 +22,9 @@ impl RequestMessage {
     pub fn number(&self, field: &str) -> Result<i64, ColoniesError> {
         match self.0.get(field) {
             None => Ok(0),
-            Some(value) => {
-                value.as_i64().ok_or_else(|| ColoniesError::bad_request(format!("{field} must be an integer")))
-            }
+            Some(value) => value
+                .as_i64()
+                .ok_or_else(|| ColoniesError::bad_request(format!("{field} must be an integer"))),
         }
     }
 

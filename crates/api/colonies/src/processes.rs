@@ -7,15 +7,16 @@ use std::time::Duration;
 use quorate_colonies_wire::objects::{Attribute, FunctionSpec, state};
 use quorate_colonies_wire::{cpu_millis, memory_bytes};
 use quorate_models::jobs::{
-    self, JobsAction, AssignAttempt, Executor, StoredObject, Identity, ListFilter, ColonyMember, Name, Resources, ObjectNumber, ProcessOutcome, Process,
-    JobsRejection, JobsResult as Done, ProcessState, ProcessTags, Selection,
+    self, AssignAttempt, ColonyMember, Executor, Identity, JobsAction, JobsRejection, JobsResult as Done,
+    ListFilter, Name, ObjectNumber, Process, ProcessOutcome, ProcessState, ProcessTags, Resources, Selection,
+    StoredObject,
 };
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
-use super::error::{ProposalError, ColoniesError};
+use super::error::{ColoniesError, ProposalError};
 use super::{ColoniesState, specs};
 
 /// The maximum number of processes in one response.
@@ -41,7 +42,11 @@ pub(super) fn state_of(number: i64) -> Option<ProcessState> {
 }
 
 impl ColoniesState {
-    pub(super) async fn process_response(&self, number: ObjectNumber, missing: ColoniesError) -> HandlerResult {
+    pub(super) async fn process_response(
+        &self,
+        number: ObjectNumber,
+        missing: ColoniesError,
+    ) -> HandlerResult {
         self.render_process(number).await?.map(|process| ResponsePayload::json(&process)).ok_or(missing)
     }
 
@@ -64,15 +69,17 @@ impl ColoniesState {
     }
 
     pub(super) async fn submit(&self, call: &SignedCall) -> HandlerResult {
-        let spec: FunctionSpec = call
-            .message
-            .object("spec")?
-            .ok_or_else(|| ColoniesError::bad_request("Failed to submit process spec, msg.FunctionSpec is nil"))?;
+        let spec: FunctionSpec = call.message.object("spec")?.ok_or_else(|| {
+            ColoniesError::bad_request("Failed to submit process spec, msg.FunctionSpec is nil")
+        })?;
         let colony = super::message::name("colonyname", &spec.conditions.colonyname)?;
         let job = specs::job(spec)?;
         let number = self.propose_stored(call.signer, JobsAction::Submit { colony, job }).await?;
-        self.process_response(number, ColoniesError::new(500, "Failed to submit process spec, addedProcess is nil"))
-            .await
+        self.process_response(
+            number,
+            ColoniesError::new(500, "Failed to submit process spec, addedProcess is nil"),
+        )
+        .await
     }
 
     /// Assigns a process to an executor, waiting until one is available or the timeout expires.
@@ -81,7 +88,8 @@ impl ColoniesState {
         if timeout == 0 {
             return Err(ColoniesError::bad_request("Invalid timeout value, timeout cannot be zero"));
         }
-        let invalid = |error: quorate_colonies_wire::QuantityError| ColoniesError::bad_request(error.to_string());
+        let invalid =
+            |error: quorate_colonies_wire::QuantityError| ColoniesError::bad_request(error.to_string());
         let offer = Resources {
             cpu_millis: cpu_millis(call.message.text("availablecpu")).map_err(invalid)?,
             memory_bytes: memory_bytes(call.message.text("availablemem")).map_err(invalid)?,
@@ -110,7 +118,9 @@ impl ColoniesState {
             if is_last {
                 return Err(match (paused, max_wait.is_zero()) {
                     (false, _) => ColoniesError::not_found("No process available for assignment"),
-                    (true, false) => ColoniesError::new(408, "Assignment timeout: colony assignments are paused"),
+                    (true, false) => {
+                        ColoniesError::new(408, "Assignment timeout: colony assignments are paused")
+                    }
                     (true, true) => {
                         ColoniesError::new(503, "No processes available: colony assignments are paused")
                     }
@@ -138,8 +148,9 @@ impl ColoniesState {
         let is_due = {
             let tables = self.handle.store().read();
             let every = jobs::policy(&tables).renewal_nanos();
-            let is_due =
-                |executor: &StoredObject<Executor>| super::recurring::now_nanos().abs_diff(executor.value.last_seen) >= every;
+            let is_due = |executor: &StoredObject<Executor>| {
+                super::recurring::now_nanos().abs_diff(executor.value.last_seen) >= every
+            };
             every > 0 && jobs::busy_executors(&tables, call.signer).iter().any(is_due)
         };
         if is_due {
@@ -150,7 +161,11 @@ impl ColoniesState {
 
     /// Returns the executor with this identity. A lagging server may not know it yet, so a failed lookup is
     /// retried after a read index.
-    async fn executor_of(&self, signer: Identity, colony: &Name) -> Result<StoredObject<Executor>, ColoniesError> {
+    async fn executor_of(
+        &self,
+        signer: Identity,
+        colony: &Name,
+    ) -> Result<StoredObject<Executor>, ColoniesError> {
         let look_up = || match self.member(signer, colony, true) {
             Ok((_, ColonyMember::Executor(executor))) => Ok(executor),
             Ok(_) => Err(ColoniesError::new(500, "Failed to assign process, executor not found")),
@@ -206,7 +221,11 @@ impl ColoniesState {
     }
 
     /// Proposes an idempotent action, retrying through a leader change.
-    pub(super) async fn propose_with_retries(&self, signer: Identity, action: JobsAction) -> Result<Done, ProposalError> {
+    pub(super) async fn propose_with_retries(
+        &self,
+        signer: Identity,
+        action: JobsAction,
+    ) -> Result<Done, ProposalError> {
         let deadline = Instant::now() + RETRY_FOR;
         loop {
             match self.propose(signer, action.clone()).await {
@@ -230,8 +249,11 @@ impl ColoniesState {
         };
         let close = JobsAction::Close { process, outcome };
         // Only a successful close is idempotent. A repeated failure is rejected.
-        let closed =
-            if succeeds { self.propose_with_retries(call.signer, close).await } else { self.propose(call.signer, close).await };
+        let closed = if succeeds {
+            self.propose_with_retries(call.signer, close).await
+        } else {
+            self.propose(call.signer, close).await
+        };
         closed.map_err(|failure| failure.into_error_with(|rejection| close_error(rejection, succeeds)))?;
         Ok(ResponsePayload::done())
     }
@@ -262,11 +284,15 @@ impl ColoniesState {
         let cancelled = self.propose(call.signer, JobsAction::Cancel { process }).await;
         cancelled.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
-                JobsRejection::NoProcess => Some(ColoniesError::new(500, "Failed to cancel process, process is nil")),
+                JobsRejection::NoProcess => {
+                    Some(ColoniesError::new(500, "Failed to cancel process, process is nil"))
+                }
                 JobsRejection::Closed(ProcessState::Cancelled) => {
                     Some(ColoniesError::new(500, "Tried to cancel already cancelled process"))
                 }
-                JobsRejection::Closed(state) => Some(ColoniesError::new(500, format!("Tried to cancel {state} process"))),
+                JobsRejection::Closed(state) => {
+                    Some(ColoniesError::new(500, format!("Tried to cancel {state} process")))
+                }
                 JobsRejection::InGraph => Some(ColoniesError::bad_request(
                     "Failed to cancel process, it is part of a workflow: cancel the entire workflow instead",
                 )),
@@ -301,8 +327,11 @@ impl ColoniesState {
         }
         let (executor_type, label) = (call.message.text("executortype"), call.message.text("label"));
         let all = ListFilter::all(colony, state);
-        let tagged =
-            |tag: fn(&ProcessTags) -> u32, value| ListFilter { tag_of: Some(tag), tag: ProcessTags::hash(value), ..all };
+        let tagged = |tag: fn(&ProcessTags) -> u32, value| ListFilter {
+            tag_of: Some(tag),
+            tag: ProcessTags::hash(value),
+            ..all
+        };
         let filter = if !executor_type.is_empty() {
             tagged(|tags| tags.executor_type, executor_type)
         } else if !initiator.is_empty() {
@@ -322,7 +351,12 @@ impl ColoniesState {
         Ok(ResponsePayload::json(&self.render_processes(&numbers).await?))
     }
 
-    async fn processes_of_graph(&self, colony: ObjectNumber, graph: ObjectNumber, count: usize) -> HandlerResult {
+    async fn processes_of_graph(
+        &self,
+        colony: ObjectNumber,
+        graph: ObjectNumber,
+        count: usize,
+    ) -> HandlerResult {
         let numbers = {
             let tables = self.handle.store().read();
             let exists = jobs::get_graph(&tables, graph).is_some_and(|graph| graph.colony == colony);
@@ -347,16 +381,17 @@ impl ColoniesState {
             let tables = self.handle.store().read();
             let matches_executor = |process: &Process| {
                 let assigned = process.executor.and_then(|number| jobs::get::<Executor>(&tables, number));
-                executor.is_empty() || assigned.is_some_and(|assigned| assigned.value.id.to_string() == executor)
+                executor.is_empty()
+                    || assigned.is_some_and(|assigned| assigned.value.id.to_string() == executor)
             };
             // Waiting processes are listed by priority rather than by time.
             let listed_since = if state == ProcessState::Waiting { 0 } else { since };
             let filter = ListFilter { since: listed_since, ..ListFilter::all(colony, state) };
             jobs::visit_processes(&tables, &filter, |number| {
                 let process = jobs::get_process(&tables, number);
-                if process
-                    .is_some_and(|process| process.submitted.max(process.ended) >= since && matches_executor(&process))
-                {
+                if process.is_some_and(|process| {
+                    process.submitted.max(process.ended) >= since && matches_executor(&process)
+                }) {
                     numbers.push(number);
                 }
                 if numbers.len() as i64 == COUNT_MAX {
@@ -389,14 +424,19 @@ impl ColoniesState {
 
     pub(super) async fn remove_processes(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
-        let state = match call.message.number("state")? {
-            state::ANY => None,
-            state::RUNNING => return Err(ColoniesError::bad_request("Not possible to remove running processes")),
-            number => {
-                let state = state_of(number);
-                Some(state.ok_or_else(|| ColoniesError::bad_request("invalid state when deleting all processes"))?)
-            }
-        };
+        let state =
+            match call.message.number("state")? {
+                state::ANY => None,
+                state::RUNNING => {
+                    return Err(ColoniesError::bad_request("Not possible to remove running processes"));
+                }
+                number => {
+                    let state = state_of(number);
+                    Some(state.ok_or_else(|| {
+                        ColoniesError::bad_request("invalid state when deleting all processes")
+                    })?)
+                }
+            };
         self.propose(call.signer, JobsAction::RemoveProcesses(Selection::All { colony, state })).await?;
         Ok(ResponsePayload::done())
     }
@@ -410,9 +450,8 @@ impl ColoniesState {
             .ok_or_else(|| ColoniesError::bad_request("Failed to add attribute, attribute is nil"))?;
         let process = self.resolve_id(&attribute.targetid);
         let key = super::message::name("key", &attribute.key)?;
-        let kind = u8::try_from(attribute.attributetype).map_err(|_| {
-            ColoniesError::bad_request("Failed to add attribute, invalid attribute type")
-        })?;
+        let kind = u8::try_from(attribute.attributetype)
+            .map_err(|_| ColoniesError::bad_request("Failed to add attribute, invalid attribute type"))?;
         let action = JobsAction::AddAttribute { process, kind, key, value: attribute.value.clone() };
         self.propose(call.signer, action).await.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
@@ -428,8 +467,9 @@ impl ColoniesState {
             })
         })?;
         let all = self.attributes_of(process).await?;
-        let added =
-            all.iter().find(|candidate| candidate.key == attribute.key && candidate.attributetype == attribute.attributetype);
+        let added = all.iter().find(|candidate| {
+            candidate.key == attribute.key && candidate.attributetype == attribute.attributetype
+        });
         Ok(ResponsePayload::json(&added.unwrap_or(&attribute)))
     }
 
@@ -438,12 +478,15 @@ impl ColoniesState {
         self.read_index().await?;
         let id = call.message.text("attributeid");
         let (parsed, salt) = (id.parse::<jobs::ObjectId>().map_err(|_| missing())?, self.salt());
-        let number =
-            jobs::process_of_attribute(&self.handle.store().read(), parsed).unwrap_or_else(|| parsed.unverified_number(salt));
+        let number = jobs::process_of_attribute(&self.handle.store().read(), parsed)
+            .unwrap_or_else(|| parsed.unverified_number(salt));
         let process = jobs::get_process(&self.handle.store().read(), number).ok_or_else(missing)?;
         self.member(call.signer, &self.colony_name(process.colony), true)?;
         let all = self.attributes_of(number).await?;
-        all.iter().find(|attribute| attribute.attributeid == id).map(ResponsePayload::json).ok_or_else(missing)
+        all.iter()
+            .find(|attribute| attribute.attributeid == id)
+            .map(ResponsePayload::json)
+            .ok_or_else(missing)
     }
 }
 
@@ -470,9 +513,13 @@ fn close_error(rejection: &JobsRejection, succeeds: bool) -> Option<ColoniesErro
     let target_state = if succeeds { "successful" } else { "failed" };
     let reason = match rejection {
         JobsRejection::NoProcess => format!("Failed to close process as {target_state}, process is nil"),
-        JobsRejection::NotAssigned => format!("Failed to close process as {target_state}, process is not assigned"),
+        JobsRejection::NotAssigned => {
+            format!("Failed to close process as {target_state}, process is not assigned")
+        }
         JobsRejection::NotOwner => {
-            format!("Failed to close process as {target_state}, not allowed to close process as {target_state}")
+            format!(
+                "Failed to close process as {target_state}, not allowed to close process as {target_state}"
+            )
         }
         JobsRejection::Closed(state) => format!("Tried to set {state} process as {target_state}"),
         _ => return None,

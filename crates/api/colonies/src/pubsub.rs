@@ -15,11 +15,11 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::ColoniesState;
-use super::response_budget::with_accounting;
 use super::dispatch::SignedCall;
 use super::envelope::{self, ResponsePayload};
-use super::processes::state_of;
 use super::error::ColoniesError;
+use super::processes::state_of;
+use super::response_budget::with_accounting;
 
 /// The maximum size of a subscription request, which contains only a few names.
 pub(super) const MESSAGE_BYTES_MAX: usize = 8 << 10;
@@ -93,12 +93,19 @@ pub(super) async fn serve(shared: Arc<ColoniesState>, mut from: WebSocketReceive
 async fn admit(shared: &ColoniesState, message: &[u8], open: usize) -> Result<SignedCall, ColoniesError> {
     let call = shared.admit(message, &shared.config.bodies.reservation()).await?;
     if open >= SUBSCRIPTIONS_MAX {
-        return Err(ColoniesError::new(429, format!("a socket may have at most {SUBSCRIPTIONS_MAX} subscriptions")));
+        return Err(ColoniesError::new(
+            429,
+            format!("a socket may have at most {SUBSCRIPTIONS_MAX} subscriptions"),
+        ));
     }
     Ok(call)
 }
 
-async fn subscribe(shared: Arc<ColoniesState>, call: SignedCall, to: WebSocketSender) -> Result<(), SubscriptionEnd> {
+async fn subscribe(
+    shared: Arc<ColoniesState>,
+    call: SignedCall,
+    to: WebSocketSender,
+) -> Result<(), SubscriptionEnd> {
     match call.kind.as_str() {
         PROCESS_PAYLOAD_TYPE => shared.follow_process(&call, &to).await,
         "subscribeprocessesmsg" => shared.follow_processes(&call, &to).await,
@@ -138,18 +145,31 @@ impl ColoniesState {
     /// Checks that the subscriber is still a member of the process's colony.
     fn check_still_authorized(&self, call: &SignedCall, process: ObjectNumber) -> Result<(), ColoniesError> {
         let process = jobs::get_process(&self.handle.store().read(), process);
-        process.map_or(Ok(()), |process| self.member(call.signer, &self.colony_name(process.colony), true).map(drop))
+        process.map_or(Ok(()), |process| {
+            self.member(call.signer, &self.colony_name(process.colony), true).map(drop)
+        })
     }
 
-    async fn send_process(&self, call: &SignedCall, process: ObjectNumber, to: &WebSocketSender) -> Result<(), SubscriptionEnd> {
+    async fn send_process(
+        &self,
+        call: &SignedCall,
+        process: ObjectNumber,
+        to: &WebSocketSender,
+    ) -> Result<(), SubscriptionEnd> {
         self.check_still_authorized(call, process)?;
         let Some(process) = with_accounting(self.render_process(process)).await? else { return Ok(()) };
         self.send(process, PROCESS_PAYLOAD_TYPE, to).await
     }
 
     /// Sends a message. It counts against the response budget while it waits for a slow subscriber.
-    async fn send(&self, payload: impl Serialize, kind: &str, to: &WebSocketSender) -> Result<(), SubscriptionEnd> {
-        let text = envelope::serialize(&Ok(ResponsePayload::json(&payload).with_default_kind(kind.to_owned())));
+    async fn send(
+        &self,
+        payload: impl Serialize,
+        kind: &str,
+        to: &WebSocketSender,
+    ) -> Result<(), SubscriptionEnd> {
+        let text =
+            envelope::serialize(&Ok(ResponsePayload::json(&payload).with_default_kind(kind.to_owned())));
         drop(payload);
         let _reservation = self.response_budget.reserve(text.len()).map_err(ColoniesError::from)?;
         Ok(to.send_text(text.as_bytes()).await?)
@@ -170,15 +190,14 @@ impl ColoniesState {
             self.send_process(call, number, to).await?;
         }
         loop {
-            let is_in_state = match subscription.next().await?.as_deref() {
-                None => is_in_state()?,
-                Some(JobsEvent { kind: JobsEventKind::ProcessChanged { process, state, .. }, .. })
-                    if *process == number =>
-                {
-                    *state == target
-                }
-                Some(_) => continue,
-            };
+            let is_in_state =
+                match subscription.next().await?.as_deref() {
+                    None => is_in_state()?,
+                    Some(JobsEvent {
+                        kind: JobsEventKind::ProcessChanged { process, state, .. }, ..
+                    }) if *process == number => *state == target,
+                    Some(_) => continue,
+                };
             if is_in_state && !was_sent {
                 self.send_process(call, number, to).await?;
             }
@@ -195,7 +214,8 @@ impl ColoniesState {
         let (colony, _) = self.member(call.signer, &name, true)?;
         loop {
             let Some(event) = subscription.next().await? else { continue };
-            if let JobsEventKind::ProcessChanged { process, executor_type: event_value, state, .. } = &event.kind
+            if let JobsEventKind::ProcessChanged { process, executor_type: event_value, state, .. } =
+                &event.kind
                 && event.colony == colony
                 && *event_value == executor_type
                 && *state == target
@@ -212,8 +232,7 @@ impl ColoniesState {
         let mut after = u64::try_from(call.message.number("afterseq")?).unwrap_or(0);
         loop {
             after += self.send_entries(call, process, &channel, after, to).await?;
-            let is_append =
-                |event: &JobsEvent| matches!(event.kind, JobsEventKind::ChannelAppended { process: event_value } if event_value == process);
+            let is_append = |event: &JobsEvent| matches!(event.kind, JobsEventKind::ChannelAppended { process: event_value } if event_value == process);
             loop {
                 match subscription.next().await {
                     Ok(Some(event)) if !is_append(&event) => {}
@@ -239,7 +258,8 @@ impl ColoniesState {
         let mut sent = 0;
         loop {
             self.check_still_authorized(call, process)?;
-            let entries = with_accounting(self.render_entries(process, channel, after + sent, ENTRIES_MAX)).await?;
+            let entries =
+                with_accounting(self.render_entries(process, channel, after + sent, ENTRIES_MAX)).await?;
             if entries.is_empty() {
                 return Ok(sent);
             }

@@ -2,17 +2,18 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorate_colonies_wire::{objects, format_time};
+use quorate_colonies_wire::{format_time, objects};
 use quorate_ids::WallTime;
 use quorate_models::jobs::{
-    self, JobsAction, StoredObject, Name, NewCron, NewGenerator, ObjectNumber, NamedObject, WorkflowTemplate, JobsRejection, Schedule,
+    self, JobsAction, JobsRejection, Name, NamedObject, NewCron, NewGenerator, ObjectNumber, Schedule,
+    StoredObject, WorkflowTemplate,
 };
 
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
+use super::error::ColoniesError;
 use super::message::name;
 use super::processes::count;
-use super::error::ColoniesError;
 use super::{ColoniesState, specs};
 
 /// The maximum number of arguments that a generator may collect.
@@ -36,7 +37,9 @@ impl ColoniesState {
             return Err(ColoniesError::bad_request("Cron interval must be -1 (disabled) or larger than 0"));
         }
         if cron.interval == -1 && cron.random {
-            return Err(ColoniesError::bad_request("Random cron is only supported when specifying intervals"));
+            return Err(ColoniesError::bad_request(
+                "Random cron is only supported when specifying intervals",
+            ));
         }
         let schedule = Schedule {
             interval_secs: u32::try_from(cron.interval.max(0)).unwrap_or(u32::MAX),
@@ -49,8 +52,9 @@ impl ColoniesState {
                 name("the time zone", &self.config.timezone)?
             },
         };
-        let next =
-            schedule.next_after(WallTime(now_nanos())).map_err(|error| ColoniesError::bad_request(error.to_string()))?;
+        let next = schedule
+            .next_after(WallTime(now_nanos()))
+            .map_err(|error| ColoniesError::bad_request(error.to_string()))?;
         Ok((schedule, next.0))
     }
 
@@ -82,7 +86,11 @@ impl ColoniesState {
         self.cron_response(&colony, number).await
     }
 
-    async fn render_cron(&self, colony: &Name, stored: &StoredObject<jobs::Cron>) -> Result<objects::Cron, ColoniesError> {
+    async fn render_cron(
+        &self,
+        colony: &Name,
+        stored: &StoredObject<jobs::Cron>,
+    ) -> Result<objects::Cron, ColoniesError> {
         let cron = &stored.value;
         let interval = i64::from(cron.schedule.interval_secs);
         Ok(objects::Cron {
@@ -132,7 +140,8 @@ impl ColoniesState {
     }
 
     pub(super) async fn cron(&self, call: &SignedCall) -> HandlerResult {
-        let (colony, cron) = self.authorized_object(call, "cronid", "Failed to get cron, cron is nil").await?;
+        let (colony, cron) =
+            self.authorized_object(call, "cronid", "Failed to get cron, cron is nil").await?;
         Ok(ResponsePayload::json(&self.render_cron(&colony, &cron).await?))
     }
 
@@ -163,8 +172,10 @@ impl ColoniesState {
     pub(super) async fn remove_cron(&self, call: &SignedCall) -> HandlerResult {
         let cron = self.resolve_id(call.message.text("cronid"));
         let removed = self.propose(call.signer, JobsAction::RemoveCron { cron }).await;
-        removed
-            .map_err(|failure| failure.into_error_with(|rejection| not_found_error(rejection, "Failed to remove cron, cron is nil")))?;
+        removed.map_err(|failure| {
+            failure
+                .into_error_with(|rejection| not_found_error(rejection, "Failed to remove cron, cron is nil"))
+        })?;
         Ok(ResponsePayload::done())
     }
 
@@ -180,8 +191,8 @@ impl ColoniesState {
         let colony = new.colony.clone();
         let number = self.propose_stored(call.signer, JobsAction::AddGenerator(new)).await?;
         let stored = jobs::get(&self.handle.store().read(), number);
-        let stored =
-            stored.ok_or_else(|| ColoniesError::new(500, "Failed to add generator, addedGenerator is nil"))?;
+        let stored = stored
+            .ok_or_else(|| ColoniesError::new(500, "Failed to add generator, addedGenerator is nil"))?;
         Ok(ResponsePayload::json(&self.render_generator(&colony, &stored).await?))
     }
 
@@ -219,8 +230,8 @@ impl ColoniesState {
         let (number, _) = self.member(call.signer, &colony, true)?;
         let generators = self.list_objects::<jobs::Generator>(number, &name.key());
         let generator = generators.first();
-        let generator =
-            generator.ok_or_else(|| ColoniesError::new(500, "Failed to resolve generator, generator is nil"))?;
+        let generator = generator
+            .ok_or_else(|| ColoniesError::new(500, "Failed to resolve generator, generator is nil"))?;
         Ok(ResponsePayload::json(&self.render_generator(&colony, generator).await?))
     }
 
@@ -263,7 +274,9 @@ impl ColoniesState {
         }
         let packed = self.propose(call.signer, JobsAction::Pack { generator, argument }).await;
         packed.map_err(|failure| {
-            failure.into_error_with(|rejection| not_found_error(rejection, "Failed to increment generator, generator is nil"))
+            failure.into_error_with(|rejection| {
+                not_found_error(rejection, "Failed to increment generator, generator is nil")
+            })
         })?;
         Ok(ResponsePayload::done())
     }
@@ -272,7 +285,9 @@ impl ColoniesState {
         let generator = self.resolve_id(call.message.text("generatorid"));
         let removed = self.propose(call.signer, JobsAction::RemoveGenerator { generator }).await;
         removed.map_err(|failure| {
-            failure.into_error_with(|rejection| not_found_error(rejection, "Failed to remove generator, generator is nil"))
+            failure.into_error_with(|rejection| {
+                not_found_error(rejection, "Failed to remove generator, generator is nil")
+            })
         })?;
         Ok(ResponsePayload::done())
     }

@@ -2,9 +2,12 @@
 
 use std::ops::ControlFlow;
 
-use quorate_colonies_wire::objects::{self, Allocations, Capabilities};
 use quorate_colonies_wire::format_time;
-use quorate_models::jobs::{self, JobsAction, StoredObject, JsonDocument, Name, ObjectNumber, NamedObject, JobsRejection, DurationStats, find};
+use quorate_colonies_wire::objects::{self, Allocations, Capabilities};
+use quorate_models::jobs::{
+    self, DurationStats, JobsAction, JobsRejection, JsonDocument, Name, NamedObject, ObjectNumber,
+    StoredObject, find,
+};
 use quorate_store::BodyLocation;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -12,8 +15,8 @@ use serde_json::json;
 use super::ColoniesState;
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
-use super::message::{identity, name};
 use super::error::ColoniesError;
+use super::message::{identity, name};
 
 pub(super) fn to_document(document: &impl serde::Serialize) -> JsonDocument {
     JsonDocument(serde_json::to_string(document).expect("the object is serializable"))
@@ -39,7 +42,11 @@ impl ColoniesState {
     }
 
     /// Returns the objects of one kind in a colony whose keys start with `prefix`.
-    pub(super) fn list_objects<O: NamedObject>(&self, colony: ObjectNumber, prefix: &[u8]) -> Vec<StoredObject<O>> {
+    pub(super) fn list_objects<O: NamedObject>(
+        &self,
+        colony: ObjectNumber,
+        prefix: &[u8],
+    ) -> Vec<StoredObject<O>> {
         let mut items = Vec::new();
         jobs::list::<O>(&self.handle.store().read(), colony, prefix, |stored| {
             items.push(stored);
@@ -48,7 +55,11 @@ impl ColoniesState {
         items
     }
 
-    pub(super) fn find_object<O: NamedObject>(&self, colony: ObjectNumber, name: &Name) -> Option<StoredObject<O>> {
+    pub(super) fn find_object<O: NamedObject>(
+        &self,
+        colony: ObjectNumber,
+        name: &Name,
+    ) -> Option<StoredObject<O>> {
         find(&self.handle.store().read(), colony, &name.key())
     }
 
@@ -85,8 +96,12 @@ impl ColoniesState {
         }
         let row = executor_row(&executor)?;
         let document = to_document(&executor);
-        let added =
-            self.propose_stored(call.signer, JobsAction::AddExecutor { colony: colony.clone(), executor: row, document }).await;
+        let added = self
+            .propose_stored(
+                call.signer,
+                JobsAction::AddExecutor { colony: colony.clone(), executor: row, document },
+            )
+            .await;
         let number = added.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::Exists(_) => Some(ColoniesError::bad_request(format!(
@@ -101,14 +116,16 @@ impl ColoniesState {
 
     async fn executor_response(&self, colony: &Name, number: ObjectNumber) -> HandlerResult {
         let stored = jobs::get(&self.handle.store().read(), number);
-        let stored = stored.ok_or_else(|| ColoniesError::new(500, "Failed to add executor, addedExecutor is nil"))?;
+        let stored =
+            stored.ok_or_else(|| ColoniesError::new(500, "Failed to add executor, addedExecutor is nil"))?;
         Ok(ResponsePayload::json(&self.render_executor(colony, &stored).await?))
     }
 
     pub(super) async fn set_executor_approval(&self, call: &SignedCall, approved: bool) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("executorname")?);
         let verb = if approved { "approve" } else { "reject" };
-        let result = self.propose(call.signer, JobsAction::SetExecutorApproval { colony, name, approved }).await;
+        let result =
+            self.propose(call.signer, JobsAction::SetExecutorApproval { colony, name, approved }).await;
         result.map_err(|failure| failure.into_error_with(|rejection| no_executor(rejection, verb)))?;
         Ok(ResponsePayload::done())
     }
@@ -136,7 +153,8 @@ impl ColoniesState {
         self.read_index().await?;
         let (number, _) = self.member(call.signer, &colony, true)?;
         let stored = self.find_object::<jobs::Executor>(number, &name);
-        let stored = stored.ok_or_else(|| ColoniesError::new(500, "Failed to get executor, executor is nil"))?;
+        let stored =
+            stored.ok_or_else(|| ColoniesError::new(500, "Failed to get executor, executor is nil"))?;
         Ok(ResponsePayload::json(&self.render_executor(&colony, &stored).await?))
     }
 
@@ -146,8 +164,8 @@ impl ColoniesState {
         let (number, _) = self.member(call.signer, &colony, true)?;
         let mut executors = self.list_objects::<jobs::Executor>(number, b"").into_iter();
         let stored = executors.find(|executor| executor.value.id.to_string() == id);
-        let stored =
-            stored.ok_or_else(|| ColoniesError::not_found("Failed to get executor by ID, executor is nil"))?;
+        let stored = stored
+            .ok_or_else(|| ColoniesError::not_found("Failed to get executor by ID, executor is nil"))?;
         Ok(ResponsePayload::json(&self.render_executor(&colony, &stored).await?))
     }
 
@@ -166,8 +184,12 @@ impl ColoniesState {
         } else {
             document.capabilities = call.message.object::<Capabilities>("capabilities")?.unwrap_or_default();
         }
-        let described =
-            self.propose(call.signer, JobsAction::DescribeExecutor { colony, name, document: to_document(&document) }).await;
+        let described = self
+            .propose(
+                call.signer,
+                JobsAction::DescribeExecutor { colony, name, document: to_document(&document) },
+            )
+            .await;
         described.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::NotOwner if is_allocation_report => {
@@ -187,7 +209,9 @@ impl ColoniesState {
         let (colony, field) = (call.message.name("colonyname")?, format!("{kind}id"));
         let id = call.message.text(&field);
         if id.is_empty() {
-            return Err(ColoniesError::bad_request(format!("Failed to change {kind} Id, {kind} Id is empty")));
+            return Err(ColoniesError::bad_request(format!(
+                "Failed to change {kind} Id, {kind} Id is empty"
+            )));
         }
         self.read_index().await?;
         let (_, member) = self.member(call.signer, &colony, false)?;
@@ -201,7 +225,11 @@ impl ColoniesState {
 
     // ---- Users ----
 
-    async fn render_user(&self, colony: &Name, user: &StoredObject<jobs::User>) -> Result<objects::User, ColoniesError> {
+    async fn render_user(
+        &self,
+        colony: &Name,
+        user: &StoredObject<jobs::User>,
+    ) -> Result<objects::User, ColoniesError> {
         let document: objects::User = self.document(user.body).await?;
         Ok(objects::User {
             colonyname: colony.to_string(),
@@ -222,7 +250,12 @@ impl ColoniesState {
             return Err(ColoniesError::bad_request("Failed to add user, user name is empty"));
         }
         let row = jobs::User { name: name("name", &user.name)?, id, ..jobs::User::default() };
-        let added = self.propose_stored(call.signer, JobsAction::AddUser { colony, user: row, document: to_document(&user) }).await;
+        let added = self
+            .propose_stored(
+                call.signer,
+                JobsAction::AddUser { colony, user: row, document: to_document(&user) },
+            )
+            .await;
         if let Err(failure) = added {
             let conflict = self.describe_user_conflict(&user);
             return Err(failure.into_error_with(|rejection| match rejection {
@@ -245,8 +278,8 @@ impl ColoniesState {
                 &name("", &user.colonyname).ok()?.key(),
             )
         };
-        let named =
-            colony().and_then(|colony| self.find_object::<jobs::User>(colony.number, &name("", &user.name).ok()?));
+        let named = colony()
+            .and_then(|colony| self.find_object::<jobs::User>(colony.number, &name("", &user.name).ok()?));
         if named.is_some() { format!("name <{}>", user.name) } else { format!("Id <{}>", user.userid) }
     }
 
@@ -288,7 +321,10 @@ impl ColoniesState {
         let (colony, id) = (call.message.name("colonyname")?, call.message.text("userid"));
         self.read_index().await?;
         let (number, _) = self.member(call.signer, &colony, false)?;
-        let user = self.list_objects::<jobs::User>(number, b"").into_iter().find(|user| user.value.id.to_string() == id);
+        let user = self
+            .list_objects::<jobs::User>(number, b"")
+            .into_iter()
+            .find(|user| user.value.id.to_string() == id);
         let user = user.ok_or_else(|| ColoniesError::not_found("Failed to get user by ID, user is nil"))?;
         Ok(ResponsePayload::json(&self.render_user(&colony, &user).await?))
     }
@@ -315,7 +351,11 @@ impl ColoniesState {
             .ok_or_else(|| ColoniesError::bad_request("Failed to add location, location is nil"))?;
         let colony = name("colonyname", &location.colonyname)?;
         let row = jobs::Location { name: name("name", &location.name)?, ..jobs::Location::default() };
-        let action = JobsAction::AddLocation { colony: colony.clone(), location: row, document: to_document(&location) };
+        let action = JobsAction::AddLocation {
+            colony: colony.clone(),
+            location: row,
+            document: to_document(&location),
+        };
         let number = self.propose_stored(call.signer, action).await.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::Exists(_) => Some(ColoniesError::bad_request(format!(
@@ -330,7 +370,8 @@ impl ColoniesState {
 
     pub(super) async fn remove_location(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("name")?);
-        let removed = self.propose(call.signer, JobsAction::RemoveLocation { colony, name: name.clone() }).await;
+        let removed =
+            self.propose(call.signer, JobsAction::RemoveLocation { colony, name: name.clone() }).await;
         removed.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::NotFound(_) => {
@@ -358,7 +399,8 @@ impl ColoniesState {
         self.read_index().await?;
         let (number, _) = self.member(call.signer, &colony, false)?;
         let stored = self.find_object::<jobs::Location>(number, &name);
-        let stored = stored.ok_or_else(|| ColoniesError::not_found("Failed to get location, location is nil"))?;
+        let stored =
+            stored.ok_or_else(|| ColoniesError::not_found("Failed to get location, location is nil"))?;
         Ok(ResponsePayload::json(&self.render_location(&colony, &stored).await?))
     }
 
@@ -399,15 +441,19 @@ impl ColoniesState {
             Some(function) => Some(function),
             None => call.message.object("function")?,
         };
-        let function =
-            supplied.ok_or_else(|| ColoniesError::bad_request("Failed to add function, msg.Function is nil"))?;
+        let function = supplied
+            .ok_or_else(|| ColoniesError::bad_request("Failed to add function, msg.Function is nil"))?;
         let colony = name("colonyname", &function.colonyname)?;
         let row = jobs::Function {
             executor: name("executorname", &function.executorname)?,
             name: name("funcname", &function.funcname)?,
             ..jobs::Function::default()
         };
-        let action = JobsAction::AddFunction { colony: colony.clone(), function: row, document: to_document(&function) };
+        let action = JobsAction::AddFunction {
+            colony: colony.clone(),
+            function: row,
+            document: to_document(&function),
+        };
         let number = self.propose_stored(call.signer, action).await.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::NotFound(_) => Some(ColoniesError::bad_request(format!(
@@ -421,7 +467,8 @@ impl ColoniesState {
             })
         })?;
         let stored = jobs::get(&self.handle.store().read(), number);
-        let stored = stored.ok_or_else(|| ColoniesError::new(500, "Failed to add function, it was removed concurrently"))?;
+        let stored = stored
+            .ok_or_else(|| ColoniesError::new(500, "Failed to add function, it was removed concurrently"))?;
         Ok(ResponsePayload::json(&self.render_function(&colony, &stored).await?))
     }
 
@@ -430,7 +477,8 @@ impl ColoniesState {
         if id.is_empty() {
             return Err(ColoniesError::bad_request("Failed to remove function, msg.FunctionID is empty"));
         }
-        let removed = self.propose(call.signer, JobsAction::RemoveFunction { function: self.resolve_id(id) }).await;
+        let removed =
+            self.propose(call.signer, JobsAction::RemoveFunction { function: self.resolve_id(id) }).await;
         removed.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::NotFound(_) => {

@@ -3,13 +3,14 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 
+use quorate_colonies_wire::format_time;
 use quorate_colonies_wire::objects::{
     Attribute, FunctionSpec, GraphEdge, GraphNode, NodeData, NodeStyle, Position, ProcessGraph,
     attribute_type,
 };
-use quorate_colonies_wire::format_time;
 use quorate_models::jobs::{
-    self, Executor, ProcessGraph, GraphBody, ObjectId, Identity, ObjectNumber, ProcessOutcome, Process, Salt, ProcessState, ProcessBody,
+    self, Executor, GraphBody, Identity, ObjectId, ObjectNumber, Process, ProcessBody, ProcessGraph,
+    ProcessOutcome, ProcessState, Salt,
 };
 use quorate_store::{BodyLocation, Tables};
 use serde::{Deserialize, Serialize};
@@ -101,7 +102,10 @@ fn raw(text: &str) -> &RawValue {
 
 impl ColoniesState {
     /// Returns the JSON of a process, or `None` if it does not exist.
-    pub(super) async fn render_process(&self, number: ObjectNumber) -> Result<Option<Box<RawValue>>, ColoniesError> {
+    pub(super) async fn render_process(
+        &self,
+        number: ObjectNumber,
+    ) -> Result<Option<Box<RawValue>>, ColoniesError> {
         let _pin = self.handle.store().pin();
         let (snapshot, salt) = {
             let tables = self.handle.store().read();
@@ -111,7 +115,9 @@ impl ColoniesState {
         let submitted = ProcessBody::decode(&self.load(snapshot.body).await?);
         let mut inputs = vec![submitted.input.clone()];
         for location in &snapshot.parent_outcomes {
-            if let ProcessOutcome::Success { output: out } = ProcessOutcome::decode(&self.load(*location).await?) {
+            if let ProcessOutcome::Success { output: out } =
+                ProcessOutcome::decode(&self.load(*location).await?)
+            {
                 inputs.push(out);
             }
         }
@@ -205,7 +211,10 @@ impl ColoniesState {
         self.render_attributes(self.salt(), number, &snapshot, &submitted).await
     }
 
-    pub(super) async fn render_processes(&self, numbers: &[ObjectNumber]) -> Result<Vec<Box<RawValue>>, ColoniesError> {
+    pub(super) async fn render_processes(
+        &self,
+        numbers: &[ObjectNumber],
+    ) -> Result<Vec<Box<RawValue>>, ColoniesError> {
         let mut rendered = Vec::with_capacity(numbers.len());
         for number in numbers {
             // A process may have been removed in the meantime.
@@ -314,7 +323,8 @@ fn lay_out(
     members: &[DiagramNode],
     nodes: &HashMap<ObjectNumber, DiagramNode>,
 ) -> ProcessGraph {
-    let ids: HashMap<ObjectNumber, String> = nodes.keys().map(|number| (*number, shared.id(*number))).collect();
+    let ids: HashMap<ObjectNumber, String> =
+        nodes.keys().map(|number| (*number, shared.id(*number))).collect();
     let id = |number: &ObjectNumber| ids.get(number).cloned().unwrap_or_else(|| shared.id(*number));
     let roots: Vec<ObjectNumber> =
         members.iter().filter(|node| node.parents.is_empty()).map(|node| node.number).collect();
@@ -356,7 +366,12 @@ fn lay_out(
     }
     let edge = |node: &DiagramNode, child: &ObjectNumber| {
         let (source, target) = (id(&node.number), id(child));
-        GraphEdge { id: format!("{source}-{target}"), source, target, animated: node.state == ProcessState::Running }
+        GraphEdge {
+            id: format!("{source}-{target}"),
+            source,
+            target,
+            animated: node.state == ProcessState::Running,
+        }
     };
     ProcessGraph {
         processgraphid: id(&number),

@@ -6,7 +6,7 @@
 //! is accepted only once in the whole cluster. A setting determines which requests must have them.
 
 use quorate_colonies_wire::hash;
-use quorate_models::jobs::{self, JobsAction, AssignAttempt, Identity, Nonce, JobsRejection};
+use quorate_models::jobs::{self, AssignAttempt, Identity, JobsAction, JobsRejection, Nonce};
 
 use super::ColoniesState;
 use super::dispatch::SignedCall;
@@ -87,7 +87,10 @@ impl ColoniesState {
         let replayed = |rejection: &JobsRejection| {
             (*rejection == JobsRejection::Replayed).then(|| ColoniesError::new(403, rejection.to_string()))
         };
-        self.propose_with_retries(call.signer, JobsAction::UseNonce(nonce)).await.map(drop).map_err(|failure| failure.into_error_with(replayed))
+        self.propose_with_retries(call.signer, JobsAction::UseNonce(nonce))
+            .await
+            .map(drop)
+            .map_err(|failure| failure.into_error_with(replayed))
     }
 
     /// Nonces are stored only for known identities; the request itself rejects all others.

@@ -100,8 +100,9 @@ mod tests {
                 "in": { "type": "object", "properties": { "x": { "type": "boolean" } } },
             },
         });
-        let error_of =
-            |spec: Value| check(spec.as_object().expect("the value is an object"), &schema).err().unwrap_or_default();
+        let error_of = |spec: Value| {
+            check(spec.as_object().expect("the value is an object"), &schema).err().unwrap_or_default()
+        };
         assert_eq!(error_of(json!({ "image": "i", "other": 1, "ports": [80], "in": { "x": true } })), "");
         assert_eq!(error_of(json!({})), "required field 'image' is missing");
         assert_eq!(error_of(json!({ "image": 1 })), "field 'image' must be a string");
@@ -115,7 +116,8 @@ mod tests {
         let many = vec![1; 3000];
         for list in [json!(many), json!(vec![&many; 50])] {
             let schema = json!({ "properties": { "list": { "items": { "enum": list } } } });
-            let checked = check(json!({ "list": list }).as_object().expect("the value is an object"), &schema);
+            let checked =
+                check(json!({ "list": list }).as_object().expect("the value is an object"), &schema);
             assert!(checked.is_err_and(|error| error.contains("too large")));
         }
     }

@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_member::{MemberHandle, InitialState};
+use quorate_member::{InitialState, MemberHandle};
 use quorate_server::config::ServerConfig;
-use quorate_server::validation::ConfigError;
 use quorate_server::ports::ApiPort;
 use quorate_server::server::{self, MemberStopped};
-use quorate_tls::TlsSettings as TlsSettings;
+use quorate_server::validation::ConfigError;
+use quorate_tls::TlsSettings;
 
-use crate::{Colonies, BootstrapError, NoncePolicy, ServerPorts, ClusterSettings, bootstrap};
+use crate::{BootstrapError, ClusterSettings, Colonies, NoncePolicy, ServerPorts, bootstrap};
 
 /// The name of the setting that identifies the API port.
 pub const API_PORT_SETTING: &str = "port";
@@ -168,7 +168,10 @@ pub fn server_config(settings: &Settings) -> ServerConfig {
 /// # Errors
 /// Returns [`NotReadyError`] if the member stopped or the cluster rejected the settings. Retrying does not
 /// help; fix the cause and restart the server.
-pub async fn bootstrap_cluster(member: &server::Server, policy: &ClusterSettings) -> Result<(), NotReadyError> {
+pub async fn bootstrap_cluster(
+    member: &server::Server,
+    policy: &ClusterSettings,
+) -> Result<(), NotReadyError> {
     loop {
         let handle: MemberHandle = member.handle();
         match bootstrap(&handle, policy).await {

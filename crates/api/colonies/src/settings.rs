@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use quorate_member::InitialState;
-use quorate_tls::TlsSettings as TlsSettings;
+use quorate_tls::TlsSettings;
 
 use crate::server::Settings;
-use crate::{NoncePolicy, ServerPorts, ClusterSettings};
+use crate::{ClusterSettings, NoncePolicy, ServerPorts};
 
 /// The flags of `colonies server start`, before validation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,7 +55,10 @@ pub struct ColoniesStartup {
 }
 
 /// Reads the flags and variables. On failure, returns a message that describes the first error.
-pub fn read(flags: &ServerStartFlags, variable: &dyn Fn(&str) -> Option<String>) -> Result<ColoniesStartup, String> {
+pub fn read(
+    flags: &ServerStartFlags,
+    variable: &dyn Fn(&str) -> Option<String>,
+) -> Result<ColoniesStartup, String> {
     let lookup = |name: &str| variable(name).filter(|text| !text.is_empty());
     let mut notes = Vec::new();
     let data_dir = flags.data_dir.clone().unwrap_or_else(|| {
@@ -72,7 +75,8 @@ pub fn read(flags: &ServerStartFlags, variable: &dyn Fn(&str) -> Option<String>)
     settings.host.clone_from(&flags.host);
     settings.client_port = flags.client_port;
     settings.peer_port = flags.peer_port;
-    settings.servers = flags.initial_cluster.iter().map(|text| parse_server(text)).collect::<Result<_, _>>()?;
+    settings.servers =
+        flags.initial_cluster.iter().map(|text| parse_server(text)).collect::<Result<_, _>>()?;
     if settings.servers.is_empty() {
         settings.servers.push(ServerPorts {
             name: flags.name.clone(),
@@ -117,7 +121,8 @@ pub fn read(flags: &ServerStartFlags, variable: &dyn Fn(&str) -> Option<String>)
 }
 
 fn read_policy(flags: &ServerStartFlags, lookup: EnvLookup<'_>) -> Result<ClusterSettings, String> {
-    let mut policy = ClusterSettings { server_id: lookup("COLONIES_SERVER_ID"), ..ClusterSettings::default() };
+    let mut policy =
+        ClusterSettings { server_id: lookup("COLONIES_SERVER_ID"), ..ClusterSettings::default() };
     policy.may_reregister = flag(lookup, "COLONIES_ALLOW_EXECUTOR_REREGISTER")?;
     if let Some(secs) = number(lookup, "COLONIES_STALE_EXECUTOR_DURATION")? {
         policy.stale_after_secs = secs;
@@ -241,7 +246,8 @@ mod tests {
 
     #[test]
     fn error_names_the_invalid_setting() {
-        let error_for = |change: &dyn Fn(&mut ServerStartFlags), variable: &dyn Fn(&str) -> Option<String>| {
+        let error_for = |change: &dyn Fn(&mut ServerStartFlags),
+                         variable: &dyn Fn(&str) -> Option<String>| {
             let mut flags = flags();
             change(&mut flags);
             read(&flags, variable).expect_err("refused")

@@ -4,10 +4,12 @@ use std::collections::{HashMap, HashSet};
 
 use quorate_colonies_wire::objects::{FunctionSpec, WorkflowSpec};
 use quorate_colonies_wire::{cpu_millis, cpu_text, memory_bytes, memory_text};
-use quorate_models::jobs::{GRAPH_PROCESSES_MAX, JobSpec, ProcessLimits, Name, Resources, Placement, WorkflowTemplate};
+use quorate_models::jobs::{
+    GRAPH_PROCESSES_MAX, JobSpec, Name, Placement, ProcessLimits, Resources, WorkflowTemplate,
+};
 
-use super::message::name;
 use super::error::ColoniesError;
+use super::message::name;
 
 const PRIORITY_MAX: i64 = 50_000;
 /// Limits on environment variables and dependencies. Responses render each variable as an attribute and each
@@ -182,7 +184,8 @@ mod tests {
 
     #[test]
     fn invalid_workflows_are_rejected() {
-        let converted = jobs(workflow(&[("c", &["a", "b", "a"]), ("a", &[]), ("b", &["a"])])).expect("the workflow is valid");
+        let converted = jobs(workflow(&[("c", &["a", "b", "a"]), ("a", &[]), ("b", &["a"])]))
+            .expect("the workflow is valid");
         assert_eq!(
             converted.iter().map(|job| job.parents.clone()).collect::<Vec<_>>(),
             [vec![1, 2], vec![], vec![1]]

@@ -9,7 +9,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use quorate_models::jobs::{self, JobsEvent, Executor, JobsEventKind, Name, Resources, ObjectNumber, Process};
+use quorate_models::jobs::{
+    self, Executor, JobsEvent, JobsEventKind, Name, ObjectNumber, Process, Resources,
+};
 use quorate_replica::VisibleState;
 use tokio::sync::{Notify, broadcast, watch};
 
@@ -104,7 +106,12 @@ impl WaiterRegistry {
     }
 
     /// Registers an executor as waiting for a process that fits the resources in `offer`.
-    pub fn register<'a>(&self, shared: &'a ColoniesState, executor: &Executor, offer: Resources) -> WaiterRegistration<'a> {
+    pub fn register<'a>(
+        &self,
+        shared: &'a ColoniesState,
+        executor: &Executor,
+        offer: Resources,
+    ) -> WaiterRegistration<'a> {
         let (group, notify) = ((executor.colony, executor.kind.clone()), Arc::<Notify>::default());
         let (name, location) = (executor.name.clone(), executor.location.to_lowercase());
         let waiter = Waiter { name, location, offer, notify: Arc::clone(&notify), woken_for: None };
@@ -193,7 +200,9 @@ impl RegistryState {
 
 /// Dispatches events until the API is dropped.
 pub(super) async fn run_dispatcher(shared: Weak<ColoniesState>, mut visible: watch::Receiver<VisibleState>) {
-    let Some(has_waiters) = shared.upgrade().map(|shared| Arc::clone(&shared.waiters.has_waiters)) else { return };
+    let Some(has_waiters) = shared.upgrade().map(|shared| Arc::clone(&shared.waiters.has_waiters)) else {
+        return;
+    };
     let dispatch = |shared: Arc<ColoniesState>| {
         shared.waiters.dispatch(&shared);
         shared.waiters.lock().is_empty()

@@ -50,14 +50,17 @@ pub(super) async fn sample(handle: MemberHandle, history: Weak<StatusHistory>) {
 /// Returns the status of each member that responds, keyed by ID. A member's lag is measured against the
 /// commit index known before it was polled.
 async fn poll_members(handle: &MemberHandle) -> Value {
-    let (members, local, committed) = (handle.members(), handle.identity().member, handle.status().committed.0);
+    let (members, local, committed) =
+        (handle.members(), handle.identity().member, handle.status().committed.0);
     let peers: Vec<&Member> =
         members.iter().filter(|peer| peer.id != local && handle.is_connected(peer.id)).collect();
     let responses = join_all(peers.iter().map(|peer| handle.peer_status_report(peer))).await;
     let newest = responses.iter().flatten().map(|status| status.committed).fold(committed, u64::max);
     let local = status_json(local, &handle.status_report().await, newest);
-    let peers =
-        peers.iter().zip(responses).filter_map(|(peer, status)| Some(status_json(peer.id, &status?, committed)));
+    let peers = peers
+        .iter()
+        .zip(responses)
+        .filter_map(|(peer, status)| Some(status_json(peer.id, &status?, committed)));
     Value::Object(peers.chain([local]).collect())
 }
 
@@ -80,12 +83,19 @@ impl StatusHistory {
     fn add(&self, timestamp_ms: i64, members: &Value) {
         let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         samples.retain(|(sampled_at, _)| timestamp_ms - sampled_at < RETENTION_MILLIS);
-        samples.push_back((timestamp_ms, format!(",{}", json!({ "at": timestamp_ms, "members": members })).into()));
+        samples.push_back((
+            timestamp_ms,
+            format!(",{}", json!({ "at": timestamp_ms, "members": members })).into(),
+        ));
     }
 
     fn samples_after(&self, time: i64) -> Vec<Bytes> {
         let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        samples.iter().filter(|(timestamp_ms, _)| *timestamp_ms > time).map(|(_, sample)| sample.clone()).collect()
+        samples
+            .iter()
+            .filter(|(timestamp_ms, _)| *timestamp_ms > time)
+            .map(|(_, sample)| sample.clone())
+            .collect()
     }
 
     /// Returns the current cluster state and the samples newer than `samples_after`.

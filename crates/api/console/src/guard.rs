@@ -47,12 +47,14 @@ pub(super) fn check_request(
     let headers = request.headers();
     let is_cross_site = headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin");
     let (status, message) = if !hosts.allows(host(request)) {
-        let message =
-            "without TLS, the console must be accessed by its IP address, as localhost, or by the name \
+        let message = "without TLS, the console must be accessed by its IP address, as localhost, or by the name \
              given in --console\n";
         (StatusCode::MISDIRECTED_REQUEST, message)
     } else if is_api_call && (is_cross_site || !headers.contains_key(CONSOLE_HEADER)) {
-        (StatusCode::FORBIDDEN, "this endpoint is only for the console's pages; programs must use the client ports\n")
+        (
+            StatusCode::FORBIDDEN,
+            "this endpoint is only for the console's pages; programs must use the client ports\n",
+        )
     } else if is_api_call && (is_grpc(headers) || headers.contains_key(UPGRADE)) {
         // gRPC reports errors with HTTP status 200, which must not be mistaken for success.
         (StatusCode::BAD_REQUEST, "the console does not support gRPC or WebSocket\n")

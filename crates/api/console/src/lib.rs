@@ -22,8 +22,8 @@ use std::sync::{Arc, Once, OnceLock};
 use http::{Method, Request, Response, StatusCode, Uri};
 use quorate_member::MemberHandle;
 use quorate_net::listener::{
-    ResponseFuture, ApiKind, Body, Api, FromConsole, JSON, RequestBody, ShutdownSignal, ApiHandler, into_head_response, not_allowed,
-    not_found, reply,
+    Api, ApiHandler, ApiKind, Body, FromConsole, JSON, RequestBody, ResponseFuture, ShutdownSignal,
+    into_head_response, not_allowed, not_found, reply,
 };
 use serde_json::json;
 
@@ -54,7 +54,8 @@ impl WebConsole {
     /// Creates a console for those of `apis` that identify themselves with an [`ApiKind`].
     #[must_use]
     pub fn new(handle: MemberHandle, hosts: AllowedHosts, apis: Vec<Arc<dyn Api>>) -> Self {
-        let mut apis: Vec<_> = apis.into_iter().filter_map(|handler| Some((handler.kind()?, handler))).collect();
+        let mut apis: Vec<_> =
+            apis.into_iter().filter_map(|handler| Some((handler.kind()?, handler))).collect();
         apis.sort_by_key(|(api, _)| *api);
         apis.dedup_by_key(|(api, _)| *api);
         Self(Arc::new(ConsoleState { handle, hosts, apis, history: Arc::default(), sampling: Once::new() }))
@@ -139,7 +140,8 @@ impl ConsoleThread {
     }
 
     async fn forward(&self, index: usize, uri: Uri, mut request: Request<RequestBody>) -> Response<Body> {
-        let handler = self.handlers[index].get_or_init(|| self.state.apis[index].1.thread_handler(&self.stopping));
+        let handler =
+            self.handlers[index].get_or_init(|| self.state.apis[index].1.thread_handler(&self.stopping));
         if !handler.handles_path(uri.path()) {
             return not_found();
         }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use quorate_member::{ListenAddress, RunningMember};
 use quorate_net::listener::{ApiSet, ListenConfig, ListenPort};
 use quorate_server::console::ConsoleAddress;
-use quorate_server::validation::ValidatedConfig;
 use quorate_server::server::{ApiBinder, StartError};
+use quorate_server::validation::ValidatedConfig;
 
-use crate::{WebConsole, AllowedHosts};
+use crate::{AllowedHosts, WebConsole};
 
 /// The number of connections reserved for the console when clients have exhausted the connection limit.
 const RESERVED_CONNECTIONS: usize = 32;
@@ -36,14 +36,19 @@ impl ApiBinder for ConsoleApiBinder {
 
 /// Appends the console's port to `listen` if the console is enabled, and returns a binder that also serves
 /// it.
-pub fn add_console_port(config: &ValidatedConfig, listen: &mut ListenConfig, inner: Box<dyn ApiBinder>) -> Box<dyn ApiBinder> {
+pub fn add_console_port(
+    config: &ValidatedConfig,
+    listen: &mut ListenConfig,
+    inner: Box<dyn ApiBinder>,
+) -> Box<dyn ApiBinder> {
     let Some(ConsoleAddress { addr, host }) = config.console.clone() else { return inner };
     // Use the TLS settings of the first port that has any. The etcd client ports come first, and they may
     // require client certificates when other ports do not.
     let tls = listen.ports.iter().find_map(|port| port.tls.clone());
     let names = config.config.clients.web.hosts.iter().cloned().chain([host]);
     let hosts = if tls.is_some() { AllowedHosts::Certified } else { AllowedHosts::Named(names.collect()) };
-    let (port_apis, console_apis) = (listen.ports.iter().map(|port| port.apis.clone()).collect(), ApiSet::default());
+    let (port_apis, console_apis) =
+        (listen.ports.iter().map(|port| port.apis.clone()).collect(), ApiSet::default());
     listen.ports.push(ListenPort {
         tls,
         reserved_connections: RESERVED_CONNECTIONS,

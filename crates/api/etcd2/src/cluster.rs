@@ -11,9 +11,9 @@ use quorate_ids::MemberId;
 use quorate_models::tree;
 use quorate_replica::Member;
 
-use super::errors::{ErrorCode, DURING_ELECTION, Error, RAFT_INTERNAL};
+use super::errors::{DURING_ELECTION, Error, ErrorCode, RAFT_INTERNAL};
 use super::form::Form;
-use super::{HandlerResult, Dialect, Etcd2Thread, keys, text};
+use super::{Dialect, Etcd2Thread, HandlerResult, keys, text};
 
 /// The tree directory that lists the machines.
 const MACHINES: &[u8] = b"/_etcd/machines";

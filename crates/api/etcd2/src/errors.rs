@@ -39,7 +39,8 @@ pub const REFRESH_WITH_VALUE: ErrorCode = ErrorCode(211, "Value provided on refr
 pub const REFRESH_WITHOUT_TTL: ErrorCode = ErrorCode(212, "A TTL must be provided on refresh");
 pub const RAFT_INTERNAL: ErrorCode = ErrorCode(300, "Raft Internal Error");
 pub const DURING_ELECTION: ErrorCode = ErrorCode(301, "During Leader Election");
-pub const EVENT_INDEX_CLEARED: ErrorCode = ErrorCode(401, "The event in requested index is outdated and cleared");
+pub const EVENT_INDEX_CLEARED: ErrorCode =
+    ErrorCode(401, "The event in requested index is outdated and cleared");
 pub const PROMOTION_FAILED: ErrorCode = ErrorCode(405, "Standby promotion error");
 
 /// An error as it is returned to clients.

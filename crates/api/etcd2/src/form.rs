@@ -56,7 +56,12 @@ impl From<BadEscape> for Error {
 
 /// Reads the parameters of a request. As in all servers of this protocol, the body is used only with `PUT`
 /// and `POST`. A body that is not a form is rejected instead of being ignored.
-pub async fn read_form<B>(head: &request::Parts, body: B, bytes_max: usize, share: &BodyReservation) -> Result<Form, Error>
+pub async fn read_form<B>(
+    head: &request::Parts,
+    body: B,
+    bytes_max: usize,
+    share: &BodyReservation,
+) -> Result<Form, Error>
 where
     B: http_body::Body + Send,
     B::Data: Send,
@@ -151,7 +156,13 @@ mod tests {
         assert_eq!(read(&json, "{}").await.expect_err("the body is not a form").code, INVALID_FORM);
         assert!(read(&json, "").await.is_ok(), "an empty body is accepted with any content type");
         let bare = head(Method::POST, "/", None);
-        assert!(read(&bare, "value=1").await.expect_err("the body is not a form").cause.contains("content type \"\""));
+        assert!(
+            read(&bare, "value=1")
+                .await
+                .expect_err("the body is not a form")
+                .cause
+                .contains("content type \"\"")
+        );
         const LONG: &str = "value=0123456789012345678901234567890123456789012345678901234567890123456789";
         let long = read(&head(Method::PUT, "/", FORM), LONG).await.expect_err("the body is too long");
         assert_eq!(long.status(), http::StatusCode::PAYLOAD_TOO_LARGE);

@@ -3,7 +3,9 @@
 /// Formats nanoseconds since the Unix epoch as RFC 3339, without trailing zeros in the fraction.
 #[must_use]
 pub fn rfc3339_nano(nanos: u64) -> String {
-    jiff::Timestamp::from_nanosecond(nanos.into()).expect("a u64 of nanoseconds ends in the year 2554, which is in range").to_string()
+    jiff::Timestamp::from_nanosecond(nanos.into())
+        .expect("a u64 of nanoseconds ends in the year 2554, which is in range")
+        .to_string()
 }
 
 /// Formats a duration as Go does: `1h2m3.5s`, `150ms`, `0s`.

@@ -332,8 +332,13 @@ mod tests {
             to_v1_json(&swap, None),
             r#"{"action":"testAndSet","key":"/foo","prevValue":"2","value":"3","index":8}"#
         );
-        let sub =
-            NodeJson { key: Bytes::from_static(b"/d/s"), dir: true, modified: 3, created: 3, ..NodeJson::default() };
+        let sub = NodeJson {
+            key: Bytes::from_static(b"/d/s"),
+            dir: true,
+            modified: 3,
+            created: 3,
+            ..NodeJson::default()
+        };
         let dir = NodeJson {
             key: Bytes::from_static(b"/d"),
             dir: true,

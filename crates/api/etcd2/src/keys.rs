@@ -11,14 +11,14 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::auth::{self, RequiredPermission};
 use super::errors::{
-    COMPARE_FAILED, ErrorCode, DIRECTORY_NOT_EMPTY, DURING_ELECTION, EVENT_INDEX_CLEARED, Error, INVALID_FIELD,
-    INVALID_FORM, KEY_EXISTS, KEY_NOT_FOUND, NOT_A_DIRECTORY, NOT_A_FILE, RAFT_INTERNAL, ROOT_READ_ONLY,
-    TTL_NOT_A_NUMBER,
+    COMPARE_FAILED, DIRECTORY_NOT_EMPTY, DURING_ELECTION, EVENT_INDEX_CLEARED, Error, ErrorCode,
+    INVALID_FIELD, INVALID_FORM, KEY_EXISTS, KEY_NOT_FOUND, NOT_A_DIRECTORY, NOT_A_FILE, RAFT_INTERNAL,
+    ROOT_READ_ONLY, TTL_NOT_A_NUMBER,
 };
 use super::json::{self, Lifetime};
-use super::params::{WriteOperation, GetOptions, NodeContents, WriteRequest};
+use super::params::{GetOptions, NodeContents, WriteOperation, WriteRequest};
 use super::stats::unix_nanos;
-use super::{HandlerResult, Dialect, Etcd2Thread, set_header};
+use super::{Dialect, Etcd2Thread, HandlerResult, set_header};
 
 /// Reads up to this size run on the network thread. Larger ones run on a blocking thread.
 const SMALL_READ_BYTES_MAX: usize = 16 * 1024;
@@ -113,7 +113,11 @@ pub(super) fn to_event_json(dialect: Dialect, event: &tree::TreeEvent) -> json::
             _ => {}
         }
     }
-    json::EventJson { action: event.action.name(), node: Some(node), previous: event.previous.as_ref().map(convert) }
+    json::EventJson {
+        action: event.action.name(),
+        node: Some(node),
+        previous: event.previous.as_ref().map(convert),
+    }
 }
 
 fn to_node_json(node: &tree::Node, value: Option<Bytes>, now: u64) -> json::NodeJson {
@@ -252,7 +256,13 @@ impl Etcd2Thread {
     }
 
     /// Handles a get request.
-    pub(super) async fn get(&self, head: &request::Parts, path: tree::Path, get: GetOptions, permission: &RequiredPermission) -> HandlerResult {
+    pub(super) async fn get(
+        &self,
+        head: &request::Parts,
+        path: tree::Path,
+        get: GetOptions,
+        permission: &RequiredPermission,
+    ) -> HandlerResult {
         if get.consistent
             && let Some(redirect) = self.redirect_to_leader(head, DURING_ELECTION).await?
         {
@@ -287,7 +297,10 @@ impl Etcd2Thread {
     }
 
     /// Proposes a command and waits until it is committed and applied on this member.
-    pub(super) async fn propose(&self, command: &tree::Command) -> Result<AppliedResult<tree::TreeResult>, Error> {
+    pub(super) async fn propose(
+        &self,
+        command: &tree::Command,
+    ) -> Result<AppliedResult<tree::TreeResult>, Error> {
         // Set the initial index before the first change, because the startup task that does so may not have
         // finished.
         if let Some(begin) = self.shared.initial_index_command() {
@@ -299,12 +312,18 @@ impl Etcd2Thread {
     }
 
     /// Proposes a command that changes a node, and returns the event with its values loaded.
-    pub(super) async fn change(&self, command: &tree::Command) -> Result<AppliedResult<tree::TreeEvent>, Error> {
+    pub(super) async fn change(
+        &self,
+        command: &tree::Command,
+    ) -> Result<AppliedResult<tree::TreeEvent>, Error> {
         let applied = self.propose(command).await?;
         self.into_change_event(applied).await
     }
 
-    async fn into_change_event(&self, applied: AppliedResult<tree::TreeResult>) -> Result<AppliedResult<tree::TreeEvent>, Error> {
+    async fn into_change_event(
+        &self,
+        applied: AppliedResult<tree::TreeResult>,
+    ) -> Result<AppliedResult<tree::TreeEvent>, Error> {
         let AppliedResult { index, term, reply, pin } = applied;
         match reply {
             tree::TreeResult::Changed(event) => {
@@ -312,7 +331,8 @@ impl Etcd2Thread {
                 Ok(AppliedResult { index, term, reply, pin })
             }
             tree::TreeResult::Rejected { index, error } => Err(Error::from(error).at_index(index.0)),
-            other => Err(Error::new(RAFT_INTERNAL, "the command returned an unexpected result").at_index(other.index().0)),
+            other => Err(Error::new(RAFT_INTERNAL, "the command returned an unexpected result")
+                .at_index(other.index().0)),
         }
     }
 
@@ -472,7 +492,11 @@ mod tests {
 
     #[test]
     fn in_order_names_are_padded_only_in_2_x() {
-        let style = |dialect| match command(dialect, path("/q"), WriteOperation::CreateInOrder(NodeContents::default())) {
+        let style = |dialect| match command(
+            dialect,
+            path("/q"),
+            WriteOperation::CreateInOrder(NodeContents::default()),
+        ) {
             tree::Command::CreateInOrder { style, .. } => style,
             other => panic!("{other:?}"),
         };

@@ -13,7 +13,6 @@ mod auth;
 mod cluster;
 mod cors;
 mod errors;
-mod v1;
 mod form;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -30,6 +29,7 @@ pub mod server;
 pub mod settings;
 mod speed;
 mod stats;
+mod v1;
 mod watch;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -41,7 +41,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use quorate_member::{CLUSTER_TOKEN_DEFAULT, MemberHandle};
 use quorate_models::tree::{self, Tree};
 use quorate_net::listener::{
-    ResponseFuture, ApiKind, Body, BodyBudget, Api, RequestBody, ShutdownSignal, TEXT, ApiHandler, reply,
+    Api, ApiHandler, ApiKind, Body, BodyBudget, RequestBody, ResponseFuture, ShutdownSignal, TEXT, reply,
 };
 use quorate_net::passwords::{COST_DEFAULT, PasswordHasher};
 use quorate_replica::{RequestError, VisibleState};
@@ -225,7 +225,12 @@ impl Api for Etcd2Api {
         shared.watchers.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&watchers));
         tokio::spawn(Arc::clone(&watchers).run(shared.handle.clone(), shared.handle.visible()));
         let visible = shared.handle.visible();
-        Arc::new(Etcd2Handler(Arc::new(Etcd2Thread { shared, visible, watchers, stopping: stopping.clone() })))
+        Arc::new(Etcd2Handler(Arc::new(Etcd2Thread {
+            shared,
+            visible,
+            watchers,
+            stopping: stopping.clone(),
+        })))
     }
 }
 

@@ -24,7 +24,7 @@ use super::errors::{
 };
 use super::form::Form;
 use super::params::signed;
-use super::{HandlerResult, Etcd2Thread, keys, text};
+use super::{Etcd2Thread, HandlerResult, keys, text};
 
 /// The tree directory that contains the locks.
 const LOCKS: &[u8] = b"/_etcd/mod/lock/";
@@ -58,9 +58,8 @@ fn parse_timeout(form: &Form) -> Result<LockTimeout, Error> {
     match signed(&text) {
         None => Err(Error::new(TIMEOUT_NOT_A_NUMBER, "Acquire")),
         Some(0) => Ok(LockTimeout::NoWait),
-        Some(seconds) => {
-            Ok(u64::try_from(seconds).map_or(LockTimeout::Unlimited, |s| LockTimeout::Until(Duration::from_secs(s))))
-        }
+        Some(seconds) => Ok(u64::try_from(seconds)
+            .map_or(LockTimeout::Unlimited, |s| LockTimeout::Until(Duration::from_secs(s)))),
     }
 }
 
@@ -189,8 +188,10 @@ impl Etcd2Thread {
             existing = claims.into_iter().find(|claim| claim.value == value);
         }
         let value = if value.is_empty() { Bytes::from_static(NO_VALUE) } else { value };
-        let write =
-            |path| tree::NodeWrite { ttl_seconds: Some(ttl_seconds), ..tree::NodeWrite::file(path, value.clone()) };
+        let write = |path| tree::NodeWrite {
+            ttl_seconds: Some(ttl_seconds),
+            ..tree::NodeWrite::file(path, value.clone())
+        };
         let index = match &existing {
             Some(claim) => claim.index,
             None => {
@@ -201,9 +202,11 @@ impl Etcd2Thread {
         };
         let own_path = claim_path(&path, index)?;
         // A request that joins an existing claim leaves its cleanup to the request that created it.
-        let guard = ClaimGuard { thread: Arc::clone(self), path: existing.is_none().then(|| own_path.clone()) };
+        let guard =
+            ClaimGuard { thread: Arc::clone(self), path: existing.is_none().then(|| own_path.clone()) };
         let renew = tree::Command::Update(write(own_path));
-        let waiting = self.wait_until_first(&path, index, lock_timeout == LockTimeout::NoWait, &renew, ttl_seconds);
+        let waiting =
+            self.wait_until_first(&path, index, lock_timeout == LockTimeout::NoWait, &renew, ttl_seconds);
         let waited = match lock_timeout {
             LockTimeout::Until(time) => {
                 tokio::time::timeout(time, waiting).await.unwrap_or(Ok(Some("lock watch closed")))
@@ -236,7 +239,9 @@ impl Etcd2Thread {
             let Some(position) = claims.iter().position(|claim| claim.index == index) else {
                 return Ok(Some("the lock's claim has expired"));
             };
-            let Some(predecessor) = position.checked_sub(1).map(|position| &claims[position]) else { return Ok(None) };
+            let Some(predecessor) = position.checked_sub(1).map(|position| &claims[position]) else {
+                return Ok(None);
+            };
             if no_wait {
                 return Ok(Some("failed to acquire lock"));
             }
@@ -285,7 +290,8 @@ impl Etcd2Thread {
         let claim = self.find_claim(path, &index, value, "Renew").await?;
         let value = if value.is_empty() { claim.value } else { Bytes::copy_from_slice(value) };
         let own_path = claim_path(path, claim.index)?;
-        let write = tree::NodeWrite { ttl_seconds: Some(ttl_seconds), ..tree::NodeWrite::file(own_path, value) };
+        let write =
+            tree::NodeWrite { ttl_seconds: Some(ttl_seconds), ..tree::NodeWrite::file(own_path, value) };
         self.change(&tree::Command::Update(write)).await?;
         Ok(Response::new(Body::empty()))
     }

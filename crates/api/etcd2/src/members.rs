@@ -6,7 +6,7 @@ use http::{Method, Response, StatusCode, request};
 use quorate_ids::MemberId;
 use quorate_net::HttpStatus as _;
 use quorate_net::forms::media_type;
-use quorate_net::listener::{Body, JSON, RequestBody, BodyReservation, not_allowed, reply};
+use quorate_net::listener::{Body, BodyReservation, JSON, RequestBody, not_allowed, reply};
 use quorate_replica::membership::member_id;
 use quorate_replica::{Member, MembershipRejection, MembershipRequest, RequestError};
 
@@ -58,7 +58,9 @@ impl Etcd2Thread {
             Method::GET => self.list_members(subpath),
             // The rest of the path is ignored, as in etcd.
             Method::POST => self.add_member(head, body).await,
-            Method::PUT | Method::DELETE if !subpath.is_empty() => self.change_member(head, subpath, body).await,
+            Method::PUT | Method::DELETE if !subpath.is_empty() => {
+                self.change_member(head, subpath, body).await
+            }
             Method::PUT | Method::DELETE => Ok(method_not_allowed()),
             _ => return not_allowed("GET,POST,DELETE,PUT"),
         }
@@ -76,15 +78,20 @@ impl Etcd2Thread {
             "leader" => {
                 let leader = self.handle().status().leader;
                 let leader = members.iter().find(|member| Some(member.id) == leader);
-                let leader = leader
-                    .ok_or_else(|| StatusError(StatusCode::SERVICE_UNAVAILABLE, "During election".to_owned()))?;
+                let leader = leader.ok_or_else(|| {
+                    StatusError(StatusCode::SERVICE_UNAVAILABLE, "During election".to_owned())
+                })?;
                 Ok(reply(StatusCode::OK, JSON, member_json(leader) + "\n"))
             }
             _ => Err(StatusError(StatusCode::NOT_FOUND, "Not found".to_owned())),
         }
     }
 
-    async fn add_member(&self, head: &request::Parts, body: RequestBody) -> Result<Response<Body>, StatusError> {
+    async fn add_member(
+        &self,
+        head: &request::Parts,
+        body: RequestBody,
+    ) -> Result<Response<Body>, StatusError> {
         let peer_urls = peer_urls(head, body, &self.share(head)).await?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
         let id = member_id(&peer_urls, &self.shared.config.initial_cluster_token, Some(now));
@@ -92,7 +99,10 @@ impl Etcd2Thread {
         let members = self.handle().change_membership(add).await?;
         let added = members.iter().find(|member| member.id == id);
         let added = added.ok_or_else(|| {
-            StatusError(StatusCode::INTERNAL_SERVER_ERROR, "the member was removed immediately after it was added".to_owned())
+            StatusError(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "the member was removed immediately after it was added".to_owned(),
+            )
         })?;
         Ok(reply(StatusCode::CREATED, JSON, member_json(added) + "\n"))
     }
@@ -128,7 +138,11 @@ impl Etcd2Thread {
 }
 
 /// Reads a request's peer URLs, and returns them validated and sorted.
-async fn peer_urls(head: &request::Parts, body: RequestBody, share: &BodyReservation) -> Result<Vec<String>, StatusError> {
+async fn peer_urls(
+    head: &request::Parts,
+    body: RequestBody,
+    share: &BodyReservation,
+) -> Result<Vec<String>, StatusError> {
     let content_type = media_type(&head.headers);
     if content_type != JSON {
         let message = format!("Bad Content-Type {content_type}, accept application/json");

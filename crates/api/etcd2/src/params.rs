@@ -9,7 +9,7 @@ use quorate_models::tree::Conditions;
 
 use super::Dialect;
 use super::errors::{
-    ErrorCode, Error, INDEX_NOT_A_NUMBER, INVALID_FIELD, PREV_VALUE_REQUIRED, REFRESH_WITH_VALUE,
+    Error, ErrorCode, INDEX_NOT_A_NUMBER, INVALID_FIELD, PREV_VALUE_REQUIRED, REFRESH_WITH_VALUE,
     REFRESH_WITHOUT_TTL, TTL_NOT_A_NUMBER, VALUE_OR_TTL_REQUIRED,
 };
 use super::form::Form;
@@ -263,7 +263,12 @@ fn parse_request_2(method: &Method, form: &Form) -> Result<KeysRequest, Error> {
         Method::DELETE if compares => WriteOperation::CompareAndDelete(conditions),
         Method::DELETE => WriteOperation::Delete { dir, recursive },
         _ if wait => {
-            return Ok(KeysRequest::Watch(WatchOptions { recursive, stream, index: wait_index, consistent: false }));
+            return Ok(KeysRequest::Watch(WatchOptions {
+                recursive,
+                stream,
+                index: wait_index,
+                consistent: false,
+            }));
         }
         _ => return Ok(KeysRequest::Get(GetOptions { recursive, quorum, consistent: false })),
     };
@@ -301,7 +306,10 @@ mod tests {
         for dialect in [V04, V2] {
             let put = |text| change(dialect, Method::PUT, text);
             assert_eq!(put("value=1"), WriteOperation::Set(value("1")));
-            assert_eq!(put("value=1&prevExist=false&prevIndex=9&prevValue=z"), WriteOperation::Create(value("1")));
+            assert_eq!(
+                put("value=1&prevExist=false&prevIndex=9&prevValue=z"),
+                WriteOperation::Create(value("1"))
+            );
             assert_eq!(put("value=1&prevExist=true"), WriteOperation::Update(value("1")));
             assert_eq!(
                 put("value=1&prevExist=true&prevIndex=9"),
@@ -392,9 +400,15 @@ mod tests {
     #[test]
     fn a_refresh_has_a_ttl_and_no_value() {
         let put = |text| parse(Dialect::V2, Method::PUT, text);
-        assert_eq!(put("refresh=true&value=1&ttl=5").expect_err("a refresh must not have a value").code, REFRESH_WITH_VALUE);
+        assert_eq!(
+            put("refresh=true&value=1&ttl=5").expect_err("a refresh must not have a value").code,
+            REFRESH_WITH_VALUE
+        );
         assert_eq!(put("refresh=true").expect_err("a refresh requires a TTL").code, REFRESH_WITHOUT_TTL);
-        assert_eq!(put("refresh=maybe").expect_err("the value is not a boolean").cause, "invalid value for refresh");
+        assert_eq!(
+            put("refresh=maybe").expect_err("the value is not a boolean").cause,
+            "invalid value for refresh"
+        );
         let refresh = NodeContents { refresh: true, ttl_seconds: Some(5), ..value("") };
         assert_eq!(change(Dialect::V2, Method::PUT, "refresh=true&ttl=5"), WriteOperation::Set(refresh));
     }

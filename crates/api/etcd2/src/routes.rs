@@ -5,14 +5,14 @@ use std::sync::Arc;
 use http::header::{HeaderValue, LOCATION};
 use http::{Method, Response, StatusCode, request};
 use quorate_net::forms::unescape;
-use quorate_net::listener::{Body, JSON, RequestBody, BodyReservation, TEXT, not_allowed, not_found, reply};
+use quorate_net::listener::{Body, BodyReservation, JSON, RequestBody, TEXT, not_allowed, not_found, reply};
 
 use super::auth::RequiredPermission;
 use super::errors::{Error, INVALID_FORM};
 use super::form::{self, Form};
 use super::json::quoted;
 use super::params::{self, KeysRequest};
-use super::{HandlerResult, Dialect, Etcd2Thread, VERSION_04, is_read, keys, set_header, text};
+use super::{Dialect, Etcd2Thread, HandlerResult, VERSION_04, is_read, keys, set_header, text};
 
 /// The factor by which percent-encoding can expand a value. The next constant allows for the other form
 /// fields.
@@ -36,7 +36,8 @@ impl Etcd2Thread {
         let path_and_query = head.uri.path_and_query().map_or("/", |path_and_query| path_and_query.as_str());
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
-        if let Ok(location) = HeaderValue::from_str(&format!("{}{path_and_query}", to.trim_end_matches('/'))) {
+        if let Ok(location) = HeaderValue::from_str(&format!("{}{path_and_query}", to.trim_end_matches('/')))
+        {
             response.headers_mut().insert(LOCATION, location);
         }
         response
@@ -44,7 +45,10 @@ impl Etcd2Thread {
 
     /// Returns this request's share of the memory budget for bodies.
     pub(super) fn share(&self, head: &request::Parts) -> BodyReservation {
-        head.extensions.get::<BodyReservation>().cloned().unwrap_or_else(|| self.shared.config.bodies.reservation())
+        head.extensions
+            .get::<BodyReservation>()
+            .cloned()
+            .unwrap_or_else(|| self.shared.config.bodies.reservation())
     }
 
     async fn form(&self, head: &request::Parts, body: RequestBody) -> Result<Form, Error> {
@@ -53,7 +57,8 @@ impl Etcd2Thread {
         let bytes_max =
             config.request_bytes_max.saturating_mul(ESCAPED_FACTOR).saturating_add(FORM_EXTRA_BYTES);
         let form =
-            tokio::time::timeout(config.request_timeout, form::read_form(head, body, bytes_max, &share)).await;
+            tokio::time::timeout(config.request_timeout, form::read_form(head, body, bytes_max, &share))
+                .await;
         form.unwrap_or_else(|_| {
             let timeout = Error::new(INVALID_FORM, "timed out reading the request");
             Err(timeout.with_status(StatusCode::REQUEST_TIMEOUT))
@@ -91,8 +96,13 @@ impl Etcd2Thread {
         }
     }
 
-    pub(super) async fn route_04(self: &Arc<Self>, head: &request::Parts, body: RequestBody) -> HandlerResult {
-        let path = unescape(head.uri.path().as_bytes(), false).map_err(|bad| self.with_dialect_index(bad.into()))?;
+    pub(super) async fn route_04(
+        self: &Arc<Self>,
+        head: &request::Parts,
+        body: RequestBody,
+    ) -> HandlerResult {
+        let path =
+            unescape(head.uri.path().as_bytes(), false).map_err(|bad| self.with_dialect_index(bad.into()))?;
         let method = &head.method;
         if let Some(key) = strip_path_prefix(&path, "/v2/keys") {
             let allowed = [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
@@ -145,7 +155,11 @@ impl Etcd2Thread {
 
     /// Adds the cluster ID header, which etcd 2.x includes in its responses.
     pub(super) fn with_cluster_id(&self, mut response: Response<Body>) -> Response<Body> {
-        set_header(response.headers_mut(), "x-etcd-cluster-id", &self.handle().identity().cluster.to_string());
+        set_header(
+            response.headers_mut(),
+            "x-etcd-cluster-id",
+            &self.handle().identity().cluster.to_string(),
+        );
         response
     }
 

@@ -7,7 +7,7 @@ use quorate_models::tree;
 use tokio::task::JoinSet;
 
 use super::errors::Error;
-use super::{HandlerResult, Etcd2Thread, keys, text};
+use super::{Etcd2Thread, HandlerResult, keys, text};
 
 /// The total number of writes. The next constant is the number of concurrent writers.
 const WRITES: usize = 10_000;
@@ -15,7 +15,8 @@ const WRITERS: usize = 250;
 
 impl Etcd2Thread {
     pub(super) async fn speed_test(self: &Arc<Self>) -> HandlerResult {
-        let set = tree::Command::Set(tree::NodeWrite::file(keys::parse_path(b"/foo")?, Bytes::from_static(b"bar")));
+        let set =
+            tree::Command::Set(tree::NodeWrite::file(keys::parse_path(b"/foo")?, Bytes::from_static(b"bar")));
         // If the client disconnects, the set is dropped and the writers stop.
         let mut writers = JoinSet::new();
         for _ in 0..WRITERS {

@@ -6,12 +6,12 @@ use http::{Response, StatusCode, request};
 use quorate_ids::MemberId;
 use quorate_models::tree;
 use quorate_net::listener::{Body, JSON, TEXT, reply};
-use quorate_replica::{AppendStatistics, MessageFlow, FollowerStatistics};
+use quorate_replica::{AppendStatistics, FollowerStatistics, MessageFlow};
 
 use super::errors::{Error, RAFT_INTERNAL};
 use super::json::quoted;
 use super::routes::message_response;
-use super::{HandlerResult, Dialect, Etcd2Thread, go_time};
+use super::{Dialect, Etcd2Thread, HandlerResult, go_time};
 
 pub(super) fn unix_nanos(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |time| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX))

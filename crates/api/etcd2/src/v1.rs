@@ -7,8 +7,8 @@ use quorate_net::listener::not_found;
 use super::errors::{Error, INDEX_NOT_A_NUMBER, RAFT_INTERNAL, VALUE_REQUIRED};
 use super::form::Form;
 use super::json::to_v1_json;
-use super::params::{WriteOperation, NodeContents, ttl_04, unsigned};
-use super::{HandlerResult, Dialect, Etcd2Thread, is_read, keys, text};
+use super::params::{NodeContents, WriteOperation, ttl_04, unsigned};
+use super::{Dialect, Etcd2Thread, HandlerResult, is_read, keys, text};
 
 /// Parses the change that a form requests.
 fn parse_change(method: &Method, form: &Form) -> Result<WriteOperation, Error> {
@@ -23,9 +23,10 @@ fn parse_change(method: &Method, form: &Form) -> Result<WriteOperation, Error> {
     Ok(match form.bytes("prevValue") {
         None => WriteOperation::Set(new),
         Some(b"") => WriteOperation::Create(new),
-        Some(value) => {
-            WriteOperation::CompareAndSwap(new, Conditions { value: Some(value.to_vec().into()), index: None })
-        }
+        Some(value) => WriteOperation::CompareAndSwap(
+            new,
+            Conditions { value: Some(value.to_vec().into()), index: None },
+        ),
     })
 }
 

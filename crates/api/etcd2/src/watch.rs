@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 
 use super::errors::{DURING_ELECTION, Error, RAFT_INTERNAL};
 use super::params::WatchOptions;
-use super::{HandlerResult, Etcd2Thread, keys};
+use super::{Etcd2Thread, HandlerResult, keys};
 
 /// The maximum number of events queued for one stream. The stream of a slower client is closed.
 const STREAM_EVENTS_MAX: usize = 100;
@@ -127,7 +127,13 @@ impl WatcherRegistry {
     }
 
     /// Registers a watcher. Live events with an index of at least `from` are queued for it.
-    fn add(self: &Arc<Self>, handle: &MemberHandle, watch: tree::Watch, from: TreeIndex, stream: bool) -> WatchRegistration {
+    fn add(
+        self: &Arc<Self>,
+        handle: &MemberHandle,
+        watch: tree::Watch,
+        from: TreeIndex,
+        stream: bool,
+    ) -> WatchRegistration {
         let mut state = self.lock();
         if state.set.is_empty() {
             state.next = handle.tree_feed().next();
@@ -135,8 +141,13 @@ impl WatcherRegistry {
         }
         let arrived = Arc::new(Notify::new());
         let events_max = if stream { STREAM_EVENTS_MAX } else { 1 };
-        let watcher =
-            WatcherQueue { from, queue: VecDeque::new(), events_max, end: None, arrived: Arc::clone(&arrived) };
+        let watcher = WatcherQueue {
+            from,
+            queue: VecDeque::new(),
+            events_max,
+            end: None,
+            arrived: Arc::clone(&arrived),
+        };
         let id = state.set.add(watch);
         state.queues.insert(id, watcher);
         WatchRegistration { watchers: Arc::clone(self), id, arrived }
@@ -169,7 +180,10 @@ impl WatchRegistration {
         loop {
             {
                 let mut state = self.watchers.lock();
-                let watcher = state.queues.get_mut(&self.id).expect("the queue exists until the registration is dropped");
+                let watcher = state
+                    .queues
+                    .get_mut(&self.id)
+                    .expect("the queue exists until the registration is dropped");
                 if let Some(event) = watcher.queue.pop_front() {
                     return WatchMessage::Event(event);
                 }
@@ -312,7 +326,12 @@ impl WatchCursor {
 }
 
 impl Etcd2Thread {
-    fn open_cursor(self: &Arc<Self>, watch: tree::Watch, wait_index: u64, stream: bool) -> (u64, WatchCursor) {
+    fn open_cursor(
+        self: &Arc<Self>,
+        watch: tree::Watch,
+        wait_index: u64,
+        stream: bool,
+    ) -> (u64, WatchCursor) {
         let index = self.index();
         let from = TreeIndex(if wait_index == 0 { index + 1 } else { wait_index });
         let registration = self.watchers.add(self.handle(), watch.clone(), from, stream);
@@ -330,7 +349,10 @@ impl Etcd2Thread {
         let (index, mut cursor) = self.open_cursor(watch, wait_index, false);
         match cursor.next().await? {
             Some(watch_event) => self.load_event_values(watch_event.event()).await,
-            None => Err(Error::new(RAFT_INTERNAL, "the watcher fell too far behind, or the server is stopping").at_index(index)),
+            None => {
+                Err(Error::new(RAFT_INTERNAL, "the watcher fell too far behind, or the server is stopping")
+                    .at_index(index))
+            }
         }
     }
 

@@ -64,7 +64,14 @@ impl CompactionSchedule {
             AutoCompaction::Off | AutoCompaction::KeepRevisions(_) => 0,
         };
         let (samples, last_compacted) = (VecDeque::new(), Revision::ZERO);
-        Self { rule, samples, samples_max, compacted_at: Duration::ZERO, compacted_once: false, last_compacted }
+        Self {
+            rule,
+            samples,
+            samples_max,
+            compacted_at: Duration::ZERO,
+            compacted_once: false,
+            last_compacted,
+        }
     }
 
     /// Records a sample and returns the revision to compact to, if a compaction is due. `now` is the time
@@ -117,7 +124,9 @@ pub(super) async fn run(shared: Arc<Etcd3State>) {
             continue;
         }
         match shared.propose_internal(&Command::Compact { revision }).await {
-            Ok(KeysResult::Compact { .. } | KeysResult::Rejected { error: KeysError::Compacted { .. }, .. }) => {
+            Ok(
+                KeysResult::Compact { .. } | KeysResult::Rejected { error: KeysError::Compacted { .. }, .. },
+            ) => {
                 tracing::info!(%revision, "automatic compaction completed");
                 schedule.record_compaction(start.elapsed(), revision);
             }
@@ -146,7 +155,11 @@ mod tests {
                 compactions.push((now.as_secs(), revision.0));
             }
         }
-        assert_eq!(compactions, [(600, 1), (1200, 541), (1800, 1141)], "at least one full period is always retained");
+        assert_eq!(
+            compactions,
+            [(600, 1), (1200, 541), (1800, 1141)],
+            "at least one full period is always retained"
+        );
     }
 
     #[test]
@@ -171,7 +184,11 @@ mod tests {
         assert_eq!(schedule.sample(Duration::ZERO, Revision(100)), None);
         assert_eq!(schedule.sample(REVISION_CHECK_INTERVAL, Revision(150)), Some(Revision(50)));
         schedule.record_compaction(REVISION_CHECK_INTERVAL, Revision(50));
-        assert_eq!(schedule.sample(REVISION_CHECK_INTERVAL * 2, Revision(150)), None, "there are no new revisions");
+        assert_eq!(
+            schedule.sample(REVISION_CHECK_INTERVAL * 2, Revision(150)),
+            None,
+            "there are no new revisions"
+        );
         assert_eq!(schedule.sample(REVISION_CHECK_INTERVAL * 3, Revision(151)), Some(Revision(51)));
     }
 

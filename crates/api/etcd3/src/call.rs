@@ -8,18 +8,18 @@ use bytes::Bytes;
 use quorate_member::MemberHandle;
 use quorate_models::is_auth_enabled;
 use quorate_net::grpc::{self, MessageReader};
-use quorate_net::listener::{Body, BodySender, RequestBody, MemoryReservation, body_channel};
+use quorate_net::listener::{Body, BodySender, MemoryReservation, RequestBody, body_channel};
 
 use super::access::{CallContext, RequiredPermission};
-use super::responses::RangeResponseEncoder;
 use super::errors::{
-    Code, DEADLINE_EXCEEDED, INVALID_CLIENT_API_VERSION, V2_AUTH_REQUIRED, NO_LEADER, NOT_SUPPORTED_FOR_LEARNER,
-    STOPPED, Status, TIMED_OUT, USER_EMPTY, not_supported,
+    Code, DEADLINE_EXCEEDED, INVALID_CLIENT_API_VERSION, NO_LEADER, NOT_SUPPORTED_FOR_LEARNER, STOPPED,
+    Status, TIMED_OUT, USER_EMPTY, V2_AUTH_REQUIRED, not_supported,
 };
-use super::methods::{AuthRequirement, RpcKind, Method, RetrySafety, at_path};
+use super::methods::{AuthRequirement, Method, RetrySafety, RpcKind, at_path};
 use super::metrics::CallMetrics;
-use super::yielder::Yielder;
+use super::responses::RangeResponseEncoder;
 use super::traces::CallSpans;
+use super::yielder::Yielder;
 use super::{Etcd3Thread, slow, streams, watch};
 
 /// Responses up to this size are built completely before they are sent. Larger ones are streamed in chunks.
@@ -96,7 +96,9 @@ pub async fn handle_call(thread: Arc<Etcd3Thread>, request: Request<RequestBody>
                 });
                 match timeout {
                     None => response_future.await,
-                    Some(timeout) => tokio::time::timeout(timeout, response_future).await.unwrap_or(Err(deadline_status(method))),
+                    Some(timeout) => tokio::time::timeout(timeout, response_future)
+                        .await
+                        .unwrap_or(Err(deadline_status(method))),
                 }
             };
             respond(&thread, result, metrics)
@@ -124,7 +126,11 @@ fn deadline_status(method: Method) -> Status {
     }
 }
 
-fn respond(thread: &Arc<Etcd3Thread>, result: Result<UnaryResponse, Status>, mut metrics: CallMetrics) -> Response<Body> {
+fn respond(
+    thread: &Arc<Etcd3Thread>,
+    result: Result<UnaryResponse, Status>,
+    mut metrics: CallMetrics,
+) -> Response<Body> {
     match result {
         Ok(UnaryResponse::Complete(framed)) => {
             metrics.sent(framed.len());
@@ -141,7 +147,12 @@ fn respond(thread: &Arc<Etcd3Thread>, result: Result<UnaryResponse, Status>, mut
 }
 
 /// Streams a large range response as the client reads it.
-async fn send_range(handle: MemberHandle, mut range: RangeResponseEncoder, outgoing: BodySender, mut metrics: CallMetrics) {
+async fn send_range(
+    handle: MemberHandle,
+    mut range: RangeResponseEncoder,
+    outgoing: BodySender,
+    mut metrics: CallMetrics,
+) {
     let deadline = tokio::time::Instant::now() + LARGE_RESPONSE_TIMEOUT;
     let mut out = Vec::with_capacity(CHUNK_BYTES);
     grpc::put_prefix(&mut out, range.message_bytes());
@@ -168,7 +179,8 @@ async fn send_range(handle: MemberHandle, mut range: RangeResponseEncoder, outgo
             Ok(false) => return metrics.end(Code::Canceled),
             Err(_) => {
                 metrics.end(Code::DeadlineExceeded);
-                return outgoing.abort("timed out waiting for the client to read a large response".to_owned());
+                return outgoing
+                    .abort("timed out waiting for the client to read a large response".to_owned());
             }
         }
     }
@@ -296,10 +308,14 @@ impl CallContext<'_> {
 
     /// Returns a range response: complete if it is small, and otherwise to be streamed as the client reads
     /// it.
-    pub(super) async fn range_response(&self, mut range: RangeResponseEncoder) -> Result<UnaryResponse, Status> {
+    pub(super) async fn range_response(
+        &self,
+        mut range: RangeResponseEncoder,
+    ) -> Result<UnaryResponse, Status> {
         let len = range.message_bytes();
         if len > RESPONSE_BYTES_MAX {
-            let text = format!("grpc: trying to send message larger than max ({len} vs. {RESPONSE_BYTES_MAX})");
+            let text =
+                format!("grpc: trying to send message larger than max ({len} vs. {RESPONSE_BYTES_MAX})");
             return Err(Status::with(Code::ResourceExhausted, text));
         }
         if len > BUFFERED_BYTES_MAX {

@@ -47,7 +47,10 @@ impl Etcd3Thread {
             self.handle().read_index().await?;
         }
         let header = Some(self.header(Revision::ZERO));
-        Ok(UnaryResponse::message(&pb::MemberListResponse { header, members: member_messages(&self.handle().members()) }))
+        Ok(UnaryResponse::message(&pb::MemberListResponse {
+            header,
+            members: member_messages(&self.handle().members()),
+        }))
     }
 
     pub(super) async fn member_add(&self, request: pb::MemberAddRequest) -> Result<UnaryResponse, Status> {
@@ -65,16 +68,26 @@ impl Etcd3Thread {
         let members = self.handle().change_membership(add).await?;
         let member = members.iter().find(|member| member.id == id).map(member_message);
         let header = Some(self.header(Revision::ZERO));
-        Ok(UnaryResponse::message(&pb::MemberAddResponse { header, member, members: member_messages(&members) }))
+        Ok(UnaryResponse::message(&pb::MemberAddResponse {
+            header,
+            member,
+            members: member_messages(&members),
+        }))
     }
 
-    pub(super) async fn member_remove(&self, request: &pb::MemberRemoveRequest) -> Result<UnaryResponse, Status> {
+    pub(super) async fn member_remove(
+        &self,
+        request: &pb::MemberRemoveRequest,
+    ) -> Result<UnaryResponse, Status> {
         let members = self.change_members(MembershipRequest::Remove { id: MemberId(request.id) }).await?;
         let header = Some(self.header(Revision::ZERO));
         Ok(UnaryResponse::message(&pb::MemberRemoveResponse { header, members }))
     }
 
-    pub(super) async fn member_update(&self, request: pb::MemberUpdateRequest) -> Result<UnaryResponse, Status> {
+    pub(super) async fn member_update(
+        &self,
+        request: pb::MemberUpdateRequest,
+    ) -> Result<UnaryResponse, Status> {
         check_urls(&request.peer_ur_ls)?;
         let update = MembershipRequest::Update { id: MemberId(request.id), peer_urls: request.peer_ur_ls };
         let members = self.change_members(update).await?;
@@ -82,7 +95,10 @@ impl Etcd3Thread {
         Ok(UnaryResponse::message(&pb::MemberUpdateResponse { header, members }))
     }
 
-    pub(super) async fn member_promote(&self, request: &pb::MemberPromoteRequest) -> Result<UnaryResponse, Status> {
+    pub(super) async fn member_promote(
+        &self,
+        request: &pb::MemberPromoteRequest,
+    ) -> Result<UnaryResponse, Status> {
         let result = self.change_members(MembershipRequest::Promote { id: MemberId(request.id) }).await;
         let rejection = result.as_ref().err().map(|status| &*status.message);
         self.shared.metrics.requests.record_promotion(rejection);

@@ -8,12 +8,12 @@ use quorate_models::keys::{KeyValue, Op, Put, TxnResult};
 use quorate_net::grpc;
 
 use super::access::CallContext;
-use super::responses;
 use super::call::UnaryResponse;
 use super::errors::{
     CANCELED, ELECTION_NO_LEADER, ELECTION_NOT_LEADER, EMPTY_KEY, MISSING_LEADER_KEY, Status,
 };
 use super::queues::{QueueName, delete, if_created};
+use super::responses;
 use super::streams::ResponseStream;
 
 /// The maximum bytes of proclamations queued for one client. A slower client skips to the newest.

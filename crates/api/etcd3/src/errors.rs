@@ -170,7 +170,9 @@ impl From<MembershipRejection> for Status {
             | MembershipRejection::NotVoter
             | MembershipRejection::StillResponding
             | MembershipRejection::IsLeader
-            | MembershipRejection::JoinNotAllowed => Self::with(Code::FailedPrecondition, rejection.to_string()),
+            | MembershipRejection::JoinNotAllowed => {
+                Self::with(Code::FailedPrecondition, rejection.to_string())
+            }
         }
     }
 }

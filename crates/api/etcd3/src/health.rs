@@ -42,8 +42,11 @@ impl ResponseStream<'_> {
         let mut last_sent = None;
         let mut tick = tokio::time::interval(std::time::Duration::from_millis(500));
         loop {
-            let current =
-                if request.service.is_empty() { self.call.serving_status() } else { ServingStatus::ServiceUnknown };
+            let current = if request.service.is_empty() {
+                self.call.serving_status()
+            } else {
+                ServingStatus::ServiceUnknown
+            };
             if last_sent != Some(current) && self.outgoing.queued_bytes() < QUEUED_BYTES_MAX {
                 last_sent = Some(current);
                 self.push(grpc::framed(&pb::HealthCheckResponse { status: current.into() }));

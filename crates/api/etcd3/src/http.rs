@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use ::http::{Method, Request, Response, StatusCode};
 use quorate_net::grpc;
-use quorate_net::listener::{Body, FromConsole, JSON, RequestBody, into_head_response, not_allowed, not_found, reply};
+use quorate_net::listener::{
+    Body, FromConsole, JSON, RequestBody, into_head_response, not_allowed, not_found, reply,
+};
 use serde_json::json;
 
 use super::{ETCD_CLUSTER_VERSION, ETCD_VERSION, Etcd3Thread, gateway, methods, monitoring, variables};
@@ -24,7 +26,8 @@ async fn respond(thread: Arc<Etcd3Thread>, request: Request<RequestBody>) -> Res
     if methods::at_path(path).is_some() {
         return grpc::response_not_grpc();
     }
-    let is_gateway_enabled = thread.shared.config.json_gateway || request.extensions().get::<FromConsole>().is_some();
+    let is_gateway_enabled =
+        thread.shared.config.json_gateway || request.extensions().get::<FromConsole>().is_some();
     if is_gateway_enabled && gateway::is_gateway_path(path) {
         return gateway::handle_request(thread, request).await;
     }
@@ -33,7 +36,9 @@ async fn respond(thread: Arc<Etcd3Thread>, request: Request<RequestBody>) -> Res
             not_allowed("GET, HEAD")
         }
         "/version" => version(),
-        "/debug/vars" => reply(StatusCode::OK, "application/json; charset=utf-8", variables::debug_vars_json(&thread)),
+        "/debug/vars" => {
+            reply(StatusCode::OK, "application/json; charset=utf-8", variables::debug_vars_json(&thread))
+        }
         _ => not_found(),
     }
 }

@@ -71,7 +71,8 @@ impl KeyWaiters {
         if waiters.is_empty() {
             return;
         }
-        let prefix_ends = key.iter().enumerate().filter(|(_, byte)| **byte == SEPARATOR).map(|(index, _)| index + 1);
+        let prefix_ends =
+            key.iter().enumerate().filter(|(_, byte)| **byte == SEPARATOR).map(|(index, _)| index + 1);
         let full_key = (key.last() != Some(&SEPARATOR)).then_some(key.len());
         for end in prefix_ends.chain(full_key) {
             if let Some(notify) = waiters.get(&key[..end]).and_then(Weak::upgrade) {
@@ -86,7 +87,11 @@ impl KeyWaiters {
         }
     }
 
-    async fn run(self: Arc<Self>, feed: Arc<KeysFeed>, mut visible: tokio::sync::watch::Receiver<VisibleState>) {
+    async fn run(
+        self: Arc<Self>,
+        feed: Arc<KeysFeed>,
+        mut visible: tokio::sync::watch::Receiver<VisibleState>,
+    ) {
         let mut next = feed.next_revision();
         loop {
             let was_idle = self.lock().is_empty();

@@ -5,20 +5,20 @@ use std::time::Instant;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_models::keys::{
-    self, Command, KeysError, ScanProgress, RANGE_SLICE_KEYS, RangeQuery, RangeResult, RangeResume, ReadStep,
-    ReadTxn, KeysResult, SortOrder, SortTarget, Txn, TxnResult, Value, current_revision, finish_range, range_slice,
-    resolve_revision, unreadable_error,
+    self, Command, KeysError, KeysResult, RANGE_SLICE_KEYS, RangeQuery, RangeResult, RangeResume, ReadStep,
+    ReadTxn, ScanProgress, SortOrder, SortTarget, Txn, TxnResult, Value, current_revision, finish_range,
+    range_slice, resolve_revision, unreadable_error,
 };
 use quorate_net::grpc;
 
 use super::access::{CallContext, RequiredPermission};
-use super::responses::{self, RangeResponseEncoder};
 use super::call::UnaryResponse;
 use super::errors::{CANCELED, Code, NOT_SUPPORTED_FOR_LEARNER, Status, applied_but_over_budget};
 use super::methods::Method;
-use super::yielder::Yielder;
 use super::requests;
+use super::responses::{self, RangeResponseEncoder};
 use super::streams::ResponseStream;
+use super::yielder::Yielder;
 
 /// The number of keys in the first message of a streamed range. It doubles for each later message while the
 /// messages stay small.
@@ -103,26 +103,45 @@ impl CallContext<'_> {
         self.check_space()?;
         match self.propose(&Command::Put(put)).await? {
             KeysResult::Put(keys::PutResult { revision, previous: None }) => {
-                Ok(UnaryResponse::message(&pb::PutResponse { header: Some(self.header(revision)), prev_kv: None }))
+                Ok(UnaryResponse::message(&pb::PutResponse {
+                    header: Some(self.header(revision)),
+                    prev_kv: None,
+                }))
             }
             KeysResult::Put(reply) => {
                 let header = self.header(reply.revision);
-                let reservation = self.shared.response_budget.reserve(responses::put_bytes(&reply)).map_err(applied_but_over_budget)?;
-                Ok(UnaryResponse::with_reservation(&Box::pin(responses::put(self.handle(), Some(header), reply)).await?, reservation))
+                let reservation = self
+                    .shared
+                    .response_budget
+                    .reserve(responses::put_bytes(&reply))
+                    .map_err(applied_but_over_budget)?;
+                Ok(UnaryResponse::with_reservation(
+                    &Box::pin(responses::put(self.handle(), Some(header), reply)).await?,
+                    reservation,
+                ))
             }
             other => Err(unexpected_result(&other)),
         }
     }
 
-    pub(super) async fn delete_range(&self, request: pb::DeleteRangeRequest) -> Result<UnaryResponse, Status> {
+    pub(super) async fn delete_range(
+        &self,
+        request: pb::DeleteRangeRequest,
+    ) -> Result<UnaryResponse, Status> {
         let delete = requests::delete_range(request)?;
         self.shared.alarms.check(self.handle())?;
         match self.propose(&Command::DeleteRange(delete)).await? {
             KeysResult::DeleteRange(reply) => {
                 let header = self.header(reply.revision);
-                let reservation =
-                    self.shared.response_budget.reserve(2 * responses::delete_bytes(&reply)).map_err(applied_but_over_budget)?;
-                Ok(UnaryResponse::with_reservation(&responses::delete_range(self.handle(), Some(header), reply).await?, reservation))
+                let reservation = self
+                    .shared
+                    .response_budget
+                    .reserve(2 * responses::delete_bytes(&reply))
+                    .map_err(applied_but_over_budget)?;
+                Ok(UnaryResponse::with_reservation(
+                    &responses::delete_range(self.handle(), Some(header), reply).await?,
+                    reservation,
+                ))
             }
             other => Err(unexpected_result(&other)),
         }
@@ -150,7 +169,10 @@ impl CallContext<'_> {
         self.handle().metrics().ranges_read(responses::ranges_in(&reply));
         let header = self.header(reply.revision);
         let reservation = self.shared.response_budget.reserve(2 * responses::txn_bytes(&reply))?;
-        Ok(UnaryResponse::with_reservation(&responses::txn(self.handle(), Some(header), reply).await?, reservation))
+        Ok(UnaryResponse::with_reservation(
+            &responses::txn(self.handle(), Some(header), reply).await?,
+            reservation,
+        ))
     }
 
     async fn write_txn(&self, txn: Txn) -> Result<UnaryResponse, Status> {
@@ -161,8 +183,15 @@ impl CallContext<'_> {
         }
         let reply = self.propose_txn(txn).await?;
         let header = self.header(reply.revision);
-        let reservation = self.shared.response_budget.reserve(2 * responses::txn_bytes(&reply)).map_err(applied_but_over_budget)?;
-        Ok(UnaryResponse::with_reservation(&responses::txn(self.handle(), Some(header), reply).await?, reservation))
+        let reservation = self
+            .shared
+            .response_budget
+            .reserve(2 * responses::txn_bytes(&reply))
+            .map_err(applied_but_over_budget)?;
+        Ok(UnaryResponse::with_reservation(
+            &responses::txn(self.handle(), Some(header), reply).await?,
+            reservation,
+        ))
     }
 
     pub(super) async fn propose_txn(&self, txn: Txn) -> Result<TxnResult, Status> {
@@ -197,10 +226,13 @@ impl CallContext<'_> {
                 Ok(ReadStep::More) => {}
                 Ok(ReadStep::NeedBodies(bodies)) => {
                     for location in bodies {
-                        reader.loaded(location, self.handle().load(location).await.map_err(unreadable_error)?);
+                        reader
+                            .loaded(location, self.handle().load(location).await.map_err(unreadable_error)?);
                     }
                 }
-                Err(KeysError::Compacted { requested, .. }) if requested == reader.revision() => return Ok(None),
+                Err(KeysError::Compacted { requested, .. }) if requested == reader.revision() => {
+                    return Ok(None);
+                }
                 Err(error) => return Err(error.into()),
             }
             tokio::task::yield_now().await;
@@ -219,7 +251,9 @@ impl CallContext<'_> {
             self.handle().read_index().await?;
             let compacted = keys::compacted_revision(&self.handle().store().read());
             if compacted == Revision::ZERO {
-                return Ok(UnaryResponse::message(&pb::CompactionResponse { header: Some(self.current_header()) }));
+                return Ok(UnaryResponse::message(&pb::CompactionResponse {
+                    header: Some(self.current_header()),
+                }));
             }
         }
         match self.propose(&Command::Compact { revision: requested }).await? {

@@ -9,9 +9,11 @@ use futures_util::future::join_all;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::MemberId;
 use quorate_models::keys::tables::LEASES;
-use quorate_models::keys::{Command, Keys, LeaseStatus, LeaseQuery, RangeEnd, KeysResult, lease_keys, leases};
+use quorate_models::keys::{
+    Command, Keys, KeysResult, LeaseQuery, LeaseStatus, RangeEnd, lease_keys, leases,
+};
 use quorate_net::grpc::{self, MessageReader};
-use quorate_net::listener::{RequestBody, MemoryReservation};
+use quorate_net::listener::{MemoryReservation, RequestBody};
 
 use super::access::{CallContext, RequiredPermission, UserPermissions};
 use super::call::UnaryResponse;
@@ -75,7 +77,10 @@ impl CallContext<'_> {
         }
     }
 
-    pub(super) async fn lease_revoke(&self, request: &pb::LeaseRevokeRequest) -> Result<UnaryResponse, Status> {
+    pub(super) async fn lease_revoke(
+        &self,
+        request: &pb::LeaseRevokeRequest,
+    ) -> Result<UnaryResponse, Status> {
         self.shared.alarms.check(self.handle())?;
         match self.propose(&Command::LeaseRevoke { id: request.id }).await? {
             KeysResult::LeaseRevoke { revision } => {
@@ -120,8 +125,12 @@ impl CallContext<'_> {
         let mut bytes = 0;
         let mut reservation = self.shared.response_budget.reserve(bytes)?;
         loop {
-            let slice =
-                lease_keys(&self.handle().store().read(), id, collected.last().map(|key| &key[..]), SLICE_LEN);
+            let slice = lease_keys(
+                &self.handle().store().read(),
+                id,
+                collected.last().map(|key| &key[..]),
+                SLICE_LEN,
+            );
             let done = slice.len() < SLICE_LEN;
             bytes += slice.iter().map(|key| key.len() + size_of::<Bytes>()).sum::<usize>();
             collected.extend(slice);
@@ -148,7 +157,10 @@ impl CallContext<'_> {
 
     /// Lists all leases. The caller must be able to read every key attached to any lease, because a filtered
     /// list could be mistaken for a complete one.
-    pub(super) async fn lease_leases(&self, _request: &pb::LeaseLeasesRequest) -> Result<UnaryResponse, Status> {
+    pub(super) async fn lease_leases(
+        &self,
+        _request: &pb::LeaseLeasesRequest,
+    ) -> Result<UnaryResponse, Status> {
         self.handle().read_index().await?;
         let user = self.authorize(&RequiredPermission::AnyUser).await?;
         let rights = user.as_ref().map(|user| &user.rights).filter(|rights| !rights.is_root);

@@ -12,17 +12,16 @@
 
 mod access;
 mod alarms;
-pub mod responses;
 mod auto_compaction;
 mod call;
 mod cluster;
-mod request_summary;
 pub mod discovery;
 mod elections;
 pub mod errors;
 pub mod gateway;
 mod health;
 mod http;
+mod key_waiters;
 mod kv;
 pub mod lease;
 mod locks;
@@ -31,11 +30,12 @@ mod methods;
 mod metrics;
 pub mod migrate;
 mod monitoring;
-mod yielder;
 mod queues;
 mod quota;
 mod ranges;
+mod request_summary;
 pub mod requests;
+pub mod responses;
 pub mod server;
 #[cfg(feature = "settings")]
 pub mod settings;
@@ -47,8 +47,8 @@ mod txn_keys;
 pub mod user_records;
 mod users;
 mod variables;
-mod key_waiters;
 mod watch;
+mod yielder;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -59,7 +59,9 @@ use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::{Revision, Term};
 use quorate_member::{CLUSTER_TOKEN_DEFAULT, MemberHandle};
 use quorate_net::grpc;
-use quorate_net::listener::{ResponseFuture, ApiKind, BodyBudget, MemoryBudget, Api, RequestBody, ShutdownSignal, ApiHandler};
+use quorate_net::listener::{
+    Api, ApiHandler, ApiKind, BodyBudget, MemoryBudget, RequestBody, ResponseFuture, ShutdownSignal,
+};
 use quorate_replica::VisibleState;
 
 pub use access::{Config as AccessConfig, Jwt, JwtAlgorithm, JwtError, JwtSettings};
@@ -226,7 +228,13 @@ impl Api for Etcd3Api {
         }
         let hub = watch::WatchHub::start(&shared);
         let waits = key_waiters::KeyWaiters::start(&shared.handle);
-        Arc::new(Etcd3Handler(Arc::new(Etcd3Thread { shared, visible, hub, waits, stopping: stopping.clone() })))
+        Arc::new(Etcd3Handler(Arc::new(Etcd3Thread {
+            shared,
+            visible,
+            hub,
+            waits,
+            stopping: stopping.clone(),
+        })))
     }
 }
 

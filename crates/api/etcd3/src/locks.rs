@@ -1,7 +1,7 @@
 //! The `Lock` service. The holder of a lock is the first entry in the queue for the lock's name.
 
 use quorate_etcd3_wire::v3lockpb as pb;
-use quorate_models::keys::{Command, DeleteRange, RangeEnd, KeysResult};
+use quorate_models::keys::{Command, DeleteRange, KeysResult, RangeEnd};
 
 use super::access::CallContext;
 use super::call::UnaryResponse;

@@ -112,7 +112,8 @@ impl CallContext<'_> {
         if action != DowngradeAction::Cancel {
             let target = parse_major_minor(&request.version).ok_or(BAD_DOWNGRADE_VERSION)?;
             self.handle().read_index().await?;
-            let (major, minor) = parse_major_minor(ETCD_CLUSTER_VERSION).expect("ETCD_CLUSTER_VERSION is a valid version");
+            let (major, minor) =
+                parse_major_minor(ETCD_CLUSTER_VERSION).expect("ETCD_CLUSTER_VERSION is a valid version");
             if target != (major, minor - 1) {
                 return Err(BAD_DOWNGRADE_TARGET);
             }

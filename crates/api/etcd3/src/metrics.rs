@@ -24,7 +24,7 @@ use quorate_net::listener::Body;
 
 use self::requests::RequestMetrics;
 use super::errors::Code;
-use super::methods::{MethodEntry, METHODS, Method};
+use super::methods::{METHODS, Method, MethodEntry};
 use super::{Config, ETCD_CLUSTER_VERSION, ETCD_VERSION, traces};
 
 /// The metrics of one gRPC method.
@@ -89,8 +89,11 @@ impl Etcd3Metrics {
         );
         let id = format!("{:x}", handle.identity().member.0);
         version("etcd_server_id", "server_id", "This member's ID.", &id);
-        gauge("etcd_server_quota_backend_bytes", "Bytes of live data at which puts are rejected. 0 means unlimited.")
-            .set(i64::try_from(config.quota_bytes).unwrap_or(i64::MAX));
+        gauge(
+            "etcd_server_quota_backend_bytes",
+            "Bytes of live data at which puts are rejected. 0 means unlimited.",
+        )
+        .set(i64::try_from(config.quota_bytes).unwrap_or(i64::MAX));
         Self {
             methods: method_metrics(&registry, config),
             requests: RequestMetrics::new(&registry),
@@ -101,7 +104,10 @@ impl Etcd3Metrics {
                 "etcd_debugging_mvcc_slow_watcher_total",
                 "Number of watchers that have fallen behind and read from the history.",
             ),
-            health_successes: counter("etcd_server_health_success", "Total number of successful /health checks."),
+            health_successes: counter(
+                "etcd_server_health_success",
+                "Total number of successful /health checks.",
+            ),
             health_failures: counter("etcd_server_health_failures", "Total number of failed /health checks."),
             process: ProcessMetrics::new(&registry),
             registry,
@@ -112,7 +118,13 @@ impl Etcd3Metrics {
     pub fn start(&self, method: Method) -> CallMetrics {
         let counters = Arc::clone(&self.methods[method as usize]);
         counters.started.inc();
-        CallMetrics { method, started_at: counters.seconds.is_some().then(Instant::now), counters, trace: None, ended: false }
+        CallMetrics {
+            method,
+            started_at: counters.seconds.is_some().then(Instant::now),
+            counters,
+            trace: None,
+            ended: false,
+        }
     }
 
     pub fn watch_sent(&self, sent: &WatchSendTotals) {
@@ -146,15 +158,27 @@ impl Etcd3Metrics {
 /// Creates the metrics of each method, in the order of [`METHODS`].
 fn method_metrics(registry: &Registry, config: &Config) -> Vec<Arc<MethodMetrics>> {
     let labels = ["grpc_type", "grpc_service", "grpc_method"];
-    let started = counter_vec(registry, "grpc_server_started_total", "Total number of gRPC calls started.", &labels);
-    let received = counter_vec(registry, "grpc_server_msg_received_total", "Total number of gRPC messages received.", &labels);
-    let sent = counter_vec(registry, "grpc_server_msg_sent_total", "Total number of gRPC messages sent.", &labels);
+    let started =
+        counter_vec(registry, "grpc_server_started_total", "Total number of gRPC calls started.", &labels);
+    let received = counter_vec(
+        registry,
+        "grpc_server_msg_received_total",
+        "Total number of gRPC messages received.",
+        &labels,
+    );
+    let sent =
+        counter_vec(registry, "grpc_server_msg_sent_total", "Total number of gRPC messages sent.", &labels);
     let seconds = config.metrics_extensive.then(|| {
         let opts = HistogramOpts::new("grpc_server_handling_seconds", "Latency of gRPC calls in seconds.");
         add(registry, HistogramVec::new(opts, &labels))
     });
     let by_code = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
-    let handled = counter_vec(registry, "grpc_server_handled_total", "Total number of gRPC calls completed, by status code.", &by_code);
+    let handled = counter_vec(
+        registry,
+        "grpc_server_handled_total",
+        "Total number of gRPC calls completed, by status code.",
+        &by_code,
+    );
     let stream_failures = counter_vec(
         registry,
         "etcd_network_server_stream_failures_total",
@@ -162,9 +186,12 @@ fn method_metrics(registry: &Registry, config: &Config) -> Vec<Arc<MethodMetrics
         &["Type", "API"],
     );
     let counter = |name: &str, help: &str| add(registry, IntCounter::new(name, help));
-    let received_bytes =
-        counter("etcd_network_client_grpc_received_bytes_total", "Total bytes of gRPC messages received from clients.");
-    let sent_bytes = counter("etcd_network_client_grpc_sent_bytes_total", "Total bytes of gRPC messages sent to clients.");
+    let received_bytes = counter(
+        "etcd_network_client_grpc_received_bytes_total",
+        "Total bytes of gRPC messages received from clients.",
+    );
+    let sent_bytes =
+        counter("etcd_network_client_grpc_sent_bytes_total", "Total bytes of gRPC messages sent to clients.");
     let for_method = |entry: &MethodEntry| {
         let labels @ [kind, service, name] = [entry.kind.name(), entry.service, entry.name];
         Arc::new(MethodMetrics {
@@ -191,7 +218,11 @@ fn store_metrics(handle: &MemberHandle) -> Registry {
     let tables = handle.store().read();
     let live = keys::data_bytes(&tables);
     gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of live data, as counted by the quota.", live);
-    gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of live data. It equals the total size, because there is no fragmentation.", live);
+    gauge(
+        "etcd_mvcc_db_total_size_in_use_in_bytes",
+        "Bytes of live data. It equals the total size, because there is no fragmentation.",
+        live,
+    );
     gauge("etcd_debugging_mvcc_keys_total", "Number of keys.", tables.len(keys::tables::KEYS));
     let (current, compacted) = (keys::current_revision(&tables), keys::compacted_revision(&tables));
     gauge("etcd_debugging_mvcc_current_revision", "The current revision.", current.0);
@@ -272,7 +303,10 @@ impl CallMetrics {
             return self.counters.handled_ok.inc();
         }
         let entry = self.method.entry();
-        self.counters.handled.with_label_values(&[entry.kind.name(), entry.service, entry.name, code.name()]).inc();
+        self.counters
+            .handled
+            .with_label_values(&[entry.kind.name(), entry.service, entry.name, code.name()])
+            .inc();
     }
 }
 

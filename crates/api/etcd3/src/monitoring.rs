@@ -7,8 +7,8 @@ use ::http::{Method, Request, Response, StatusCode};
 use quorate_admin::alarms::{ALARM_CORRUPT, ALARM_NO_SPACE};
 use quorate_models::keys;
 use quorate_net::listener::{
-    ResponseFuture, Body, Api, JSON, RequestBody, ShutdownSignal, TEXT, ApiHandler, into_head_response, not_allowed, not_found,
-    reply,
+    Api, ApiHandler, Body, JSON, RequestBody, ResponseFuture, ShutdownSignal, TEXT, into_head_response,
+    not_allowed, not_found, reply,
 };
 use serde_json::json;
 
@@ -17,8 +17,12 @@ use super::{Etcd3Api, Etcd3State};
 /// The checks of `/livez`, in the order in which they are reported. The next constant lists those of
 /// `/readyz`.
 const LIVENESS_CHECKS: &[HealthCheck] = &[HealthCheck::SerializableRead];
-const READINESS_CHECKS: &[HealthCheck] =
-    &[HealthCheck::DataCorruption, HealthCheck::SerializableRead, HealthCheck::LinearizableRead, HealthCheck::NonLearner];
+const READINESS_CHECKS: &[HealthCheck] = &[
+    HealthCheck::DataCorruption,
+    HealthCheck::SerializableRead,
+    HealthCheck::LinearizableRead,
+    HealthCheck::NonLearner,
+];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum HealthCheck {
@@ -162,7 +166,13 @@ impl Etcd3State {
         }
     }
 
-    async fn run_checks(&self, all: &[HealthCheck], only: Option<&str>, endpoint: &str, query: &str) -> Response<Body> {
+    async fn run_checks(
+        &self,
+        all: &[HealthCheck],
+        only: Option<&str>,
+        endpoint: &str,
+        query: &str,
+    ) -> Response<Body> {
         let excluded: Vec<&str> = query_values(query, "exclude").collect();
         let selected: Vec<HealthCheck> = match only {
             None | Some("") => {

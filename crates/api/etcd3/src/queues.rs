@@ -14,16 +14,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_ids::Revision;
 use quorate_models::keys::{
-    Command, Compare, CompareOp, CompareTarget, DeleteRange, KeyMeta, KeyValue, Op, OpResult, Put, RangeEnd,
-    RangeQuery, KeysResult, SortOrder, SortTarget, Txn,
+    Command, Compare, CompareOp, CompareTarget, DeleteRange, KeyMeta, KeyValue, KeysResult, Op, OpResult,
+    Put, RangeEnd, RangeQuery, SortOrder, SortTarget, Txn,
 };
 use quorate_replica::RequestError;
 
 use super::Etcd3State;
 use super::access::CallContext;
 use super::errors::Status;
-use super::kv::unexpected_result;
 use super::key_waiters::SEPARATOR;
+use super::kv::unexpected_result;
 
 /// The TTL of the lease that is granted for a request without one.
 const SESSION_TTL_SECONDS: i64 = 60;
@@ -136,7 +136,12 @@ impl CallContext<'_> {
     }
 
     /// Appends an entry to the queue, or returns the one that the lease already has.
-    pub(super) async fn enqueue(&self, name: &QueueName, lease: i64, value: Bytes) -> Result<QueueEntry, Status> {
+    pub(super) async fn enqueue(
+        &self,
+        name: &QueueName,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<QueueEntry, Status> {
         let key = name.key(lease);
         let get = Op::Range(RangeQuery::point(key.clone()));
         let put = Op::Put(Put::new(key.clone(), value, lease));
@@ -153,7 +158,11 @@ impl CallContext<'_> {
 
     /// Waits until the entry is first in the queue. Returns the store's revision, or `None` if the entry was
     /// lost with its lease in the meantime.
-    pub(super) async fn wait_until_first(&self, name: &QueueName, entry: &QueueEntry) -> Result<Option<Revision>, Status> {
+    pub(super) async fn wait_until_first(
+        &self,
+        name: &QueueName,
+        entry: &QueueEntry,
+    ) -> Result<Option<Revision>, Status> {
         let mut waited = false;
         while let Some(predecessor) = self.read(&name.last_before(entry.created)).await?.kvs.pop() {
             waited = true;

@@ -69,7 +69,8 @@ pub fn summarize(method: Method, message: &Bytes) -> Option<RequestSummary> {
         Method::Txn => ("txn", txn(&decoded(message)?)),
         Method::Compact => {
             let compaction: pb::CompactionRequest = decoded(message)?;
-            let (physical, revision) = (SpanValue::Flag(compaction.physical), SpanValue::Number(compaction.revision));
+            let (physical, revision) =
+                (SpanValue::Flag(compaction.physical), SpanValue::Number(compaction.revision));
             ("compact", vec![("is_physical", physical), ("rev", revision)])
         }
         Method::LeaseGrant => {
@@ -115,7 +116,8 @@ mod tests {
     #[test]
     fn summary_has_keys_but_no_values_or_passwords() {
         let range = pb::RangeRequest { key: "a".into(), limit: 5, ..Default::default() };
-        let summary = summarize(Method::Range, &range.encode_to_vec().into()).expect("summarized").to_string();
+        let summary =
+            summarize(Method::Range, &range.encode_to_vec().into()).expect("summarized").to_string();
         assert_eq!(
             summary,
             "range range_begin=\"a\" range_end=\"\" rev=0 limit=5 count_only=false keys_only=false"
@@ -125,9 +127,16 @@ mod tests {
         let op = |request| pb::RequestOp { request: Some(request) };
         let txn = pb::TxnRequest { success: vec![op(Request::RequestPut(put))], ..Default::default() };
         let summary = summarize(Method::Txn, &txn.encode_to_vec().into()).expect("summarized").to_string();
-        assert!(summary.contains("success_first_type=\"put\"") && summary.ends_with("read_only=false"), "{summary}");
+        assert!(
+            summary.contains("success_first_type=\"put\"") && summary.ends_with("read_only=false"),
+            "{summary}"
+        );
         assert!(summary.len() < 500 && !summary.contains("secret"), "{summary}");
-        assert_eq!(summarize(Method::Authenticate, &Bytes::new()), None, "requests with passwords are not summarized");
+        assert_eq!(
+            summarize(Method::Authenticate, &Bytes::new()),
+            None,
+            "requests with passwords are not summarized"
+        );
         assert_eq!(summarize(Method::Put, &Bytes::from_static(&[255])), None);
     }
 }

@@ -104,8 +104,9 @@ fn translate_txn(request: pb::TxnRequest, ops_max: usize) -> Result<Txn, Status>
     let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
     let Some(remaining) = ops_max.checked_sub(ops) else { return Err(TOO_MANY_OPS) };
     let compare = request.compare.into_iter().map(translate_compare).collect::<Result<_, _>>()?;
-    let branch =
-        |ops: Vec<pb::RequestOp>| ops.into_iter().map(|op| translate_op(op, remaining)).collect::<Result<_, _>>();
+    let branch = |ops: Vec<pb::RequestOp>| {
+        ops.into_iter().map(|op| translate_op(op, remaining)).collect::<Result<_, _>>()
+    };
     Ok(Txn { compare, success: branch(request.success)?, failure: branch(request.failure)? })
 }
 

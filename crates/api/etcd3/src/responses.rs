@@ -13,8 +13,8 @@ use quorate_etcd3_wire::{etcdserverpb as pb, mvccpb};
 use quorate_ids::Revision;
 use quorate_member::MemberHandle;
 use quorate_models::keys::{
-    DeleteResult, KeyMeta, KeyValue, KeysError, OpResult, PutResult, RangeResult, TxnResult, Value, unreadable_error,
-    value_in,
+    DeleteResult, KeyMeta, KeyValue, KeysError, OpResult, PutResult, RangeResult, TxnResult, Value,
+    unreadable_error, value_in,
 };
 use quorate_store::Pin;
 
@@ -103,7 +103,8 @@ pub async fn txn(
     use pb::response_op::Response;
     let mut responses = Vec::with_capacity(reply.responses.len());
     for op in reply.responses {
-        let header = |revision| Some(pb::ResponseHeader { revision: wire_revision(revision), ..Default::default() });
+        let header =
+            |revision| Some(pb::ResponseHeader { revision: wire_revision(revision), ..Default::default() });
         let response = match op {
             OpResult::Range(reply) => {
                 Response::ResponseRange(range(handle, header(reply.revision), reply).await?)
@@ -266,7 +267,8 @@ impl RangeResponseEncoder {
         let mut len = TAG_BYTES + encoded_len_varint(header_len as u64) + header_len;
         len += number_len(more.into()) + number_len(count);
         for kv in &kvs {
-            let value_len = value_len(kv).ok_or_else(|| unreadable_error("a record is shorter than its key"))?;
+            let value_len =
+                value_len(kv).ok_or_else(|| unreadable_error("a record is shorter than its key"))?;
             let kv_len = key_value_len(kv, value_len);
             len += TAG_BYTES + encoded_len_varint(kv_len as u64) + kv_len;
         }
@@ -281,7 +283,12 @@ impl RangeResponseEncoder {
 
     /// Continues encoding until `out` has at least `bytes` bytes or the message is complete, loading values
     /// as needed. Returns whether more remains.
-    pub async fn write(&mut self, handle: &MemberHandle, out: &mut Vec<u8>, bytes: usize) -> Result<bool, Status> {
+    pub async fn write(
+        &mut self,
+        handle: &MemberHandle,
+        out: &mut Vec<u8>,
+        bytes: usize,
+    ) -> Result<bool, Status> {
         if let Some(header) = self.header.take() {
             put_len(out, tag::RANGE_HEADER, header.encoded_len());
             header.encode_raw(out);

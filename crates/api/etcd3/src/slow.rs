@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Etcd3Thread;
-use super::request_summary::summarize;
 use super::methods::Method;
+use super::request_summary::summarize;
 
 /// A guard for a unary request in progress. When it is dropped, it logs the request if it took too long,
 /// regardless of the result.

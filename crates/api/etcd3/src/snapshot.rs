@@ -27,7 +27,7 @@ use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_models::accounts;
 use quorate_models::keys::{
-    CopiedChange, KeysCopy, CopyScan, KeyMeta, KeyValue, KeysError, ScanProgress, RANGE_SLICE_KEYS, Value,
+    CopiedChange, CopyScan, KeyMeta, KeyValue, KeysCopy, KeysError, RANGE_SLICE_KEYS, ScanProgress, Value,
     value_of_body,
 };
 use quorate_net::grpc;
@@ -35,10 +35,10 @@ use quorate_replica::VisibleState;
 use quorate_store::{Store, Tables};
 use sha2::{Digest, Sha256};
 
-use super::responses::{put_key_value, version_len};
 use super::errors::{CANCELED, Code, STOPPED, Status};
-use super::yielder::Yielder;
+use super::responses::{put_key_value, version_len};
 use super::streams::ResponseStream;
+use super::yielder::Yielder;
 use super::{ETCD_CLUSTER_VERSION, Etcd3Thread, user_records};
 
 /// The number of file bytes in one message.
@@ -80,12 +80,19 @@ async fn send(stream: &ResponseStream<'_>) -> Result<(), Status> {
     let (mut image, copy) = scan.await.map_err(|error| {
         Status::with(Code::Internal, format!("etcdserver: listing the keys failed: {error}"))
     })??;
-    let mut file = SnapshotSender { stream, remaining_bytes: image.bytes(), hasher: Sha256::new(), yielder: Yielder::new() };
+    let mut file = SnapshotSender {
+        stream,
+        remaining_bytes: image.bytes(),
+        hasher: Sha256::new(),
+        yielder: Yielder::new(),
+    };
     let mut buffer = BytesMut::new();
     while let Some(chunk) = image.next_chunk() {
         match chunk {
             ImageChunk::Bytes(bytes) => buffer.extend_from_slice(&bytes),
-            ImageChunk::Value { index: position, .. } => put_version(thread, &copy, &copy.changes[position], &mut buffer).await?,
+            ImageChunk::Value { index: position, .. } => {
+                put_version(thread, &copy, &copy.changes[position], &mut buffer).await?
+            }
         }
         while buffer.len() >= BLOB_BYTES {
             file.send(buffer.split_to(BLOB_BYTES).freeze()).await?;
@@ -268,7 +275,8 @@ impl SnapshotSender<'_> {
         }
         let stalled =
             |_| Status::new(Code::DeadlineExceeded, "the client read nothing of the snapshot for a minute");
-        let drained = tokio::time::timeout(STALL_TIMEOUT, self.stream.outgoing.wait_until_below(QUEUED_BYTES_MAX));
+        let drained =
+            tokio::time::timeout(STALL_TIMEOUT, self.stream.outgoing.wait_until_below(QUEUED_BYTES_MAX));
         if !drained.await.map_err(stalled)? {
             return Err(CANCELED);
         }

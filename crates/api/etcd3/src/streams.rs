@@ -41,7 +41,10 @@ impl ResponseStream<'_> {
     }
 
     /// Runs `work` until it completes, the server starts to shut down, or the client disconnects.
-    pub async fn until_canceled<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    pub async fn until_canceled<T>(
+        &self,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
         tokio::select! {
             result = work => result,
             () = self.call.stopping.wait() => Err(STOPPED),
@@ -58,10 +61,11 @@ pub(super) async fn serve(
     messages: MessageReader<RequestBody>,
     mut metrics: CallMetrics,
 ) -> Response<Body> {
-    let stream_request = match read_request(&CallContext { thread: &thread, head: &head }, method, messages, &metrics).await {
-        Ok(stream_request) => stream_request,
-        Err(status) => return metrics.reject(&status),
-    };
+    let stream_request =
+        match read_request(&CallContext { thread: &thread, head: &head }, method, messages, &metrics).await {
+            Ok(stream_request) => stream_request,
+            Err(status) => return metrics.reject(&status),
+        };
     let (outgoing, body) = body_channel();
     tokio::spawn(async move {
         let call = CallContext { thread: &thread, head: &head };
@@ -96,7 +100,9 @@ async fn read_request(
         Method::Observe if call.handle().status().is_learner => Err(NOT_SUPPORTED_FOR_LEARNER),
         Method::Observe => Ok(StreamRequest::Observe(grpc::decode(message)?)),
         Method::Snapshot => Ok(StreamRequest::Snapshot(grpc::decode(message)?)),
-        Method::RangeStream => call.prepare_range_stream(grpc::decode(message)?).await.map(StreamRequest::Range),
+        Method::RangeStream => {
+            call.prepare_range_stream(grpc::decode(message)?).await.map(StreamRequest::Range)
+        }
         _ => Err(not_supported(method.entry().path)),
     }
 }

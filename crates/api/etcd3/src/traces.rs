@@ -4,9 +4,9 @@ use ::http::HeaderMap;
 use bytes::Bytes;
 use quorate_net::traces::{self, Tracer};
 
-use super::request_summary::summarize;
 use super::errors::Code;
 use super::methods::Method;
+use super::request_summary::summarize;
 
 /// The spans of a traced call.
 #[derive(Debug)]
@@ -54,7 +54,8 @@ mod tests {
         let put = quorate_etcd3_wire::etcdserverpb::PutRequest { key: "k".into(), ..Default::default() };
         spans.record_request(&prost::Message::encode_to_vec(&put).into());
         spans.end(Code::Unavailable);
-        let (inner, outer) = (finished.spans.try_recv().expect("one"), finished.spans.try_recv().expect("two"));
+        let (inner, outer) =
+            (finished.spans.try_recv().expect("one"), finished.spans.try_recv().expect("two"));
         assert_eq!((inner.name.as_str(), outer.name.as_str()), ("put", "etcdserverpb.KV/Put"));
         assert_eq!(inner.parent_span_id, outer.span_id);
         assert_eq!(outer.parent_span_id[..], [0xb7, 0xad, 0x6b, 0x71, 0x69, 0x20, 0x33, 0x31]);

@@ -27,7 +27,8 @@ fn utf8_string(bytes: &[u8]) -> Result<String, Status> {
 
 /// Converts a message to the model's user. The password hash is copied unchanged, because both use bcrypt.
 pub fn user(message: &authpb::User) -> Result<User, Status> {
-    let has_no_password = message.options.is_some_and(|options| options.no_password) || message.password.is_empty();
+    let has_no_password =
+        message.options.is_some_and(|options| options.no_password) || message.password.is_empty();
     let password = if has_no_password { None } else { Some(utf8_string(&message.password)?) };
     let mut roles = message.roles.clone();
     roles.sort();

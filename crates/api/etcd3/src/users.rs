@@ -16,7 +16,7 @@ use quorate_models::{AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX};
 use quorate_net::passwords::{HasherOverloaded, PASSWORD_BYTES_MAX};
 use quorate_store::Tables;
 
-use super::access::{CallContext, RequiredPermission, ROOT, AUTH_ATTEMPTS_MAX, AuthenticatedUser};
+use super::access::{AUTH_ATTEMPTS_MAX, AuthenticatedUser, CallContext, ROOT, RequiredPermission};
 use super::call::UnaryResponse;
 use super::errors::{
     AUTH_FAILED, AUTH_NOT_ENABLED, Code, INVALID_AUTH_MANAGEMENT, JWT_VERIFY_ONLY, PERMISSION_NOT_GIVEN,
@@ -111,7 +111,9 @@ impl CallContext<'_> {
             let (at, change) = {
                 let tables = self.handle().store().read();
                 let state = users_state(&tables);
-                if state.enabled != caller.is_some() || caller.is_some_and(|caller| caller.revision != state.revision) {
+                if state.enabled != caller.is_some()
+                    || caller.is_some_and(|caller| caller.revision != state.revision)
+                {
                     continue;
                 }
                 (state.revision, plan(&tables, &state)?)
@@ -148,7 +150,9 @@ impl CallContext<'_> {
     async fn authenticate(&self, request: &pb::AuthenticateRequest) -> Result<UnaryResponse, Status> {
         self.handle().read_index().await?;
         let access = &self.shared.access;
-        let Some(lookup) = access.lookup_user(self.handle(), &request.name) else { return Err(AUTH_NOT_ENABLED) };
+        let Some(lookup) = access.lookup_user(self.handle(), &request.name) else {
+            return Err(AUTH_NOT_ENABLED);
+        };
         if !lookup.as_ref().is_ok_and(|(caller, _)| caller.rights.password.is_some()) {
             access.passwords.verify_dummy(&request.name).await?;
         }
@@ -160,16 +164,23 @@ impl CallContext<'_> {
         }
         if let Some(jwt) = access.jwt() {
             let token = jwt.issue(&caller.name, caller.revision.0).ok_or(JWT_VERIFY_ONLY)?;
-            return Ok(UnaryResponse::message(&pb::AuthenticateResponse { header: Some(self.current_header()), token }));
+            return Ok(UnaryResponse::message(&pb::AuthenticateResponse {
+                header: Some(self.current_header()),
+                token,
+            }));
         }
-        let (caller, secret) = if secret.is_empty() { self.generate_secret(caller).await? } else { (caller, secret) };
+        let (caller, secret) =
+            if secret.is_empty() { self.generate_secret(caller).await? } else { (caller, secret) };
         let token = access.issue_token(&secret, &caller).ok_or(AUTH_FAILED)?;
         Ok(UnaryResponse::message(&pb::AuthenticateResponse { header: Some(self.current_header()), token }))
     }
 
     /// Generates the token signing secret. A cluster restored from a backup has none until the first token is
     /// requested.
-    async fn generate_secret(&self, mut caller: AuthenticatedUser) -> Result<(AuthenticatedUser, Bytes), Status> {
+    async fn generate_secret(
+        &self,
+        mut caller: AuthenticatedUser,
+    ) -> Result<(AuthenticatedUser, Bytes), Status> {
         for _ in 0..AUTH_ATTEMPTS_MAX {
             let change = UsersChange::Enable { secret: user_records::secret()? };
             let command = Command::ChangeUsers { auth_revision: caller.revision, change };
@@ -177,7 +188,8 @@ impl CallContext<'_> {
                 return Err(error.into());
             }
             // Another member may have generated the secret concurrently, so read the one that took effect.
-            let lookup = self.shared.access.lookup_user(self.handle(), &caller.name).ok_or(AUTH_NOT_ENABLED)?;
+            let lookup =
+                self.shared.access.lookup_user(self.handle(), &caller.name).ok_or(AUTH_NOT_ENABLED)?;
             let (refreshed, secret) = lookup.map_err(|_| AUTH_FAILED)?;
             if !secret.is_empty() {
                 return Ok((refreshed, secret));
@@ -223,12 +235,18 @@ impl CallContext<'_> {
                 self.handle().read_index().await?;
                 self.authorize(&RequiredPermission::User(&request.name)).await?;
                 let roles = find_user(&self.handle().store().read(), &request.name)?.roles;
-                Ok(UnaryResponse::message(&pb::AuthUserGetResponse { header: Some(self.current_header()), roles }))
+                Ok(UnaryResponse::message(&pb::AuthUserGetResponse {
+                    header: Some(self.current_header()),
+                    roles,
+                }))
             }
             Method::UserList => {
                 self.handle().read_index().await?;
                 let users = accounts::user_names(&self.handle().store().read());
-                Ok(UnaryResponse::message(&pb::AuthUserListResponse { header: Some(self.current_header()), users }))
+                Ok(UnaryResponse::message(&pb::AuthUserListResponse {
+                    header: Some(self.current_header()),
+                    users,
+                }))
             }
             Method::UserDelete => {
                 let request: pb::AuthUserDeleteRequest = grpc::decode(message)?;
@@ -272,12 +290,18 @@ impl CallContext<'_> {
                     role.permissions = vec![all];
                 }
                 let perm = role.permissions.into_iter().map(user_records::permission_message).collect();
-                Ok(UnaryResponse::message(&pb::AuthRoleGetResponse { header: Some(self.current_header()), perm }))
+                Ok(UnaryResponse::message(&pb::AuthRoleGetResponse {
+                    header: Some(self.current_header()),
+                    perm,
+                }))
             }
             Method::RoleList => {
                 self.handle().read_index().await?;
                 let roles = accounts::role_names(&self.handle().store().read());
-                Ok(UnaryResponse::message(&pb::AuthRoleListResponse { header: Some(self.current_header()), roles }))
+                Ok(UnaryResponse::message(&pb::AuthRoleListResponse {
+                    header: Some(self.current_header()),
+                    roles,
+                }))
             }
             Method::RoleDelete => {
                 let request: pb::AuthRoleDeleteRequest = grpc::decode(message)?;
@@ -345,7 +369,11 @@ fn grant_role(tables: &Tables, request: &pb::AuthUserGrantRoleRequest) -> Planne
     Ok(Some(UsersChange::PutUser(user)))
 }
 
-fn revoke_role(tables: &Tables, state: &UsersState, request: &pb::AuthUserRevokeRoleRequest) -> PlannedChange {
+fn revoke_role(
+    tables: &Tables,
+    state: &UsersState,
+    request: &pb::AuthUserRevokeRoleRequest,
+) -> PlannedChange {
     if state.enabled && request.name == ROOT && request.role == ROOT {
         return Err(INVALID_AUTH_MANAGEMENT);
     }

@@ -25,8 +25,8 @@ use quorate_net::listener::ClientCertNames;
 use quorate_net::passwords::basic_auth;
 use quorate_store::Tables;
 
+use super::error::{EventStoreError, NOT_READY, TOO_BUSY, UNAUTHENTICATED};
 use super::metadata::metadata_target;
-use super::error::{NOT_READY, EventStoreError, TOO_BUSY, UNAUTHENTICATED};
 use super::{CallContext, EventStoreState};
 
 /// The name of the administrator role in the shared accounts. `ADMINS` is its name in this protocol.
@@ -101,7 +101,8 @@ impl Caller {
     }
 
     pub fn is_in(&self, group: &str) -> bool {
-        self.auth_mode != AuthMode::Enforced || self.groups.iter().any(|member_of| member_of == group || member_of == ADMINS)
+        self.auth_mode != AuthMode::Enforced
+            || self.groups.iter().any(|member_of| member_of == group || member_of == ADMINS)
     }
 
     /// Returns whether any of these user or group names matches the caller.
@@ -201,7 +202,8 @@ struct StreamAcls {
 
 impl StreamAcls {
     fn read(data: &[u8]) -> Self {
-        let [stream_acl, user_streams, system_streams] = Acl::read(data, ["$acl", "$userStreamAcl", "$systemStreamAcl"]);
+        let [stream_acl, user_streams, system_streams] =
+            Acl::read(data, ["$acl", "$userStreamAcl", "$systemStreamAcl"]);
         Self { stream_acl, user_streams, system_streams }
     }
 }
@@ -260,9 +262,14 @@ impl EventStoreState {
         Err(TOO_BUSY.into())
     }
 
-    async fn identify(&self, credentials: &Credentials, auth_revision: AuthRevision) -> Result<Caller, EventStoreError> {
+    async fn identify(
+        &self,
+        credentials: &Credentials,
+        auth_revision: AuthRevision,
+    ) -> Result<Caller, EventStoreError> {
         let find = |name: &str| Caller::user(&self.handle.store().read(), name);
-        let anonymous = Caller { revision: auth_revision, auth_mode: AuthMode::Enforced, ..Caller::default() };
+        let anonymous =
+            Caller { revision: auth_revision, auth_mode: AuthMode::Enforced, ..Caller::default() };
         match credentials {
             Credentials::Anonymous => Ok(anonymous),
             Credentials::Malformed => Err(UNAUTHENTICATED.into()),
@@ -292,7 +299,8 @@ impl EventStoreState {
             (Some(name), _) if is_enabled => {
                 let current = Caller::user(&self.handle.store().read(), name);
                 // The password may have been changed because it was compromised, so it must still match.
-                let current = current.filter(|(_, hash)| caller.password_hash.is_none() || caller.password_hash == *hash);
+                let current = current
+                    .filter(|(_, hash)| caller.password_hash.is_none() || caller.password_hash == *hash);
                 let (current, _) = current.ok_or_else(EventStoreError::access_denied)?;
                 Ok(Caller { password_hash: caller.password_hash.clone(), ..current })
             }
@@ -326,7 +334,12 @@ impl EventStoreState {
         Ok(acls)
     }
 
-    async fn is_permitted(&self, caller: &Caller, permission: StreamPermission, name: &str) -> Result<bool, EventStoreError> {
+    async fn is_permitted(
+        &self,
+        caller: &Caller,
+        permission: StreamPermission,
+        name: &str,
+    ) -> Result<bool, EventStoreError> {
         let (permission, name) = match metadata_target(name) {
             Some(target) => (permission.for_metadata(), target),
             None => (permission, name),
@@ -345,7 +358,11 @@ impl EventStoreState {
         })
     }
 
-    async fn meets_requirements(&self, caller: &Caller, requirements: &[Requirement]) -> Result<bool, EventStoreError> {
+    async fn meets_requirements(
+        &self,
+        caller: &Caller,
+        requirements: &[Requirement],
+    ) -> Result<bool, EventStoreError> {
         if caller.is_in(ADMINS) {
             return Ok(true);
         }
@@ -382,14 +399,22 @@ impl CallContext {
         // A permission may have been granted that this node has not applied yet.
         self.read_index().await?;
         let caller = self.refresh_caller(&self.caller)?;
-        if self.meets_requirements(&caller, requirements).await? { Ok(()) } else { Err(EventStoreError::access_denied()) }
+        if self.meets_requirements(&caller, requirements).await? {
+            Ok(())
+        } else {
+            Err(EventStoreError::access_denied())
+        }
     }
 
     pub(super) async fn may_read(&self, name: &str) -> Result<bool, EventStoreError> {
         self.has_permission(StreamPermission::Read, name).await
     }
 
-    pub(super) async fn has_permission(&self, permission: StreamPermission, name: &str) -> Result<bool, EventStoreError> {
+    pub(super) async fn has_permission(
+        &self,
+        permission: StreamPermission,
+        name: &str,
+    ) -> Result<bool, EventStoreError> {
         self.meets_requirements(&self.caller, &[Requirement::Stream(permission, name.to_owned())]).await
     }
 
@@ -404,11 +429,19 @@ impl CallContext {
         if self.handle.feed().auth_check().revision != self.caller.revision {
             self.caller = Arc::new(self.refresh_caller(&self.caller)?);
         }
-        if self.meets_requirements(&self.caller, requirements).await? { Ok(self) } else { Err(EventStoreError::access_denied()) }
+        if self.meets_requirements(&self.caller, requirements).await? {
+            Ok(self)
+        } else {
+            Err(EventStoreError::access_denied())
+        }
     }
 
     /// Authorizes and proposes a command, retrying if users or roles change in the meantime.
-    pub(super) async fn propose(&self, requirements: &[Requirement], command: &Command) -> Result<StreamsResult, EventStoreError> {
+    pub(super) async fn propose(
+        &self,
+        requirements: &[Requirement],
+        command: &Command,
+    ) -> Result<StreamsResult, EventStoreError> {
         self.authorize(requirements).await?;
         let mut caller = Arc::clone(&self.caller);
         for _ in 0..ATTEMPTS_MAX {
@@ -438,7 +471,9 @@ mod tests {
     #[test]
     fn acl_matches_users_groups_and_all() {
         let acls = StreamAcls::read(br#"{"$acl": {"$r": "$all", "$w": ["ann", "writers"], "$d": []}}"#);
-        let allows = |permission, caller: &Caller| acls.stream_acl.principals(permission).map(|names| caller.is_among(names, false));
+        let allows = |permission, caller: &Caller| {
+            acls.stream_acl.principals(permission).map(|names| caller.is_among(names, false))
+        };
         let (ann, bob) = (caller(Some("ann"), &[]), caller(Some("bob"), &["writers"]));
         let (carl, anonymous) = (caller(Some("carl"), &["readers"]), caller(None, &[]));
         for (permission, caller, expected) in [
@@ -452,12 +487,21 @@ mod tests {
         ] {
             assert_eq!(allows(permission, caller), expected, "{permission:?} {caller:?}");
         }
-        assert!(acls.stream_acl.principals(StreamPermission::Read).is_some_and(|names| anonymous.is_among(names, true)));
+        assert!(
+            acls.stream_acl
+                .principals(StreamPermission::Read)
+                .is_some_and(|names| anonymous.is_among(names, true))
+        );
     }
 
     #[test]
     fn malformed_acl_denies_access() {
-        let readers = |data: &str| StreamAcls::read(data.as_bytes()).stream_acl.principals(StreamPermission::Read).map(<[String]>::to_vec);
+        let readers = |data: &str| {
+            StreamAcls::read(data.as_bytes())
+                .stream_acl
+                .principals(StreamPermission::Read)
+                .map(<[String]>::to_vec)
+        };
         assert_eq!(readers(r#"{"odd": 1e999, "$acl": {"$r": "ann"}}"#), Some(vec!["ann".to_owned()]));
         for closed in [r#"{"$acl": {"$r": 5}}"#, r#"{"$acl": "ann"}"#, r#"{"$acl": {"$r": "ann"},"#] {
             assert_eq!(readers(closed), Some(Vec::new()), "{closed}");

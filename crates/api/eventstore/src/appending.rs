@@ -7,17 +7,20 @@ use quorate_eventstore_wire::eventstore::streams::append_req::options::ExpectedS
 use quorate_eventstore_wire::eventstore::streams::{AppendReq, AppendResp, append_req, append_resp};
 use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier};
 use quorate_models::streams::{
-    AppendCommand, StreamCheck, Command, NewEvent, ExpectedState, LimitsUpdate, AppendPart, AppendRejection, StreamRow, StreamWrite, stream,
+    AppendCommand, AppendPart, AppendRejection, Command, ExpectedState, LimitsUpdate, NewEvent, StreamCheck,
+    StreamRow, StreamWrite, stream,
 };
 use quorate_net::grpc::{self, Status};
 use quorate_net::listener::BodyReservation;
 
 use super::access::{ADMINS, Requirement, StreamPermission};
-use super::metadata::{metadata_target, limits};
-use super::record::{EventContent, ProposedEvent, is_server_generated, linked_stream, virtual_streams_if_new};
 use super::error::EventStoreError;
+use super::metadata::{limits, metadata_target};
+use super::record::{
+    EventContent, ProposedEvent, is_server_generated, linked_stream, virtual_streams_if_new,
+};
 use super::write_result::{CommittedWrite, WriteError};
-use super::{CallContext, RequestMessages, EventStoreState};
+use super::{CallContext, EventStoreState, RequestMessages};
 
 /// The maximum number of attempts to append to a soft-deleted stream that other clients are changing
 /// concurrently.
@@ -45,8 +48,8 @@ struct StreamRecreation {
 /// Extracts and validates a stream name.
 pub(super) fn stream_name_of(identifier: Option<StreamIdentifier>) -> Result<String, EventStoreError> {
     let name = identifier.map(|identifier| identifier.stream_name).unwrap_or_default();
-    let name =
-        String::from_utf8(name.to_vec()).map_err(|_| EventStoreError::invalid("the stream name is not valid UTF-8"))?;
+    let name = String::from_utf8(name.to_vec())
+        .map_err(|_| EventStoreError::invalid("the stream name is not valid UTF-8"))?;
     check_name(&name)?;
     Ok(name)
 }
@@ -98,7 +101,12 @@ pub(super) struct AppendBatch {
 
 impl AppendBatch {
     /// Adds an event, or fails if the append would exceed its limits.
-    pub fn add(&mut self, shared: &EventStoreState, stream: &str, proposed: ProposedEvent) -> Result<(), EventStoreError> {
+    pub fn add(
+        &mut self,
+        shared: &EventStoreState,
+        stream: &str,
+        proposed: ProposedEvent,
+    ) -> Result<(), EventStoreError> {
         let (event, content) = proposed.into_event(stream, shared.config.event_bytes_max)?;
         self.bytes += event.record.len();
         if self.bytes > shared.config.append_bytes_max {
@@ -160,10 +168,14 @@ impl CallContext {
     /// Returns the rights that the caller needs for an append.
     fn required_rights(&self, writes: &[StreamWrite], checks: &[StreamCheck]) -> Vec<Requirement> {
         let requirements_for = |permission, streams: &mut dyn Iterator<Item = &Bytes>| -> Vec<Requirement> {
-            streams.map(|name| Requirement::Stream(permission, String::from_utf8_lossy(name).into_owned())).collect()
+            streams
+                .map(|name| Requirement::Stream(permission, String::from_utf8_lossy(name).into_owned()))
+                .collect()
         };
-        let mut requirements = requirements_for(StreamPermission::Write, &mut writes.iter().map(|write| &write.stream));
-        requirements.extend(requirements_for(StreamPermission::Read, &mut checks.iter().map(|check| &check.stream)));
+        let mut requirements =
+            requirements_for(StreamPermission::Write, &mut writes.iter().map(|write| &write.stream));
+        requirements
+            .extend(requirements_for(StreamPermission::Read, &mut checks.iter().map(|check| &check.stream)));
         // A projection follows links with its owner's permissions, so a client must not link to streams that
         // it cannot read itself.
         if !self.caller.is_in(ADMINS) {
@@ -200,7 +212,10 @@ impl CallContext {
                 },
                 None => write.clone(),
             });
-            let append = AppendCommand { writes: metadata_writes.chain(client_writes).collect(), checks: checks.clone() };
+            let append = AppendCommand {
+                writes: metadata_writes.chain(client_writes).collect(),
+                checks: checks.clone(),
+            };
             let (part, rejection) = match self.write(&requirements, &Command::Append(append)).await {
                 Ok(mut committed) => {
                     committed.revisions.drain(..undeletes.len());
@@ -226,8 +241,11 @@ impl CallContext {
                 _ => undeletes.clear(),
             }
         }
-        Err(EventStoreError::invalid("the append failed after several attempts because the stream is being deleted and written \
-             concurrently; retry later").into())
+        Err(EventStoreError::invalid(
+            "the append failed after several attempts because the stream is being deleted and written \
+             concurrently; retry later",
+        )
+        .into())
     }
 
     pub(super) async fn append_to(
@@ -278,10 +296,15 @@ impl CallContext {
                     batch.add(self, stream, ProposedEvent { id, metadata, custom: custom_metadata, data })?;
                     batch.reserve_memory(self).await?;
                 }
-                _ => return Err(EventStoreError::invalid("the options must be sent exactly once, as the first message of the request")),
+                _ => {
+                    return Err(EventStoreError::invalid(
+                        "the options must be sent exactly once, as the first message of the request",
+                    ));
+                }
             }
         }
-        let (stream, expected) = target.ok_or_else(|| EventStoreError::invalid("the request has no options"))?;
+        let (stream, expected) =
+            target.ok_or_else(|| EventStoreError::invalid("the request has no options"))?;
         let result = match self.append_to(&stream, expected, batch).await? {
             AppendOutcome::Done { revision, position } => {
                 append_resp::Result::Success(success(revision, position))
@@ -318,9 +341,13 @@ fn conflict(expected: ExpectedState, actual: Option<u64>) -> append_resp::WrongE
             None => CurrentRevisionOption2060::NoStream2060(empty),
         }),
         expected_revision_option_20_6_0: match expected {
-            ExpectedState::Revision(revision) => Some(ExpectedRevisionOption2060::ExpectedRevision2060(revision)),
+            ExpectedState::Revision(revision) => {
+                Some(ExpectedRevisionOption2060::ExpectedRevision2060(revision))
+            }
             ExpectedState::StreamExists => Some(ExpectedRevisionOption2060::StreamExists2060(empty)),
-            ExpectedState::Any | ExpectedState::EverExisted => Some(ExpectedRevisionOption2060::Any2060(empty)),
+            ExpectedState::Any | ExpectedState::EverExisted => {
+                Some(ExpectedRevisionOption2060::Any2060(empty))
+            }
             ExpectedState::NoStream => None,
         },
         current_revision_option: Some(match actual {

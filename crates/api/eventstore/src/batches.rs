@@ -16,10 +16,10 @@ use quorate_net::listener::{Body, BodySender, body_channel};
 use tokio::sync::mpsc;
 
 use super::access::{Requirement, StreamPermission};
-use super::appending::{AppendOutcome, AppendBatch, stream_name_of};
+use super::appending::{AppendBatch, AppendOutcome, stream_name_of};
+use super::error::EventStoreError;
 use super::metadata::metadata_target;
 use super::record::{ProposedEvent, event_id};
-use super::error::EventStoreError;
 use super::{CallContext, RequestMessages};
 
 /// The maximum number of partially received appends per call.
@@ -73,7 +73,11 @@ impl CallContext {
 
     /// Processes the appends of a call. Those to different streams run concurrently, and those to the same
     /// stream run in order.
-    async fn process_batches(&self, messages: &mut RequestMessages, outgoing: &BodySender) -> Result<(), EventStoreError> {
+    async fn process_batches(
+        &self,
+        messages: &mut RequestMessages,
+        outgoing: &BodySender,
+    ) -> Result<(), EventStoreError> {
         let (complete, mut waiting) = mpsc::channel(1);
         let reading = async move {
             let mut open = HashMap::new();
@@ -129,7 +133,9 @@ impl CallContext {
             started.error = started.error.or(self.authorize(&requirements).await.err());
             open.insert(id, started);
         }
-        let pending = open.get_mut(&id).ok_or_else(|| EventStoreError::invalid("the first message of an append must contain its options"))?;
+        let pending = open.get_mut(&id).ok_or_else(|| {
+            EventStoreError::invalid("the first message of an append must contain its options")
+        })?;
         for event in request.proposed_messages {
             let batch_append_req::ProposedMessage { id, metadata, custom_metadata, data } = event;
             let proposed = ProposedEvent { id, metadata, custom: custom_metadata, data };
@@ -168,7 +174,9 @@ impl CallContext {
             Ok(AppendOutcome::Done { revision, position }) => {
                 batch_append_resp::Result::Success(success(revision, position))
             }
-            Ok(AppendOutcome::WrongExpectedVersion(actual)) => batch_append_resp::Result::Error(conflict(expected, actual)),
+            Ok(AppendOutcome::WrongExpectedVersion(actual)) => {
+                batch_append_resp::Result::Error(conflict(expected, actual))
+            }
             Err(error) if error.status.code == Code::Unavailable => return Err(error),
             Err(error) => batch_append_resp::Result::Error(error_status(&error, identifier.clone())),
         };
@@ -197,7 +205,8 @@ fn begin(options: batch_append_req::Options) -> Result<PendingAppend, EventStore
     let stream = stream_name_of(options.stream_identifier.clone())?;
     // Some clients send a point in time where a duration belongs, so only a zero deadline is honored.
     let is_expired = matches!(&options.deadline_option, Some(options::DeadlineOption::Deadline(remaining)) if remaining.seconds == 0 && remaining.nanos == 0);
-    let late = grpc::Status::new(Code::DeadlineExceeded, "the append's deadline had already passed when it arrived");
+    let late =
+        grpc::Status::new(Code::DeadlineExceeded, "the append's deadline had already passed when it arrived");
     Ok(PendingAppend {
         stream,
         identifier: options.stream_identifier,
@@ -235,8 +244,12 @@ fn conflict(expected: ExpectedState, actual: Option<u64>) -> RpcStatus {
                 wrong::ExpectedStreamPositionOption::ExpectedStreamPosition(revision)
             }
             ExpectedState::NoStream => wrong::ExpectedStreamPositionOption::ExpectedNoStream(Empty {}),
-            ExpectedState::StreamExists => wrong::ExpectedStreamPositionOption::ExpectedStreamExists(Empty {}),
-            ExpectedState::Any | ExpectedState::EverExisted => wrong::ExpectedStreamPositionOption::ExpectedAny(Empty {}),
+            ExpectedState::StreamExists => {
+                wrong::ExpectedStreamPositionOption::ExpectedStreamExists(Empty {})
+            }
+            ExpectedState::Any | ExpectedState::EverExisted => {
+                wrong::ExpectedStreamPositionOption::ExpectedAny(Empty {})
+            }
         }),
     };
     RpcStatus {
@@ -258,7 +271,8 @@ fn error_status(error: &EventStoreError, stream: Option<StreamIdentifier>) -> Rp
         }
         Some("access-denied") => (Code::PermissionDenied, details("AccessDenied", &AccessDenied {})),
         Some("maximum-append-size-exceeded" | "maximum-append-event-size-exceeded") => {
-            let bytes_max = error.trailer("maximum-append-size").or(error.trailer("maximum-append-event-size"));
+            let bytes_max =
+                error.trailer("maximum-append-size").or(error.trailer("maximum-append-event-size"));
             let bytes_max = bytes_max.and_then(|text| text.parse().ok());
             let exceeded = MaximumAppendSizeExceeded { max_append_size: bytes_max.unwrap_or(0) };
             (Code::InvalidArgument, details("MaximumAppendSizeExceeded", &exceeded))
@@ -285,7 +299,9 @@ mod tests {
 
     #[test]
     fn append_errors_have_the_details_that_clients_expect() {
-        let url = |error: &EventStoreError| error_status(error, None).details.expect("the status has details").type_url;
+        let url = |error: &EventStoreError| {
+            error_status(error, None).details.expect("the status has details").type_url
+        };
         assert!(url(&EventStoreError::deleted("a")).ends_with(".StreamDeleted"));
         assert!(url(&EventStoreError::invalid("x")).ends_with(".BadRequest"));
         assert!(url(&EventStoreError::event_too_large("", 2, 1)).ends_with(".MaximumAppendSizeExceeded"));

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use ::http::{Request, Response, StatusCode};
 use quorate_net::grpc;
 use quorate_net::listener::{
-    ResponseFuture, Body, Api, JSON, RequestBody, ShutdownSignal, TEXT, ApiHandler, is_grpc, reply,
+    Api, ApiHandler, Body, JSON, RequestBody, ResponseFuture, ShutdownSignal, TEXT, is_grpc, reply,
 };
 use serde::{Deserialize, Serialize};
 
@@ -85,7 +85,12 @@ pub enum DiscoveryError {
 impl BootstrapState {
     /// Processes the states that the other nodes published. Each must have been fetched from the node itself
     /// after the previous round ended. `random` must differ on every call.
-    pub fn process_round(&mut self, published: &[Self], size: usize, random: u64) -> Result<BootstrapStep, DiscoveryError> {
+    pub fn process_round(
+        &mut self,
+        published: &[Self],
+        size: usize,
+        random: u64,
+    ) -> Result<BootstrapStep, DiscoveryError> {
         let published = || published.iter().filter(|published| published.own != self.own);
         let mut clusters = published().filter_map(|published| Some((published.cluster.as_ref()?, published)));
         if let Some((cluster, member)) = clusters.next() {
@@ -104,15 +109,18 @@ impl BootstrapState {
                 () => BootstrapStep::Poll,
             });
         }
-        let others: BTreeMap<&String, &Self> =
-            published().filter(|published| !published.is_read_only).map(|published| (&published.own, published)).collect();
+        let others: BTreeMap<&String, &Self> = published()
+            .filter(|published| !published.is_read_only)
+            .map(|published| (&published.own, published))
+            .collect();
         self.peers = others.keys().copied().chain([&self.own]).cloned().collect();
         self.rounds = self.rounds.saturating_add(1);
         let vote = match &self.pledge {
             _ if self.is_read_only => None,
             None => self.choose(&others, size, random),
             Some(own_vote) if own_vote.proposer != self.own => {
-                let is_abandoned = others.get(&own_vote.proposer).is_some_and(|published| published.pledge != self.pledge);
+                let is_abandoned =
+                    others.get(&own_vote.proposer).is_some_and(|published| published.pledge != self.pledge);
                 (!is_abandoned).then(|| own_vote.clone())
             }
             Some(own_vote) => {
@@ -133,17 +141,22 @@ impl BootstrapState {
 
     /// Chooses the vote of a node that has none: another node's proposal, or its own if it has the lowest
     /// address.
-    fn choose(&mut self, others: &BTreeMap<&String, &Self>, size: usize, random: u64) -> Option<BootstrapVote> {
+    fn choose(
+        &mut self,
+        others: &BTreeMap<&String, &Self>,
+        size: usize,
+        random: u64,
+    ) -> Option<BootstrapVote> {
         let is_majority = |nodes: &BTreeSet<String>| nodes.len() > size / 2;
-        let mut proposals = others
-            .values()
-            .filter_map(|peer| peer.pledge.as_ref().filter(|vote| vote.proposer == peer.own));
-        if let Some(proposal) =
-            proposals.find(|candidate| candidate.founders.contains(&self.own) && is_majority(&candidate.founders))
+        let mut proposals =
+            others.values().filter_map(|peer| peer.pledge.as_ref().filter(|vote| vote.proposer == peer.own));
+        if let Some(proposal) = proposals
+            .find(|candidate| candidate.founders.contains(&self.own) && is_majority(&candidate.founders))
         {
             return Some(proposal.clone());
         }
-        let unvoted = || others.values().filter(|peer| peer.pledge.is_none() && peer.peers.contains(&self.own));
+        let unvoted =
+            || others.values().filter(|peer| peer.pledge.is_none() && peer.peers.contains(&self.own));
         let initial_members =
             std::iter::once(&self.own).chain(unvoted().map(|peer| &peer.own)).take(size).cloned().collect();
         if !is_majority(&initial_members) {
@@ -157,7 +170,11 @@ impl BootstrapState {
             () if initial_members.len() < size => GRACE_ROUNDS,
             () => 0,
         };
-        (self.rounds >= wait).then(|| BootstrapVote { proposer: self.own.clone(), id: random, founders: initial_members })
+        (self.rounds >= wait).then(|| BootstrapVote {
+            proposer: self.own.clone(),
+            id: random,
+            founders: initial_members,
+        })
     }
 }
 
@@ -179,9 +196,11 @@ impl BootstrapApi {
                 let state = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 reply(StatusCode::OK, JSON, serde_json::to_vec(&state).unwrap_or_default())
             }
-            _ => {
-                reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the node is waiting for the other nodes of its cluster\n")
-            }
+            _ => reply(
+                StatusCode::SERVICE_UNAVAILABLE,
+                TEXT,
+                "the node is waiting for the other nodes of its cluster\n",
+            ),
         }
     }
 }
@@ -232,9 +251,12 @@ mod tests {
                 continue;
             }
             if has_faults && draw(60) == 0 {
-                (nodes[me], received[me]) = (BootstrapState { pledge: nodes[me].pledge.take(), ..node(me) }, Vec::new());
+                (nodes[me], received[me]) =
+                    (BootstrapState { pledge: nodes[me].pledge.take(), ..node(me) }, Vec::new());
             }
-            if let BootstrapStep::Bootstrap(peers) = nodes[me].process_round(&received[me], size, step).expect("there is at most one cluster") {
+            if let BootstrapStep::Bootstrap(peers) =
+                nodes[me].process_round(&received[me], size, step).expect("there is at most one cluster")
+            {
                 nodes[me] = BootstrapState { cluster: Some(format!("{peers:?}")), peers, ..node(me) };
             }
             // During the fault phase, a node that has bootstrapped is unreachable, so only the votes prevent
@@ -258,7 +280,11 @@ mod tests {
             for (size, present, clusters) in
                 [(3, 3, 1), (3, 2, 1), (5, 5, 1), (5, 3, 1), (4, 2, 0), (3, 1, 0)]
             {
-                assert_eq!(simulate_bootstrap(seed, size, present).len(), clusters, "seed {seed}: {present} of {size}");
+                assert_eq!(
+                    simulate_bootstrap(seed, size, present).len(),
+                    clusters,
+                    "seed {seed}: {present} of {size}"
+                );
             }
         }
     }
@@ -282,7 +308,10 @@ mod tests {
         };
         let process_round = |states: &[BootstrapState]| node(0).process_round(states, 3, 0);
         assert_eq!(process_round(&[member(1, "a", false)]), Ok(BootstrapStep::Poll));
-        assert!(matches!(process_round(&[member(1, "a", false), member(2, "a", true)]), Ok(BootstrapStep::Join(_))));
+        assert!(matches!(
+            process_round(&[member(1, "a", false), member(2, "a", true)]),
+            Ok(BootstrapStep::Join(_))
+        ));
         assert!(matches!(
             process_round(&[member(1, "a", true), member(2, "b", true)]),
             Err(DiscoveryError::TwoClusters(..))

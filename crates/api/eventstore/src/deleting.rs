@@ -3,13 +3,15 @@
 use bytes::Bytes;
 use quorate_eventstore_wire::eventstore::streams::delete_req::options::ExpectedStreamRevision;
 use quorate_eventstore_wire::eventstore::streams::{DeleteReq, DeleteResp, delete_resp};
-use quorate_models::streams::{AppendCommand, StreamCheck, Command, DELETED, NewEvent, ExpectedState, AppendPart, AppendRejection};
+use quorate_models::streams::{
+    AppendCommand, AppendPart, AppendRejection, Command, DELETED, ExpectedState, NewEvent, StreamCheck,
+};
 use quorate_net::grpc;
 
 use super::access::{Requirement, StreamPermission};
-use super::appending::{stream_name_of, expected_version_number, number_of_revision};
-use super::record::{EventContent, is_server_generated};
+use super::appending::{expected_version_number, number_of_revision, stream_name_of};
 use super::error::EventStoreError;
+use super::record::{EventContent, is_server_generated};
 use super::write_result::WriteError;
 use super::{CallContext, RequestMessages, read_unary};
 
@@ -18,12 +20,22 @@ const ATTEMPTS_MAX: usize = 8;
 /// The type of the event that ends a permanently deleted stream.
 pub(super) const TOMBSTONE_EVENT_TYPE: &str = "$streamDeleted";
 
-fn deletion_error(operation: &str, stream: &str, expected: ExpectedState, rejection: AppendRejection) -> EventStoreError {
+fn deletion_error(
+    operation: &str,
+    stream: &str,
+    expected: ExpectedState,
+    rejection: AppendRejection,
+) -> EventStoreError {
     match rejection {
-        AppendRejection::Tombstoned | AppendRejection::Deleted | AppendRejection::NeedsUndelete(_) => EventStoreError::deleted(stream),
-        AppendRejection::WrongExpectedState(actual) => {
-            EventStoreError::wrong_expected_version(operation, stream, expected_version_number(expected), number_of_revision(actual))
+        AppendRejection::Tombstoned | AppendRejection::Deleted | AppendRejection::NeedsUndelete(_) => {
+            EventStoreError::deleted(stream)
         }
+        AppendRejection::WrongExpectedState(actual) => EventStoreError::wrong_expected_version(
+            operation,
+            stream,
+            expected_version_number(expected),
+            number_of_revision(actual),
+        ),
     }
 }
 
@@ -62,7 +74,11 @@ impl CallContext {
     }
 
     /// Soft-deletes a stream, and returns the position of the metadata event that records the deletion.
-    pub(super) async fn soft_delete(&self, stream: &str, expected: ExpectedState) -> Result<u64, EventStoreError> {
+    pub(super) async fn soft_delete(
+        &self,
+        stream: &str,
+        expected: ExpectedState,
+    ) -> Result<u64, EventStoreError> {
         check_not_reserved(stream)?;
         let requirements = [Requirement::Stream(StreamPermission::Delete, stream.to_owned())];
         for _ in 0..ATTEMPTS_MAX {
@@ -70,7 +86,8 @@ impl CallContext {
             let checks = [ExpectedState::EverExisted, expected]
                 .map(|expected| StreamCheck { stream: Bytes::copy_from_slice(stream.as_bytes()), expected });
             let checks = checks.to_vec();
-            let append = AppendCommand { writes: vec![self.truncation_write(stream, DELETED).await?], checks };
+            let append =
+                AppendCommand { writes: vec![self.truncation_write(stream, DELETED).await?], checks };
             match self.write(&requirements, &Command::Append(append)).await {
                 Ok(committed) => return Ok(committed.position),
                 Err(WriteError::Conflict { place: AppendPart::Check(_), refusal: rejection }) => {
@@ -81,12 +98,18 @@ impl CallContext {
                 Err(WriteError::Request(error)) => return Err(error),
             }
         }
-        Err(EventStoreError::invalid("the deletion failed after several attempts because the stream's metadata is being changed \
-             concurrently; retry later"))
+        Err(EventStoreError::invalid(
+            "the deletion failed after several attempts because the stream's metadata is being changed \
+             concurrently; retry later",
+        ))
     }
 
     /// Permanently deletes a stream, and returns the position of its tombstone.
-    pub(super) async fn hard_delete(&self, stream: &str, expected: ExpectedState) -> Result<u64, EventStoreError> {
+    pub(super) async fn hard_delete(
+        &self,
+        stream: &str,
+        expected: ExpectedState,
+    ) -> Result<u64, EventStoreError> {
         check_not_reserved(stream)?;
         let content = EventContent { kind: TOMBSTONE_EVENT_TYPE.into(), ..EventContent::default() };
         let id = quorate_tls::random().to_be_bytes();
@@ -96,7 +119,9 @@ impl CallContext {
         let requirements = [Requirement::Stream(StreamPermission::Delete, stream.to_owned())];
         match self.write(&requirements, &command).await {
             Ok(committed) => Ok(committed.position),
-            Err(WriteError::Conflict { refusal: rejection, .. }) => Err(deletion_error("Tombstone", stream, expected, rejection)),
+            Err(WriteError::Conflict { refusal: rejection, .. }) => {
+                Err(deletion_error("Tombstone", stream, expected, rejection))
+            }
             Err(WriteError::Request(error)) => Err(error),
         }
     }

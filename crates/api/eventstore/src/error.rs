@@ -86,7 +86,8 @@ impl EventStoreError {
 
     pub fn deleted(stream: &str) -> Self {
         let message = format!("Event stream '{stream}' is deleted.");
-        Self::with_exception("stream-deleted", Code::FailedPrecondition, message).with_trailer("stream-name", stream)
+        Self::with_exception("stream-deleted", Code::FailedPrecondition, message)
+            .with_trailer("stream-name", stream)
     }
 
     /// Returns a wrong-expected-version error. `expected` and `actual` are revisions, or the negative values
@@ -117,9 +118,10 @@ impl EventStoreError {
     /// handle.
     pub fn too_many_events(bytes_max: usize) -> Self {
         let mut error = Self::append_too_large(bytes_max);
-        let message =
-            format!("Maximum Append Size of {EVENTS_PER_APPEND_MAX} events Exceeded: split them into several \
-                 appends.");
+        let message = format!(
+            "Maximum Append Size of {EVENTS_PER_APPEND_MAX} events Exceeded: split them into several \
+                 appends."
+        );
         error.status.message = message.into();
         error
     }

@@ -7,8 +7,8 @@ use quorate_eventstore_wire::eventstore::streams::read_req::options::filter_opti
 };
 use regex::{Regex, RegexBuilder};
 
-use super::http::query_parameter;
 use super::error::EventStoreError;
+use super::http::query_parameter;
 
 /// The default number of events examined between two checkpoints.
 const WINDOW_DEFAULT: u32 = 32;
@@ -52,7 +52,9 @@ impl EventFilter {
             }
         };
         let window = match options.window {
-            Some(Window::Max(0)) => return Err(EventStoreError::invalid("the filter's window must be at least 1")),
+            Some(Window::Max(0)) => {
+                return Err(EventStoreError::invalid("the filter's window must be at least 1"));
+            }
             Some(Window::Max(max)) => max,
             Some(Window::Count(_)) | None => WINDOW_DEFAULT,
         };
@@ -66,7 +68,8 @@ impl EventFilter {
 
     /// Parses the filter in the query string of `/streams/$all/filtered`.
     pub fn from_query(query: &str) -> Result<Self, EventStoreError> {
-        let parameter = |name| percent_decode_str(query_parameter(query, name).unwrap_or_default()).decode_utf8_lossy();
+        let parameter =
+            |name| percent_decode_str(query_parameter(query, name).unwrap_or_default()).decode_utf8_lossy();
         let is = |name, value| parameter(name).eq_ignore_ascii_case(value);
         let regex = |regex: &str| Expression { regex: regex.to_owned(), prefix: Vec::new() };
         let (by_type, data) = (is("context", "eventtype"), parameter("data"));

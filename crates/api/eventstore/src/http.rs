@@ -8,13 +8,15 @@ use ::http::{Method, Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
 use quorate_eventstore_wire::eventstore::gossip::member_info::VNodeState;
 use quorate_net::grpc::Code;
-use quorate_net::listener::{Body, RequestBody, ShutdownSignal, TEXT, into_head_response, not_allowed, reply};
+use quorate_net::listener::{
+    Body, RequestBody, ShutdownSignal, TEXT, into_head_response, not_allowed, reply,
+};
 use serde_json::{Value, json};
 
 use super::access::Credentials;
+use super::error::EventStoreError;
 use super::nodes::NodeInfo;
 use super::record::id_text;
-use super::error::EventStoreError;
 use super::{CallContext, EventStoreState, VERSION, bootstrap};
 
 pub(super) const JSON: &str = "application/json; charset=utf-8";

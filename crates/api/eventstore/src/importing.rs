@@ -7,16 +7,17 @@ use quorate_eventstore_wire::eventstore::Empty;
 use quorate_eventstore_wire::eventstore::quorate::{Bookmark, ImportReq, Progress};
 use quorate_eventstore_wire::eventstore::streams::read_resp::read_event::RecordedEvent;
 use quorate_models::streams::{
-    Command, StreamsImport, ImportedEvent, LimitsUpdate, AppendPart, AppendRejection, TOMBSTONE, import_progress, stream,
+    AppendPart, AppendRejection, Command, ImportedEvent, LimitsUpdate, StreamsImport, TOMBSTONE,
+    import_progress, stream,
 };
 use quorate_net::grpc::{self, Code, Status};
 
 use super::access::{ADMINS, Requirement};
 use super::appending::stream_name_of;
 use super::deleting::TOMBSTONE_EVENT_TYPE;
-use super::metadata::{metadata_target, limits};
-use super::record::{ProposedEvent, is_virtual_stream, is_server_generated, virtual_streams_if_new};
 use super::error::EventStoreError;
+use super::metadata::{limits, metadata_target};
+use super::record::{ProposedEvent, is_server_generated, is_virtual_stream, virtual_streams_if_new};
 use super::render::NANOS_PER_TICK;
 use super::write_result::WriteError;
 use super::{CallContext, RequestMessages, read_unary};
@@ -51,7 +52,8 @@ pub fn is_importable(stream: &str) -> bool {
     let target = metadata_target(stream).unwrap_or(stream);
     let first = target.split(['-', '/']).next().unwrap_or_default();
     let is_parked = first == "$persistentsubscription" && target.ends_with("-parked");
-    is_parked || !(is_server_generated(stream) || is_virtual_stream(target) || INTERNAL_STREAMS.contains(&first))
+    is_parked
+        || !(is_server_generated(stream) || is_virtual_stream(target) || INTERNAL_STREAMS.contains(&first))
 }
 
 fn to_imported_event(recorded: RecordedEvent, bytes_max: usize) -> Result<ImportedEvent, EventStoreError> {
@@ -111,7 +113,9 @@ impl CallContext {
                 place: AppendPart::Write(index),
                 refusal: AppendRejection::WrongExpectedState(Some(last)),
             }) => (index, format!("is at revision {last}")),
-            Err(WriteError::Conflict { place: AppendPart::Write(index), .. }) => (index, "is tombstoned".to_owned()),
+            Err(WriteError::Conflict { place: AppendPart::Write(index), .. }) => {
+                (index, "is tombstoned".to_owned())
+            }
         };
         let (name, revision) = (String::from_utf8_lossy(&event_ids[index].0), event_ids[index].1);
         let message = format!(

@@ -15,7 +15,7 @@ use quorate_net::listener::ShutdownSignal;
 use quorate_replica::Member;
 
 use super::EventStoreState;
-use super::error::{NOT_READY, EventStoreError};
+use super::error::{EventStoreError, NOT_READY};
 
 /// The prefix of the pseudo-URL with which a node advertises its priority among its client URLs. Other APIs
 /// ignore such URLs.
@@ -55,7 +55,9 @@ impl EventStoreState {
             while self.handle.status().failed.is_none() {
                 tokio::time::sleep(CHECK_INTERVAL).await;
                 if self.outranks_leader() && self.read_index().await.is_ok() && self.outranks_leader() {
-                    tracing::info!("this node has a higher priority than the leader; requesting leadership transfer");
+                    tracing::info!(
+                        "this node has a higher priority than the leader; requesting leadership transfer"
+                    );
                     let transfer = self.handle.transfer_leadership(self.handle.identity().member);
                     // Do not keep retrying, because the next leader may have a higher priority.
                     drop(tokio::time::timeout(CHECK_INTERVAL, transfer).await);
@@ -71,8 +73,10 @@ impl EventStoreState {
 
     fn outranks_leader(&self) -> bool {
         let members = self.handle.members();
-        let voter_priority = |id| members.iter().find(|member| member.id == id && !member.is_learner).map(priority_of);
-        let both = voter_priority(self.handle.identity().member).zip(self.handle.status().leader.and_then(voter_priority));
+        let voter_priority =
+            |id| members.iter().find(|member| member.id == id && !member.is_learner).map(priority_of);
+        let both = voter_priority(self.handle.identity().member)
+            .zip(self.handle.status().leader.and_then(voter_priority));
         both.is_some_and(|(own, leader)| own > leader) && !self.leading.has_resigned.load(Ordering::Relaxed)
     }
 
@@ -109,6 +113,10 @@ impl EventStoreState {
                 return Ok(());
             }
         }
-        Err(Status::new(Code::FailedPrecondition, "no other node can take over leadership now; this node remains the leader").into())
+        Err(Status::new(
+            Code::FailedPrecondition,
+            "no other node can take over leadership now; this node remains the leader",
+        )
+        .into())
     }
 }

@@ -19,10 +19,10 @@ mod access;
 mod appending;
 mod atom;
 mod batches;
-mod deleting;
-mod filter;
 pub mod bootstrap;
-mod subscriptions;
+mod deleting;
+mod error;
+mod filter;
 mod http;
 mod importing;
 mod leadership;
@@ -34,13 +34,13 @@ mod projections;
 mod proposing;
 mod reading;
 mod record;
-mod error;
+mod render;
 pub mod server;
 mod sessions;
 #[cfg(feature = "settings")]
 pub mod settings;
-mod render;
 mod subscribing;
+mod subscriptions;
 mod tcp;
 mod users;
 mod write_result;
@@ -56,16 +56,17 @@ use quorate_member::MemberHandle;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_net::grpc::{self, MessageReader, Status};
 use quorate_net::listener::{
-    ResponseFuture, ApiKind, Body, BodyBudget, Api, Protocol, RequestBody, ShutdownSignal, ApiHandler, is_grpc,
+    Api, ApiHandler, ApiKind, Body, BodyBudget, Protocol, RequestBody, ResponseFuture, ShutdownSignal,
+    is_grpc,
 };
 use quorate_net::passwords::{COST_DEFAULT, PasswordHasher};
 use quorate_replica::RequestError;
 use quorate_store::{BodyError, MissingLeaf, Tables};
 use tokio::sync::Notify;
 
-use self::access::{Caller, Credentials, AclCache};
-use self::operations::OperationsState;
+use self::access::{AclCache, Caller, Credentials};
 use self::error::{EventStoreError, UNIMPLEMENTED};
+use self::operations::OperationsState;
 
 pub use self::importing::is_importable;
 pub use self::leadership::priority_url;
@@ -267,7 +268,11 @@ impl EventStoreState {
         }
     }
 
-    async fn handle_grpc(self: Arc<Self>, request: Request<RequestBody>, stopping: ShutdownSignal) -> Response<Body> {
+    async fn handle_grpc(
+        self: Arc<Self>,
+        request: Request<RequestBody>,
+        stopping: ShutdownSignal,
+    ) -> Response<Body> {
         if let Err(status) = grpc::check_encoding(request.headers()) {
             return grpc::response_status(&status);
         }
@@ -297,7 +302,10 @@ impl EventStoreState {
     }
 
     /// Runs a query against the tables, loading missing leaves and retrying until it succeeds.
-    async fn query_tables<T>(&self, query: impl Fn(&Tables) -> Result<T, MissingLeaf>) -> Result<T, EventStoreError> {
+    async fn query_tables<T>(
+        &self,
+        query: impl Fn(&Tables) -> Result<T, MissingLeaf>,
+    ) -> Result<T, EventStoreError> {
         loop {
             let attempt = query(&self.handle.store().read());
             let MissingLeaf(location) = match attempt {
@@ -322,7 +330,12 @@ impl CallContext {
         Self { shared: Arc::clone(&self.shared), caller }
     }
 
-    async fn dispatch(self, head: &Parts, mut messages: RequestMessages, stopping: ShutdownSignal) -> Response<Body> {
+    async fn dispatch(
+        self,
+        head: &Parts,
+        mut messages: RequestMessages,
+        stopping: ShutdownSignal,
+    ) -> Response<Body> {
         let path = head.uri.path();
         let method_of = |service: &str| path.strip_prefix(service);
         let unary = match path {

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use quorate_models::streams::{
-    DELETED, NewEvent, ExpectedState, StreamLimits, LimitsUpdate, StreamRow, StreamWrite, read_stream, stream,
+    DELETED, ExpectedState, LimitsUpdate, NewEvent, StreamLimits, StreamRow, StreamWrite, read_stream, stream,
 };
 use quorate_net::json;
 use serde_json::value::to_raw_value;
 
 use super::EventStoreState;
 use super::access::has_acl;
-use super::record::EventContent;
 use super::error::EventStoreError;
+use super::record::EventContent;
 
 const METADATA_EVENT_TYPE: &str = "$metadata";
 const TRUNCATE_BEFORE: &str = "$tb";
@@ -33,7 +33,10 @@ pub(super) fn limits(content: &EventContent) -> StreamLimits {
 
 impl EventStoreState {
     /// Returns the content of a stream's last event, or `None` if there is none.
-    pub(super) async fn last_content(&self, row: &StreamRow) -> Result<Option<EventContent>, EventStoreError> {
+    pub(super) async fn last_content(
+        &self,
+        row: &StreamRow,
+    ) -> Result<Option<EventContent>, EventStoreError> {
         let Some(last) = row.count.checked_sub(1) else { return Ok(None) };
         let _pin = self.handle.store().pin();
         let events = self.query_tables(|tables| read_stream(tables, row, last, 1, false)).await?;
@@ -45,7 +48,11 @@ impl EventStoreState {
 
     /// Returns the metadata write that truncates a stream below a revision and preserves all other metadata.
     /// The write fails if the metadata changes concurrently.
-    pub(super) async fn truncation_write(&self, name: &str, truncate_before: u64) -> Result<StreamWrite, EventStoreError> {
+    pub(super) async fn truncation_write(
+        &self,
+        name: &str,
+        truncate_before: u64,
+    ) -> Result<StreamWrite, EventStoreError> {
         let meta_name = format!("$${name}");
         let metadata_row: Option<StreamRow> = stream(&self.handle.store().read(), meta_name.as_bytes());
         let last = metadata_row.as_ref().and_then(|metadata_row| metadata_row.count.checked_sub(1));
@@ -63,7 +70,8 @@ impl EventStoreState {
             fields.entry("$acl".to_owned()).or_insert(&deny_all);
         }
         let data = Bytes::from(serde_json::to_vec(&fields).expect("parsed JSON is serializable"));
-        let content = EventContent { is_json: true, kind: METADATA_EVENT_TYPE.into(), custom: Bytes::new(), data };
+        let content =
+            EventContent { is_json: true, kind: METADATA_EVENT_TYPE.into(), custom: Bytes::new(), data };
         let id = quorate_tls::random().to_be_bytes();
         Ok(StreamWrite {
             stream: meta_name.into(),

@@ -8,23 +8,32 @@ use quorate_admin::process_metrics::ProcessMetrics;
 use quorate_net::listener::{Body, reply};
 
 use super::CallContext;
-use super::subscriptions::metrics;
-use super::operations::OPERATOR_REQUIREMENTS;
 use super::error::EventStoreError;
+use super::operations::OPERATOR_REQUIREMENTS;
+use super::subscriptions::metrics;
 
 /// The subscription metrics, in the order of the values that [`metrics`] returns.
 const SUBSCRIPTION_METRICS: [(&str, &str); 4] = [
     ("quorate_group_consumers", "Number of consumers connected to a persistent subscription."),
     ("quorate_group_events_in_flight", "Number of events delivered to consumers and not yet acknowledged."),
-    ("quorate_group_events_behind", "Number of events in the stream that the subscription has not reached yet."),
+    (
+        "quorate_group_events_behind",
+        "Number of events in the stream that the subscription has not reached yet.",
+    ),
     ("quorate_group_events_parked", "Number of events that the subscription has parked."),
 ];
 
 const PROJECTION_METRICS: [(&str, &str); 4] = [
     ("quorate_projection_running", "1 if the projection is enabled and running."),
     ("quorate_projection_faulted", "1 if the projection is faulted and needs an operator's attention."),
-    ("quorate_projection_events_behind", "Number of source events that the projection has not processed yet."),
-    ("quorate_projection_events_processed", "Number of events processed since the projection was created or reset."),
+    (
+        "quorate_projection_events_behind",
+        "Number of source events that the projection has not processed yet.",
+    ),
+    (
+        "quorate_projection_events_processed",
+        "Number of events processed since the projection was created or reset.",
+    ),
 ];
 
 impl CallContext {
@@ -37,15 +46,21 @@ impl CallContext {
         for (index, (name, help)) in SUBSCRIPTION_METRICS.into_iter().enumerate() {
             let gauges = add(&registry, IntGaugeVec::new(Opts::new(name, help), &["stream", "group"]));
             for (subscription, values) in &subscriptions {
-                gauges.with_label_values(&[&subscription.source, &subscription.name]).set(values[index].cast_signed());
+                gauges
+                    .with_label_values(&[&subscription.source, &subscription.name])
+                    .set(values[index].cast_signed());
             }
         }
         let gauges = PROJECTION_METRICS
             .map(|(name, help)| add(&registry, IntGaugeVec::new(Opts::new(name, help), &["projection"])));
         for projection in self.known_projections().await.unwrap_or_default() {
             let has_status = |status| i64::from(projection.status == status);
-            let values =
-                [has_status("Running"), has_status("Faulted"), projection.buffered_events, projection.events_processed_after_restart];
+            let values = [
+                has_status("Running"),
+                has_status("Faulted"),
+                projection.buffered_events,
+                projection.events_processed_after_restart,
+            ];
             gauges
                 .iter()
                 .zip(values)

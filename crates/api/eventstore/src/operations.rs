@@ -16,17 +16,17 @@ use quorate_eventstore_wire::eventstore::operations::{ScavengeResp, SetNodePrior
 use quorate_member::process;
 use quorate_models::streams::last_position;
 use quorate_net::grpc::{self, Code};
-use quorate_net::listener::{Body, RequestBody, ShutdownSignal, TEXT, not_allowed, body_channel, reply};
+use quorate_net::listener::{Body, RequestBody, ShutdownSignal, TEXT, body_channel, not_allowed, reply};
 use quorate_replica::membership::MembershipRequest;
 use serde_json::{Value, json};
 
-use super::access::{ADMINS, Requirement, OPERATORS};
-use super::http::{segments_after_first, json_page};
+use super::access::{ADMINS, OPERATORS, Requirement};
+use super::error::{EventStoreError, STOPPED, UNIMPLEMENTED};
+use super::http::{json_page, segments_after_first};
 use super::nodes::NodeInfo;
 use super::reading::QUEUED_BYTES_MAX;
 use super::record::id_text;
-use super::error::{EventStoreError, STOPPED, UNIMPLEMENTED};
-use super::{CallContext, RequestMessages, EventStoreState, read_unary};
+use super::{CallContext, EventStoreState, RequestMessages, read_unary};
 
 pub(super) const SERVICE: &str = "/event_store.client.operations.Operations/";
 /// The minimum interval between statistics updates.
@@ -85,7 +85,8 @@ impl EventStoreState {
                 || node_name == format!("{}:{}", node.clients.host, node.clients.port)
         };
         let Some(NodeInfo { id, .. }) = self.nodes().into_iter().find(is_named) else {
-            let message = format!("node {node_name:?} does not exist; /gossip lists the instanceId of each node");
+            let message =
+                format!("node {node_name:?} does not exist; /gossip lists the instanceId of each node");
             return Err(grpc::Status::with(Code::NotFound, message).into());
         };
         self.handle.change_membership(MembershipRequest::Remove { id }).await?;
@@ -147,7 +148,11 @@ impl CallContext {
     }
 
     /// Streams statistics periodically until the client disconnects.
-    pub(super) async fn stats(self, mut messages: RequestMessages, stopping: ShutdownSignal) -> Response<Body> {
+    pub(super) async fn stats(
+        self,
+        mut messages: RequestMessages,
+        stopping: ShutdownSignal,
+    ) -> Response<Body> {
         let request = match read_unary::<StatsReq>(&mut messages).await {
             Ok(request) => request,
             Err(status) => return grpc::response_status(&status),
@@ -163,10 +168,11 @@ impl CallContext {
         tokio::spawn(async move {
             let reporting = async {
                 loop {
-                    let entries = self.statistics().into_iter().map(|NodeStatistic { group, name, value }| {
-                        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-                        (format!("{group}-{name}"), text)
-                    });
+                    let entries =
+                        self.statistics().into_iter().map(|NodeStatistic { group, name, value }| {
+                            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+                            (format!("{group}-{name}"), text)
+                        });
                     let stats: HashMap<String, String> = entries.collect();
                     outgoing.push(grpc::framed(&StatsResp { stats }));
                     outgoing.wait_until_below(QUEUED_BYTES_MAX).await;
@@ -194,7 +200,10 @@ impl CallContext {
     }
 
     /// Serves `/admin` and its subpaths.
-    pub(super) async fn admin_page(&self, request: &Request<RequestBody>) -> Result<Response<Body>, EventStoreError> {
+    pub(super) async fn admin_page(
+        &self,
+        request: &Request<RequestBody>,
+    ) -> Result<Response<Body>, EventStoreError> {
         self.authorize(&OPERATOR_REQUIREMENTS).await?;
         let parts = segments_after_first(request.uri().path());
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
@@ -209,7 +218,11 @@ impl CallContext {
             }
             (&Method::POST, ["node", "priority", priority]) => match priority.parse() {
                 Ok(priority) => self.set_priority(priority).await?,
-                Err(_) => return Err(EventStoreError::invalid(format!("the priority {priority:?} is not a number"))),
+                Err(_) => {
+                    return Err(EventStoreError::invalid(format!(
+                        "the priority {priority:?} is not a number"
+                    )));
+                }
             },
             (&Method::POST, ["node", "resign"]) => self.resign().await?,
             (&Method::DELETE, ["node", node_name]) => {

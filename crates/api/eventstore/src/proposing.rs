@@ -5,7 +5,7 @@ use quorate_member::ChunkPermit;
 use quorate_models::Authorization;
 use quorate_models::staged::CHUNK_BYTES;
 use quorate_models::streams::{
-    AppendCommand, Command, StreamsResult, Streams, UploadCommand, UploadResult, decode, encode, encode_for,
+    AppendCommand, Command, Streams, StreamsResult, UploadCommand, UploadResult, decode, encode, encode_for,
 };
 use quorate_net::grpc::{Code, Status};
 use quorate_replica::RequestError;
@@ -19,13 +19,18 @@ const RECORD_BYTES_INLINE_MAX: usize = 1 << 20;
 /// Checks that an encoded command decodes. This enforces the log's limits on names and lists for every
 /// protocol.
 fn validate_encoded(encoded: Bytes) -> Result<Bytes, EventStoreError> {
-    decode(&encoded).map_err(|error| EventStoreError::invalid(format!("the request is too large: {error}")))?;
+    decode(&encoded)
+        .map_err(|error| EventStoreError::invalid(format!("the request is too large: {error}")))?;
     Ok(encoded)
 }
 
 impl EventStoreState {
     /// Proposes a command on behalf of a user.
-    pub(super) async fn propose_authorized(&self, authority: &Authorization, command: &Command) -> Result<StreamsResult, EventStoreError> {
+    pub(super) async fn propose_authorized(
+        &self,
+        authority: &Authorization,
+        command: &Command,
+    ) -> Result<StreamsResult, EventStoreError> {
         let reply = match command {
             // Boxed, so that it does not enlarge the future of small commands.
             Command::Append(append) if append.record_bytes() > RECORD_BYTES_INLINE_MAX => {
@@ -44,8 +49,7 @@ impl EventStoreState {
         match error {
             // Clients try another node only after a "not ready" error.
             RequestError::TimedOut if !self.has_followable_leader() => {
-                let message =
-                    "Server Is Not Ready: it has lost contact with the other nodes, and the operation \
+                let message = "Server Is Not Ready: it has lost contact with the other nodes, and the operation \
                      may or may not have been applied";
                 Status::new(Code::Unavailable, message).into()
             }
@@ -59,9 +63,14 @@ impl EventStoreState {
     }
 
     /// Uploads the records of `append` in chunks, then proposes the command that appends them.
-    async fn propose_large(&self, authority: &Authorization, append: &AppendCommand) -> Result<StreamsResult, EventStoreError> {
+    async fn propose_large(
+        &self,
+        authority: &Authorization,
+        append: &AppendCommand,
+    ) -> Result<StreamsResult, EventStoreError> {
         // Cloning shares the records without copying them.
-        let (upload, permit) = self.upload(append.clone()).await.map_err(|error| self.proposal_error(error))?;
+        let (upload, permit) =
+            self.upload(append.clone()).await.map_err(|error| self.proposal_error(error))?;
         let command = Command::Upload(upload);
         // Encode on a blocking thread, so that this thread's other clients are not delayed.
         let authority = authority.clone();
@@ -75,19 +84,25 @@ impl EventStoreState {
     }
 
     /// Uploads the records, and returns the command that appends them.
-    async fn upload(&self, mut append: AppendCommand) -> Result<(UploadCommand, ChunkPermit<'_>), RequestError> {
+    async fn upload(
+        &self,
+        mut append: AppendCommand,
+    ) -> Result<(UploadCommand, ChunkPermit<'_>), RequestError> {
         let (bytes, bytes_max) = (append.record_bytes(), self.handle.request_bytes_max());
         if bytes > bytes_max {
             return Err(RequestError::TooLarge { bytes, bytes_max });
         }
         let mut permit = self.handle.acquire_chunk_permit(bytes).await?;
         let begin = encode(&Command::Upload(UploadCommand::Begin { bytes: bytes as u64 }));
-        let StreamsResult::Upload(UploadResult::Begun(upload)) = permit.propose::<Streams>(begin).await?.reply else {
+        let StreamsResult::Upload(UploadResult::Begun(upload)) =
+            permit.propose::<Streams>(begin).await?.reply
+        else {
             return Err(RequestError::Overloaded);
         };
         permit.abort_on_drop::<Streams>(encode(&Command::Upload(UploadCommand::abort(upload))));
         let commands = append.take_chunks(CHUNK_BYTES).into_iter();
-        let commands = commands.map(|chunks| encode(&Command::Upload(UploadCommand::Chunks { upload, chunks })));
+        let commands =
+            commands.map(|chunks| encode(&Command::Upload(UploadCommand::Chunks { upload, chunks })));
         permit.propose_all::<Streams>(commands, &StreamsResult::Upload(UploadResult::Stored)).await?;
         permit.release();
         Ok((UploadCommand::Append { upload, append }, permit))

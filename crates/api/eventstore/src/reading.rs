@@ -13,9 +13,9 @@ use quorate_net::listener::{Body, BodySender, ShutdownSignal, body_channel};
 
 use super::access::{Requirement, StreamPermission};
 use super::appending::stream_name_of;
+use super::error::EventStoreError;
 use super::filter::EventFilter;
 use super::metadata::metadata_target;
-use super::error::EventStoreError;
 use super::render::EventFormat;
 use super::{CallContext, RequestMessages, read_unary};
 
@@ -81,7 +81,9 @@ impl ReadRequest {
         let (source, from) = match options.stream_option {
             Some(StreamOption::Stream(options)) if filter.is_none() => {
                 let from = match options.revision_option {
-                    Some(stream_options::RevisionOption::Revision(revision)) => ReadStart::from_number(revision),
+                    Some(stream_options::RevisionOption::Revision(revision)) => {
+                        ReadStart::from_number(revision)
+                    }
                     Some(stream_options::RevisionOption::End(_)) => ReadStart::End,
                     Some(stream_options::RevisionOption::Start(_)) | None => ReadStart::Start,
                 };
@@ -89,12 +91,16 @@ impl ReadRequest {
             }
             Some(StreamOption::All(AllOptions { all_option })) => {
                 let from = match all_option {
-                    Some(all_options::AllOption::Position(position)) => ReadStart::from_number(position.commit_position),
+                    Some(all_options::AllOption::Position(position)) => {
+                        ReadStart::from_number(position.commit_position)
+                    }
                     Some(all_options::AllOption::End(_)) => ReadStart::End,
                     Some(all_options::AllOption::Start(_)) | None => ReadStart::Start,
                 };
                 if count.is_none() && filter.as_ref().is_some_and(|filter| filter.checkpoint_every == 0) {
-                    return Err(EventStoreError::invalid("checkpointIntervalMultiplier must be greater than 0"));
+                    return Err(EventStoreError::invalid(
+                        "checkpointIntervalMultiplier must be greater than 0",
+                    ));
                 }
                 (ReadSource::All(filter.unwrap_or_else(EventFilter::none)), from)
             }
@@ -137,11 +143,16 @@ pub(super) async fn pace(outgoing: &BodySender) {
 }
 
 impl CallContext {
-    pub(super) async fn read(self, mut messages: RequestMessages, stopping: ShutdownSignal) -> Response<Body> {
-        let read = match read_unary(&mut messages).await.map_err(EventStoreError::from).and_then(ReadRequest::new) {
-            Ok(read) => read,
-            Err(error) => return error.response(),
-        };
+    pub(super) async fn read(
+        self,
+        mut messages: RequestMessages,
+        stopping: ShutdownSignal,
+    ) -> Response<Body> {
+        let read =
+            match read_unary(&mut messages).await.map_err(EventStoreError::from).and_then(ReadRequest::new) {
+                Ok(read) => read,
+                Err(error) => return error.response(),
+            };
         // Clients expect these errors before the response starts, not in its trailers.
         let checks = async {
             self.read_index().await?;
@@ -176,7 +187,12 @@ impl CallContext {
         grpc::response(body)
     }
 
-    async fn send_events(&self, read: &ReadRequest, count: u64, outgoing: &BodySender) -> Result<(), EventStoreError> {
+    async fn send_events(
+        &self,
+        read: &ReadRequest,
+        count: u64,
+        outgoing: &BodySender,
+    ) -> Result<(), EventStoreError> {
         match &read.source {
             ReadSource::Stream(name) => self.send_stream(read, name, count, outgoing).await,
             ReadSource::All(filter) => self.send_all(read, filter, count, outgoing).await,
@@ -187,7 +203,8 @@ impl CallContext {
     /// permanently deleted.
     pub(super) fn readable_stream(&self, name: &str) -> Result<Option<StreamRow>, EventStoreError> {
         let row = stream(&self.handle.store().read(), name.as_bytes());
-        let target = metadata_target(name).and_then(|target| stream(&self.handle.store().read(), target.as_bytes()));
+        let target =
+            metadata_target(name).and_then(|target| stream(&self.handle.store().read(), target.as_bytes()));
         if target.is_some_and(|target| target.is_tombstoned) {
             return Err(EventStoreError::deleted(name));
         }
@@ -215,12 +232,14 @@ impl CallContext {
         let (mut next, mut remaining, mut sent) = (first_revision(read, &visible), count, 0_u64);
         while let Some(revision) = next.filter(|revision| remaining > 0 && visible.contains(revision)) {
             // Some of these revisions may have been reclaimed since the stream's row was read.
-            let available = if read.backwards { revision - visible.start + 1 } else { visible.end - revision };
+            let available =
+                if read.backwards { revision - visible.start + 1 } else { visible.end - revision };
             let page = remaining.min(PAGE_EVENTS as u64).min(available);
             next = if read.backwards { revision.checked_sub(page) } else { Some(revision + page) };
             pace(outgoing).await;
             let _pin = self.handle.store().pin();
-            let stored = self.query_tables(|tables| read_stream(tables, &row, revision, page, read.backwards)).await?;
+            let stored =
+                self.query_tables(|tables| read_stream(tables, &row, revision, page, read.backwards)).await?;
             for stored in &stored {
                 if is_too_old(&row, stored.row.created) {
                     continue;

@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use quorate_eventstore_wire::eventstore::{Uuid, uuid};
-use quorate_models::streams::{NewEvent, EventId, NAME_BYTES_MAX};
+use quorate_models::streams::{EventId, NAME_BYTES_MAX, NewEvent};
 
-use super::reading::ALL;
 use super::error::EventStoreError;
+use super::reading::ALL;
 
 const JSON: &str = "application/json";
 const BINARY: &str = "application/octet-stream";
@@ -91,7 +91,8 @@ pub(super) fn id_text(id: &EventId) -> String {
 
 /// Converts an ID to the form that the client requested.
 pub(super) fn id_to_wire(id: &EventId, structured: bool) -> Uuid {
-    let half = |offset: usize| i64::from_be_bytes(id[offset..offset + 8].try_into().expect("an ID has 16 bytes"));
+    let half =
+        |offset: usize| i64::from_be_bytes(id[offset..offset + 8].try_into().expect("an ID has 16 bytes"));
     let value = if structured {
         uuid::Value::Structured(uuid::Structured {
             most_significant_bits: half(0),
@@ -119,10 +120,15 @@ impl ProposedEvent {
     }
 
     /// Converts this to an event for `stream`, with all the virtual streams to which it belongs.
-    pub fn into_event(self, stream: &str, bytes_max: usize) -> Result<(NewEvent, EventContent), EventStoreError> {
+    pub fn into_event(
+        self,
+        stream: &str,
+        bytes_max: usize,
+    ) -> Result<(NewEvent, EventContent), EventStoreError> {
         let Self { id, mut metadata, custom, data } = self;
         let id = event_id(id).ok_or_else(|| EventStoreError::invalid("the event's ID is not a UUID"))?;
-        let mut take_required = |name: &str| metadata.remove(name).ok_or_else(|| EventStoreError::missing_metadata(name));
+        let mut take_required =
+            |name: &str| metadata.remove(name).ok_or_else(|| EventStoreError::missing_metadata(name));
         let (kind, content_type) = (take_required("type")?, take_required("content-type")?);
         let is_json = content_type == JSON;
         let content = EventContent { is_json, kind: kind.into(), custom, data };
@@ -214,7 +220,8 @@ mod tests {
     #[test]
     fn ids_come_in_two_forms() {
         let text = "01234567-89ab-cdef-0123-456789abcdef";
-        let id = event_id(Some(Uuid { value: Some(uuid::Value::String(text.to_owned())) })).expect("the UUID is valid");
+        let id = event_id(Some(Uuid { value: Some(uuid::Value::String(text.to_owned())) }))
+            .expect("the UUID is valid");
         assert_eq!(id_text(&id), text);
         for structured in [true, false] {
             assert_eq!(event_id(Some(id_to_wire(&id, structured))), Some(id));

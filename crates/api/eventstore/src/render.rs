@@ -5,12 +5,12 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use quorate_eventstore_wire::eventstore::StreamIdentifier;
 use quorate_eventstore_wire::eventstore::streams::read_resp::{ReadEvent, read_event};
-use quorate_models::streams::{EventId, StoredEvent, EventBody, StreamRow, read_stream, stream};
+use quorate_models::streams::{EventBody, EventId, StoredEvent, StreamRow, read_stream, stream};
 use quorate_net::grpc::{Code, Status};
 
+use super::error::EventStoreError;
 use super::reading::is_too_old;
 use super::record::{EventContent, LINK, id_to_wire};
-use super::error::EventStoreError;
 use super::{CallContext, EventStoreState};
 
 pub(super) const NANOS_PER_TICK: u64 = 100;
@@ -59,14 +59,18 @@ pub(super) fn id_in(stored: &StoredEvent, virtual_stream: Option<&str>) -> Event
     let mut id = stored.row.id;
     let Some(virtual_stream) = virtual_stream else { return id };
     let mask =
-        crc32c::crc32c_append(crc32c::crc32c(virtual_stream.as_bytes()), &stored.revision.to_be_bytes()).to_be_bytes();
+        crc32c::crc32c_append(crc32c::crc32c(virtual_stream.as_bytes()), &stored.revision.to_be_bytes())
+            .to_be_bytes();
     id[12..].iter_mut().zip(mask).for_each(|(byte, other)| *byte ^= other);
     id
 }
 
 impl EventStoreState {
     /// Loads the name of an event's stream and the event's content.
-    pub(super) async fn content(&self, stored: &StoredEvent) -> Result<(Bytes, EventContent), EventStoreError> {
+    pub(super) async fn content(
+        &self,
+        stored: &StoredEvent,
+    ) -> Result<(Bytes, EventContent), EventStoreError> {
         let mut body = self.handle.load(stored.body).await?;
         if !stored.chunks.is_empty() {
             let mut assembled = Vec::from(body);
@@ -79,7 +83,8 @@ impl EventStoreState {
         }
         let read = EventBody::decode(&body).and_then(|EventBody { stream, record }| {
             // The event was reclaimed. Only its stream name remains, for virtual streams.
-            let content = if record.is_empty() { EventContent::default() } else { EventContent::decode(record)? };
+            let content =
+                if record.is_empty() { EventContent::default() } else { EventContent::decode(record)? };
             Some((stream, content))
         });
         let unreadable = || {
@@ -122,13 +127,25 @@ impl CallContext {
         let (mut event, mut link) = (None, None);
         if let Some(virtual_stream) = virtual_stream {
             let link_target = format!("{}@{}", stored.row.revision(), String::from_utf8_lossy(&stream_name));
-            let as_link = EventContent { kind: LINK.into(), data: link_target.into(), ..EventContent::default() };
-            let id = id_in(stored, Some(virtual_stream));
             let as_link =
-                format.recorded_event(stored, Bytes::copy_from_slice(virtual_stream.as_bytes()), stored.revision, &id, as_link);
+                EventContent { kind: LINK.into(), data: link_target.into(), ..EventContent::default() };
+            let id = id_in(stored, Some(virtual_stream));
+            let as_link = format.recorded_event(
+                stored,
+                Bytes::copy_from_slice(virtual_stream.as_bytes()),
+                stored.revision,
+                &id,
+                as_link,
+            );
             if format.resolve_links {
                 if self.is_readable_in_own_stream(&stream_name, stored).await? {
-                    event = Some(format.recorded_event(stored, stream_name, stored.row.revision(), &stored.row.id, content));
+                    event = Some(format.recorded_event(
+                        stored,
+                        stream_name,
+                        stored.row.revision(),
+                        &stored.row.id,
+                        content,
+                    ));
                 }
                 link = Some(as_link);
             } else {
@@ -138,17 +155,33 @@ impl CallContext {
             let target = self.resolve_link(&content).await?;
             link = Some(format.recorded_event(stored, stream_name, stored.revision, &stored.row.id, content));
             if let Some(LinkTarget { stored: target, stream, content }) = target {
-                event = Some(format.recorded_event(&target, stream, target.row.revision(), &target.row.id, content));
+                event = Some(format.recorded_event(
+                    &target,
+                    stream,
+                    target.row.revision(),
+                    &target.row.id,
+                    content,
+                ));
             }
         } else {
-            event = Some(format.recorded_event(stored, stream_name, stored.row.revision(), &stored.row.id, content));
+            event = Some(format.recorded_event(
+                stored,
+                stream_name,
+                stored.row.revision(),
+                &stored.row.id,
+                content,
+            ));
         }
         let position = Some(read_event::Position::CommitPosition(stored.position));
         Ok(ReadEvent { event, link, position })
     }
 
     /// Returns whether an event that was reached indirectly is also readable by the caller in its own stream.
-    pub(super) async fn is_readable_in_own_stream(&self, stream_name: &[u8], stored: &StoredEvent) -> Result<bool, EventStoreError> {
+    pub(super) async fn is_readable_in_own_stream(
+        &self,
+        stream_name: &[u8],
+        stored: &StoredEvent,
+    ) -> Result<bool, EventStoreError> {
         let row: Option<StreamRow> = stream(&self.handle.store().read(), stream_name);
         let exists = row.is_some_and(|row| {
             let is_visible = !row.is_tombstoned && row.visible().contains(&stored.row.revision());
@@ -158,7 +191,10 @@ impl CallContext {
     }
 
     /// Returns the event that a link refers to, if it is still readable.
-    pub(super) async fn resolve_link(&self, link: &EventContent) -> Result<Option<LinkTarget>, EventStoreError> {
+    pub(super) async fn resolve_link(
+        &self,
+        link: &EventContent,
+    ) -> Result<Option<LinkTarget>, EventStoreError> {
         let text = std::str::from_utf8(&link.data).unwrap_or_default();
         let Some((revision, name)) = text.split_once('@') else { return Ok(None) };
         let Ok(revision) = revision.parse::<u64>() else { return Ok(None) };
@@ -167,7 +203,9 @@ impl CallContext {
             return Ok(None);
         };
         let stored = self.query_tables(|tables| read_stream(tables, &row, revision, 1, false)).await?.pop();
-        let Some(stored) = stored.filter(|stored| !is_too_old(&row, stored.row.created)) else { return Ok(None) };
+        let Some(stored) = stored.filter(|stored| !is_too_old(&row, stored.row.created)) else {
+            return Ok(None);
+        };
         if !self.may_read(name).await? {
             return Ok(None);
         }

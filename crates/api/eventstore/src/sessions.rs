@@ -20,18 +20,21 @@ use quorate_eventstore_wire::kurrentdb::{
     consistency_check,
 };
 use quorate_models::streams::{
-    StreamCheck, EVENTS_PER_APPEND_MAX, ExpectedState, AppendPart, AppendRejection, StreamRow, StreamWrite, stream, check_expected_state,
+    AppendPart, AppendRejection, EVENTS_PER_APPEND_MAX, ExpectedState, StreamCheck, StreamRow, StreamWrite,
+    check_expected_state, stream,
 };
 use quorate_net::grpc::{self, Code};
 use quorate_net::listener::BodyReservation;
 use serde_json::Value;
 
 use super::access::{Requirement, StreamPermission};
-use super::appending::{AppendBatch, check_name, expected_from_number, expected_version_number, number_of_revision};
-use super::record::{ProposedEvent, id_text};
+use super::appending::{
+    AppendBatch, check_name, expected_from_number, expected_version_number, number_of_revision,
+};
 use super::error::EventStoreError;
+use super::record::{ProposedEvent, id_text};
 use super::write_result::{CommittedWrite, WriteError};
-use super::{CallContext, RequestMessages, EventStoreState, read_unary};
+use super::{CallContext, EventStoreState, RequestMessages, read_unary};
 
 pub(super) const SERVICE: &str = "/kurrentdb.protocol.v2.streams.StreamsService/";
 
@@ -57,7 +60,9 @@ impl StreamStateCheck {
         check_name(&check.stream)?;
         let state = check.expected_state;
         if expected_from_number(state).is_none() && !matches!(state, DELETED | TOMBSTONED) {
-            return Err(EventStoreError::invalid(format!("a consistency check has the invalid expected state {state}")));
+            return Err(EventStoreError::invalid(format!(
+                "a consistency check has the invalid expected state {state}"
+            )));
         }
         Ok(Self { stream: check.stream, state })
     }
@@ -92,7 +97,9 @@ fn json(property: Property) -> Value {
 fn to_proposed_event(record: AppendRecord) -> Result<ProposedEvent, EventStoreError> {
     let schema = record.schema.unwrap_or_default();
     if schema.name.is_empty() {
-        return Err(EventStoreError::invalid("a record has no schema name, which is required as the event type"));
+        return Err(EventStoreError::invalid(
+            "a record has no schema name, which is required as the event type",
+        ));
     }
     let format = schema.format();
     let is_json = format == SchemaFormat::Json;
@@ -194,15 +201,23 @@ impl AppendSession {
         check_name(stream)?;
         let mut batch = AppendBatch::default();
         for record in records {
-            batch.add(shared, stream, to_proposed_event(record)?).map_err(|error| to_v2_size_error(error, stream))?;
+            batch
+                .add(shared, stream, to_proposed_event(record)?)
+                .map_err(|error| to_v2_size_error(error, stream))?;
         }
         self.bytes += batch.bytes();
         self.events += batch.len();
         if self.bytes > shared.config.append_bytes_max {
-            return Err(to_v2_size_error(EventStoreError::append_too_large(shared.config.append_bytes_max), stream));
+            return Err(to_v2_size_error(
+                EventStoreError::append_too_large(shared.config.append_bytes_max),
+                stream,
+            ));
         }
         if self.events > EVENTS_PER_APPEND_MAX || self.writes.len() == EVENTS_PER_APPEND_MAX {
-            return Err(to_v2_size_error(EventStoreError::too_many_events(shared.config.append_bytes_max), stream));
+            return Err(to_v2_size_error(
+                EventStoreError::too_many_events(shared.config.append_bytes_max),
+                stream,
+            ));
         }
         self.writes.push(batch.into_write(stream, expected)?);
         Ok(())
@@ -210,7 +225,11 @@ impl AppendSession {
 }
 
 impl CallContext {
-    pub(super) async fn session_call(&self, method: &str, messages: &mut RequestMessages) -> Result<Bytes, EventStoreError> {
+    pub(super) async fn session_call(
+        &self,
+        method: &str,
+        messages: &mut RequestMessages,
+    ) -> Result<Bytes, EventStoreError> {
         match method {
             "AppendSession" => self.append_session(messages).await,
             "AppendRecords" => self.append_records(read_unary(messages).await?).await,
@@ -264,7 +283,8 @@ impl CallContext {
                 "the request has more than {EVENTS_PER_APPEND_MAX} checks"
             )));
         }
-        let checks = request.checks.into_iter().map(StreamStateCheck::from_wire).collect::<Result<Vec<_>, _>>()?;
+        let checks =
+            request.checks.into_iter().map(StreamStateCheck::from_wire).collect::<Result<Vec<_>, _>>()?;
         // Preserve the order, grouping consecutive records of the same stream.
         let mut runs: Vec<(String, Vec<AppendRecord>)> = Vec::new();
         for record in request.records {
@@ -291,14 +311,20 @@ impl CallContext {
                 None => last_revisions.push(StreamRevision { stream, revision }),
             }
         }
-        Ok(grpc::framed(&AppendRecordsResponse { revisions: last_revisions, position: position.cast_signed() }))
+        Ok(grpc::framed(&AppendRecordsResponse {
+            revisions: last_revisions,
+            position: position.cast_signed(),
+        }))
     }
 
     async fn commit_session(&self, session: AppendSession) -> Result<CommittedWrite, EventStoreError> {
         let expectations: Vec<(Bytes, ExpectedState)> =
             session.writes.iter().map(|write| (write.stream.clone(), write.expected)).collect();
         self.append_all(session.writes, Vec::new()).await.map_err(|error| match error {
-            WriteError::Conflict { place: AppendPart::Write(index) | AppendPart::Check(index), refusal: rejection } => {
+            WriteError::Conflict {
+                place: AppendPart::Write(index) | AppendPart::Check(index),
+                refusal: rejection,
+            } => {
                 let (stream, expected) = &expectations[index];
                 self.conflict_error(stream, *expected, rejection)
             }
@@ -307,7 +333,12 @@ impl CallContext {
     }
 
     /// Builds the error for a write whose stream was not in the expected state.
-    fn conflict_error(&self, stream: &[u8], expected: ExpectedState, rejection: AppendRejection) -> EventStoreError {
+    fn conflict_error(
+        &self,
+        stream: &[u8],
+        expected: ExpectedState,
+        rejection: AppendRejection,
+    ) -> EventStoreError {
         let name = String::from_utf8_lossy(stream);
         match rejection {
             AppendRejection::Tombstoned => tombstoned(&name),
@@ -338,8 +369,10 @@ impl CallContext {
                 None => standalone.push(check),
             }
         }
-        let requirements: Vec<Requirement> =
-            expectations.iter().map(|check| Requirement::Stream(StreamPermission::Read, check.stream.clone())).collect();
+        let requirements: Vec<Requirement> = expectations
+            .iter()
+            .map(|check| Requirement::Stream(StreamPermission::Read, check.stream.clone()))
+            .collect();
         self.authorize(&requirements).await?;
         if standalone.iter().any(|check| expected_from_number(check.state).is_none()) {
             self.read_index().await?;
@@ -349,7 +382,9 @@ impl CallContext {
             if let Some(checks) = self.log_checks(&standalone) {
                 match self.append_all(writes.clone(), checks).await {
                     Ok(written) => return Ok(written),
-                    Err(WriteError::Conflict { place, refusal: rejection }) => refused = Some((place, rejection)),
+                    Err(WriteError::Conflict { place, refusal: rejection }) => {
+                        refused = Some((place, rejection))
+                    }
                     Err(WriteError::Request(error)) => return Err(error),
                 }
             }
@@ -379,7 +414,8 @@ impl CallContext {
             }
             if *state == DELETED {
                 checks.push(StreamCheck { stream: stream.clone().into(), expected: ExpectedState::NoStream });
-                checks.push(StreamCheck { stream: metadata.into(), expected: ExpectedState::Revision(last?) });
+                checks
+                    .push(StreamCheck { stream: metadata.into(), expected: ExpectedState::Revision(last?) });
             }
         }
         Some(checks)
@@ -391,8 +427,9 @@ impl CallContext {
         for (check_index, StreamStateCheck { stream, state }) in (0..).zip(expectations) {
             let row = self.stream_row(stream);
             let actual_state = state_of(row.as_ref());
-            let holds = expected_from_number(*state)
-                .map_or(actual_state == *state, |expected| check_expected_state(row.as_ref(), expected).is_none());
+            let holds = expected_from_number(*state).map_or(actual_state == *state, |expected| {
+                check_expected_state(row.as_ref(), expected).is_none()
+            });
             if !holds && bytes < VIOLATIONS_BYTES_MAX {
                 let violation = consistency_violation::StreamStateViolation {
                     stream: stream.clone(),
@@ -413,7 +450,12 @@ impl CallContext {
             violations.len()
         );
         let details = AppendConsistencyViolationErrorDetails { violations };
-        Err(detailed_error(Code::FailedPrecondition, message, "AppendConsistencyViolationErrorDetails", &details))
+        Err(detailed_error(
+            Code::FailedPrecondition,
+            message,
+            "AppendConsistencyViolationErrorDetails",
+            &details,
+        ))
     }
 }
 

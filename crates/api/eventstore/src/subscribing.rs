@@ -6,10 +6,12 @@ use quorate_models::streams::{StreamRow, last_position, read_stream, stream};
 use quorate_net::listener::BodySender;
 
 use super::CallContext;
-use super::filter::EventFilter;
-use super::reading::{ReadStart, PAGE_EVENTS, ReadRequest, ReadSource, is_full, is_too_old, message, pace, now_nanos};
-use super::record::id_text;
 use super::error::{EventStoreError, STOPPED};
+use super::filter::EventFilter;
+use super::reading::{
+    PAGE_EVENTS, ReadRequest, ReadSource, ReadStart, is_full, is_too_old, message, now_nanos, pace,
+};
+use super::record::id_text;
 
 /// A caught-up subscription is reported as behind once this many events are waiting for it.
 const BEHIND_EVENTS: u64 = 1024;
@@ -31,7 +33,8 @@ fn position_marker(reached: &SubscriptionPosition) -> read_resp::CaughtUp {
     match reached {
         SubscriptionPosition::Revision(revision) => marker.stream_revision = revision.map(u64::cast_signed),
         SubscriptionPosition::Position(position) => {
-            marker.position = Some(read_resp::Position { commit_position: *position, prepare_position: *position });
+            marker.position =
+                Some(read_resp::Position { commit_position: *position, prepare_position: *position });
         }
     }
     marker
@@ -59,7 +62,11 @@ fn checkpoint(position: u64) -> bytes::Bytes {
 
 impl CallContext {
     /// Runs a subscription until the client disconnects or the stream is permanently deleted.
-    pub(super) async fn subscribe(&self, read: &ReadRequest, outgoing: &BodySender) -> Result<(), EventStoreError> {
+    pub(super) async fn subscribe(
+        &self,
+        read: &ReadRequest,
+        outgoing: &BodySender,
+    ) -> Result<(), EventStoreError> {
         let subscription_id = id_text(&quorate_tls::random().to_be_bytes());
         let confirmation = read_resp::SubscriptionConfirmation { subscription_id };
         outgoing.push(message(read_resp::Content::Confirmation(confirmation)));
@@ -69,7 +76,12 @@ impl CallContext {
         }
     }
 
-    async fn follow_stream(&self, read: &ReadRequest, name: &str, outgoing: &BodySender) -> Result<(), EventStoreError> {
+    async fn follow_stream(
+        &self,
+        read: &ReadRequest,
+        name: &str,
+        outgoing: &BodySender,
+    ) -> Result<(), EventStoreError> {
         let mut visible = self.handle.visible();
         let row = || -> Option<StreamRow> { stream(&self.handle.store().read(), name.as_bytes()) };
         let mut next = match read.from {
@@ -93,7 +105,9 @@ impl CallContext {
                 outgoing.push(fell_behind(&SubscriptionPosition::Revision(next.checked_sub(1))));
             }
             let pin = self.handle.store().pin();
-            let stored = self.query_tables(|tables| read_stream(tables, &row, next, PAGE_EVENTS as u64, false)).await?;
+            let stored = self
+                .query_tables(|tables| read_stream(tables, &row, next, PAGE_EVENTS as u64, false))
+                .await?;
             let is_at_end = next >= row.count;
             // Some of these revisions may have been reclaimed.
             next = next.max(row.count.min(next.saturating_add(PAGE_EVENTS as u64)));

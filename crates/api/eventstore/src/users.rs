@@ -21,7 +21,7 @@ use quorate_models::keys::{self, Keys};
 use quorate_models::streams::ExpectedState;
 use quorate_models::{AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AuthRevision};
 use quorate_net::grpc::{self, Code};
-use quorate_net::listener::{Body, RequestBody, TEXT, not_allowed, reply, read_full_body};
+use quorate_net::listener::{Body, RequestBody, TEXT, not_allowed, read_full_body, reply};
 use quorate_net::passwords::PASSWORD_BYTES_MAX;
 use quorate_store::Tables;
 use serde::Deserialize;
@@ -29,10 +29,10 @@ use serde_json::{Value, json};
 
 use super::access::{ADMINS, Caller, Credentials, OPERATORS, groups_of, roles_of};
 use super::appending::AppendBatch;
-use super::http::{segments_after_first, json_page};
-use super::record::{ProposedEvent, id_to_wire};
 use super::error::{EventStoreError, TOO_BUSY};
-use super::{CallContext, Config, EventStore, RequestMessages, EventStoreState, read_unary};
+use super::http::{json_page, segments_after_first};
+use super::record::{ProposedEvent, id_to_wire};
+use super::{CallContext, Config, EventStore, EventStoreState, RequestMessages, read_unary};
 
 pub(super) const SERVICE: &str = "/event_store.client.users.Users/";
 /// The stream in which clients expect users to be listed.
@@ -47,8 +47,12 @@ fn not_found(login: &str) -> EventStoreError {
 }
 
 fn conflict(login: &str) -> EventStoreError {
-    EventStoreError::with_exception("user-conflict", Code::FailedPrecondition, format!("User '{login}' already exists."))
-        .with_trailer("login-name", login)
+    EventStoreError::with_exception(
+        "user-conflict",
+        Code::FailedPrecondition,
+        format!("User '{login}' already exists."),
+    )
+    .with_trailer("login-name", login)
 }
 
 fn find(tables: &Tables, login: &str) -> Result<User, EventStoreError> {
@@ -84,7 +88,8 @@ impl UserDetails {
 fn check_other_admin_exists(tables: &Tables, state: &UsersState, login: &str) -> Result<(), EventStoreError> {
     let others = accounts::user_names(tables).into_iter().filter(|name| name != login);
     let mut others = others.filter_map(|name| accounts::user(tables, &name));
-    let is_enabled_admin = |user: User| !user.is_disabled && groups_of(&user.roles).iter().any(|group| group == ADMINS);
+    let is_enabled_admin =
+        |user: User| !user.is_disabled && groups_of(&user.roles).iter().any(|group| group == ADMINS);
     if !state.enabled || others.any(is_enabled_admin) {
         return Ok(());
     }
@@ -93,7 +98,11 @@ fn check_other_admin_exists(tables: &Tables, state: &UsersState, login: &str) ->
 }
 
 /// Proposes a change to users. Returns false if the auth revision is no longer `auth_revision`.
-async fn propose_users_change(handle: &MemberHandle, auth_revision: AuthRevision, change: UsersChange) -> Result<bool, EventStoreError> {
+async fn propose_users_change(
+    handle: &MemberHandle,
+    auth_revision: AuthRevision,
+    change: UsersChange,
+) -> Result<bool, EventStoreError> {
     let command = keys::encode(&keys::Command::ChangeUsers { auth_revision, change });
     match handle.propose::<Keys>(command).await?.reply {
         keys::KeysResult::UsersChanged { .. } => Ok(true),
@@ -109,10 +118,14 @@ fn has_valid_length(password: &str) -> bool {
 impl EventStoreState {
     async fn hash_password(&self, password: &str) -> Result<String, EventStoreError> {
         if !has_valid_length(password) {
-            return Err(EventStoreError::invalid(format!("a password must be between 1 and {PASSWORD_BYTES_MAX} bytes long")));
+            return Err(EventStoreError::invalid(format!(
+                "a password must be between 1 and {PASSWORD_BYTES_MAX} bytes long"
+            )));
         }
         let hash = self.passwords.hash(password.to_owned()).await.map_err(|_| TOO_BUSY)?;
-        hash.ok_or_else(|| EventStoreError::invalid("cannot hash the password; it must not contain zero bytes"))
+        hash.ok_or_else(|| {
+            EventStoreError::invalid("cannot hash the password; it must not contain zero bytes")
+        })
     }
 }
 
@@ -213,13 +226,19 @@ impl CallContext {
     }
 
     /// Sets a user's password. Users who change their own must supply the old one in `current`.
-    async fn set_password(&self, login: &str, current: Option<&str>, new: &str) -> Result<(), EventStoreError> {
+    async fn set_password(
+        &self,
+        login: &str,
+        current: Option<&str>,
+        new: &str,
+    ) -> Result<(), EventStoreError> {
         let is_own = self.is_self(login) && current.is_some();
         self.require(self.caller.is_in(ADMINS) || is_own)?;
         if let Some(current) = current {
             let stored_hash = find(&self.handle.store().read(), login)?.password.unwrap_or_default();
             let auth_revision = self.handle.feed().auth_check().revision;
-            let is_correct = self.passwords.verify(auth_revision, login, current.as_bytes(), &stored_hash).await;
+            let is_correct =
+                self.passwords.verify(auth_revision, login, current.as_bytes(), &stored_hash).await;
             self.require(is_correct.map_err(|_| TOO_BUSY)?)?;
         }
         let hash = self.hash_password(new).await?;
@@ -244,26 +263,34 @@ impl CallContext {
         Ok(names.filter_map(|name| accounts::user(&tables, &name)).collect())
     }
 
-    pub(super) async fn users_call(&self, method: &str, messages: &mut RequestMessages) -> Result<Bytes, EventStoreError> {
+    pub(super) async fn users_call(
+        &self,
+        method: &str,
+        messages: &mut RequestMessages,
+    ) -> Result<Bytes, EventStoreError> {
         let lacks_options = || EventStoreError::invalid("the request has no options");
         match method {
             "Create" => {
                 let requested = read_unary::<CreateReq>(messages).await?.options.ok_or_else(lacks_options)?;
-                let (login, full_name, groups) = (requested.login_name, requested.full_name, requested.groups);
+                let (login, full_name, groups) =
+                    (requested.login_name, requested.full_name, requested.groups);
                 self.create_user(UserDetails { login, full_name, groups }, &requested.password).await?;
             }
             "Update" => {
                 let requested = read_unary::<UpdateReq>(messages).await?.options.ok_or_else(lacks_options)?;
-                let (login, full_name, groups) = (requested.login_name, requested.full_name, requested.groups);
+                let (login, full_name, groups) =
+                    (requested.login_name, requested.full_name, requested.groups);
                 self.update_user(UserDetails { login, full_name, groups }, &requested.password).await?;
             }
             "ChangePassword" => {
-                let requested = read_unary::<ChangePasswordReq>(messages).await?.options.ok_or_else(lacks_options)?;
+                let requested =
+                    read_unary::<ChangePasswordReq>(messages).await?.options.ok_or_else(lacks_options)?;
                 let current = Some(requested.current_password.as_str());
                 self.set_password(&requested.login_name, current, &requested.new_password).await?;
             }
             "ResetPassword" => {
-                let requested = read_unary::<ResetPasswordReq>(messages).await?.options.ok_or_else(lacks_options)?;
+                let requested =
+                    read_unary::<ResetPasswordReq>(messages).await?.options.ok_or_else(lacks_options)?;
                 self.set_password(&requested.login_name, None, &requested.new_password).await?;
             }
             "Delete" | "Disable" | "Enable" | "Details" => {
@@ -281,7 +308,10 @@ impl CallContext {
     }
 
     /// Serves `/users` and its subpaths.
-    pub(super) async fn users_page(&self, request: Request<RequestBody>) -> Result<Response<Body>, EventStoreError> {
+    pub(super) async fn users_page(
+        &self,
+        request: Request<RequestBody>,
+    ) -> Result<Response<Body>, EventStoreError> {
         let (head, body) = request.into_parts();
         let parts = segments_after_first(head.uri.path());
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
@@ -291,8 +321,9 @@ impl CallContext {
             if body.is_empty() {
                 return Ok(UserRequestBody::default());
             }
-            quorate_net::json::from_slice_case_insensitive(&body)
-                .map_err(|error| EventStoreError::invalid(format!("the body is not a valid JSON user: {error}")))
+            quorate_net::json::from_slice_case_insensitive(&body).map_err(|error| {
+                EventStoreError::invalid(format!("the body is not a valid JSON user: {error}"))
+            })
         };
         let requested = |login: String, parsed_body: &UserRequestBody| UserDetails {
             login,
@@ -308,11 +339,17 @@ impl CallContext {
                 let own = self.caller.name.as_deref();
                 let login = if *login == "$current" { own.ok_or_else(|| not_found(login))? } else { login };
                 let user = self.users(login).await?.pop().ok_or_else(|| not_found(login))?;
-                return Ok(json_page(&json!({ "success": true, "error": "Success", "data": user_json(&user) })));
+                return Ok(json_page(
+                    &json!({ "success": true, "error": "Success", "data": user_json(&user) }),
+                ));
             }
             (&Method::POST, []) => {
                 let parsed_body = parsed_body().await?;
-                self.create_user(requested(parsed_body.login_name.clone(), &parsed_body), &parsed_body.password).await?;
+                self.create_user(
+                    requested(parsed_body.login_name.clone(), &parsed_body),
+                    &parsed_body.password,
+                )
+                .await?;
                 return Ok(reply(StatusCode::CREATED, TEXT, ""));
             }
             (&Method::PUT, [login]) => {
@@ -330,7 +367,8 @@ impl CallContext {
             }
             (&Method::POST, [login, "command", "change-password"]) => {
                 let parsed_body = parsed_body().await?;
-                self.set_password(login, Some(&parsed_body.current_password), &parsed_body.new_password).await?;
+                self.set_password(login, Some(&parsed_body.current_password), &parsed_body.new_password)
+                    .await?;
             }
             _ => return Ok(not_allowed("GET, POST, PUT, DELETE")),
         }

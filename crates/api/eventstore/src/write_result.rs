@@ -9,7 +9,7 @@
 //!    the types in this module.
 //! 4. The handler translates a [`WriteError::Conflict`] into the error that its protocol defines.
 
-use quorate_models::streams::{Command, AppendPart, AppendRejection, StreamsResult};
+use quorate_models::streams::{AppendPart, AppendRejection, Command, StreamsResult};
 
 use super::CallContext;
 use super::access::Requirement;
@@ -55,8 +55,13 @@ impl CallContext {
     ) -> Result<CommittedWrite, WriteError> {
         match self.propose(needs, command).await? {
             StreamsResult::Done { position, revisions } => Ok(CommittedWrite { position, revisions }),
-            StreamsResult::Rejected { part, rejection } => Err(WriteError::Conflict { place: part, refusal: rejection }),
-            StreamsResult::Subscription(_) | StreamsResult::Upload(_) | StreamsResult::Reclaimed { .. } | StreamsResult::StaleAuth { .. } => {
+            StreamsResult::Rejected { part, rejection } => {
+                Err(WriteError::Conflict { place: part, refusal: rejection })
+            }
+            StreamsResult::Subscription(_)
+            | StreamsResult::Upload(_)
+            | StreamsResult::Reclaimed { .. }
+            | StreamsResult::StaleAuth { .. } => {
                 unreachable!("a command on events returns a result for events")
             }
         }

@@ -24,7 +24,8 @@ fn send(addr: SocketAddr, request: &str, user: &str, body: &str) -> (u16, String
         request = request.header("Authorization", format!("Basic {encoded}"));
     }
     let request = request.body(body.into()).expect("a valid request");
-    quorate_interop::http_exchange(&addr.to_string(), request, Duration::from_secs(60)).expect("the response is readable")
+    quorate_interop::http_exchange(&addr.to_string(), request, Duration::from_secs(60))
+        .expect("the response is readable")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -57,7 +58,10 @@ async fn users_and_acls_control_reads_and_writes() {
     assert_eq!((status("POST /users", ADMIN, ann), status("POST /users", ADMIN, ann)), (201, 409));
     assert_eq!(status("POST /users", ADMIN, &ann.replace("ann", "bob").replace("writers", "others")), 201);
     let current_user = send("GET /users/$current", "ann:a", "").1;
-    assert!(current_user.contains("\"fullName\": \"Ann A.\"") && current_user.contains("writers"), "{current_user}");
+    assert!(
+        current_user.contains("\"fullName\": \"Ann A.\"") && current_user.contains("writers"),
+        "{current_user}"
+    );
     assert_eq!(status("GET /users/bob", "ann:a", ""), 401, "a user cannot read another user's account");
 
     assert_eq!(status("PUT /users/ann", ADMIN, r#"{"FullName": "Ann B.", "Groups": ["writers"]}"#), 200);

@@ -5,7 +5,8 @@ use http::header::{CONTENT_TYPE, HeaderMap};
 /// Returns the media type of a request's body, in lower case and without parameters. It is empty if there is
 /// no `Content-Type`.
 pub fn media_type(headers: &HeaderMap) -> String {
-    let content_type = headers.get(CONTENT_TYPE).and_then(|content_type| content_type.to_str().ok()).unwrap_or("");
+    let content_type =
+        headers.get(CONTENT_TYPE).and_then(|content_type| content_type.to_str().ok()).unwrap_or("");
     content_type.split(';').next().unwrap_or("").trim().to_ascii_lowercase()
 }
 

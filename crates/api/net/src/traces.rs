@@ -253,7 +253,10 @@ mod tests {
         ] {
             assert_eq!(TraceParent::parse(malformed.as_bytes()), None, "{malformed:?}");
         }
-        assert!(TraceParent::parse(format!("01{}-more", &TRACED[2..]).as_bytes()).is_some(), "later versions may have more fields");
+        assert!(
+            TraceParent::parse(format!("01{}-more", &TRACED[2..]).as_bytes()).is_some(),
+            "later versions may have more fields"
+        );
     }
 
     #[test]

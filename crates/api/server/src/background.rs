@@ -25,7 +25,10 @@ impl BackgroundThread {
     ) -> std::io::Result<Self> {
         let (stop_sender, stop_signal) = oneshot::channel();
         let thread = std::thread::Builder::new().name(name.to_owned());
-        Ok(Self { purpose, running: Some((stop_sender, thread.spawn(with_current_subscriber(move || work(stop_signal)))?)) })
+        Ok(Self {
+            purpose,
+            running: Some((stop_sender, thread.spawn(with_current_subscriber(move || work(stop_signal)))?)),
+        })
     }
 }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_net::listener::WebRules;
-use quorate_tls::TlsSettings as TlsSettings;
+use quorate_tls::TlsSettings;
 
 use crate::ports::ApiPort;
 use crate::traces::TraceSettings;

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 
 use quorate_member::ListenAddress;
 
-use crate::validation::{ConfigError, ValidatedConfig};
 use crate::tls::ListenAddresses;
 use crate::url::Url;
+use crate::validation::{ConfigError, ValidatedConfig};
 
 const PORT_DEFAULT: &str = "2384";
 
@@ -30,12 +30,17 @@ impl ConsoleAddress {
         };
         let host = if host.is_empty() { "127.0.0.1" } else { host };
         let address = Url::parse(&format!("http://{host}:{port}")).and_then(|url| url.listen_address());
-        let Ok(ListenAddress::Tcp(addr)) = address else { return Err(ConfigError::ConsoleAddress(setting.to_owned())) };
+        let Ok(ListenAddress::Tcp(addr)) = address else {
+            return Err(ConfigError::ConsoleAddress(setting.to_owned()));
+        };
         let covers = |other: SocketAddr| {
             addr.ip().is_loopback() || other.ip().is_unspecified() || other.ip() == addr.ip()
         };
-        let is_reachable = |addresses: &ListenAddresses| addresses.iter().filter_map(|(address, _)| address.addr()).any(covers);
-        let mut client_ports = config.listen_apis.iter().chain([&config.listen_client.addresses, &config.listen_http]);
+        let is_reachable = |addresses: &ListenAddresses| {
+            addresses.iter().filter_map(|(address, _)| address.addr()).any(covers)
+        };
+        let mut client_ports =
+            config.listen_apis.iter().chain([&config.listen_client.addresses, &config.listen_http]);
         match client_ports.find(|addresses| !addresses.is_empty() && !is_reachable(addresses)) {
             Some(addresses) => {
                 Err(ConfigError::ConsoleExposed { console: addr, clients: addresses[0].0.to_string() })

@@ -141,6 +141,9 @@ mod tests {
             assert_eq!(detect_contents(dir.path()).expect("readable"), expected, "{paths:?}");
         }
         let missing = Path::new("/none/such");
-        assert_eq!(detect_contents(missing).expect("a missing directory is not an error"), DataDirContents::Nothing);
+        assert_eq!(
+            detect_contents(missing).expect("a missing directory is not an error"),
+            DataDirContents::Nothing
+        );
     }
 }

@@ -76,7 +76,8 @@ mod tests {
     #[test]
     fn members_keep_their_order_and_may_have_several_urls() {
         let members = parse("b=http://h:1, a=http://h:2,b=http://h:3").expect("fine");
-        let url_counts: Vec<(String, usize)> = members.into_iter().map(|f| (f.name, f.peer_urls.len())).collect();
+        let url_counts: Vec<(String, usize)> =
+            members.into_iter().map(|f| (f.name, f.peer_urls.len())).collect();
         assert_eq!(url_counts, [("b".to_owned(), 2), ("a".to_owned(), 1)]);
     }
 
@@ -87,7 +88,10 @@ mod tests {
             ("a=http://h:1,", "\"\" must have the form name=url"),
             ("=http://h:1", "\"=http://h:1\" must have the form name=url"),
             ("a=", "\"a=\" must have the form name=url"),
-            ("a=h:1", "\"h:1\" is not a valid URL: it must start with http://, https://, unix:// or unixs://"),
+            (
+                "a=h:1",
+                "\"h:1\" is not a valid URL: it must start with http://, https://, unix:// or unixs://",
+            ),
             ("a=http://:1", "\"http://:1\" is not a valid URL: it must include a host that others can reach"),
             ("a=http://h:1,b=http://h:1", "http://h:1 is listed more than once"),
             ("a=unix://", "\"unix://\" is not a valid URL: it must have the form scheme://host:port"),

@@ -8,16 +8,16 @@
 #![forbid(unsafe_code)]
 
 pub mod background;
-pub mod initial_cluster;
 pub mod config;
 pub mod console;
 pub mod data_dir;
-mod supervisor;
+pub mod initial_cluster;
 pub mod marker;
-pub mod validation;
 pub mod ports;
 pub mod server;
 pub mod settings;
+mod supervisor;
 pub mod tls;
 pub mod traces;
 pub mod url;
+pub mod validation;

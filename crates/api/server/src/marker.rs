@@ -68,7 +68,8 @@ impl ProtocolMarker {
     /// safe to retry.
     pub fn write(&self, dir: &Path) -> Result<(), MarkerError> {
         let text = format!("protocol {}\npeers {}\n", self.protocol, self.peers.join(","));
-        replace(dir, MARKER_FILE, &text).map_err(|source| MarkerError::Io { path: dir.join(MARKER_FILE), source })
+        replace(dir, MARKER_FILE, &text)
+            .map_err(|source| MarkerError::Io { path: dir.join(MARKER_FILE), source })
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -119,7 +120,10 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         for text in ["", "etcd2\n", "protocol \n", "protocol etcd2\nmore\n"] {
             std::fs::write(dir.path().join(MARKER_FILE), text).expect("written");
-            assert!(matches!(ProtocolMarker::read(dir.path()), Err(MarkerError::Malformed { .. })), "{text:?}");
+            assert!(
+                matches!(ProtocolMarker::read(dir.path()), Err(MarkerError::Malformed { .. })),
+                "{text:?}"
+            );
         }
     }
 }

@@ -8,12 +8,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_member::{MemberHandle, ListenAddress};
-use quorate_net::listener::{BodyBudget, Api, ApiSet, ListenConfig, ListenPort};
+use quorate_member::{ListenAddress, MemberHandle};
+use quorate_net::listener::{Api, ApiSet, BodyBudget, ListenConfig, ListenPort};
 use quorate_tls::{TlsAcceptor, TlsError};
 
-use crate::validation::ValidatedConfig;
 use crate::tls::{self, ListenAddresses};
+use crate::validation::ValidatedConfig;
 
 /// The interval used when keep-alive pings are disabled by a configured interval of zero.
 const KEEPALIVE_NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
@@ -80,8 +80,9 @@ impl AdditionalPorts {
         let mut groups = Vec::new();
         for (port, addresses) in validated.config.api_ports.iter().zip(&validated.listen_apis) {
             let extra_apis = port.tls.clone().filter(|_| tls::has_tls(addresses));
-            let extra_apis =
-                extra_apis.map(|settings| tls::acceptor(validated, &tls::PortConfig { addresses: addresses.clone(), settings }));
+            let extra_apis = extra_apis.map(|settings| {
+                tls::acceptor(validated, &tls::PortConfig { addresses: addresses.clone(), settings })
+            });
             let apis = ApiSet::default();
             config.ports.extend(ports(addresses, extra_apis.transpose()?.as_ref().or(tls), &apis));
             groups.push((port.clone(), apis));
@@ -110,7 +111,8 @@ impl BoundAddrs {
     /// ports.
     pub fn new(validated: &ValidatedConfig, bound: &[ListenAddress]) -> Self {
         let mut rest = bound.iter();
-        let mut next = |count: usize| rest.by_ref().take(count).filter_map(ListenAddress::addr).collect::<Vec<_>>();
+        let mut next =
+            |count: usize| rest.by_ref().take(count).filter_map(ListenAddress::addr).collect::<Vec<_>>();
         let api_ports = validated.config.api_ports.iter().zip(&validated.listen_apis);
         Self {
             clients: next(validated.listen_client.addresses.len() + validated.listen_http.len()),
@@ -132,7 +134,11 @@ pub fn ports(addresses: &ListenAddresses, tls: Option<&Arc<TlsAcceptor>>, apis: 
 
 /// Returns a listener configuration with the ports of `listen-client-urls` and the limits that apply to all
 /// ports.
-pub fn listen_config(validated: &ValidatedConfig, tls: Option<&Arc<TlsAcceptor>>, apis: &ApiSet) -> ListenConfig {
+pub fn listen_config(
+    validated: &ValidatedConfig,
+    tls: Option<&Arc<TlsAcceptor>>,
+    apis: &ApiSet,
+) -> ListenConfig {
     let mut config = ListenConfig::with_ports(ports(&validated.listen_client.addresses, tls, apis));
     config.local = apis.clone();
     config.bodies = validated.bodies.clone();

@@ -14,16 +14,16 @@ use std::time::Duration;
 
 use quorate_admin::certificates::CertificateExpiryCollector;
 use quorate_ids::{ClusterId, MemberId};
-use quorate_member::{MemberHandle, ShutdownDrain, ListenAddress, RunningMember, with_current_subscriber};
+use quorate_member::{ListenAddress, MemberHandle, RunningMember, ShutdownDrain, with_current_subscriber};
 use quorate_net::listener::{self, Api, ListenConfig, ListenError, LocalPort, RunningListener};
 
 use crate::data_dir::DataDirError;
-use crate::supervisor::{MemberSupervisor, ServingConfig};
 use crate::marker::MarkerError;
-use crate::validation::{ConfigError, ValidatedConfig};
 use crate::ports::BoundAddrs;
+use crate::supervisor::{MemberSupervisor, ServingConfig};
 use crate::tls;
 use crate::traces::TraceExporter;
+use crate::validation::{ConfigError, ValidatedConfig};
 
 /// The delay between readiness checks while there is no leader.
 const READY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -163,9 +163,15 @@ impl Server {
             None => tls::urls(serving.listen_addresses(), &validated.listen_client.addresses),
         };
         let name = validated.config.member.name.clone();
-        let (addrs, peers) = (BoundAddrs::new(&validated, serving.listen_addresses()), member.peer_listen_addresses().to_vec());
-        let serving_config =
-            ServingConfig { api_binder, name: name.clone(), advertise_client_urls: advertise_client_urls.clone() };
+        let (addrs, peers) = (
+            BoundAddrs::new(&validated, serving.listen_addresses()),
+            member.peer_listen_addresses().to_vec(),
+        );
+        let serving_config = ServingConfig {
+            api_binder,
+            name: name.clone(),
+            advertise_client_urls: advertise_client_urls.clone(),
+        };
         let supervisor = MemberSupervisor::start(member, serving_config).map_err(StartError::Thread)?;
         Ok(Self { name, advertise_client_urls, addrs, console_url, peers, serving, supervisor, exporter })
     }
@@ -210,7 +216,9 @@ impl Server {
     /// leadership. Never returns after the server has stopped.
     pub async fn became_leader(&self) {
         let mut is_leader = self.supervisor.handle().watch_leadership();
-        if is_leader.wait_for(|is_leader| !is_leader).await.is_err() || is_leader.wait_for(|is_leader| *is_leader).await.is_err() {
+        if is_leader.wait_for(|is_leader| !is_leader).await.is_err()
+            || is_leader.wait_for(|is_leader| *is_leader).await.is_err()
+        {
             std::future::pending().await
         }
     }
@@ -306,7 +314,8 @@ impl Server {
             let _ = done.send(());
         };
         // Stopping joins threads, so it runs on its own thread to avoid blocking the host's runtime.
-        match std::thread::Builder::new().name("quorate-stop".to_owned()).spawn(with_current_subscriber(stop)) {
+        match std::thread::Builder::new().name("quorate-stop".to_owned()).spawn(with_current_subscriber(stop))
+        {
             Ok(_) => {
                 let _ = finished.await;
             }

@@ -14,7 +14,7 @@ use quorate_member::{MemberHandle, RunningMember, StopReason};
 use tokio::sync::watch;
 
 use crate::background::{BackgroundThread, StopSignal};
-use crate::server::{MemberStopped, ApiBinder, StartError};
+use crate::server::{ApiBinder, MemberStopped, StartError};
 
 /// The delay between attempts to publish the member's name and URLs in its new cluster.
 const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -51,7 +51,11 @@ pub(crate) struct ServingConfig {
 impl MemberSupervisor {
     pub fn start(member: RunningMember, serving: ServingConfig) -> std::io::Result<Self> {
         let handle = Mutex::new(member.handle());
-        let state = SupervisorState { member: Mutex::new(Some(member)), handle, stop_reason: watch::Sender::new(None) };
+        let state = SupervisorState {
+            member: Mutex::new(Some(member)),
+            handle,
+            stop_reason: watch::Sender::new(None),
+        };
         let state = Arc::new(state);
         let shared = Arc::clone(&state);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;

@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_member::{PeerTls, ListenAddress};
+use quorate_member::{ListenAddress, PeerTls};
 use quorate_net::listener::ALPN;
-use quorate_tls::{TlsAcceptor, TlsConnector, TlsIdentity, PortKind, TlsError};
+use quorate_tls::{PortKind, TlsAcceptor, TlsConnector, TlsError, TlsIdentity};
 
-use crate::validation::{ConfigError, ValidatedConfig};
 use crate::url::Url;
+use crate::validation::{ConfigError, ValidatedConfig};
 
 pub use quorate_tls::TlsSettings;
 
@@ -173,7 +173,12 @@ fn identity(
     advertised: Option<&[Url]>,
 ) -> Result<Option<TlsIdentity>, TlsError> {
     let subdir = if port == PortKind::Peer { "peer" } else { "client" };
-    let dir = validated.config.member.data_dir.as_ref().map(|data_dir| data_dir.join(GENERATED_CERTS_DIR).join(subdir));
+    let dir = validated
+        .config
+        .member
+        .data_dir
+        .as_ref()
+        .map(|data_dir| data_dir.join(GENERATED_CERTS_DIR).join(subdir));
     // An auto-generated certificate covers every name under which the member may be reached.
     let mut hosts: BTreeSet<String> = ["localhost".to_owned(), "127.0.0.1".to_owned()].into();
     let ips = listen.addresses_with_tls(true).into_iter().filter_map(|address| Some(address.addr()?.ip()));

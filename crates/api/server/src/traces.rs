@@ -15,13 +15,13 @@ use hyper::header::{CONTENT_TYPE, HeaderMap, TE};
 use hyper::{Method, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate_net::grpc::framed;
-use quorate_net::traces::{FinishedSpans, Tracer, SpanValue as AttributeValue, attribute, traces};
+use quorate_net::traces::{FinishedSpans, SpanValue as AttributeValue, Tracer, attribute, traces};
 use quorate_otlp::{ExportTraceServiceRequest, Resource, ResourceSpans, Scope, ScopeSpans, Span};
 use tokio::net::TcpStream;
 
 use crate::background::{BackgroundThread, StopSignal};
-use crate::validation::ValidatedConfig;
 use crate::server::StartError;
+use crate::validation::ValidatedConfig;
 
 const PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 /// The maximum number of spans in a batch. The next constant limits how long a batch waits to fill.
@@ -78,7 +78,10 @@ async fn run(mut collector: CollectorClient, mut finished: FinishedSpans, mut st
         let (batch, stopping) = collect_batch(&mut finished, &mut stop_signal).await;
         let (count, dropped) = (batch.len(), finished.dropped());
         if dropped > 0 {
-            tracing::warn!(dropped, "dropped spans because they were recorded faster than they could be exported");
+            tracing::warn!(
+                dropped,
+                "dropped spans because they were recorded faster than they could be exported"
+            );
         }
         if count > 0
             && let Err(error) = collector.export(batch).await

@@ -59,7 +59,8 @@ impl Url {
         // A Unix socket URL may omit the `//`, as in `unix:/path`.
         let omits_slashes =
             ["unix:/", "unixs:/"].iter().any(|scheme| text.starts_with(scheme)) && !text.contains("://");
-        let (scheme, rest) = text.split_once(if omits_slashes { ":" } else { "://" }).ok_or(UrlError::Scheme)?;
+        let (scheme, rest) =
+            text.split_once(if omits_slashes { ":" } else { "://" }).ok_or(UrlError::Scheme)?;
         let tls = match scheme.to_ascii_lowercase().as_str() {
             "http" => false,
             "https" => true,

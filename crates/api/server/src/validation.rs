@@ -11,12 +11,12 @@ use quorate_models::tree::HISTORY_EVENTS_MAX;
 use quorate_net::listener::{BODIES_BYTES_MAX, BodyBudget};
 use quorate_tls::{PortKind, TlsError};
 
-use crate::initial_cluster::{self, InitialMember};
 use crate::config::ServerConfig;
 use crate::console::ConsoleAddress;
 use crate::data_dir::BOOTSTRAP_VOTE_FILES;
+use crate::initial_cluster::{self, InitialMember};
 use crate::ports::ApiPort;
-use crate::tls::{self, PortConfig, ListenAddresses};
+use crate::tls::{self, ListenAddresses, PortConfig};
 use crate::url::{Url, UrlError};
 
 /// The maximum election timeout.
@@ -159,7 +159,9 @@ impl ServerConfig {
         let advertise_client = advertised("advertise-client-urls", self.advertise_client_urls.as_deref())?;
         let advertise_peer = advertised("initial-advertise-peer-urls", self.advertise_peer_urls.as_deref())?;
         let cluster = match self.initial_cluster.as_deref().filter(|text| !text.trim().is_empty()) {
-            _ if !self.initial_peer_urls.is_empty() => Some(initial_cluster::from_peer_urls(&self.initial_peer_urls)?),
+            _ if !self.initial_peer_urls.is_empty() => {
+                Some(initial_cluster::from_peer_urls(&self.initial_peer_urls)?)
+            }
             Some(text) => Some(initial_cluster::parse(text)?),
             None => None,
         };
@@ -178,7 +180,8 @@ impl ServerConfig {
                 &listen_client,
                 &self.client_tls,
             )?,
-            listen_http: self.extra_client_addresses("listen-client-http-urls", &self.listen_client_http_urls)?,
+            listen_http: self
+                .extra_client_addresses("listen-client-http-urls", &self.listen_client_http_urls)?,
             listen_metrics: self.extra_client_addresses("listen-metrics-urls", &self.listen_metrics_urls)?,
             listen_peer: PortConfig::check(PortKind::Peer, "listen-peer-urls", &listen_peer, &self.peer_tls)?,
             advertise_client,
@@ -192,7 +195,11 @@ impl ServerConfig {
     }
 
     /// Parses an optional list of client URLs in addition to `listen-client-urls`.
-    fn extra_client_addresses(&self, setting: &'static str, texts: &[String]) -> Result<ListenAddresses, ConfigError> {
+    fn extra_client_addresses(
+        &self,
+        setting: &'static str,
+        texts: &[String],
+    ) -> Result<ListenAddresses, ConfigError> {
         if texts.is_empty() {
             return Ok(ListenAddresses::new());
         }
@@ -201,7 +208,9 @@ impl ServerConfig {
 
     fn check_api_ports(&self) -> Result<Vec<ListenAddresses>, ConfigError> {
         let addresses = |ApiPort { setting, urls, tls, .. }: &ApiPort| match tls {
-            Some(port_tls) => tls::listen_addresses(PortKind::Client, setting, &parse_all(setting, urls)?, port_tls),
+            Some(port_tls) => {
+                tls::listen_addresses(PortKind::Client, setting, &parse_all(setting, urls)?, port_tls)
+            }
             None => self.extra_client_addresses(setting, urls),
         };
         self.api_ports.iter().map(addresses).collect()
@@ -238,7 +247,11 @@ impl ServerConfig {
     }
 
     /// Checks that the initial members include this member, with its name and the URLs that it advertises.
-    fn check_listed_in(&self, initial_members: &[InitialMember], own_urls: &[Url]) -> Result<(), ConfigError> {
+    fn check_listed_in(
+        &self,
+        initial_members: &[InitialMember],
+        own_urls: &[Url],
+    ) -> Result<(), ConfigError> {
         let is_me = |initial: &&InitialMember| match initial.name.is_empty() {
             true => initial.peer_urls == own_urls,
             false => initial.name == self.member.name,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::Client;
 use crate::credentials::Credentials;
 use crate::error::Error;
-use crate::pool::{ConnectionPool, ClientSettings};
+use crate::pool::{ClientSettings, ConnectionPool};
 use crate::tls::ClientTls;
 
 /// A builder for a [`Client`].

@@ -10,7 +10,7 @@ use tonic::{Response, Status};
 
 use crate::connection::Connection;
 use crate::error::{Error, ErrorKind, Outcome};
-use crate::pool::{PoolMember, ConnectionPool};
+use crate::pool::{ConnectionPool, PoolMember};
 
 /// The initial pause between two rounds through all members.
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
@@ -105,7 +105,8 @@ where
     let connection = pool.connect(member, remaining).await?.requiring_leader(policy != CallPolicy::LocalRead);
     let remaining = deadline.saturating_duration_since(Instant::now());
     // If the request can be retried on another member, leave half of the remaining time for that.
-    let attempt_timeout = if has_other_members && policy != CallPolicy::Write { remaining / 2 } else { remaining };
+    let attempt_timeout =
+        if has_other_members && policy != CallPolicy::Write { remaining / 2 } else { remaining };
     match tokio::time::timeout(attempt_timeout, send(connection)).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => {

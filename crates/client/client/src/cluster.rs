@@ -26,7 +26,13 @@ impl Client {
     /// - `Unreachable`, `NoLeader`, `Timeout`: the cluster did not respond within the request timeout; it is
     ///   safe to retry.
     pub async fn member_list(&self) -> Result<MemberListResponse, Error> {
-        unary!(self, CallPolicy::Read, ClusterClient, member_list, pb::MemberListRequest { linearizable: true })
+        unary!(
+            self,
+            CallPolicy::Read,
+            ClusterClient,
+            member_list,
+            pb::MemberListRequest { linearizable: true }
+        )
     }
 
     /// Lists the members as known to the responding member. The list may be stale, but is available without a
@@ -72,7 +78,8 @@ impl Client {
     /// - `Timeout`, `ConnectionLost`, `ClusterTimedOut`: the change may or may not have been applied; read
     ///   the current state before retrying.
     pub async fn member_remove(&self, id: u64) -> Result<MemberUpdated, Error> {
-        let response = unary!(self, CallPolicy::Write, ClusterClient, member_remove, pb::MemberRemoveRequest { id })?;
+        let response =
+            unary!(self, CallPolicy::Write, ClusterClient, member_remove, pb::MemberRemoveRequest { id })?;
         Ok(MemberUpdated { header: response.header, members: response.members })
     }
 

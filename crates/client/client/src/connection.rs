@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tonic::body::Body;
 
 use crate::credentials::Credentials;
-use crate::endpoint::{EndpointAddress, Endpoint};
+use crate::endpoint::{Endpoint, EndpointAddress};
 use crate::error::{Error, ErrorKind};
 use crate::tls::ClientTls;
 
@@ -143,7 +143,13 @@ impl Connection {
                 rejection_sender.send_replace(is_certificate_rejection(&error).then(|| describe(&error)));
             }
         });
-        Ok(Self { sender, origin: endpoint.origin.clone(), require_leader: false, auth: None, cert_rejection })
+        Ok(Self {
+            sender,
+            origin: endpoint.origin.clone(),
+            require_leader: false,
+            auth: None,
+            cert_rejection,
+        })
     }
 
     /// Returns whether the connection still accepts requests.
@@ -189,7 +195,9 @@ impl tonic::codegen::Service<Request<Body>> for Connection {
         Box::pin(async move {
             let mut failure = match sending.await {
                 Ok(response) => {
-                    credentials.iter().for_each(|credentials| credentials.inspect_response(response.headers()));
+                    credentials
+                        .iter()
+                        .for_each(|credentials| credentials.inspect_response(response.headers()));
                     return Ok(response);
                 }
                 Err(failure) => failure,
@@ -221,7 +229,9 @@ pub(crate) fn causes(error: &dyn StdError) -> impl Iterator<Item = &(dyn StdErro
 
 /// Formats an error together with its causes.
 fn describe(error: &hyper::Error) -> String {
-    let add = |text: String, reason: String| if text.ends_with(&reason) { text } else { format!("{text}: {reason}") };
+    let add = |text: String, reason: String| {
+        if text.ends_with(&reason) { text } else { format!("{text}: {reason}") }
+    };
     causes(error).map(ToString::to_string).fold(error.to_string(), add)
 }
 

@@ -56,8 +56,12 @@ impl Credentials {
         let mut client = AuthClient::with_origin(connection.clone(), connection.origin.clone());
         match client.authenticate(request).await {
             Ok(response) => {
-                let token = HeaderValue::from_str(&response.into_inner().token)
-                    .map_err(|_| Error::new(ErrorKind::Other, "the member returned a token that is not a valid header value"))?;
+                let token = HeaderValue::from_str(&response.into_inner().token).map_err(|_| {
+                    Error::new(
+                        ErrorKind::Other,
+                        "the member returned a token that is not a valid header value",
+                    )
+                })?;
                 self.set(TokenState::Issued(token.clone()));
                 Ok(Some(token))
             }

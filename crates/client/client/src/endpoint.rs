@@ -85,7 +85,12 @@ impl Endpoint {
                 }
                 let tls = scheme == "unixs";
                 let origin = Uri::from_static(if tls { "https://localhost" } else { "http://localhost" });
-                return Ok(Self { text: text.to_owned(), address: EndpointAddress::Unix(path.into()), tls, origin });
+                return Ok(Self {
+                    text: text.to_owned(),
+                    address: EndpointAddress::Unix(path.into()),
+                    tls,
+                    origin,
+                });
             }
             Some((scheme, _)) => return Err(invalid(&format!("unsupported scheme {scheme:?}"))),
         };
@@ -93,7 +98,8 @@ impl Endpoint {
         if rest.contains(['/', '?', '#', '@']) {
             return Err(invalid("it contains more than a host and a port"));
         }
-        let (host, port) = split_port(rest).ok_or_else(|| invalid("the port must be a number from 1 to 65535"))?;
+        let (host, port) =
+            split_port(rest).ok_or_else(|| invalid("the port must be a number from 1 to 65535"))?;
         let bare = host.trim_start_matches('[').trim_end_matches(']');
         if bare.is_empty() {
             return Err(invalid("the host is missing"));
@@ -101,8 +107,8 @@ impl Endpoint {
         let scheme = if tls { "https" } else { "http" };
         let authority =
             if bare.contains(':') { format!("[{bare}]:{port}") } else { format!("{bare}:{port}") };
-        let origin =
-            Uri::from_str(&format!("{scheme}://{authority}")).map_err(|_| invalid("the host name is invalid"))?;
+        let origin = Uri::from_str(&format!("{scheme}://{authority}"))
+            .map_err(|_| invalid("the host name is invalid"))?;
         let address = EndpointAddress::Tcp { host: bare.to_owned(), port };
         Ok(Self { text: text.to_owned(), address, tls, origin })
     }

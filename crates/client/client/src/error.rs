@@ -220,7 +220,9 @@ impl Error {
     pub(crate) fn from_status(status: Status) -> Self {
         let transport = causes(&status).find_map(|cause| cause.downcast_ref::<TransportError>());
         let kind = match transport {
-            Some(TransportError::Unsent(_) | TransportError::CertificateRejected(_)) => ErrorKind::Unreachable,
+            Some(TransportError::Unsent(_) | TransportError::CertificateRejected(_)) => {
+                ErrorKind::Unreachable
+            }
             Some(TransportError::Lost(_)) => ErrorKind::ConnectionLost,
             None if std::error::Error::source(&status).is_some() => ErrorKind::ConnectionLost,
             None => classify(status.code(), status.message()),

@@ -156,11 +156,15 @@ impl Client {
     ) -> Result<(LeaseKeepAliveResponse, Instant, KeepAliveStream), Error> {
         let mut backoff = Backoff::new();
         loop {
-            let attempt =
-                timeout_at(deadline.min(Instant::now() + RESPONSE_TIMEOUT_MAX), self.open_keep_alive_stream(id));
+            let attempt = timeout_at(
+                deadline.min(Instant::now() + RESPONSE_TIMEOUT_MAX),
+                self.open_keep_alive_stream(id),
+            );
             let error = match attempt.await {
                 Ok(Ok(done)) => return Ok(done),
-                Ok(Err(error)) if !error.is_transient() => return Err(error.with_outcome(Outcome::NotApplied)),
+                Ok(Err(error)) if !error.is_transient() => {
+                    return Err(error.with_outcome(Outcome::NotApplied));
+                }
                 Ok(Err(error)) => error,
                 Err(_) => Error::new(ErrorKind::Timeout, "no member renewed the lease in time"),
             };
@@ -173,7 +177,10 @@ impl Client {
     }
 
     /// Opens a stream to the first member that accepts it, and renews the lease once.
-    async fn open_keep_alive_stream(&self, id: i64) -> Result<(LeaseKeepAliveResponse, Instant, KeepAliveStream), Error> {
+    async fn open_keep_alive_stream(
+        &self,
+        id: i64,
+    ) -> Result<(LeaseKeepAliveResponse, Instant, KeepAliveStream), Error> {
         let pool = &self.pool;
         let members = pool.current();
         let mut last_error = None;
@@ -202,7 +209,9 @@ impl Client {
             };
             // A hung member must not consume the lease's remaining time.
             let result = tokio::time::timeout(RESPONSE_TIMEOUT_MAX / 2, first).await;
-            match result.unwrap_or_else(|_| Err(Error::new(ErrorKind::Timeout, "no response to a lease renewal"))) {
+            match result
+                .unwrap_or_else(|_| Err(Error::new(ErrorKind::Timeout, "no response to a lease renewal")))
+            {
                 Ok((renewal, stream)) => {
                     members.prefer(&member);
                     return Ok((renewal, sent_at, stream));
@@ -287,7 +296,10 @@ impl KeepAliveTask {
     }
 
     /// Renews over the open stream, or over a new one if that fails.
-    async fn renew(&self, open: &mut Option<KeepAliveStream>) -> Result<(LeaseKeepAliveResponse, Instant), Error> {
+    async fn renew(
+        &self,
+        open: &mut Option<KeepAliveStream>,
+    ) -> Result<(LeaseKeepAliveResponse, Instant), Error> {
         if let Some(mut stream) = open.take() {
             let attempt_timeout = (self.ttl() / RENEWALS_PER_TTL).min(RESPONSE_TIMEOUT_MAX);
             match tokio::time::timeout(attempt_timeout, stream.renew(self.id)).await {

@@ -47,7 +47,13 @@ impl Client {
     /// - `Timeout`, `ConnectionLost`, `ClusterTimedOut`: the change may or may not have been applied; read
     ///   the current state before retrying.
     pub async fn lease_grant_with_id(&self, ttl_seconds: i64, id: i64) -> Result<LeaseGrantResponse, Error> {
-        unary!(self, CallPolicy::Write, LeaseClient, lease_grant, pb::LeaseGrantRequest { ttl: ttl_seconds, id })
+        unary!(
+            self,
+            CallPolicy::Write,
+            LeaseClient,
+            lease_grant,
+            pb::LeaseGrantRequest { ttl: ttl_seconds, id }
+        )
     }
 
     /// Revokes a lease and deletes its keys.

@@ -78,8 +78,8 @@ use std::sync::Arc;
 
 use tokio::io::DuplexStream;
 
-use endpoint::{EndpointAddress, LocalDialer, Endpoint};
-use pool::{ConnectionPool, ClientSettings};
+use endpoint::{Endpoint, EndpointAddress, LocalDialer};
+use pool::{ClientSettings, ConnectionPool};
 
 pub use builder::ClientBuilder;
 pub use channel::Channel;
@@ -153,7 +153,12 @@ impl Client {
     #[must_use]
     pub fn as_user(&self, name: impl Into<String>, password: impl Into<String>) -> Self {
         let credentials = Some(Arc::new(credentials::Credentials::new(name.into(), password.into())));
-        Self { pool: ConnectionPool::with_endpoints(self.pool.endpoints(), ClientSettings { credentials, ..self.pool.settings.clone() }) }
+        Self {
+            pool: ConnectionPool::with_endpoints(
+                self.pool.endpoints(),
+                ClientSettings { credentials, ..self.pool.settings.clone() },
+            ),
+        }
     }
 
     /// Returns the current endpoints, as they were specified.
@@ -197,8 +202,9 @@ impl Client {
     /// # Errors
     /// - `Config`: the endpoint is invalid; correct it.
     pub fn at(&self, endpoint: &str) -> Result<Self, Error> {
-        let is_local =
-            |candidate: &Endpoint| candidate.text == endpoint && matches!(candidate.address, EndpointAddress::Local(_));
+        let is_local = |candidate: &Endpoint| {
+            candidate.text == endpoint && matches!(candidate.address, EndpointAddress::Local(_))
+        };
         let endpoint = match self.pool.endpoints().into_iter().find(is_local) {
             Some(local) => local,
             None => Endpoint::parse(endpoint, self.pool.settings.tls.is_some())?,

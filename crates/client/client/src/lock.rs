@@ -121,7 +121,9 @@ impl Client {
             Some(OpResponse::Get(position)) => position.kvs.first().map(|kv| kv.create_revision),
             _ => None,
         };
-        position.ok_or_else(|| Error::new(ErrorKind::Other, "the server's response does not match the transaction"))
+        position.ok_or_else(|| {
+            Error::new(ErrorKind::Other, "the server's response does not match the transaction")
+        })
     }
 
     /// Waits until the immediate predecessor in the queue is deleted. Returns whether there was one, in which

@@ -68,7 +68,8 @@ impl Client {
     /// # Errors
     /// - `Unreachable`, `Timeout`: no response arrived within the request timeout; it is safe to retry.
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
-        let responses = unary!(self, CallPolicy::LocalRead, MaintenanceClient, snapshot, pb::SnapshotRequest {})?;
+        let responses =
+            unary!(self, CallPolicy::LocalRead, MaintenanceClient, snapshot, pb::SnapshotRequest {})?;
         Ok(Snapshot { responses, version: String::new() })
     }
 
@@ -101,7 +102,8 @@ impl Client {
     /// - `Unreachable`, `Timeout`: no response arrived within the request timeout; it is safe to retry.
     pub async fn defragment(&self, endpoint: &str) -> Result<(), Error> {
         let client = self.at(endpoint)?;
-        unary!(client, CallPolicy::LocalRead, MaintenanceClient, defragment, pb::DefragmentRequest {}).map(drop)
+        unary!(client, CallPolicy::LocalRead, MaintenanceClient, defragment, pb::DefragmentRequest {})
+            .map(drop)
     }
 
     /// Lists the active alarms.
@@ -160,13 +162,17 @@ impl Client {
             return Ok(leader);
         }
         let members = self.member_list_local().await?.members;
-        let mut advertised: Vec<String> = members.into_iter().flat_map(|member| member.client_ur_ls).collect();
+        let mut advertised: Vec<String> =
+            members.into_iter().flat_map(|member| member.client_ur_ls).collect();
         advertised.retain(|url| !tried.contains(url));
         if let Some(leader) = self.leader_among(&advertised).await {
             return Ok(leader);
         }
         tried.append(&mut advertised);
-        Err(Error::new(ErrorKind::NoLeader, format!("none of these endpoints is the leader: {}", tried.join(", "))))
+        Err(Error::new(
+            ErrorKind::NoLeader,
+            format!("none of these endpoints is the leader: {}", tried.join(", ")),
+        ))
     }
 
     async fn leader_among(&self, endpoints: &[String]) -> Option<String> {

@@ -78,7 +78,8 @@ impl MemberList {
     pub fn in_try_order(&self) -> Vec<Arc<PoolMember>> {
         let start = self.preferred.load(Ordering::Relaxed);
         let rotated = (0..self.members.len()).map(|step| &self.members[(start + step) % self.members.len()]);
-        let (failed, healthy): (Vec<_>, Vec<_>) = rotated.cloned().partition(|member| member.failed_recently());
+        let (failed, healthy): (Vec<_>, Vec<_>) =
+            rotated.cloned().partition(|member| member.failed_recently());
         healthy.into_iter().chain(failed).collect()
     }
 
@@ -116,7 +117,10 @@ pub(crate) struct ConnectionPool {
 
 impl ConnectionPool {
     /// Creates a pool with its own connections to `endpoints`.
-    pub fn with_endpoints(endpoints: impl IntoIterator<Item = Endpoint>, settings: ClientSettings) -> Arc<Self> {
+    pub fn with_endpoints(
+        endpoints: impl IntoIterator<Item = Endpoint>,
+        settings: ClientSettings,
+    ) -> Arc<Self> {
         let members = endpoints.into_iter().map(PoolMember::new).collect();
         let current = RwLock::new(Arc::new(MemberList { members, preferred: AtomicUsize::new(0) }));
         Arc::new(Self { current, settings })
@@ -141,16 +145,22 @@ impl ConnectionPool {
         let ClientSettings { tls, connect_timeout, credentials, .. } = &self.settings;
         let connection = member.connect(tls.as_ref(), time_limit.min(*connect_timeout)).await?;
         let Some(credentials) = credentials else { return Ok(connection) };
-        let token = tokio::time::timeout(time_limit, credentials.token(&connection)).await.unwrap_or_else(|_| {
-            let reason = format!("the member did not respond to the authentication request within {time_limit:?}");
-            Err(Error::new(ErrorKind::Unreachable, reason))
-        });
+        let token =
+            tokio::time::timeout(time_limit, credentials.token(&connection)).await.unwrap_or_else(|_| {
+                let reason =
+                    format!("the member did not respond to the authentication request within {time_limit:?}");
+                Err(Error::new(ErrorKind::Unreachable, reason))
+            });
         let token = token.map_err(|error| error.at(&member.endpoint))?;
         Ok(connection.with_token(Arc::clone(credentials), token))
     }
 }
 
-fn members(endpoints: &[String], tls_default: bool, existing: &[Arc<PoolMember>]) -> Result<MemberList, Error> {
+fn members(
+    endpoints: &[String],
+    tls_default: bool,
+    existing: &[Arc<PoolMember>],
+) -> Result<MemberList, Error> {
     if endpoints.is_empty() {
         return Err(Error::config("a client needs at least one endpoint"));
     }

@@ -116,15 +116,19 @@ impl ClientTls {
             let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
             // openssl marks self-signed certificates as CA certificates too, so a trusted certificate is also
             // accepted as the server's own.
-            verifier_accepting_trusted_ca_certs(verifier.map_err(|error| Error::config(format!("TLS: {error}")))?, trusted)
+            verifier_accepting_trusted_ca_certs(
+                verifier.map_err(|error| Error::config(format!("TLS: {error}")))?,
+                trusted,
+            )
         };
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match &self.certificate {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
                 let chain = certificates(certificate)?;
-                let secret = PrivateKeyDer::from_pem_file(key)
-                    .map_err(|error| Error::config(format!("cannot load the key file {}: {error}", key.display())))?;
+                let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| {
+                    Error::config(format!("cannot load the key file {}: {error}", key.display()))
+                })?;
                 builder.with_client_auth_cert(chain, secret).map_err(|error| {
                     Error::config(format!("{} and {}: {error}", certificate.display(), key.display()))
                 })?
@@ -143,16 +147,18 @@ impl ClientTls {
         let mut roots = RootCertStore::empty();
         let trusted = certificates(file)?;
         for certificate in &trusted {
-            roots
-                .add(certificate.clone())
-                .map_err(|error| Error::config(format!("cannot load the CA file {}: {error}", file.display())))?;
+            roots.add(certificate.clone()).map_err(|error| {
+                Error::config(format!("cannot load the CA file {}: {error}", file.display()))
+            })?;
         }
         Ok((roots, trusted))
     }
 }
 
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let invalid = |reason: String| Error::config(format!("cannot load the certificate file {}: {reason}", file.display()));
+    let invalid = |reason: String| {
+        Error::config(format!("cannot load the certificate file {}: {reason}", file.display()))
+    };
     let parsed = CertificateDer::pem_file_iter(file)
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
         .map_err(|error| invalid(error.to_string()))?;

@@ -200,8 +200,10 @@ impl TxnResponse {
             Some(Response::ResponsePut(reply)) => Ok(OpResponse::Put(reply)),
             Some(Response::ResponseDeleteRange(reply)) => Ok(OpResponse::Delete(reply)),
             Some(Response::ResponseTxn(reply)) => Self::read(reply).map(OpResponse::Txn),
-            None => Err(Error::new(ErrorKind::Other, "the server returned an empty response for an operation")
-                .with_outcome(Outcome::Unknown)),
+            None => {
+                Err(Error::new(ErrorKind::Other, "the server returned an empty response for an operation")
+                    .with_outcome(Outcome::Unknown))
+            }
         };
         let responses = reply.responses.into_iter().map(read).collect::<Result<_, _>>()?;
         Ok(Self { header: reply.header, succeeded: reply.succeeded, responses })

@@ -184,7 +184,10 @@ impl Client {
         let opening = watcher.open_anywhere();
         let time_limit = self.pool.settings.request_timeout;
         let stream = tokio::time::timeout(time_limit, opening).await.unwrap_or_else(|_| {
-            Err(Error::new(ErrorKind::Timeout, format!("no member confirmed the watch within {time_limit:?}")))
+            Err(Error::new(
+                ErrorKind::Timeout,
+                format!("no member confirmed the watch within {time_limit:?}"),
+            ))
         })?;
         let (sender, responses) = mpsc::channel(RESPONSES_QUEUED_MAX);
         let (progress, progress_requests) = mpsc::channel(1);
@@ -204,7 +207,9 @@ impl Client {
             Ok::<_, Error>(false)
         };
         // The caller catches up on missed events by reading again.
-        waiting.await.or_else(|error| if error.kind() == ErrorKind::Compacted { Ok(false) } else { Err(error) })
+        waiting
+            .await
+            .or_else(|error| if error.kind() == ErrorKind::Compacted { Ok(false) } else { Err(error) })
     }
 }
 
@@ -228,7 +233,12 @@ struct WatchTask {
 }
 
 impl WatchTask {
-    async fn run(mut self, mut stream: WatchStream, responses: ResponseSender, mut progress: mpsc::Receiver<()>) {
+    async fn run(
+        mut self,
+        mut stream: WatchStream,
+        responses: ResponseSender,
+        mut progress: mpsc::Receiver<()>,
+    ) {
         let error = loop {
             let Err(reason) = self.follow(&mut stream, &responses, &mut progress).await else { return };
             if is_final(&reason) {
@@ -266,8 +276,8 @@ impl WatchTask {
                 }
                 () = responses.closed() => return Ok(()),
             };
-            let response =
-                response.ok_or_else(|| Error::new(ErrorKind::ConnectionLost, "the member ended the watch"))?;
+            let response = response
+                .ok_or_else(|| Error::new(ErrorKind::ConnectionLost, "the member ended the watch"))?;
             if response.canceled {
                 return Err(canceled(&response));
             }
@@ -340,13 +350,17 @@ impl WatchTask {
             Err(_) => Err(Error::new(ErrorKind::Timeout, "the member did not confirm the watch")),
         }
         .map_err(|error| error.at(&member.endpoint))?;
-        let first =
-            first.ok_or_else(|| Error::new(ErrorKind::ConnectionLost, "the member closed the stream before confirming the watch"))?;
+        let first = first.ok_or_else(|| {
+            Error::new(ErrorKind::ConnectionLost, "the member closed the stream before confirming the watch")
+        })?;
         if first.canceled {
             return Err(canceled(&first).at(&member.endpoint));
         }
         if !first.created || !first.events.is_empty() {
-            return Err(Error::new(ErrorKind::Other, "the server's first response was not a watch confirmation"));
+            return Err(Error::new(
+                ErrorKind::Other,
+                "the server's first response was not a watch confirmation",
+            ));
         }
         if self.next_revision == 0 {
             // Resume from this revision after a failover, so that no later change is missed.
@@ -361,7 +375,10 @@ fn convert_event(event: mvccpb::Event) -> Result<Event, Error> {
         Ok(mvccpb::event::EventType::Put) => EventKind::Put,
         Ok(mvccpb::event::EventType::Delete) => EventKind::Delete,
         Err(_) => {
-            return Err(Error::new(ErrorKind::Other, format!("received an event of unknown type {}", event.r#type)));
+            return Err(Error::new(
+                ErrorKind::Other,
+                format!("received an event of unknown type {}", event.r#type),
+            ));
         }
     };
     let kv = event.kv.ok_or_else(|| Error::new(ErrorKind::Other, "received an event without a key"))?;

@@ -9,7 +9,7 @@ use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use quorate_tls::{TlsConnector, PortKind, TlsSettings, MaybeTlsStream, TlsError};
+use quorate_tls::{MaybeTlsStream, PortKind, TlsConnector, TlsError, TlsSettings};
 use tokio::net::TcpStream;
 
 use crate::connection::{BodyError, read_body, send};
@@ -160,7 +160,8 @@ impl HttpRequest {
         let response = send(stream, request).await?;
         let status = response.status();
         if status.is_redirection()
-            && let Some(location) = response.headers().get(LOCATION).and_then(|location| location.to_str().ok())
+            && let Some(location) =
+                response.headers().get(LOCATION).and_then(|location| location.to_str().ok())
         {
             return Ok(AttemptResult::Redirect(resolve_redirect(&uri, location)));
         }
@@ -172,8 +173,10 @@ impl HttpRequest {
 /// Opens a `CONNECT` tunnel through a proxy, so that the proxy cannot read the traffic.
 async fn tunnel(proxy: &str, host: &str, port: u16) -> Result<TcpStream, AttemptError> {
     let target = format!("{host}:{port}");
-    let request =
-        Request::connect(&target).header(HOST, &target).body(Full::default()).map_err(|_| AttemptError::Url)?;
+    let request = Request::connect(&target)
+        .header(HOST, &target)
+        .body(Full::default())
+        .map_err(|_| AttemptError::Url)?;
     let response = send(TcpStream::connect(proxy).await?, request).await?;
     if response.status() != StatusCode::OK {
         return Err(AttemptError::Proxy(format!("{:?} {}", response.version(), response.status())));

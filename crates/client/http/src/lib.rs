@@ -10,4 +10,4 @@ mod connection;
 mod http_client;
 
 pub use connection::{BodyError, HttpConnection, read_body, send};
-pub use http_client::{HttpResponse, HttpRequest, HttpError, system_cas, system_connector};
+pub use http_client::{HttpError, HttpRequest, HttpResponse, system_cas, system_connector};

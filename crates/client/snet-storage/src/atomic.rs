@@ -215,7 +215,8 @@ pub trait AtomicStorage: Send + Sync {
     ///
     /// # Errors
     /// - `Unavailable`: the cluster did not serve the request; it is safe to retry.
-    fn page<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, limit: usize) -> StorageFuture<'a, Page>;
+    fn page<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, limit: usize)
+    -> StorageFuture<'a, Page>;
 
     /// Reads all keys that start with `prefix`, in key order, at a single revision. Use [`Self::page`] if
     /// there are many keys.
@@ -258,7 +259,9 @@ pub trait AtomicStorage: Send + Sync {
         Box::pin(async move {
             match self.commit(Commit::new(vec![], vec![Write::put(key, value)])).await? {
                 Committed::Yes { revision, .. } => Ok(revision),
-                Committed::No { .. } => Err(StorageError::InvalidResponse("an unconditional put reported a failed condition")),
+                Committed::No { .. } => {
+                    Err(StorageError::InvalidResponse("an unconditional put reported a failed condition"))
+                }
             }
         })
     }
@@ -276,7 +279,12 @@ pub trait AtomicStorage: Send + Sync {
     ///
     /// # Errors
     /// The same as for [`Self::commit`].
-    fn compare_and_swap<'a>(&'a self, key: &'a [u8], previous: &'a [u8], next: &'a [u8]) -> StorageFuture<'a, bool> {
+    fn compare_and_swap<'a>(
+        &'a self,
+        key: &'a [u8],
+        previous: &'a [u8],
+        next: &'a [u8],
+    ) -> StorageFuture<'a, bool> {
         Box::pin(self.write_if(key, Is::Value(Bytes::copy_from_slice(previous)), Write::put(key, next)))
     }
 

@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::atomic::{
-    StorageFuture, AtomicStorage, Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Page, Reading,
-    Write,
+    AtomicStorage, Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Page, Reading,
+    StorageFuture, Write,
 };
 use crate::error::StorageError;
 use crate::limits::Limits;
@@ -178,7 +178,9 @@ fn reading(revision: i64, responses: Vec<OpResponse>, keys: usize) -> Result<Rea
     for response in responses.into_iter().take(keys) {
         match response {
             OpResponse::Get(mut reply) => entries.push(reply.kvs.pop().map(entry)),
-            _ => return Err(StorageError::InvalidResponse("a read operation has a response of another type")),
+            _ => {
+                return Err(StorageError::InvalidResponse("a read operation has a response of another type"));
+            }
         }
     }
     if entries.len() < keys {
@@ -231,7 +233,12 @@ impl AtomicStorage for Cluster {
         })
     }
 
-    fn page<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, limit: usize) -> StorageFuture<'a, Page> {
+    fn page<'a>(
+        &'a self,
+        prefix: &'a [u8],
+        after: Option<&'a [u8]>,
+        limit: usize,
+    ) -> StorageFuture<'a, Page> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         Box::pin(self.read_page(prefix, after, limit, 0))
     }

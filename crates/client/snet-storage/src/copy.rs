@@ -110,7 +110,10 @@ enum CopyAction {
     Delete(Bytes),
 }
 
-async fn next_action(from: &mut PageCursor<'_>, to: &mut PageCursor<'_>) -> Result<Option<CopyAction>, StorageError> {
+async fn next_action(
+    from: &mut PageCursor<'_>,
+    to: &mut PageCursor<'_>,
+) -> Result<Option<CopyAction>, StorageError> {
     from.fill().await?;
     to.fill().await?;
     let order = match (from.entries.front(), to.entries.front()) {
@@ -201,7 +204,9 @@ pub async fn verify_copy(
             None => break,
             Some(CopyAction::Equal) => {}
             Some(CopyAction::Write(kind, entry)) => differences.push(Difference { key: entry.key, kind }),
-            Some(CopyAction::Delete(key)) => differences.push(Difference { key, kind: DifferenceKind::Extra }),
+            Some(CopyAction::Delete(key)) => {
+                differences.push(Difference { key, kind: DifferenceKind::Extra })
+            }
         }
     }
     Ok(differences)

@@ -51,8 +51,8 @@ mod transaction;
 mod typed;
 
 pub use atomic::{
-    StorageFuture, AtomicStorage, Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Page, Reading,
-    Write,
+    AtomicStorage, Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Page, Reading,
+    StorageFuture, Write,
 };
 pub use cluster::{Cluster, Probe};
 pub use codec::{Codec, CodecError, Json, Raw, Text};

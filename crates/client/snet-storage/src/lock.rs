@@ -17,7 +17,9 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use crate::atomic::{Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Write, wait_for_loss};
+use crate::atomic::{
+    Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Write, wait_for_loss,
+};
 use crate::error::{StorageError, display_key};
 
 /// The default TTL of a lock's lease.
@@ -118,7 +120,9 @@ impl Locks {
             return Err(self.held_error(name, holder));
         }
         let ticket = self.enqueue(name).await?;
-        let Some(ahead) = self.find_predecessor(name, &ticket).await? else { return Ok(ticket.into_lock(name)) };
+        let Some(ahead) = self.find_predecessor(name, &ticket).await? else {
+            return Ok(ticket.into_lock(name));
+        };
         ticket.leave().await?;
         Err(self.held_error(name, ahead))
     }
@@ -133,7 +137,9 @@ impl Locks {
         let deadline = Instant::now() + timeout;
         let ticket = self.enqueue(name).await?;
         loop {
-            let Some(ahead) = self.find_predecessor(name, &ticket).await? else { return Ok(ticket.into_lock(name)) };
+            let Some(ahead) = self.find_predecessor(name, &ticket).await? else {
+                return Ok(ticket.into_lock(name));
+            };
             let waiting = self.storage.wait_gone(&ahead.key, ahead.create_revision);
             tokio::select! {
                 gone = timeout_at(deadline, waiting) => match gone {
@@ -167,8 +173,14 @@ impl Locks {
         };
         let key = Bytes::from([name, b"/", format!("{lease:x}").as_bytes()].concat());
         // From here on, dropping the future also removes the queue entry.
-        let mut ticket =
-            QueueTicket { storage: self.storage.clone(), key: key.clone(), lease, revision: 0, guard, revoke_on_drop: true };
+        let mut ticket = QueueTicket {
+            storage: self.storage.clone(),
+            key: key.clone(),
+            lease,
+            revision: 0,
+            guard,
+            revoke_on_drop: true,
+        };
         let condition = Condition::new(&key, Is::Absent);
         let put = Write::put_under_lease(&key, &self.owner, lease);
         // Only this owner knows the lease, so if the key exists, an earlier attempt created it.
@@ -177,7 +189,11 @@ impl Locks {
             Committed::Yes { revision, .. } => revision,
             Committed::No { reading, .. } => match reading.entries.into_iter().next().flatten() {
                 Some(own_entry) => own_entry.create_revision,
-                None => return Err(StorageError::InvalidResponse("the key was reported as both present and absent")),
+                None => {
+                    return Err(StorageError::InvalidResponse(
+                        "the key was reported as both present and absent",
+                    ));
+                }
             },
         };
         Ok(ticket)
@@ -186,8 +202,9 @@ impl Locks {
     /// Returns the entry directly ahead of `ticket` in the queue, or `None` if it is first.
     async fn find_predecessor(&self, name: &[u8], ticket: &QueueTicket) -> Result<Option<Entry>, LockError> {
         let queue = queue(&*self.storage, name).await?;
-        let position =
-            queue.iter().position(|entry| entry.key == ticket.key && entry.create_revision == ticket.revision);
+        let position = queue
+            .iter()
+            .position(|entry| entry.key == ticket.key && entry.create_revision == ticket.revision);
         match position {
             Some(0) => Ok(None),
             // Wait for the predecessor rather than the holder, so that each release wakes only one waiter.

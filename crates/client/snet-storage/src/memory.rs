@@ -16,8 +16,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::atomic::{
-    StorageFuture, AtomicStorage, Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Page, Reading,
-    Write,
+    AtomicStorage, Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Page, Reading,
+    StorageFuture, Write,
 };
 use crate::error::StorageError;
 use crate::limits::Limits;
@@ -75,7 +75,8 @@ impl Memory {
     /// Creates an empty storage with the given limits.
     #[must_use]
     pub fn with_limits(limits: Limits) -> Self {
-        let state = MemoryState { revision: 1, keys: BTreeMap::new(), leases: BTreeMap::new(), last_lease: 0 };
+        let state =
+            MemoryState { revision: 1, keys: BTreeMap::new(), leases: BTreeMap::new(), last_lease: 0 };
         let changed = watch::Sender::new(());
         Self { inner: Arc::new(MemoryInner { limits, state: Mutex::new(state), changed }) }
     }
@@ -208,7 +209,12 @@ impl AtomicStorage for Memory {
         })
     }
 
-    fn page<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, limit: usize) -> StorageFuture<'a, Page> {
+    fn page<'a>(
+        &'a self,
+        prefix: &'a [u8],
+        after: Option<&'a [u8]>,
+        limit: usize,
+    ) -> StorageFuture<'a, Page> {
         Box::pin(async move { Ok(self.state().page(prefix, after, limit)) })
     }
 
@@ -234,7 +240,9 @@ impl LeaseStorage for Memory {
             let mut state = self.state();
             state.last_lease += 1;
             let (id, ttl) = (state.last_lease, Duration::from_secs(u64::from(ttl_seconds.max(1))));
-            state.leases.insert(id, MemoryLease { ttl, expires_at: Instant::now() + ttl, keys: BTreeSet::new() });
+            state
+                .leases
+                .insert(id, MemoryLease { ttl, expires_at: Instant::now() + ttl, keys: BTreeSet::new() });
             Ok(id)
         })
     }

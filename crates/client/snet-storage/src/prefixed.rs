@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use crate::atomic::{
-    StorageFuture, AtomicStorage, Commit, Committed, Entry, LeaseGuard, LeaseStorage, Page, Reading, Write,
+    AtomicStorage, Commit, Committed, Entry, LeaseGuard, LeaseStorage, Page, Reading, StorageFuture, Write,
 };
 use crate::error::StorageError;
 
@@ -60,7 +60,12 @@ impl<S: AtomicStorage> AtomicStorage for Prefixed<S> {
         })
     }
 
-    fn page<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, limit: usize) -> StorageFuture<'a, Page> {
+    fn page<'a>(
+        &'a self,
+        prefix: &'a [u8],
+        after: Option<&'a [u8]>,
+        limit: usize,
+    ) -> StorageFuture<'a, Page> {
         Box::pin(async move {
             let (prefix, after) = (self.with_prefix(prefix), after.map(|after| self.with_prefix(after)));
             let page = self.storage.page(&prefix, after.as_deref(), limit).await?;

@@ -10,7 +10,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use bytes::Bytes;
 
 use crate::atomic::{
-    StorageFuture, AtomicStorage, Commit, Committed, Entry, LeaseGuard, LeaseStorage, Page, Reading,
+    AtomicStorage, Commit, Committed, Entry, LeaseGuard, LeaseStorage, Page, Reading, StorageFuture,
 };
 use crate::copy::{Copied, CopyError, copy_namespace, verify_copy};
 
@@ -102,7 +102,12 @@ impl AtomicStorage for Switch {
         })
     }
 
-    fn page<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, limit: usize) -> StorageFuture<'a, Page> {
+    fn page<'a>(
+        &'a self,
+        prefix: &'a [u8],
+        after: Option<&'a [u8]>,
+        limit: usize,
+    ) -> StorageFuture<'a, Page> {
         Box::pin(async move {
             let _shared = self.gate.read().await;
             self.current().page(prefix, after, limit).await

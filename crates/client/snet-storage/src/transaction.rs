@@ -53,7 +53,8 @@ pub struct Transaction {
 impl Transaction {
     pub(crate) fn new(keys: &[Bytes], reading: Reading) -> Result<Self, StorageError> {
         let keys = keys.iter().map(|key| (key.clone(), None)).collect();
-        let mut transaction = Self { snapshot: Snapshot { revision: 0, source: 0, keys }, tokens: Vec::new() };
+        let mut transaction =
+            Self { snapshot: Snapshot { revision: 0, source: 0, keys }, tokens: Vec::new() };
         transaction.refresh(reading)?;
         Ok(transaction)
     }
@@ -73,7 +74,9 @@ impl Transaction {
 
     pub(crate) fn refresh(&mut self, reading: Reading) -> Result<(), StorageError> {
         if reading.entries.len() != self.snapshot.keys.len() {
-            return Err(StorageError::InvalidResponse("the response does not cover every key of the transaction"));
+            return Err(StorageError::InvalidResponse(
+                "the response does not cover every key of the transaction",
+            ));
         }
         (self.snapshot.revision, self.snapshot.source) = (reading.revision, reading.source);
         for ((_, existing), entry) in self.snapshot.keys.iter_mut().zip(reading.entries) {
@@ -101,9 +104,7 @@ impl Transaction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completed {
     /// The writes were applied at `revision`.
-    Committed {
-        revision: i64,
-    },
+    Committed { revision: i64 },
     /// A key has changed or a lock was lost, and nothing was written.
     ConditionFailed {
         /// Whether a lock was lost, in which case a retry would fail too.
@@ -124,18 +125,14 @@ pub enum Decision<E> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<E> {
     /// The writes were applied at `revision`.
-    Committed {
-        revision: i64,
-    },
+    Committed { revision: i64 },
     /// A condition failed, and a retry was either not allowed or could not succeed. Nothing was changed.
     ConditionFailed {
         /// Whether a lock that fences the plan was lost.
         stale_token: bool,
     },
     /// The keys were changed concurrently in each of the `attempts` attempts. Nothing was changed.
-    RetriesExhausted {
-        attempts: u32,
-    },
+    RetriesExhausted { attempts: u32 },
     /// The transaction function aborted. Nothing was changed.
     Aborted(E),
 }

@@ -45,8 +45,10 @@ pub enum DecodeError {
     Inconsistent { reason: &'static str },
     #[error("raft message has an entry of unknown kind {kind}")]
     EntryKind { kind: u8 },
-    #[error("raft message has an entry with {len} bytes of data, which is invalid for its kind or exceeds \
-         the limit")]
+    #[error(
+        "raft message has an entry with {len} bytes of data, which is invalid for its kind or exceeds \
+         the limit"
+    )]
     EntryLength { len: u64 },
     #[error("raft message contains an invalid membership: {0}")]
     Membership(#[from] MembershipError),
@@ -201,7 +203,10 @@ pub(crate) fn decode(bytes: &Bytes) -> Result<(MessageKind, eraftpb::Message), D
     if message.from == 0 || message.to == 0 || message.from == message.to {
         return Err(DecodeError::Members { from: message.from, to: message.to });
     }
-    require((message.term == 0) == (message_kind == MessageKind::ReadIndex), "the term must be 0 in a read request and nonzero otherwise")?;
+    require(
+        (message.term == 0) == (message_kind == MessageKind::ReadIndex),
+        "the term must be 0 in a read request and nonzero otherwise",
+    )?;
     decode_body(message_kind, &mut message, &mut reader)?;
     match reader.remaining() {
         0 => Ok((message_kind, message)),
@@ -223,7 +228,10 @@ fn decode_body(
             if message.reject {
                 message.reject_hint = reader.varint()?;
                 message.log_term = reader.varint()?;
-                require(message.reject_hint <= message.index, "the rejection hint exceeds the rejected index")?;
+                require(
+                    message.reject_hint <= message.index,
+                    "the rejection hint exceeds the rejected index",
+                )?;
             }
         }
         MessageKind::RequestVote | MessageKind::RequestPreVote => {
@@ -234,9 +242,15 @@ fn decode_body(
             message.log_term = reader.varint()?;
             message.commit = reader.varint()?;
             message.commit_term = reader.varint()?;
-            require((message.index == 0) == (message.log_term == 0), "the log index and log term must both be 0 or both be nonzero")?;
+            require(
+                (message.index == 0) == (message.log_term == 0),
+                "the log index and log term must both be 0 or both be nonzero",
+            )?;
             require(message.log_term <= message.term, "the log term exceeds the message's term")?;
-            require(message.commit <= message.index && message.commit_term <= message.log_term, "the commit index or term is past the end of the log")?;
+            require(
+                message.commit <= message.index && message.commit_term <= message.log_term,
+                "the commit index or term is past the end of the log",
+            )?;
         }
         MessageKind::RequestVoteResponse | MessageKind::RequestPreVoteResponse => {
             message.reject = reader.flag()?;
@@ -255,10 +269,14 @@ fn decode_body(
         MessageKind::ReadIndex | MessageKind::ReadIndexResponse => {
             message.index = reader.varint()?;
             let token = reader.take(ReadToken::BYTES)?;
-            let requester = ReadToken::from_bytes(&token).expect("the slice has the length of a read token").member.0;
+            let requester =
+                ReadToken::from_bytes(&token).expect("the slice has the length of a read token").member.0;
             let expected = if message_kind == MessageKind::ReadIndex { message.from } else { message.to };
             require(requester == expected, "the read token names a different requester")?;
-            require(message_kind == MessageKind::ReadIndexResponse || message.index == 0, "a read request must have index 0")?;
+            require(
+                message_kind == MessageKind::ReadIndexResponse || message.index == 0,
+                "a read request must have index 0",
+            )?;
             message.set_entries(vec![eraftpb::Entry { data: token, ..Default::default() }].into());
         }
     }
@@ -269,7 +287,10 @@ fn decode_append(message: &mut eraftpb::Message, reader: &mut MessageDecoder<'_>
     message.index = reader.varint()?;
     message.log_term = reader.varint()?;
     message.commit = reader.varint()?;
-    require((message.index == 0) == (message.log_term == 0), "the log index and log term must both be 0 or both be nonzero")?;
+    require(
+        (message.index == 0) == (message.log_term == 0),
+        "the log index and log term must both be 0 or both be nonzero",
+    )?;
     require(message.log_term <= message.term, "the log term exceeds the message's term")?;
     let count = reader.varint()?;
     let capacity = usize::try_from(count).unwrap_or(usize::MAX);
@@ -283,10 +304,14 @@ fn decode_append(message: &mut eraftpb::Message, reader: &mut MessageDecoder<'_>
         let kind = reader.byte()?;
         let kind = EntryKind::from_code(kind).ok_or(DecodeError::EntryKind { kind })?;
         let entry_term = reader.varint()?;
-        require(entry_term >= term && entry_term <= message.term, "an entry's term is lower than its predecessor's or higher than the message's")?;
+        require(
+            entry_term >= term && entry_term <= message.term,
+            "an entry's term is lower than its predecessor's or higher than the message's",
+        )?;
         term = entry_term;
         let len = reader.varint()?;
-        let valid_len = usize::try_from(len).ok().filter(|len| *len <= ENTRY_BYTES_MAX && kind.is_valid_len(*len));
+        let valid_len =
+            usize::try_from(len).ok().filter(|len| *len <= ENTRY_BYTES_MAX && kind.is_valid_len(*len));
         let data = reader.take(valid_len.ok_or(DecodeError::EntryLength { len })?)?;
         entries.push(raft_entry(kind, term, index, data));
     }
@@ -294,7 +319,10 @@ fn decode_append(message: &mut eraftpb::Message, reader: &mut MessageDecoder<'_>
     Ok(())
 }
 
-fn decode_snapshot(message: &mut eraftpb::Message, reader: &mut MessageDecoder<'_>) -> Result<(), DecodeError> {
+fn decode_snapshot(
+    message: &mut eraftpb::Message,
+    reader: &mut MessageDecoder<'_>,
+) -> Result<(), DecodeError> {
     let (index, term) = (reader.varint()?, reader.varint()?);
     require(index > 0 && term > 0, "the snapshot has index 0 or term 0")?;
     require(term <= message.term, "the snapshot's term exceeds the message's term")?;

@@ -65,9 +65,7 @@ impl Config {
             return invalid("the member ID must not be 0");
         }
         if self.heartbeat_ticks == 0 || self.election_timeout_ticks <= self.heartbeat_ticks {
-            return invalid(
-                "heartbeat_ticks must be greater than 0 and less than election_timeout_ticks",
-            );
+            return invalid("heartbeat_ticks must be greater than 0 and less than election_timeout_ticks");
         }
         if self.message_bytes_max == 0 || self.message_bytes_max > MESSAGE_BYTES_MAX - HEADROOM_BYTES {
             return invalid("message_bytes_max must be between 1 and 8 MiB minus 64 KiB");
@@ -82,8 +80,10 @@ impl Config {
         }
         if self.uncommitted_bytes_max < ENTRY_BYTES_MAX || self.uncommitted_bytes_max < self.message_bytes_max
         {
-            return invalid("uncommitted_bytes_max must be at least the maximum entry size (4 MiB) and at least \
-                 message_bytes_max");
+            return invalid(
+                "uncommitted_bytes_max must be at least the maximum entry size (4 MiB) and at least \
+                 message_bytes_max",
+            );
         }
         if self.log_bytes_max < self.uncommitted_bytes_max {
             return invalid("log_bytes_max must be at least uncommitted_bytes_max");

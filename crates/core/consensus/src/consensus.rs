@@ -29,7 +29,7 @@ use crate::outstanding::OutstandingReadies;
 use crate::reads::{ReadOutcome, ReadToken};
 use crate::ready::RoleChange;
 use crate::restored::{RestoredState, RestoredStateError};
-use crate::status::{ReplicationProgress, ReplicationState, Role, ConsensusStatus};
+use crate::status::{ConsensusStatus, ReplicationProgress, ReplicationState, Role};
 use crate::validation::StepError;
 
 /// An error from starting consensus.
@@ -372,7 +372,9 @@ impl Consensus {
     /// already have been passed to [`Self::apply_membership`].
     pub fn applied(&mut self, index: LogIndex) {
         assert!(
-            self.undecided_membership.front().is_none_or(|undecided_membership| *undecided_membership > index),
+            self.undecided_membership
+                .front()
+                .is_none_or(|undecided_membership| *undecided_membership > index),
             "index {index} was applied before membership entry {:?} was accepted or rejected",
             self.undecided_membership.front()
         );
@@ -383,7 +385,10 @@ impl Consensus {
     fn apply_to(&mut self, index: LogIndex) {
         let raft_log = &self.node.raft.raft_log;
         let readable = raft_log.committed.min(raft_log.persisted);
-        assert!(index.0 <= readable, "index {index} was applied, but entries are committed and durable only up to {readable}");
+        assert!(
+            index.0 <= readable,
+            "index {index} was applied, but entries are committed and durable only up to {readable}"
+        );
         // An installed snapshot may already be ahead of the apply stage.
         if index.0 > raft_log.applied {
             self.node.advance_apply_to(index.0);
@@ -410,7 +415,11 @@ impl Consensus {
             .node
             .apply_conf_change(&change.to_raft())
             .expect("a validated single-member change can be applied");
-        assert_eq!(Membership::from_raft(&state), expected, "the raft crate must compute the same membership");
+        assert_eq!(
+            Membership::from_raft(&state),
+            expected,
+            "the raft crate must compute the same membership"
+        );
         let raft = &mut self.node.raft;
         // The `raft` crate lets a removed leader continue, and would panic when that leader next counts
         // itself.
@@ -571,7 +580,10 @@ impl Consensus {
         assert!(log.applied <= log.committed, "the applied index must not exceed the commit index");
         assert!(log.committed <= log.last_index(), "the commit index must not exceed the last index");
         assert!(log.persisted <= log.last_index(), "the persisted index must not exceed the last index");
-        assert!(self.outstanding.durable().0 <= raft.term, "the durable term must not exceed the current term");
+        assert!(
+            self.outstanding.durable().0 <= raft.term,
+            "the durable term must not exceed the current term"
+        );
         if raft.state == StateRole::Leader {
             assert_eq!(raft.leader_id, raft.id, "a leader must name itself as leader");
             assert_eq!(raft.vote, raft.id, "a leader must have voted for itself");

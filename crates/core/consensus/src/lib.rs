@@ -51,7 +51,7 @@ pub use proposals::ProposeError;
 pub use reads::{ReadOutcome, ReadToken};
 pub use ready::{Ready, RoleChange};
 pub use restored::{RestoredState, RestoredStateError};
-pub use status::{ReplicationProgress, ReplicationState, Role, ConsensusStatus};
+pub use status::{ConsensusStatus, ReplicationProgress, ReplicationState, Role};
 pub use validation::StepError;
 
 /// The maximum size of an entry's data. Larger commands are split into several entries.

@@ -69,7 +69,12 @@ impl MemoryLog {
     pub(crate) fn append(&mut self, entries: &[eraftpb::Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.compacted.0, "entry {} has already been compacted", first.index);
-        assert!(first.index <= self.last() + 1, "appending entry {} after entry {} would leave a gap", first.index, self.last());
+        assert!(
+            first.index <= self.last() + 1,
+            "appending entry {} after entry {} would leave a gap",
+            first.index,
+            self.last()
+        );
         while self.last() >= first.index {
             let replaced = self.entries.pop_back().expect("the log is not empty");
             self.bytes -= entry_bytes(&replaced);
@@ -96,7 +101,11 @@ impl MemoryLog {
 
     /// Drops the entries up to `through`, which must not be past the end of the log.
     pub(crate) fn compact(&mut self, through: u64) {
-        assert!(through <= self.last(), "cannot compact through index {through}: the log ends at {}", self.last());
+        assert!(
+            through <= self.last(),
+            "cannot compact through index {through}: the log ends at {}",
+            self.last()
+        );
         while self.compacted.0 < through {
             let dropped = self.entries.pop_front().expect("the log is not empty");
             self.bytes -= entry_bytes(&dropped);

@@ -246,9 +246,13 @@ impl MembershipEntry {
 pub enum MembershipDecodeError {
     #[error("membership entry of {len} bytes is too short; the log is corrupt or was not written by quorate")]
     Truncated { len: usize },
-    #[error("membership entry has version {version}, which this binary does not support; upgrade this member")]
+    #[error(
+        "membership entry has version {version}, which this binary does not support; upgrade this member"
+    )]
     UnknownVersion { version: u8 },
-    #[error("membership entry has change type {change}, which this binary does not support; upgrade this member")]
+    #[error(
+        "membership entry has change type {change}, which this binary does not support; upgrade this member"
+    )]
     UnknownChange { change: u8 },
     #[error("membership entry has the invalid member ID 0")]
     ZeroId,

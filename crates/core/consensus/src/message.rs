@@ -287,10 +287,14 @@ mod tests {
 
     #[test]
     fn previous_index_is_corrected_for_merged_entries() {
-        let fixed = fix_previous_index(append(614, 2, &[552, 553]), |index| (index == 551).then_some(1)).unwrap();
+        let fixed =
+            fix_previous_index(append(614, 2, &[552, 553]), |index| (index == 551).then_some(1)).unwrap();
         assert_eq!((fixed.index, fixed.log_term), (551, 1));
         assert_eq!(fixed.entries.len(), 2);
-        assert!(fix_previous_index(append(614, 2, &[552]), |_| None).is_none(), "the previous entry has been compacted");
+        assert!(
+            fix_previous_index(append(614, 2, &[552]), |_| None).is_none(),
+            "the previous entry has been compacted"
+        );
         let consistent = append(551, 1, &[552]);
         assert_eq!(fix_previous_index(consistent.clone(), |_| None), Some(consistent));
         let empty = append(614, 2, &[]);

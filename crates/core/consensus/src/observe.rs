@@ -121,7 +121,9 @@ impl Consensus {
                     let progress = raft.prs().get(m.from);
                     follower = progress.map(|pr| (message.from(), pr.state, pr.next_idx));
                 }
-                MessageKind::Append if m.term >= raft.term => append_mismatch = self.find_append_mismatch(m.index, m.log_term),
+                MessageKind::Append if m.term >= raft.term => {
+                    append_mismatch = self.find_append_mismatch(m.index, m.log_term)
+                }
                 _ => {}
             }
         }
@@ -168,7 +170,10 @@ impl Consensus {
         let (state, term, leader) = (raft.state, Term(raft.term), raft.leader_id);
         if timed_out && state != StateRole::Follower {
             let again = before.state != StateRole::Follower;
-            self.record_observation(Observation::ElectionTimeout { last_leader: member(before.leader), again });
+            self.record_observation(Observation::ElectionTimeout {
+                last_leader: member(before.leader),
+                again,
+            });
         }
         let mut tally = before.granted;
         if term.0 > before.term && matches!(state, StateRole::Candidate | StateRole::Leader) {
@@ -199,7 +204,8 @@ impl Consensus {
                 // On a joining member, defer this event so that the reason why the leader must send older
                 // entries is reported first.
                 let log = &self.node.raft.raft_log;
-                self.observed.follower_event_deferred = before.heartbeat && leader != 0 && log.last_index() < log.first_index();
+                self.observed.follower_event_deferred =
+                    before.heartbeat && leader != 0 && log.last_index() < log.first_index();
                 if !self.observed.follower_event_deferred {
                     self.record_observation(Observation::Follower { leader: member(leader) });
                 }

@@ -54,7 +54,10 @@ impl OutstandingReadies {
             if let Some((term, vote)) = ready.term_and_vote {
                 let (term_before, vote_before) = std::mem::replace(&mut self.durable, (term, vote));
                 assert!(term >= term_before, "the term must not decrease");
-                assert!(term > term_before || vote_before == 0 || vote == vote_before, "the vote must not change within a term");
+                assert!(
+                    term > term_before || vote_before == 0 || vote == vote_before,
+                    "the vote must not change within a term"
+                );
             }
             snapshot = ready.snapshot.or(snapshot);
         }

@@ -106,7 +106,8 @@ impl Consensus {
         let data = MembershipEntry { change, context }.encode();
         // The `raft` crate reads this encoding only during the proposal. Our own encoding is the one that is
         // sent and stored.
-        let raft_change = change.to_raft().write_to_bytes().expect("a message of integer fields always encodes");
+        let raft_change =
+            change.to_raft().write_to_bytes().expect("a message of integer fields always encodes");
         if uncommitted_bytes + raft_change.len() > self.config.uncommitted_bytes_max {
             return Err(ProposeError::UncommittedFull { bytes: uncommitted_bytes });
         }
@@ -119,7 +120,10 @@ impl Consensus {
         // All reasons for rejection were ruled out above: this member is the leader and a member, no transfer
         // is in progress, and the uncommitted bytes are within the limit.
         self.node.raft.step(message).expect("the raft crate accepts a validated proposal");
-        assert_eq!(self.node.raft.pending_conf_index, first.0, "the entry must be appended as a membership change");
+        assert_eq!(
+            self.node.raft.pending_conf_index, first.0,
+            "the entry must be appended as a membership change"
+        );
         Ok((first, Term(self.node.raft.term)))
     }
 

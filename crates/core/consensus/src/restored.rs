@@ -107,11 +107,11 @@ impl RestoredState {
 /// The reason why the restored state is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoredStateError {
-    #[error(
-        "the log has a gap: entry {found} follows entry {after}; restore this member from its peers"
-    )]
+    #[error("the log has a gap: entry {found} follows entry {after}; restore this member from its peers")]
     Gap { after: LogIndex, found: LogIndex },
-    #[error("log entry {index} has term {term}, which is inconsistent with the preceding entry or the hard state")]
+    #[error(
+        "log entry {index} has term {term}, which is inconsistent with the preceding entry or the hard state"
+    )]
     EntryTerm { index: LogIndex, term: Term },
     #[error("log entry {index} has {len} bytes of data, which is invalid for its kind")]
     EntryData { index: LogIndex, len: usize },
@@ -120,7 +120,9 @@ pub enum RestoredStateError {
          both be nonzero"
     )]
     CompactedTerm { compacted: LogIndex, term: Term },
-    #[error("the hard state has term {hard_state}, but the log has reached term {log}: a hard state was lost")]
+    #[error(
+        "the hard state has term {hard_state}, but the log has reached term {log}: a hard state was lost"
+    )]
     HardStateTerm { hard_state: Term, log: Term },
     #[error(
         "the store has applied index {applied}, but the log ends at {last}: log entries were lost; \
@@ -132,7 +134,9 @@ pub enum RestoredStateError {
          between are missing"
     )]
     AppliedBeforeLog { applied: LogIndex, compacted: LogIndex },
-    #[error("index {commit} is committed, but the log ends at {last}: log entries were lost; refusing to start")]
+    #[error(
+        "index {commit} is committed, but the log ends at {last}: log entries were lost; refusing to start"
+    )]
     CommitBeyondLog { commit: LogIndex, last: LogIndex },
     #[error(
         "the membership must be empty if and only if nothing is applied; start from \

@@ -35,8 +35,10 @@ pub enum StepError {
     AckRegressed { from: MemberId, end: LogIndex, acknowledged: LogIndex },
     #[error("snapshot at index {index} with term {term} conflicts with the local committed log")]
     SnapshotConflict { index: LogIndex, term: Term },
-    #[error("the snapshot's membership does not include this member ({id}); the leader must create a newer \
-         snapshot")]
+    #[error(
+        "the snapshot's membership does not include this member ({id}); the leader must create a newer \
+         snapshot"
+    )]
     NotInSnapshot { id: MemberId },
     /// The snapshot's term has ended. Step the message again once a leader is known.
     #[error("the snapshot is from an earlier term, and there is no known leader to respond to")]
@@ -77,7 +79,8 @@ impl Consensus {
             }
             MessageKind::Append => {
                 let bytes = self.log_bytes();
-                let additional_bytes: usize = m.entries.iter().map(|e| payload(e).len() + ENTRY_OVERHEAD_BYTES).sum();
+                let additional_bytes: usize =
+                    m.entries.iter().map(|e| payload(e).len() + ENTRY_OVERHEAD_BYTES).sum();
                 if additional_bytes > 0 && bytes + additional_bytes > self.config.log_bytes_max {
                     return Err(StepError::LogFull { bytes });
                 }
@@ -182,7 +185,8 @@ impl Consensus {
     /// Returns whether `message` is a vote request from a candidate whose log ends before the known commit
     /// index.
     pub(crate) fn must_reject_vote(&self, message: &Message) -> bool {
-        let is_vote_request = matches!(message.kind(), MessageKind::RequestVote | MessageKind::RequestPreVote);
+        let is_vote_request =
+            matches!(message.kind(), MessageKind::RequestVote | MessageKind::RequestPreVote);
         is_vote_request && message.raft.index < self.known_commit.0
     }
 

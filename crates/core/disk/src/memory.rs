@@ -51,7 +51,8 @@ impl MemoryDisk {
         let capacity = *capacity_guard;
         // Without a limit, files can grow concurrently, so the lock is released.
         let _growth_guard = capacity.is_some().then_some(capacity_guard);
-        if capacity.is_some_and(|bytes| self.used_bytes() + len.saturating_sub(current_len()) as u64 > bytes) {
+        if capacity.is_some_and(|bytes| self.used_bytes() + len.saturating_sub(current_len()) as u64 > bytes)
+        {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let mut bytes = contents.0.write().expect("memory file lock");
@@ -71,7 +72,10 @@ impl Disk for MemoryDisk {
         let mut files = self.files.write().expect("memory disk lock");
         if let Some(existing) = files.get(path) {
             if mode.create_new {
-                return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{path}: file already exists")));
+                return Err(io::Error::new(
+                    io::ErrorKind::AlreadyExists,
+                    format!("{path}: file already exists"),
+                ));
             }
             return Ok(Arc::new(MemoryFile { contents: existing.clone(), disk: self.clone() }));
         }

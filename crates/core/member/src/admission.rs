@@ -4,12 +4,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_ids::MemberId;
-use quorate_replica::joining::{Admission, AdmittedMember, AdmissionInput, JoinError, JoiningMember, AdmissionTimeouts, HostView, AdmissionAction};
+use quorate_replica::joining::{
+    Admission, AdmissionAction, AdmissionInput, AdmissionTimeouts, AdmittedMember, HostView, JoinError,
+    JoiningMember,
+};
 use quorate_replica::membership::{Member, MembershipRequest};
 use quorate_replica::{MembershipRejection, RequestError};
 
 use crate::handle::{MemberHandle, SharedMemberState};
-use crate::shell::{Clock, send_request, nanos};
+use crate::shell::{Clock, nanos, send_request};
 
 /// A guard that counts an admission while it runs. A member does not join another cluster while it is
 /// admitting a member to its own.
@@ -39,7 +42,11 @@ impl MemberHandle {
     pub async fn join(&self, joining_member: &JoiningMember) -> Result<AdmittedMember, JoinError> {
         let clock = Clock::start();
         let members = self.members();
-        let (admission, action) = Admission::for_request(joining_member, self.admission_timeouts(), self.host_view(&members, clock));
+        let (admission, action) = Admission::for_request(
+            joining_member,
+            self.admission_timeouts(),
+            self.host_view(&members, clock),
+        );
         self.run_admission(admission, action, clock).await
     }
 
@@ -52,7 +59,12 @@ impl MemberHandle {
     ///
     /// Returns once the joining member has durably switched clusters. Use [`Self::has_finished_joining`] to
     /// find out when it has become a voter.
-    pub async fn merge(&self, name: &str, peer_url: &str, auto_promote: bool) -> Result<AdmittedMember, JoinError> {
+    pub async fn merge(
+        &self,
+        name: &str,
+        peer_url: &str,
+        auto_promote: bool,
+    ) -> Result<AdmittedMember, JoinError> {
         let clock = Clock::start();
         let (admission, action) =
             Admission::for_merge(name, peer_url, auto_promote, self.admission_timeouts(), clock.now());
@@ -69,7 +81,9 @@ impl MemberHandle {
         loop {
             let input = match action {
                 AdmissionAction::Confirm => AdmissionInput::Confirmed(self.read_index().await.map(|_| ())),
-                AdmissionAction::Change(request) => AdmissionInput::Changed(self.change_membership(request).await.map(|_| ())),
+                AdmissionAction::Change(request) => {
+                    AdmissionInput::Changed(self.change_membership(request).await.map(|_| ()))
+                }
                 AdmissionAction::Send { url, request: join_request } => {
                     let response = send_request(&url, self.shared.connector.as_deref(), &join_request).await;
                     AdmissionInput::Response(response.map_err(|error| error.to_string()))
@@ -94,7 +108,13 @@ impl MemberHandle {
 
     fn host_view<'a>(&self, members: &'a [Member], clock: Clock) -> HostView<'a> {
         let is_open = self.shared.join_policy.is_open(&self.store().read());
-        HostView { identity: self.identity(), members, now: clock.now(), join_policy: self.shared.join_policy, is_open }
+        HostView {
+            identity: self.identity(),
+            members,
+            now: clock.now(),
+            join_policy: self.shared.join_policy,
+            is_open,
+        }
     }
 
     /// Removes the member called `name`. Returns the same results as [`Self::change_membership`], and

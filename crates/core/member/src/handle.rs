@@ -14,24 +14,25 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_ids::{LogIndex, MemberId};
-use quorate_models::{ChangeFeeds, LeaderState, RegisteredModel, Model, keys, tree};
+use quorate_models::{ChangeFeeds, LeaderState, Model, RegisteredModel, keys, tree};
 use quorate_replica::envelope::COMMAND_BYTES_MAX;
 use quorate_replica::joining::JoinPolicy;
 use quorate_replica::membership::{Member, MemberList, MembershipRequest};
 use quorate_replica::pipeline::{LogInput, RepairOutcome, TransferInput};
 use quorate_replica::{
-    AppliedResult, MemberIdentity, LogView, MembershipRejection, ProposalResult, RequestError, ReplicationStatistics, ReplicaStatus, VisibleState,
+    AppliedResult, LogView, MemberIdentity, MembershipRejection, ProposalResult, ReplicaStatus,
+    ReplicationStatistics, RequestError, VisibleState,
 };
 use quorate_store::{BodyError, BodyLocation, Store};
 use quorate_tls::TlsConnector;
 use tokio::sync::{broadcast, oneshot, watch};
 
 use crate::large_commands::LargeCommandLimits;
-use crate::shutdown_drain::ShutdownDrain;
 use crate::locks::locked;
 use crate::metrics::Metrics;
-use crate::shell::{InboxFull, Inbox, LogQueue, BlockingPool, runs_stages_inline};
-use crate::waiters::{WaiterSelector, SharedRead, RequestWaiter, PendingRequests};
+use crate::shell::{BlockingPool, Inbox, InboxFull, LogQueue, runs_stages_inline};
+use crate::shutdown_drain::ShutdownDrain;
+use crate::waiters::{PendingRequests, RequestWaiter, SharedRead, WaiterSelector};
 
 /// How long a read of a corrupt record waits for a peer's copy.
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
@@ -175,7 +176,10 @@ impl MemberHandle {
     ///
     /// Any member accepts proposals; a follower forwards them to the leader. `command` must use the encoding
     /// of the model `M`. A command that is too large for one log entry is sent in chunks.
-    pub async fn propose<M: RegisteredModel>(&self, command: Bytes) -> Result<AppliedResult<M::CommandResult>, RequestError> {
+    pub async fn propose<M: RegisteredModel>(
+        &self,
+        command: Bytes,
+    ) -> Result<AppliedResult<M::CommandResult>, RequestError> {
         check_size(command.len(), self.shared.request_bytes_max)?;
         let applied = if command.len() > COMMAND_BYTES_MAX {
             // Boxed so that the future for small commands stays small.
@@ -223,7 +227,10 @@ impl MemberHandle {
         self.change_membership(request).await.map(|_| ())
     }
 
-    pub(crate) async fn submit_proposal(&self, input: impl FnOnce(u64) -> LogInput) -> Result<AppliedResult, RequestError> {
+    pub(crate) async fn submit_proposal(
+        &self,
+        input: impl FnOnce(u64) -> LogInput,
+    ) -> Result<AppliedResult, RequestError> {
         self.send_and_wait(|pending| &mut pending.proposals, input, self.shared.request_timeout).await
     }
 
@@ -268,8 +275,12 @@ impl MemberHandle {
     }
 
     pub(crate) async fn read_index_unshared(&self) -> Result<LogIndex, RequestError> {
-        self.send_and_wait(|pending| &mut pending.reads, |seq| LogInput::Read { seq }, self.shared.request_timeout)
-            .await
+        self.send_and_wait(
+            |pending| &mut pending.reads,
+            |seq| LogInput::Read { seq },
+            self.shared.request_timeout,
+        )
+        .await
     }
 
     /// Returns an error if this member has failed, for example because its data diverged from its peers'. A
@@ -289,7 +300,8 @@ impl MemberHandle {
         if *self.shared.replayed.borrow() {
             return Ok(());
         }
-        let result = Box::pin(tokio::time::timeout(self.shared.request_timeout, self.wait_for_replay())).await;
+        let result =
+            Box::pin(tokio::time::timeout(self.shared.request_timeout, self.wait_for_replay())).await;
         result.map_err(|_| RequestError::Replaying)
     }
 
@@ -301,7 +313,10 @@ impl MemberHandle {
 
     /// Queries the state of the model `M` that only the leader holds. Any member accepts the query. Queries
     /// are idempotent, so a lost one is retried until the request times out.
-    pub async fn query_leader<M: RegisteredModel>(&self, query: LeaderQueryOf<M>) -> Result<LeaderQueryResultOf<M>, RequestError> {
+    pub async fn query_leader<M: RegisteredModel>(
+        &self,
+        query: LeaderQueryOf<M>,
+    ) -> Result<LeaderQueryResultOf<M>, RequestError> {
         const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
         let deadline = tokio::time::Instant::now() + self.shared.request_timeout;
         loop {
@@ -309,8 +324,9 @@ impl MemberHandle {
             match self.send_and_wait(|pending| &mut pending.queries, input, ATTEMPT_TIMEOUT).await {
                 Err(RequestError::TimedOut) if tokio::time::Instant::now() < deadline => {}
                 outcome => {
-                    return outcome
-                        .map(|result| M::unwrap_query_result(result).expect("a query result belongs to the queried model"));
+                    return outcome.map(|result| {
+                        M::unwrap_query_result(result).expect("a query result belongs to the queried model")
+                    });
                 }
             }
         }
@@ -445,8 +461,11 @@ fn check_size(bytes: usize, bytes_max: usize) -> Result<(), RequestError> {
     if bytes > bytes_max { Err(RequestError::TooLarge { bytes, bytes_max }) } else { Ok(()) }
 }
 
-pub(crate) fn into_model_result<M: RegisteredModel>(applied: AppliedResult) -> AppliedResult<M::CommandResult> {
-    let extract = |reply| if let ProposalResult::Model(reply) = reply { M::unwrap_result(reply) } else { None };
+pub(crate) fn into_model_result<M: RegisteredModel>(
+    applied: AppliedResult,
+) -> AppliedResult<M::CommandResult> {
+    let extract =
+        |reply| if let ProposalResult::Model(reply) = reply { M::unwrap_result(reply) } else { None };
     applied.try_map(extract).expect("a command result belongs to the model of the command")
 }
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_models::staged::{self, COMMAND_BYTES_MAX, ChunkedCommand, Staged};
-use quorate_models::{RegisteredModel, ModelId, CommandResult as ModelReply};
+use quorate_models::{CommandResult as ModelReply, ModelId, RegisteredModel};
 use quorate_replica::pipeline::LogInput;
 use quorate_replica::{AppliedResult, ProposalResult, RequestError};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -93,7 +93,10 @@ impl ChunkPermit<'_> {
 
     /// Proposes an entry that changes only staged data. If this fails for any reason, the staged command has
     /// not taken effect.
-    pub async fn propose<M: RegisteredModel>(&self, command: Bytes) -> Result<AppliedResult<M::CommandResult>, RequestError> {
+    pub async fn propose<M: RegisteredModel>(
+        &self,
+        command: Bytes,
+    ) -> Result<AppliedResult<M::CommandResult>, RequestError> {
         match self.handle.submit_proposal(|seq| LogInput::Propose { seq, model: M::ID, command }).await {
             Err(RequestError::TimedOut | RequestError::LeaderChanged) => Err(RequestError::ChunkLost),
             outcome => outcome.map(into_model_result::<M>),
@@ -111,7 +114,8 @@ impl ChunkPermit<'_> {
         let next = || locked(&chunks).next();
         let worker = || async {
             loop {
-                let _permit = self.handle.shared.large_command_limits.chunks.acquire().await.expect(NEVER_CLOSED);
+                let _permit =
+                    self.handle.shared.large_command_limits.chunks.acquire().await.expect(NEVER_CLOSED);
                 let Some(chunk) = next() else { return Ok(()) };
                 self.handle.wait_for_memtable_capacity().await?;
                 if self.propose::<M>(chunk).await?.reply != *expected {
@@ -168,7 +172,8 @@ impl MemberHandle {
     /// Waits until the memtables have free capacity, so that checkpoints can keep up. All writes are rejected
     /// once the memtables are full.
     async fn wait_for_memtable_capacity(&self) -> Result<(), RequestError> {
-        let has_capacity = || self.shared.store.memtable_free_bytes() >= self.shared.chunk_memtable_free_bytes_min;
+        let has_capacity =
+            || self.shared.store.memtable_free_bytes() >= self.shared.chunk_memtable_free_bytes_min;
         let deadline = tokio::time::Instant::now() + self.shared.request_timeout;
         while !has_capacity() {
             if tokio::time::Instant::now() > deadline {
@@ -180,5 +185,7 @@ impl MemberHandle {
     }
 }
 
-const _: () =
-    assert!(CHUNKS_IN_FLIGHT_MAX * staged::CHUNK_BYTES <= 1 << 20, "the chunks in flight must fit in one append message");
+const _: () = assert!(
+    CHUNKS_IN_FLIGHT_MAX * staged::CHUNK_BYTES <= 1 << 20,
+    "the chunks in flight must fit in one append message"
+);

@@ -44,7 +44,8 @@ impl LogRateLimiter {
             }
             let is_recurring = cause.suppressed > 0;
             let interval = if is_recurring { (2 * cause.interval).min(INTERVAL_MAX) } else { INTERVAL_MIN };
-            let suppressed = std::mem::replace(cause, CauseState { logged_at: now, interval, suppressed: 0 }).suppressed;
+            let suppressed =
+                std::mem::replace(cause, CauseState { logged_at: now, interval, suppressed: 0 }).suppressed;
             return Some(suppressed);
         }
         if causes.len() >= CAUSES_MAX
@@ -72,7 +73,9 @@ mod tests {
         assert!(lines.iter().sum::<u64>() > 500_000, "the suppressed lines are counted");
         assert_eq!(limiter.permit_at("a certificate", start), Some(0));
         let later = start + Duration::from_secs(10_000);
-        assert!(limiter.permit_at("garbage", later).is_some() && limiter.permit_at("garbage", later).is_none());
+        assert!(
+            limiter.permit_at("garbage", later).is_some() && limiter.permit_at("garbage", later).is_none()
+        );
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use quorate_ids::LogIndex;
 use quorate_models::QueryResult;
-use quorate_replica::{AppliedResult, LogView, RequestError, ReplicationStatistics};
+use quorate_replica::{AppliedResult, LogView, ReplicationStatistics, RequestError};
 use tokio::runtime;
 use tokio::sync::{Notify, oneshot};
 
@@ -54,7 +54,11 @@ impl<T> RequestWaiter<T> {
 
 impl SharedMemberState {
     /// Delivers results to the requests that are still waiting for them.
-    pub fn complete_requests<T: Send + 'static>(&self, select: WaiterSelector<T>, outcomes: Vec<(u64, RequestResult<T>)>) {
+    pub fn complete_requests<T: Send + 'static>(
+        &self,
+        select: WaiterSelector<T>,
+        outcomes: Vec<(u64, RequestResult<T>)>,
+    ) {
         if outcomes.is_empty() {
             return;
         }

@@ -20,9 +20,9 @@ use quorate_codec::{ByteReader, put_varints};
 use quorate_store::Tables;
 
 use crate::AuthRevision;
+use crate::auth_records::{self, count_after_insert, record_key, remove_with_prefix, rows_with_prefix, text};
 use crate::keys::tables::USERS;
 use crate::mutants::planted;
-use crate::auth_records::{self, count_after_insert, record_key, remove_with_prefix, rows_with_prefix, text};
 
 /// The auth revision at which a command was authorized, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -202,9 +202,11 @@ pub fn role(tables: &Tables, name: &str) -> Option<Role> {
     let mut permissions: Vec<Permission> = rows_with_prefix(tables, USERS, &record_key(PERMISSION, name))
         .into_iter()
         .map(|(rest, row)| {
-            let (len, range) = rest.split_first_chunk().expect("a permission's row key starts with the key length");
+            let (len, range) =
+                rest.split_first_chunk().expect("a permission's row key starts with the key length");
             let (key, end) = range.split_at(u32::from_be_bytes(*len) as usize);
-            let access = row.first().and_then(|code| Access::from_code(*code)).expect("a USERS row is well formed");
+            let access =
+                row.first().and_then(|code| Access::from_code(*code)).expect("a USERS row is well formed");
             Permission { access, key: Bytes::copy_from_slice(key), end: Bytes::copy_from_slice(end) }
         })
         .collect();

@@ -83,7 +83,8 @@ pub(crate) fn text(bytes: &[u8]) -> String {
 
 /// Returns the names of all records of one kind, sorted.
 pub(crate) fn names(tables: &Tables, table: TableId, kind: u8) -> Vec<String> {
-    let mut names: Vec<String> = suffixes_with_prefix(tables, table, &[kind]).iter().map(|rest| text(&rest[2..])).collect();
+    let mut names: Vec<String> =
+        suffixes_with_prefix(tables, table, &[kind]).iter().map(|rest| text(&rest[2..])).collect();
     names.sort();
     names
 }

@@ -94,6 +94,10 @@ mod tests {
         clock.on_entry_applied(ClusterTime(5_000), Monotonic(10));
         assert_eq!(clock.due_at(ClusterTime(5_020)), Some(Monotonic(30)));
         clock.on_entry_applied(ClusterTime(5_005), Monotonic(20));
-        assert_eq!(clock.due_at(ClusterTime(5_020)), Some(Monotonic(30)), "an older timestamp does not change the estimate");
+        assert_eq!(
+            clock.due_at(ClusterTime(5_020)),
+            Some(Monotonic(30)),
+            "an older timestamp does not change the estimate"
+        );
     }
 }

@@ -63,7 +63,9 @@ pub trait FeedEvent {
 
 /// The error returned to a reader that requests events that have been evicted from the feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the event at position {requested} is no longer in memory; the oldest available position is {oldest}")]
+#[error(
+    "the event at position {requested} is no longer in memory; the oldest available position is {oldest}"
+)]
 pub struct EventsEvicted<At: FeedPosition> {
     pub requested: At,
     pub oldest: At,
@@ -143,7 +145,11 @@ impl<E: FeedEvent> ChangeFeed<E> {
 
     /// Returns up to `events_max` events in order, starting at position `from`. The result is empty if there
     /// are none yet.
-    pub fn since(&self, from: E::Position, events_max: usize) -> Result<Vec<Arc<E>>, EventsEvicted<E::Position>> {
+    pub fn since(
+        &self,
+        from: E::Position,
+        events_max: usize,
+    ) -> Result<Vec<Arc<E>>, EventsEvicted<E::Position>> {
         let ring = self.read();
         let oldest = ring.oldest();
         if from.number() < oldest {

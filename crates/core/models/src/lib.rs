@@ -14,28 +14,30 @@
 #![forbid(unsafe_code)]
 
 pub mod accounts;
+mod auth_records;
+mod encoding;
 mod expiry_clock;
 pub mod feed;
 pub mod jobs;
 pub mod keys;
-mod registry;
 mod model;
 pub mod mutants;
-mod encoding;
-mod auth_records;
+mod registry;
 mod scans;
 pub mod staged;
 pub mod streams;
 pub mod tree;
 
-pub use feed::EventsEvicted;
-pub use registry::{
-    QueryResult, Command, DecodeError, ChangeFeeds, COMMAND_KINDS, LeaderStates, RegisteredModel, Models, Query, CommandResult, TABLES, is_auth_enabled,
-    inner_command_kind, table, table_hashes, tables_larger_than_memory,
-};
-pub use model::{CommandKind, LeaderState, FeatureVersion, Model, ModelId, NoQuery, TableSpec};
 pub use auth_records::{
-    AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AUTH_RECORDS_MAX, AuthRevision, Authorization,
+    AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AUTH_RECORDS_MAX, AuthRevision,
+    Authorization,
+};
+pub use feed::EventsEvicted;
+pub use model::{CommandKind, FeatureVersion, LeaderState, Model, ModelId, NoQuery, TableSpec};
+pub use registry::{
+    COMMAND_KINDS, ChangeFeeds, Command, CommandResult, DecodeError, LeaderStates, Models, Query,
+    QueryResult, RegisteredModel, TABLES, inner_command_kind, is_auth_enabled, table, table_hashes,
+    tables_larger_than_memory,
 };
 
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@ use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_store::{Store, TableId, Tables};
 
 use crate::accounts::AuthorizedAt;
-use crate::{AuthRevision, ApplyCursor, EntryTimestamps, ApplyStep};
+use crate::{ApplyCursor, ApplyStep, AuthRevision, EntryTimestamps};
 
 /// Identifies the model to which a command belongs. The number is stored in the log and is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -175,7 +175,12 @@ pub trait LeaderState<M: Model>: Default {
     );
 
     /// Runs a query. Returns `None` if [`Self::on_command_applied`] will produce the result later.
-    fn query(&mut self, origin: RequestOrigin, query: Self::Query, now: Monotonic) -> Option<Self::QueryResult>;
+    fn query(
+        &mut self,
+        origin: RequestOrigin,
+        query: Self::Query,
+        now: Monotonic,
+    ) -> Option<Self::QueryResult>;
 
     /// Returns the earliest deadline.
     fn next_deadline(&self, model: &M) -> Option<Monotonic>;

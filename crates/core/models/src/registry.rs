@@ -15,7 +15,7 @@ use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Revision, Term, WallTim
 use quorate_store::{Store, TableId, Tables};
 
 use crate::mutants::planted;
-use crate::{ApplyCursor, CommandKind, LeaderState, Model, ModelId, EntryTimestamps, ApplyStep, TableSpec};
+use crate::{ApplyCursor, ApplyStep, CommandKind, EntryTimestamps, LeaderState, Model, ModelId, TableSpec};
 
 /// Conversions between the types of one registered model and the enums that cover all models.
 pub trait RegisteredModel: Model {
@@ -23,7 +23,9 @@ pub trait RegisteredModel: Model {
     fn unwrap_result(result: CommandResult) -> Option<Self::CommandResult>;
     fn wrap_query(query: <Self::LeaderState as LeaderState<Self>>::Query) -> Query;
     /// Extracts this model's query result. Returns `None` if the result belongs to another model.
-    fn unwrap_query_result(result: QueryResult) -> Option<<Self::LeaderState as LeaderState<Self>>::QueryResult>;
+    fn unwrap_query_result(
+        result: QueryResult,
+    ) -> Option<<Self::LeaderState as LeaderState<Self>>::QueryResult>;
 }
 
 /// A model and its change feed.
@@ -308,8 +310,12 @@ pub fn tables_larger_than_memory() -> Vec<TableId> {
 ///
 /// A table added in a later version is left out while it is empty. Members running an older version that
 /// lacks the table therefore compute the same hashes during a rolling upgrade.
-pub fn table_hashes(tables: &Tables, is_supported: impl Fn(&TableSpec) -> bool) -> impl Iterator<Item = u128> {
-    let compared = TABLES.iter().copied().flatten().filter(move |table| table.compared && is_supported(table));
+pub fn table_hashes(
+    tables: &Tables,
+    is_supported: impl Fn(&TableSpec) -> bool,
+) -> impl Iterator<Item = u128> {
+    let compared =
+        TABLES.iter().copied().flatten().filter(move |table| table.compared && is_supported(table));
     let hashes = compared.map(|table| (table, tables.hash(table.id)));
     let is_included =
         |table: &TableSpec, hash: u128| hash != 0 || table.filled_by.is_none() || planted!(CountEmptyTables);

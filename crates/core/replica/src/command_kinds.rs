@@ -26,8 +26,10 @@ const MEMBERSHIP: &[CommandKind] =
 
 /// The error for a table that this binary does not support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("table {0:?}, which {UNSUPPORTED_KIND_MESSAGE}: start the newer version that the other members run; \
-     no data is lost")]
+#[error(
+    "table {0:?}, which {UNSUPPORTED_KIND_MESSAGE}: start the newer version that the other members run; \
+     no data is lost"
+)]
 pub struct UnknownTableError(pub TableId);
 
 /// Returns the tables that are not empty.
@@ -47,8 +49,12 @@ pub struct CommandKinds {
 
 impl Default for CommandKinds {
     fn default() -> Self {
-        let local_version = quorate_models::COMMAND_KINDS.iter().copied().flatten().map(|kind| kind.since).max();
-        Self { model_kinds: quorate_models::COMMAND_KINDS, local_version: local_version.unwrap_or(FeatureVersion::BASE) }
+        let local_version =
+            quorate_models::COMMAND_KINDS.iter().copied().flatten().map(|kind| kind.since).max();
+        Self {
+            model_kinds: quorate_models::COMMAND_KINDS,
+            local_version: local_version.unwrap_or(FeatureVersion::BASE),
+        }
     }
 }
 
@@ -76,8 +82,13 @@ impl CommandKinds {
 
     /// Returns the feature version that the log must have reached for the tables `non_empty` to hold data.
     pub fn version_implied_by(&self, non_empty: &[TableId]) -> Result<FeatureVersion, UnknownTableError> {
-        let version = |id: &TableId| table(*id).and_then(|table| self.table_version(table)).ok_or(UnknownTableError(*id));
-        non_empty.iter().map(version).try_fold(FeatureVersion::BASE, |highest, version| Ok(highest.max(version?)))
+        let version = |id: &TableId| {
+            table(*id).and_then(|table| self.table_version(table)).ok_or(UnknownTableError(*id))
+        };
+        non_empty
+            .iter()
+            .map(version)
+            .try_fold(FeatureVersion::BASE, |highest, version| Ok(highest.max(version?)))
     }
 
     /// Returns the feature version that introduced a table, or `None` if this binary does not support it.
@@ -140,7 +151,10 @@ mod tests {
         };
         let authority = tree::Authorization { revision: tree::AuthRevision(300), user: Some("u".to_owned()) };
         let carried = tree::encode(&tree::Command::Authorized { authority, command: Box::new(delete) });
-        let needs = |local_version| CommandKinds { model_kinds: CARRIED_IS_NEW, local_version }.required_version(ModelId::TREE, &carried);
+        let needs = |local_version| {
+            CommandKinds { model_kinds: CARRIED_IS_NEW, local_version }
+                .required_version(ModelId::TREE, &carried)
+        };
         assert_eq!((needs(FeatureVersion(2)), needs(FeatureVersion(1))), (Some(FeatureVersion(2)), None));
     }
 
@@ -153,8 +167,14 @@ mod tests {
             &[&[row(ModelId::STAGED, 3, FeatureVersion(1)), row(ModelId::KEYS, 4, FeatureVersion(2))]];
         let compact = keys::encode(&keys::Command::Compact { revision: Revision(1) });
         let commit = staged::ChunkedCommand::new(ModelId::KEYS, compact).commit(quorate_ids::LogIndex(7));
-        let needs = |local_version| CommandKinds { model_kinds: STAGING_IS_OLD, local_version }.required_version(ModelId::STAGED, &commit);
+        let needs = |local_version| {
+            CommandKinds { model_kinds: STAGING_IS_OLD, local_version }
+                .required_version(ModelId::STAGED, &commit)
+        };
         assert_eq!((needs(FeatureVersion(2)), needs(FeatureVersion(1))), (Some(FeatureVersion(2)), None));
-        assert_eq!(CommandKinds::default().required_version(ModelId::STAGED, &commit), Some(FeatureVersion::BASE));
+        assert_eq!(
+            CommandKinds::default().required_version(ModelId::STAGED, &commit),
+            Some(FeatureVersion::BASE)
+        );
     }
 }

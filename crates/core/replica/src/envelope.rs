@@ -33,8 +33,10 @@ pub struct Envelope {
 pub enum EnvelopeError {
     #[error("the entry has {0} bytes, which is shorter than its header")]
     Truncated(usize),
-    #[error("the entry has version {0}, but this binary supports version {VERSION}; run a newer version of \
-         Quorate")]
+    #[error(
+        "the entry has version {0}, but this binary supports version {VERSION}; run a newer version of \
+         Quorate"
+    )]
     Version(u8),
     #[error("the entry has flags {0:#x}, which this binary does not support; run a newer version of Quorate")]
     Flags(u8),
@@ -60,7 +62,8 @@ impl Envelope {
         if entry[1] != 0 {
             return Err(EnvelopeError::Flags(entry[1]));
         }
-        let word = |at: usize| u64::from_le_bytes(entry[at..at + 8].try_into().expect("the slice has eight bytes"));
+        let word =
+            |at: usize| u64::from_le_bytes(entry[at..at + 8].try_into().expect("the slice has eight bytes"));
         Ok(Self {
             model: ModelId(u16::from_le_bytes([entry[2], entry[3]])),
             origin: RequestOrigin { member: MemberId(word(4)), start: word(12), seq: word(20) },

@@ -9,13 +9,13 @@ mod codec;
 mod tests;
 
 use bytes::Bytes;
-use quorate_ids::{ClusterId, MemberIdentity, Incarnation, LogIndex, MemberId, Term};
+use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, MemberIdentity, Term};
 use quorate_models::staged::COMMAND_BYTES_MAX;
-use quorate_models::{QueryResult, ModelId, Query};
+use quorate_models::{ModelId, Query, QueryResult};
 
 use crate::command_kinds::FeatureVersion;
-use crate::request::MembershipRejection;
 use crate::peering::PeerToken;
+use crate::request::MembershipRejection;
 
 /// The maximum size of a frame. It leaves ample space for sending the record of the largest command to a peer
 /// that lost it.

@@ -6,19 +6,19 @@
 
 #![forbid(unsafe_code)]
 
+pub mod command_kinds;
 pub mod envelope;
 pub mod event;
 mod fields;
 pub mod frame;
 pub mod joining;
-pub mod command_kinds;
 mod log_view;
 pub mod membership;
 pub mod mutants;
 pub mod opening;
+pub mod peering;
 pub mod pipeline;
 mod request;
-pub mod peering;
 mod small_file;
 mod statistics;
 
@@ -26,5 +26,9 @@ pub use event::MemberEvent;
 pub use log_view::{LogContent, LogEntry, LogView};
 pub use membership::{Member, MemberList, MembershipRequest};
 pub use quorate_ids::MemberIdentity;
-pub use request::{AppliedResult, MembershipRejection, ProposalResult, RequestError, ReplicaStatus, VisibleState};
-pub use statistics::{AppendStatistics, MessageFlow, FollowerStatistics, LatencyStatistics, MessageRate, ReplicationStatistics};
+pub use request::{
+    AppliedResult, MembershipRejection, ProposalResult, ReplicaStatus, RequestError, VisibleState,
+};
+pub use statistics::{
+    AppendStatistics, FollowerStatistics, LatencyStatistics, MessageFlow, MessageRate, ReplicationStatistics,
+};

@@ -167,10 +167,14 @@ impl MemberList {
     /// the same log.
     #[must_use]
     pub fn find_incarnation_conflict(&self, other: &Self) -> Option<MemberId> {
-        let incarnation_of = |member: &Member| Some(member.incarnation).filter(|incarnation_of| *incarnation_of != Incarnation::ZERO);
+        let incarnation_of = |member: &Member| {
+            Some(member.incarnation).filter(|incarnation_of| *incarnation_of != Incarnation::ZERO)
+        };
         let differs = |member: &&Member| {
             let other_incarnation = other.get(member.id).and_then(incarnation_of);
-            other_incarnation.zip(incarnation_of(member)).is_some_and(|(other_incarnation, own_incarnation)| other_incarnation != own_incarnation)
+            other_incarnation
+                .zip(incarnation_of(member))
+                .is_some_and(|(other_incarnation, own_incarnation)| other_incarnation != own_incarnation)
         };
         self.iter().find(differs).map(|member| member.id)
     }
@@ -391,8 +395,10 @@ mod tests {
     #[test]
     fn first_incarnation_cannot_be_replaced() {
         let mut list = MemberList::from_initial_members([member(1, "http://a")]);
-        let record =
-            |incarnation| MembershipRequest::RecordIncarnation { id: MemberId(1), incarnation: Incarnation(incarnation) };
+        let record = |incarnation| MembershipRequest::RecordIncarnation {
+            id: MemberId(1),
+            incarnation: Incarnation(incarnation),
+        };
         assert_eq!(list.apply(&record(7)), Ok(()));
         assert_eq!(list.apply(&record(7)), Ok(()), "recording the same incarnation again succeeds");
         assert_eq!(list.apply(&record(8)), Err(MembershipRejection::IdExists));

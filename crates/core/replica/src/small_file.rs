@@ -67,7 +67,9 @@ mod tests {
     fn read_removes_temporary_file_left_by_crash() {
         let disk = MemoryDisk::new();
         replace(&disk, "levels", b"whole").expect("written");
-        let part = disk.open("levels.new", OpenMode { create: true, ..OpenMode::default() }).expect("the file is created");
+        let part = disk
+            .open("levels.new", OpenMode { create: true, ..OpenMode::default() })
+            .expect("the file is created");
         part.write_at(b"pa", 0).expect("written");
         assert_eq!(read(&disk, "levels").expect("read"), Some(b"whole".to_vec()));
         let files: Vec<String> =

@@ -67,7 +67,11 @@ fn measure(name: &str, keys: &[Vec<u8>]) {
     });
     let per_key = |bytes: usize| bytes as f64 / keys.len() as f64;
     let resident = resident_bytes().saturating_sub(resident_before);
-    println!("  memory {:.1} bytes per key, resident {:.1}", per_key(index.memory_bytes()), per_key(resident));
+    println!(
+        "  memory {:.1} bytes per key, resident {:.1}",
+        per_key(index.memory_bytes()),
+        per_key(resident)
+    );
     // Copy the keys in access order, so that cache misses on the lookup keys do not distort the measurement.
     let picked: Vec<Vec<u8>> =
         (0..=keys.len()).map(|at| keys[(mix(at as u64) % keys.len() as u64) as usize].clone()).collect();

@@ -16,7 +16,8 @@ use std::time::Instant;
 use quorate_disk::{Disk, File, FileInfo, OpenMode, RealDisk};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
 use quorate_store::{
-    CheckpointMeta, MissingLeaf, FoldStep, MemberIdentity, MergeStep, RewriteStep, Store, StoreConfig, TableId, Unpaced,
+    CheckpointMeta, FoldStep, MemberIdentity, MergeStep, MissingLeaf, RewriteStep, Store, StoreConfig,
+    TableId, Unpaced,
 };
 
 const EVENTS: TableId = TableId(0x30);
@@ -99,8 +100,10 @@ fn run_background_work(store: &Store, index: u64) {
     if store.read().needs_freeze() {
         checkpoint(store, index);
         while store.merge_step(100_000, &mut Unpaced).expect("the merge step succeeds") != MergeStep::Idle {}
-        while !matches!(store.rewrite_step(1 << 20).expect("the rewrite step succeeds"), RewriteStep::Idle | RewriteStep::Full) {
-        }
+        while !matches!(
+            store.rewrite_step(1 << 20).expect("the rewrite step succeeds"),
+            RewriteStep::Idle | RewriteStep::Full
+        ) {}
     }
 }
 
@@ -123,9 +126,14 @@ fn put(store: &Store, index: u64, key: &[u8], row: &[u8]) {
 
 fn main() {
     let mut arguments = std::env::args().skip(1);
-    let rows: u64 = arguments.next().map_or(1_000_000, |rows| rows.parse().expect("the first argument is a number of rows"));
+    let rows: u64 = arguments
+        .next()
+        .map_or(1_000_000, |rows| rows.parse().expect("the first argument is a number of rows"));
     let is_ordered = arguments.next().is_none_or(|order| order != "scattered");
-    let dir = arguments.next().map_or_else(|| tempfile::tempdir().expect("a temporary directory can be created").keep(), Into::into);
+    let dir = arguments.next().map_or_else(
+        || tempfile::tempdir().expect("a temporary directory can be created").keep(),
+        Into::into,
+    );
     let counts: Arc<(AtomicU64, AtomicU64)> = Arc::default();
     let real = Arc::new(RealDisk::new(&dir).expect("the directory is usable"));
     let disk = Arc::new(CountingIo { inner: real, counts: counts.clone() });
@@ -133,7 +141,8 @@ fn main() {
     let config = StoreConfig { paged: vec![EVENTS], ..StoreConfig::default() };
     let key = |n: u64| if is_ordered { n } else { n.wrapping_mul(0x9e37_79b9_7f4a_7c15) }.to_be_bytes();
 
-    let store = Store::create(disk.clone(), config.clone(), identity, 0).expect("the directory contains no store");
+    let store =
+        Store::create(disk.clone(), config.clone(), identity, 0).expect("the directory contains no store");
     let filling = Instant::now();
     for n in 0..rows {
         let mut row = [0; 24];
@@ -160,7 +169,11 @@ fn main() {
 
     let (opening, before) = (Instant::now(), process_status_mib("VmRSS"));
     let (store, opened) = Store::open(disk, config, identity, 0).expect("the store opens");
-    println!("opened in {:.2?}; {} MiB resident, {before} before", opening.elapsed(), process_status_mib("VmRSS"));
+    println!(
+        "opened in {:.2?}; {} MiB resident, {before} before",
+        opening.elapsed(),
+        process_status_mib("VmRSS")
+    );
     assert_eq!((opened.hashes[&EVENTS], store.read().len(EVENTS)), (hash, rows));
 
     let (reading, mut reads_max) = (Instant::now(), 0);

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use quorate_disk::{Disk, RealDisk};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
 use quorate_store::{
-    CheckpointMeta, MemberIdentity, MergeStep, RecordOwners, Store, StoreConfig, TableId, Unpaced, generation_dir,
+    CheckpointMeta, MemberIdentity, MergeStep, RecordOwners, Store, StoreConfig, TableId, Unpaced,
+    generation_dir,
 };
 
 const KEYS: TableId = TableId(0x10);
@@ -35,12 +36,18 @@ fn checkpoint(store: &Store, index: u64) {
 
 fn main() {
     let mut arguments = std::env::args().skip(1);
-    let keys: u64 = arguments.next().map_or(1_000_000, |keys| keys.parse().expect("the first argument is a number of keys"));
-    let dir = arguments.next().map_or_else(|| tempfile::tempdir().expect("a temporary directory can be created").keep(), Into::into);
+    let keys: u64 = arguments
+        .next()
+        .map_or(1_000_000, |keys| keys.parse().expect("the first argument is a number of keys"));
+    let dir = arguments.next().map_or_else(
+        || tempfile::tempdir().expect("a temporary directory can be created").keep(),
+        Into::into,
+    );
     let disk = Arc::new(RealDisk::new(&dir).expect("the directory is usable"));
     let identity = MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
     let config = StoreConfig::default();
-    let store = Store::create(disk.clone(), config.clone(), identity, 0).expect("the directory contains no store");
+    let store =
+        Store::create(disk.clone(), config.clone(), identity, 0).expect("the directory contains no store");
 
     let started = Instant::now();
     for n in 0..keys {

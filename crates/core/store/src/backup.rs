@@ -14,7 +14,8 @@ use quorate_ids::UnsupportedFormat;
 use crate::manifest::Manifest;
 use crate::transfer::files_of;
 use crate::{
-    CheckpointMeta, FileChunk, CheckpointExport, MemberIdentity, IncomingCheckpoint, ReceiveError, OpenError, CHUNK_BYTES, Unpaced,
+    CHUNK_BYTES, CheckpointExport, CheckpointMeta, FileChunk, IncomingCheckpoint, MemberIdentity, OpenError,
+    ReceiveError, Unpaced,
 };
 
 /// The magic number at the start of a backup.

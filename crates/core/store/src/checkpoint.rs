@@ -10,16 +10,16 @@ use quorate_disk::{AlignedBuf, Disk};
 use quorate_ids::LogIndex;
 
 use crate::config::{CHUNK_BYTES, SEGMENT_BLOCK_BYTES, generation_dir, run_name, run_path, segment_name};
-use crate::memtable::{Extent, Memtable};
+use crate::corrupt_files::IndexRebuild;
 use crate::manifest::{Manifest, SegmentInfo, TableInfo};
+use crate::memtable::{Extent, Memtable};
+use crate::merge::RunMerge;
 use crate::paced::{reserve, write_chunk};
 use crate::paged::PreparedFold;
 use crate::rewrite::SegmentRewrite;
 use crate::run::{RunInfo, RunWriter};
-use crate::merge::RunMerge;
 use crate::segment::SegmentFile;
-use crate::corrupt_files::IndexRebuild;
-use crate::{CheckpointMeta, WritePacer, Store, StoreError, TableId};
+use crate::{CheckpointMeta, Store, StoreError, TableId, WritePacer};
 
 /// A memtable that accepts no more changes, with the other data that its checkpoint will record.
 pub(crate) struct FrozenMemtable {
@@ -111,7 +111,11 @@ impl Store {
     /// Writes a frozen memtable and commits the checkpoint. Blocks on disk I/O and pacing, but holds no lock
     /// that readers or the apply stage need while doing so. After [`StoreError::NoSpace`], call it again with
     /// the same memtable.
-    pub fn checkpoint(&self, frozen: &PendingCheckpoint, pace: &mut dyn WritePacer) -> Result<DurableCheckpoint, StoreError> {
+    pub fn checkpoint(
+        &self,
+        frozen: &PendingCheckpoint,
+        pace: &mut dyn WritePacer,
+    ) -> Result<DurableCheckpoint, StoreError> {
         let mut writer = self.background_writer();
         let frozen = &frozen.0;
         if frozen.generation != writer.generation {
@@ -142,12 +146,21 @@ impl Store {
         };
         let mut any_released = false;
         // A failed truncation only leaves the disk as full as it was.
-        frozen.memtable.extents.iter().for_each(|extent| any_released |= truncate_extent(extent).unwrap_or(false));
+        frozen
+            .memtable
+            .extents
+            .iter()
+            .for_each(|extent| any_released |= truncate_extent(extent).unwrap_or(false));
         any_released
     }
 
     fn segment_of(&self, extent: &Extent) -> Arc<SegmentFile> {
-        self.read().segments.get(&extent.segment).expect("the segment of an extent is registered").file.clone()
+        self.read()
+            .segments
+            .get(&extent.segment)
+            .expect("the segment of an extent is registered")
+            .file
+            .clone()
     }
 
     fn write_checkpoint(
@@ -231,11 +244,22 @@ impl Store {
 
     /// Makes a committed manifest visible to exports, and marks the files that it no longer lists as
     /// obsolete.
-    pub(crate) fn publish(&self, next: Manifest, obsolete_files: Vec<ObsoleteFile>, writer: &mut BackgroundWriter) {
+    pub(crate) fn publish(
+        &self,
+        next: Manifest,
+        obsolete_files: Vec<ObsoleteFile>,
+        writer: &mut BackgroundWriter,
+    ) {
         let mut durable = self.durable_manifest_mut();
-        assert_eq!(next.generation, writer.generation, "the background writer must write to its own generation");
+        assert_eq!(
+            next.generation, writer.generation,
+            "the background writer must write to its own generation"
+        );
         assert!(next.counter > durable.counter, "the manifest counter must increase");
-        assert!(next.next_segment_number >= durable.next_segment_number, "segment numbers must not be reused");
+        assert!(
+            next.next_segment_number >= durable.next_segment_number,
+            "segment numbers must not be reused"
+        );
         for file in &obsolete_files {
             let is_listed = match file {
                 ObsoleteFile::Segment(number) => next.segments.contains_key(number),
@@ -341,7 +365,10 @@ fn write_extent(
             (info.crc, info.records)
         }
         None => {
-            assert_eq!(extent.start, SEGMENT_BLOCK_BYTES, "the first extent of a segment must follow the header block");
+            assert_eq!(
+                extent.start, SEGMENT_BLOCK_BYTES,
+                "the first extent of a segment must follow the header block"
+            );
             let mut block = AlignedBuf::zeroed(SEGMENT_BLOCK_BYTES as usize);
             block[..header.len()].copy_from_slice(header);
             write_chunk(writer.as_ref(), &file.path, &block, 0, pace)?;
@@ -349,10 +376,7 @@ fn write_extent(
         }
     };
     for chunk in &extent.chunks {
-        assert!(
-            (extent.start..end).contains(&chunk.start),
-            "a checkpoint must not overwrite durable data"
-        );
+        assert!((extent.start..end).contains(&chunk.start), "a checkpoint must not overwrite durable data");
         assert!(chunk.blocks().len() <= CHUNK_BYTES);
         write_chunk(writer.as_ref(), &file.path, chunk.blocks(), chunk.start.into(), pace)?;
         crc = crc32c::crc32c_append(crc, chunk.blocks());

@@ -98,8 +98,11 @@ impl Store {
                 }
                 // A merge in progress would read the corrupt run.
                 self.discard_merge(writer);
-                writer.reindexing =
-                    Some(IndexRebuild { first_valid_run: writer.next_run_number, table: TableId(0), key: Vec::new() });
+                writer.reindexing = Some(IndexRebuild {
+                    first_valid_run: writer.next_run_number,
+                    table: TableId(0),
+                    key: Vec::new(),
+                });
             }
             Ok(self.reindex(writer))
         })
@@ -125,9 +128,14 @@ impl Store {
 impl Tables {
     /// Adds the next slice of rows to the memtable's changes, unmodified. Returns true after the last row.
     fn reinsert_rows(&mut self, reindexing: &mut IndexRebuild) -> bool {
-        scan_next_slice(&self.rows, &mut reindexing.table, &mut reindexing.key, &mut |table, key, body, row| {
-            encode_value(&mut self.value_buffer, body, row);
-            self.memtable.changes.push(table, key, Some(&self.value_buffer));
-        })
+        scan_next_slice(
+            &self.rows,
+            &mut reindexing.table,
+            &mut reindexing.key,
+            &mut |table, key, body, row| {
+                encode_value(&mut self.value_buffer, body, row);
+                self.memtable.changes.push(table, key, Some(&self.value_buffer));
+            },
+        )
     }
 }

@@ -12,8 +12,10 @@ pub enum BodyError {
          be fetched from a peer"
     )]
     Corrupt { segment: u32, offset: u32, reason: &'static str },
-    #[error("segment {segment:08x} has been deleted because the reader held no pin or was too slow; retry \
-         the read")]
+    #[error(
+        "segment {segment:08x} has been deleted because the reader held no pin or was too slow; retry \
+         the read"
+    )]
     SegmentDeleted { segment: u32 },
     #[error("segment {segment:08x} at offset {offset}: {error}")]
     Io { segment: u32, offset: u32, error: Arc<io::Error> },
@@ -33,7 +35,9 @@ pub enum StoreError {
     Stopped,
     #[error("{path} at offset {offset}: {reason}; the file is corrupt")]
     Corrupt { path: String, offset: u64, reason: &'static str },
-    #[error("the store has advanced to generation {current:x}; work for generation {requested:x} is obsolete")]
+    #[error(
+        "the store has advanced to generation {current:x}; work for generation {requested:x} is obsolete"
+    )]
     Superseded { requested: u64, current: u64 },
     #[error("the memtable was not frozen by this store or is already durable")]
     NotPending,

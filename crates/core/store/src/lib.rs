@@ -24,13 +24,14 @@
 mod backup;
 mod checkpoint;
 mod config;
+mod corrupt_files;
 mod error;
 mod fields;
-mod memtable;
 mod guard;
 mod hash;
 mod manifest;
-mod repair;
+mod memtable;
+mod merge;
 pub mod mutants;
 mod open;
 pub mod ordered;
@@ -39,13 +40,12 @@ mod paged;
 mod pins;
 mod read;
 mod record;
+mod repair;
 mod rewrite;
 mod rows;
 mod run;
-mod merge;
 mod scan;
 mod segment;
-mod corrupt_files;
 mod tables;
 mod transfer;
 
@@ -58,24 +58,24 @@ pub use backup::{BACKUP_MAGIC, Backup, BackupError};
 use checkpoint::BackgroundWriter;
 pub use checkpoint::{DurableCheckpoint, PendingCheckpoint};
 pub use config::{
-    BODY_BYTES_MAX, KEY_BYTES_MAX, METADATA_BYTES_MAX, CHUNK_BYTES, WritePacer, ROW_BYTES_MAX, StoreConfig,
-    Unpaced, generation_dir,
+    BODY_BYTES_MAX, CHUNK_BYTES, KEY_BYTES_MAX, METADATA_BYTES_MAX, ROW_BYTES_MAX, StoreConfig, Unpaced,
+    WritePacer, generation_dir,
 };
+use corrupt_files::CorruptFiles;
 pub use error::{BodyError, OpenError, StoreError};
 pub use guard::{TablesReadGuard, TablesWriteGuard};
 use manifest::Manifest;
-pub use repair::{RepairError, VerifyResult, UnreadableRecord};
+pub use merge::MergeStep;
 pub use open::OpenedStore;
-pub use paged::{MissingLeaf, FoldStep, PAGED_KEY_BYTES_MAX, OwnedRow};
+pub use paged::{FoldStep, MissingLeaf, OwnedRow, PAGED_KEY_BYTES_MAX};
 pub use pins::Pin;
 use pins::PinRegistry;
 pub use quorate_ids::MemberIdentity;
 pub use record::FetchedRecord;
+pub use repair::{RepairError, UnreadableRecord, VerifyResult};
 pub use rewrite::{CorruptRecord, RewriteStep};
-pub use merge::MergeStep;
-use corrupt_files::CorruptFiles;
-pub use tables::{ResidentBody, CheckpointMeta, RowRef, Tables, TablesMemory};
-pub use transfer::{FileChunk, CheckpointExport, ExportFile, IncomingCheckpoint, ReceiveError};
+pub use tables::{CheckpointMeta, ResidentBody, RowRef, Tables, TablesMemory};
+pub use transfer::{CheckpointExport, ExportFile, FileChunk, IncomingCheckpoint, ReceiveError};
 
 /// The ID of a table. Each model owns a range of IDs; see `quorate_models`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -139,7 +139,10 @@ impl Manifest {
             return Err(UnsupportedFormat { file, found: version, supported: MANIFEST_VERSION }.into());
         }
         let manifest = Self::decode_body(rest).ok_or_else(|| corrupt("the manifest is malformed"))?;
-        manifest.is_consistent().then_some(manifest).ok_or_else(|| corrupt("the manifest has inconsistent fields"))
+        manifest
+            .is_consistent()
+            .then_some(manifest)
+            .ok_or_else(|| corrupt("the manifest has inconsistent fields"))
     }
 
     fn decode_body(rest: &[u8]) -> Option<Self> {
@@ -154,8 +157,15 @@ impl Manifest {
         let (next_run_number, next_segment_number) = (fields.u64()?, fields.u32()?);
         let metadata = Bytes::copy_from_slice(fields.bytes()?);
         let meta = CheckpointMeta { applied_index, applied_term, metadata };
-        let mut manifest =
-            Self { identity, generation, counter, meta, next_segment_number, next_run_number, ..Self::default() };
+        let mut manifest = Self {
+            identity,
+            generation,
+            counter,
+            meta,
+            next_segment_number,
+            next_run_number,
+            ..Self::default()
+        };
         for _ in 0..fields.u32()? {
             let table = TableId(fields.u8()?);
             manifest.tables.insert(table, TableInfo { hash: fields.u128()?, rows: fields.u64()? });
@@ -189,12 +199,16 @@ impl Manifest {
 
     fn is_consistent(&self) -> bool {
         let run_numbers: std::collections::BTreeSet<u64> = self.runs.iter().map(|run| run.number).collect();
-        let is_valid_segment_len = |len: u32| len >= SEGMENT_BLOCK_BYTES && len.is_multiple_of(SEGMENT_BLOCK_BYTES);
+        let is_valid_segment_len =
+            |len: u32| len >= SEGMENT_BLOCK_BYTES && len.is_multiple_of(SEGMENT_BLOCK_BYTES);
         self.meta.metadata.len() <= METADATA_BYTES_MAX
             && run_numbers.len() == self.runs.len()
             && self.runs.iter().all(|run| run.number < self.next_run_number)
             && self.paged.iter().all(|table| table.0 & DIRECTORY == 0 && self.tables.contains_key(table))
-            && self.segments.iter().all(|(&number, s)| number < self.next_segment_number && is_valid_segment_len(s.len))
+            && self
+                .segments
+                .iter()
+                .all(|(&number, s)| number < self.next_segment_number && is_valid_segment_len(s.len))
     }
 
     pub(crate) fn path(generation: u64) -> String {
@@ -208,7 +222,10 @@ impl Manifest {
         assert!(self.is_consistent(), "the manifest must pass the validation that open performs");
         let dir = generation_dir(self.generation);
         let bytes = self.encode();
-        assert!(bytes.len() as u64 <= MANIFEST_BYTES_MAX, "the manifest must not exceed the size that open accepts");
+        assert!(
+            bytes.len() as u64 <= MANIFEST_BYTES_MAX,
+            "the manifest must not exceed the size that open accepts"
+        );
         let names = [COPY_NAME, MANIFEST_NAME];
         for name in names {
             write_temporary_file(disk, &format!("{dir}/{name}.new"), &bytes)?;
@@ -235,7 +252,9 @@ impl Manifest {
             Ok(loaded) => Ok(loaded.map(|manifest| LoadedManifest { manifest, corruption: None })),
             Err(error @ OpenError::Store(StoreError::Corrupt { .. })) => {
                 match Self::read_named(disk, generation, COPY_NAME) {
-                    Ok(Some(manifest)) => Ok(Some(LoadedManifest { manifest, corruption: Some(error.to_string()) })),
+                    Ok(Some(manifest)) => {
+                        Ok(Some(LoadedManifest { manifest, corruption: Some(error.to_string()) }))
+                    }
                     Err(version @ OpenError::Version(_)) => Err(version),
                     // Report the manifest's error, which is more informative than the copy's.
                     Ok(None) | Err(_) => Err(error),

@@ -126,7 +126,10 @@ pub(crate) struct RowChanges {
 
 impl RowChanges {
     pub(crate) fn push(&mut self, table: TableId, key: &[u8], value: Option<&[u8]>) {
-        assert!(value.is_none_or(|value| value.len() < TOMBSTONE.into()), "a value's length must not equal the tombstone marker");
+        assert!(
+            value.is_none_or(|value| value.len() < TOMBSTONE.into()),
+            "a value's length must not equal the tombstone marker"
+        );
         let len = CHANGE_HEADER_BYTES + key.len() + value.map_or(0, <[u8]>::len);
         if self.chunks.last().is_none_or(|chunk| chunk.len() + len > CHUNK_BYTES) {
             self.chunks.push(Vec::with_capacity(CHUNK_BYTES));

@@ -6,7 +6,7 @@
 use crate::checkpoint::{BackgroundWriter, ObsoleteFile, remove_if_exists};
 use crate::config::run_path;
 use crate::run::{MergedRuns, RunInfo, RunWriter};
-use crate::{WritePacer, Store, StoreConfig, StoreError, Tables};
+use crate::{Store, StoreConfig, StoreError, Tables, WritePacer};
 
 /// The state of a merge in progress.
 pub(crate) struct RunMerge {

@@ -8,16 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk, OpenMode};
-use quorate_ids::{ClusterId, MemberIdentity, Incarnation, MemberId};
+use quorate_ids::{ClusterId, Incarnation, MemberId, MemberIdentity};
 
 use crate::checkpoint::{BackgroundWriter, remove_if_exists};
 use crate::config::{run_name, segment_name};
+use crate::corrupt_files::CorruptFiles;
 use crate::manifest::{COPY_NAME, LoadedManifest, MANIFEST_NAME, Manifest};
 use crate::paged::DIRECTORY;
 use crate::rows::{TableRows, TableRowsBuilder};
 use crate::run::MergedRuns;
 use crate::segment::{Segment, SegmentFactory};
-use crate::corrupt_files::CorruptFiles;
 use crate::{CheckpointMeta, OpenError, Store, StoreConfig, StoreError, TableId, Tables, generation_dir};
 
 /// Information about a store that was opened.
@@ -76,7 +76,8 @@ impl Store {
     /// Creates an empty store on an in-memory disk, for tests and memory-only members.
     #[must_use]
     pub fn in_memory() -> Self {
-        let identity = MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
+        let identity =
+            MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
         Self::create(Arc::new(MemoryDisk::new()), StoreConfig::default(), identity, 0)
             .expect("a store can be created on an empty in-memory disk")
     }
@@ -170,8 +171,7 @@ fn load(
     }
     // A crashed process may have renamed the manifest without syncing the directory. It must be durable
     // before this process relies on it.
-    disk.sync_dir(&generation_dir(generation))
-        .map_err(|e| StoreError::io(&generation_dir(generation), e))?;
+    disk.sync_dir(&generation_dir(generation)).map_err(|e| StoreError::io(&generation_dir(generation), e))?;
     let hashes = tables.table_ids().map(|table| (table, tables.hash(table))).collect();
     let opened = OpenedStore { meta: manifest.meta.clone(), hashes, repaired: corruption };
     Ok((tables, manifest, opened))
@@ -244,7 +244,10 @@ fn load_rows(disk: &dyn Disk, manifest: &Manifest, tables: &mut Tables) -> Resul
 /// have never been written.
 fn open_paged(manifest: &Manifest, tables: &mut Tables) -> Result<(), OpenError> {
     let configured = tables.config.paged.clone();
-    assert!(configured.iter().all(|table| table.0 & DIRECTORY == 0), "the ID of a paged table must be below 0x80");
+    assert!(
+        configured.iter().all(|table| table.0 & DIRECTORY == 0),
+        "the ID of a paged table must be below 0x80"
+    );
     let new = configured.into_iter().filter(|table| !manifest.tables.contains_key(table));
     let paged: BTreeSet<TableId> = manifest.paged.iter().copied().chain(new).collect();
     let corrupt = || {

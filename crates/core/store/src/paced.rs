@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_disk::{AlignedBuf, DIRECT_ALIGN_BYTES, Disk, File, OpenMode};
 
 use crate::config::{CHUNK_BYTES, PREALLOCATE_BYTES};
-use crate::{WritePacer, StoreError};
+use crate::{StoreError, WritePacer};
 
 /// Writes complete blocks at `offset`, syncs them and notifies the pacer.
 pub(crate) fn write_chunk(

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::paged::LOST_SEGMENT;
-use crate::record::{RecordHead, RecordLengths, RECORD_HEADER_BYTES, decode_head, lengths};
+use crate::record::{RECORD_HEADER_BYTES, RecordHead, RecordLengths, decode_head, lengths};
 use crate::segment::SegmentFile;
 use crate::{BodyError, BodyLocation, Store, Tables};
 
@@ -49,7 +49,8 @@ pub(crate) struct VerifiedRecord {
 
 impl VerifiedRecord {
     pub(crate) fn head(&self) -> RecordHead<'_> {
-        decode_head(&self.bytes[..self.head_len], self.salt, self.offset).expect("the header was validated when it was read")
+        decode_head(&self.bytes[..self.head_len], self.salt, self.offset)
+            .expect("the header was validated when it was read")
     }
 
     pub(crate) fn body(&self) -> Bytes {
@@ -161,7 +162,9 @@ impl Tables {
         if let Some(body) = self.resident_body(at) {
             return BodySource::InMemory(body);
         }
-        self.record_at(at).map_or(BodySource::SegmentDeleted, |record| BodySource::OnDisk(DiskRecord { external_segment, ..record }))
+        self.record_at(at).map_or(BodySource::SegmentDeleted, |record| {
+            BodySource::OnDisk(DiskRecord { external_segment, ..record })
+        })
     }
 }
 
@@ -197,7 +200,9 @@ impl Store {
         match tables.find_body(at) {
             BodySource::InMemory(body) => {
                 let internal = tables.resolve_location(at).expect("the record was found in memory");
-                let Some(segment) = tables.segments.get(&internal.segment) else { return Ok(read(None, body)) };
+                let Some(segment) = tables.segments.get(&internal.segment) else {
+                    return Ok(read(None, body));
+                };
                 let head = tables.resident_head(internal).expect("the head of a resident body is resident");
                 let head = decode_head(&head, segment.file.salt, internal.offset);
                 Ok(read(Some(&head.expect("an in-memory head was encoded by this store")), body))

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_codec::ByteReader;
 use quorate_ids::LogIndex;
 
-use crate::{BODY_BYTES_MAX, KEY_BYTES_MAX, BodyLocation, RecordOwners, RecordStamp, TableId};
+use crate::{BODY_BYTES_MAX, BodyLocation, KEY_BYTES_MAX, RecordOwners, RecordStamp, TableId};
 
 pub(crate) const RECORD_HEADER_BYTES: usize = 36;
 const KIND_ONE_OWNER: u8 = 0xa1;
@@ -41,7 +41,9 @@ pub(crate) fn encode_head(
     out.extend_from_slice(&[kind, owners.first.0.0, second_table, 0]);
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&body_crc.to_le_bytes());
-    out.extend_from_slice(&u32::try_from(body_len).expect("the length is at most BODY_BYTES_MAX").to_le_bytes());
+    out.extend_from_slice(
+        &u32::try_from(body_len).expect("the length is at most BODY_BYTES_MAX").to_le_bytes(),
+    );
     out.extend_from_slice(&stamp.index.0.to_le_bytes());
     out.extend_from_slice(&stamp.ordinal.to_le_bytes());
     out.extend_from_slice(&(owners.first.1.len() as u32).to_le_bytes());
@@ -78,7 +80,8 @@ pub(crate) fn lengths(header: &[u8]) -> Option<RecordLengths> {
     let (first, second) = (fields.u32()? as usize, fields.u32()? as usize);
     let owners_are_valid = kind == KIND_TWO_OWNERS || (kind == KIND_ONE_OWNER && second == 0);
     let within_limits = body <= BODY_BYTES_MAX && first <= KEY_BYTES_MAX && second <= KEY_BYTES_MAX;
-    (owners_are_valid && within_limits).then_some(RecordLengths { head: RECORD_HEADER_BYTES + first + second, body })
+    (owners_are_valid && within_limits)
+        .then_some(RecordLengths { head: RECORD_HEADER_BYTES + first + second, body })
 }
 
 /// A verified record header with its keys.
@@ -116,7 +119,8 @@ pub(crate) fn decode_head(head: &[u8], salt: u32, offset: u32) -> Option<RecordH
 impl RecordHead<'_> {
     /// Returns whether `body` has the recorded length and checksum.
     pub(crate) fn matches_body(&self, body: &[u8]) -> bool {
-        let checksum_matches = crate::mutants::planted!(SkipBodyCheck) || crc32c::crc32c(body) == self.body_crc;
+        let checksum_matches =
+            crate::mutants::planted!(SkipBodyCheck) || crc32c::crc32c(body) == self.body_crc;
         body.len() == self.body_len as usize && checksum_matches
     }
 }

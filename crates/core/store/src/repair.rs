@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::paged::repair::is_range_request;
-use crate::paged::{MissingLeaf, LoadedLeaves, OwnedRow};
+use crate::paged::{LoadedLeaves, MissingLeaf, OwnedRow};
 use crate::read::{BodySource, DiskRecord};
 use crate::record::{FetchedRecord, decode_head};
 use crate::rows::{decode_trusted_value, scan_next_slice};
@@ -83,10 +83,12 @@ impl Store {
             BodySource::InMemory(_) | BodySource::SegmentDeleted => return Some(UnreadableRecord::default()),
         };
         let bytes = record.read_head()?;
-        let head = decode_head(&bytes, record.file.salt, record.at.offset).expect("the header was validated when it was read");
+        let head = decode_head(&bytes, record.file.salt, record.at.offset)
+            .expect("the header was validated when it was read");
         let owners: Vec<_> = head.owners.iter().filter(|&owner| is_owner(owner, record.at)).collect();
         let tables = self.read();
-        let owners = owners.into_iter().map(|(table, key)| (table, tables.repair_request_key(table, key))).collect();
+        let owners =
+            owners.into_iter().map(|(table, key)| (table, tables.repair_request_key(table, key))).collect();
         Some(UnreadableRecord { owners, stamp: Some(head.stamp) })
     }
 
@@ -117,7 +119,8 @@ impl Store {
             self.for_each_leaf(table, &mut |leaf| {
                 for (key, value) in leaf.to_rows() {
                     let Some(at) = decode_trusted_value(&value).0 else { continue };
-                    let still_points_here = || self.query_blocking(|tables, loaded| tables.points_at(table, &key, at, loaded));
+                    let still_points_here =
+                        || self.query_blocking(|tables, loaded| tables.points_at(table, &key, at, loaded));
                     for &number in positions_by_location.get(&at).into_iter().flatten() {
                         if still_points_here().unwrap_or(true) {
                             records[number].owners.push((table, key.clone()));
@@ -157,9 +160,11 @@ impl Store {
             BodySource::Lost => false,
             BodySource::InMemory(_) | BodySource::SegmentDeleted => return Ok(None),
         };
-        let put = |loaded: &LoadedLeaves| self.write().put_repaired((table, key), at, copy, header_matches, loaded);
+        let put =
+            |loaded: &LoadedLeaves| self.write().put_repaired((table, key), at, copy, header_matches, loaded);
         // A row whose leaf is unreadable cannot be compared with the copy.
-        let moved = self.with_leaves(&mut LoadedLeaves::new(), put).map_err(|_| RepairError::WrongVersion)??;
+        let moved =
+            self.with_leaves(&mut LoadedLeaves::new(), put).map_err(|_| RepairError::WrongVersion)??;
         if let Some((from, _)) = moved {
             self.corrupt_files().awaiting_repair.remove(&from.segment);
         }
@@ -272,7 +277,8 @@ fn fetched(head: &crate::record::RecordHead<'_>, body: bytes::Bytes, row: Vec<u8
 /// and false if it is unreadable.
 fn check_against_header(record: &DiskRecord, copy: &FetchedRecord) -> Result<bool, RepairError> {
     let Some(bytes) = record.read_head() else { return Ok(false) };
-    let head = decode_head(&bytes, record.file.salt, record.at.offset).expect("the header was validated when it was read");
+    let head = decode_head(&bytes, record.file.salt, record.at.offset)
+        .expect("the header was validated when it was read");
     let owners = copy.owners();
     if head.owners.first != owners.first || head.owners.second != owners.second {
         return Err(RepairError::WrongOwner);

@@ -17,11 +17,11 @@
 use std::collections::BTreeSet;
 
 use crate::config::{CHUNK_BYTES, SEGMENT_BLOCK_BYTES};
-use crate::paged::{MissingLeaf, LoadedLeaves, LeafRef};
+use crate::paged::{LeafRef, LoadedLeaves, MissingLeaf};
 use crate::read::DiskRecord;
-use crate::record::{RecordHead, RECORD_HEADER_BYTES, decode_head};
+use crate::record::{RECORD_HEADER_BYTES, RecordHead, decode_head};
 use crate::rows::decode_trusted_value;
-use crate::scan::{SegmentScan, ScanWindow};
+use crate::scan::{ScanWindow, SegmentScan};
 use crate::{BodyLocation, Store, StoreConfig, StoreError, TableId, Tables};
 
 /// The maximum number of rows checked, or records moved, per lock acquisition.
@@ -125,8 +125,11 @@ impl Store {
             self.corrupt_files().awaiting_repair.insert(rewriting.segment);
             return RewriteStep::Corrupt { segment: external_segment, records: rewriting.corrupt };
         }
-        tables.segments.get_mut(&rewriting.segment).expect("a segment that is being rewritten is registered").vacated =
-            true;
+        tables
+            .segments
+            .get_mut(&rewriting.segment)
+            .expect("a segment that is being rewritten is registered")
+            .vacated = true;
         tables.memtable.vacated.push(rewriting.segment);
         RewriteStep::Vacated { segment: external_segment }
     }
@@ -249,7 +252,9 @@ impl Store {
 
     /// Processes one slice of the index. Returns true after the last row.
     fn rewrite_index(&self, rewriting: &mut SegmentRewrite) -> bool {
-        let RewriteMode::Index { table, key } = &mut rewriting.mode else { unreachable!("the caller checked the mode") };
+        let RewriteMode::Index { table, key } = &mut rewriting.mode else {
+            unreachable!("the caller checked the mode")
+        };
         let mut matches: Vec<OwnedRecord> = Vec::new();
         let mut leaves = Vec::new();
         let done = self.read().search_rows(rewriting.segment, table, key, &mut matches, &mut leaves);
@@ -262,7 +267,8 @@ impl Store {
             if let Ok(read) = record.read() {
                 let (head, body) = (read.head(), read.body());
                 if head.owners.contains(table, &key) {
-                    let attempt = |loaded: &LoadedLeaves| self.write().move_record(&head, &body, record.at, loaded);
+                    let attempt =
+                        |loaded: &LoadedLeaves| self.write().move_record(&head, &body, record.at, loaded);
                     if let Err(missing_leaf) = self.with_leaves(&mut loaded, attempt) {
                         rewriting.require_repair(self.corrupt_leaf_record(missing_leaf));
                     }
@@ -318,7 +324,11 @@ impl SegmentRewrite {
 
 impl Tables {
     /// Starts a rewrite of the segment that is most worth rewriting, if there is one.
-    fn start_rewrite(&self, awaiting_repair: &BTreeSet<u32>, marked_for_rewrite: &BTreeSet<u32>) -> Option<SegmentRewrite> {
+    fn start_rewrite(
+        &self,
+        awaiting_repair: &BTreeSet<u32>,
+        marked_for_rewrite: &BTreeSet<u32>,
+    ) -> Option<SegmentRewrite> {
         let is_being_written = |number: u32| {
             let frozen = self.frozen.iter().flat_map(|frozen| &frozen.memtable.extents);
             self.tail.is_some_and(|(tail, _)| tail == number)
@@ -360,14 +370,21 @@ impl Tables {
         let Some((number, _)) = self.tail else { return false };
         let Some(segment) = self.segments.get(&number) else { return false };
         let is_large = segment.durable_bytes >= self.config.segment_bytes_max / TAIL_SEAL_SIZE_DIVISOR;
-        if !is_large || segment.weight_live.saturating_mul(100 / TAIL_SEAL_LIVE_PERCENT) >= segment.weight_total {
+        if !is_large
+            || segment.weight_live.saturating_mul(100 / TAIL_SEAL_LIVE_PERCENT) >= segment.weight_total
+        {
             return false;
         }
         self.tail = None;
         true
     }
 
-    fn is_owned(&self, head: &RecordHead<'_>, at: BodyLocation, loaded: &LoadedLeaves) -> Result<bool, MissingLeaf> {
+    fn is_owned(
+        &self,
+        head: &RecordHead<'_>,
+        at: BodyLocation,
+        loaded: &LoadedLeaves,
+    ) -> Result<bool, MissingLeaf> {
         for (table, key) in head.owners.iter() {
             if self.points_at(table, key, at, loaded)? {
                 return Ok(true);
@@ -403,9 +420,18 @@ impl Tables {
     }
 
     /// Moves a record from memory. Returns `None` if it is not resident.
-    fn move_resident(&mut self, at: BodyLocation, loaded: &LoadedLeaves) -> Option<Result<usize, MissingLeaf>> {
+    fn move_resident(
+        &mut self,
+        at: BodyLocation,
+        loaded: &LoadedLeaves,
+    ) -> Option<Result<usize, MissingLeaf>> {
         let (head, body) = self.resident_head(at).zip(self.resident_body(at))?;
-        let salt = self.segments.get(&at.segment).expect("the segment of an in-memory record is registered").file.salt;
+        let salt = self
+            .segments
+            .get(&at.segment)
+            .expect("the segment of an in-memory record is registered")
+            .file
+            .salt;
         let head = decode_head(&head, salt, at.offset).expect("an in-memory head was encoded by this store");
         Some(self.move_record(&head, &body, at, loaded))
     }

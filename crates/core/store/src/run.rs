@@ -13,7 +13,7 @@ use crate::fields::put_bytes;
 use crate::memtable::{RowChange, key_prefix};
 use crate::paced::PacedFile;
 use crate::rows::{PREFIX_BYTES_MAX, decode_value};
-use crate::{KEY_BYTES_MAX, WritePacer, ROW_BYTES_MAX, StoreError, TableId};
+use crate::{KEY_BYTES_MAX, ROW_BYTES_MAX, StoreError, TableId, WritePacer};
 
 const RUN_MAGIC: &[u8; 8] = b"QUORRUN\0";
 const RUN_VERSION: u32 = 1;
@@ -62,7 +62,11 @@ impl RunWriter {
         })
     }
 
-    pub(crate) fn push(&mut self, change: RowChange<'_>, pace: &mut dyn WritePacer) -> Result<(), StoreError> {
+    pub(crate) fn push(
+        &mut self,
+        change: RowChange<'_>,
+        pace: &mut dyn WritePacer,
+    ) -> Result<(), StoreError> {
         let (table, key, value) = change;
         let ascending = self.first.is_none() || (self.last.0, self.last.1.as_slice()) < (table, key);
         assert!(ascending, "the keys of a run must ascend");
@@ -96,8 +100,11 @@ impl RunWriter {
         let block = encode_block(self.number, self.blocks, self.block_entries, &self.payload);
         self.out.push(&block, pace)?;
         self.payload.clear();
-        self.blocks =
-            self.blocks.checked_add(1).filter(|&n| n < FOOTER_BLOCK).expect("a run has fewer than 4 billion blocks");
+        self.blocks = self
+            .blocks
+            .checked_add(1)
+            .filter(|&n| n < FOOTER_BLOCK)
+            .expect("a run has fewer than 4 billion blocks");
         self.block_entries = 0;
         Ok(())
     }
@@ -218,7 +225,9 @@ impl RunReader {
     fn read_block(&mut self) -> Result<(u32, u32), StoreError> {
         let offset = self.offset;
         let read = |buf: &mut [u8], file_offset: u64| {
-            self.file.read_at(buf, file_offset).map_err(|e| StoreError::from_read_error(&self.path, file_offset, e))
+            self.file
+                .read_at(buf, file_offset)
+                .map_err(|e| StoreError::from_read_error(&self.path, file_offset, e))
         };
         let corrupt = |reason| StoreError::corrupt(&self.path, offset, reason);
         let mut header = [0u8; BLOCK_HEADER_BYTES];
@@ -364,7 +373,9 @@ impl MergedRuns {
             // Skip older entries of the same key, which are next in order.
             while let Some(&next) = self.order.last() {
                 let (yielded, candidate) = (self.readers[previous].current(), self.readers[next].current());
-                if self.key_prefixes[previous] != self.key_prefixes[next] || (yielded.0, yielded.1) != (candidate.0, candidate.1) {
+                if self.key_prefixes[previous] != self.key_prefixes[next]
+                    || (yielded.0, yielded.1) != (candidate.0, candidate.1)
+                {
                     break;
                 }
                 self.order.pop();

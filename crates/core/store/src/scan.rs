@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::StoreError;
 use crate::config::padded;
-use crate::record::{RecordHead, RECORD_HEADER_BYTES, decode_head, lengths};
+use crate::record::{RECORD_HEADER_BYTES, RecordHead, decode_head, lengths};
 use crate::segment::SegmentFile;
 
 /// A segment to scan: its file and its durable length.
@@ -21,7 +21,8 @@ impl SegmentScan {
     /// Reads a window starting at `offset` and locates the complete records in it. The window grows until it
     /// holds at least one record or reaches the end of the segment.
     pub(crate) fn read_window(&self, offset: u32, budget: usize) -> Result<ScanWindow, StoreError> {
-        let mut window = ScanWindow { bytes: Vec::new(), records: Vec::new(), parsed_bytes: 0, hit_corrupt_header: false };
+        let mut window =
+            ScanWindow { bytes: Vec::new(), records: Vec::new(), parsed_bytes: 0, hit_corrupt_header: false };
         let mut target_len = budget;
         loop {
             let len = target_len.min((self.end - offset) as usize);
@@ -35,7 +36,9 @@ impl SegmentScan {
                 .map_err(|e| StoreError::from_read_error(path, from, e))?;
             let needed_len = window.parse(offset, self.file.salt, len == (self.end - offset) as usize);
             match needed_len {
-                Some(needed_len) if window.records.is_empty() && window.parsed_bytes == 0 => target_len = needed_len,
+                Some(needed_len) if window.records.is_empty() && window.parsed_bytes == 0 => {
+                    target_len = needed_len
+                }
                 _ => return Ok(window),
             }
         }
@@ -80,7 +83,8 @@ impl ScanWindow {
                 if rest.len() < padding && !is_last {
                     return Some(self.parsed_bytes + padding);
                 }
-                self.hit_corrupt_header = rest.len() < padding || rest[..padding].iter().any(|&byte| byte != 0);
+                self.hit_corrupt_header =
+                    rest.len() < padding || rest[..padding].iter().any(|&byte| byte != 0);
                 if self.hit_corrupt_header {
                     return None;
                 }

@@ -7,17 +7,20 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use quorate_ids::{LogIndex, Term};
 
-use crate::checkpoint::{PendingCheckpoint, FrozenMemtable};
+use crate::checkpoint::{FrozenMemtable, PendingCheckpoint};
 use crate::config::{METADATA_BYTES_MAX, SEGMENT_BLOCK_BYTES};
-use crate::memtable::{ExtentChunk, Extent, Memtable};
 use crate::hash::row_hash;
+use crate::memtable::{Extent, ExtentChunk, Memtable};
 use crate::paged::cache::LeafCache;
-use crate::paged::{MissingLeaf, directory_of};
 use crate::paged::{DIRECTORY, LOST_SEGMENT, LoadedLeaves, PagedTable};
+use crate::paged::{MissingLeaf, directory_of};
 use crate::record::{RECORD_HEADER_BYTES, encode_head, lengths, record_bytes, weight};
-use crate::rows::{TableRows, decode_value, encode_value, decode_trusted_value};
+use crate::rows::{TableRows, decode_trusted_value, decode_value, encode_value};
 use crate::segment::{Segment, SegmentFactory};
-use crate::{BODY_BYTES_MAX, KEY_BYTES_MAX, BodyLocation, RecordOwners, ROW_BYTES_MAX, RecordStamp, StoreConfig, TableId};
+use crate::{
+    BODY_BYTES_MAX, BodyLocation, KEY_BYTES_MAX, ROW_BYTES_MAX, RecordOwners, RecordStamp, StoreConfig,
+    TableId,
+};
 
 /// A row and the location of its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,7 +130,10 @@ impl Tables {
     /// Returns the rows of a table that is entirely in memory. Panics for a paged table, whose reads may need
     /// to load leaves.
     fn unpaged_rows(&self, table: TableId) -> Option<&TableRows> {
-        assert!(!self.is_paged(table), "{table:?} is paged and must be read with `get_row`, `walk` or `count_rows`");
+        assert!(
+            !self.is_paged(table),
+            "{table:?} is paged and must be read with `get_row`, `walk` or `count_rows`"
+        );
         self.rows.get(&table)
     }
 
@@ -188,7 +194,12 @@ impl Tables {
     }
 
     /// Appends a record with the given stamp, so that a moved or repaired record can keep its original one.
-    pub(crate) fn append_stamped(&mut self, stamp: RecordStamp, owners: RecordOwners<'_>, parts: &[&[u8]]) -> BodyLocation {
+    pub(crate) fn append_stamped(
+        &mut self,
+        stamp: RecordStamp,
+        owners: RecordOwners<'_>,
+        parts: &[&[u8]],
+    ) -> BodyLocation {
         let second_len = owners.second.map_or(0, |(_, key)| key.len());
         assert!(
             owners.first.1.len() <= KEY_BYTES_MAX && second_len <= KEY_BYTES_MAX,
@@ -248,7 +259,8 @@ impl Tables {
     /// paged table, the row must have been read with [`Self::look`] since the lock was acquired.
     pub fn put(&mut self, table: TableId, key: &[u8], row: &[u8], body: Option<BodyLocation>) {
         assert!(key.len() <= KEY_BYTES_MAX && row.len() <= ROW_BYTES_MAX, "key or row is too long");
-        let internal = body.map(|at| self.to_internal(at).expect("the location belongs to the current generation"));
+        let internal =
+            body.map(|at| self.to_internal(at).expect("the location belongs to the current generation"));
         if self.is_paged(table) {
             self.put_paged(table, key, row, internal, &LoadedLeaves::new());
         } else {
@@ -258,7 +270,13 @@ impl Tables {
 
     /// Sets a key in the in-memory part of a table. If that replaces a value, stores the previous one in
     /// `old_value` and returns true.
-    pub(crate) fn set_in_memory(&mut self, table: TableId, key: &[u8], row: &[u8], internal: Option<BodyLocation>) -> bool {
+    pub(crate) fn set_in_memory(
+        &mut self,
+        table: TableId,
+        key: &[u8],
+        row: &[u8],
+        internal: Option<BodyLocation>,
+    ) -> bool {
         let rows = self.rows.entry(table).or_default();
         let hash = self.hashes.entry(table).or_default();
         encode_value(&mut self.value_buffer, internal, row);
@@ -387,8 +405,8 @@ impl Tables {
     pub fn memory(&self) -> TablesMemory {
         let frozen = self.frozen.as_ref().map_or(0, |frozen| frozen.memtable.memory_bytes());
         TablesMemory {
-            index: (self.rows.values().map(TableRows::memory_bytes).sum::<usize>() + self.paged_memory_bytes())
-                as u64,
+            index: (self.rows.values().map(TableRows::memory_bytes).sum::<usize>()
+                + self.paged_memory_bytes()) as u64,
             memtables: self.memtable.memory_bytes() + frozen,
             cache: self.cache.chunks.values().map(|chunk| chunk.memory_bytes()).sum(),
             leaves: self.leaves().bytes(),
@@ -517,7 +535,13 @@ impl Tables {
     }
 
     /// Appends the `len` bytes at `offset` to `out`, if all of them are in memory.
-    fn copy_resident_bytes(&self, segment: u32, mut offset: u32, mut len: usize, out: &mut Vec<u8>) -> Option<()> {
+    fn copy_resident_bytes(
+        &self,
+        segment: u32,
+        mut offset: u32,
+        mut len: usize,
+        out: &mut Vec<u8>,
+    ) -> Option<()> {
         while len > 0 {
             let chunk = self.chunk_at(segment, offset)?;
             let rest = chunk.filled().get((offset - chunk.start) as usize..)?;
@@ -596,5 +620,9 @@ impl BodyCache {
 }
 
 fn cached_bytes(chunk: &ExtentChunk) -> u64 {
-    if crate::mutants::planted!(CacheUntrimmedChunks) { chunk.blocks().len() as u64 } else { chunk.memory_bytes() }
+    if crate::mutants::planted!(CacheUntrimmedChunks) {
+        chunk.blocks().len() as u64
+    } else {
+        chunk.memory_bytes()
+    }
 }

@@ -20,7 +20,7 @@ use crate::paced::PacedFile;
 use crate::run::{RunInfo, RunReader};
 use crate::scan::SegmentScan;
 use crate::segment::{SegmentFactory, check_header};
-use crate::{CheckpointMeta, MemberIdentity, OpenError, WritePacer, Pin, Store, StoreError, generation_dir};
+use crate::{CheckpointMeta, MemberIdentity, OpenError, Pin, Store, StoreError, WritePacer, generation_dir};
 
 /// A file of an export, or one that a receiver still needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -157,7 +157,9 @@ pub enum ReceiveError {
     WrongCluster { found: u64, expected: u64 },
     #[error("the chunk of {name} at offset {offset} does not match its checksum; send it again")]
     CorruptChunk { name: String, offset: u64 },
-    #[error("received a chunk of {name} at offset {offset}, but expected {expected} at offset {expected_offset}")]
+    #[error(
+        "received a chunk of {name} at offset {offset}, but expected {expected} at offset {expected_offset}"
+    )]
     OutOfOrder { name: String, offset: u64, expected: String, expected_offset: u64 },
     #[error("{name} does not match the manifest ({reason}) and was discarded; send it again")]
     CorruptFile { name: String, reason: String },
@@ -347,13 +349,16 @@ impl IncomingCheckpoint {
 
 /// Checks that the file has the checksum recorded in the manifest.
 fn check_file_crc(disk: &dyn Disk, path: &str, file: &ExportFile) -> Result<(), StoreError> {
-    let reader =
-        disk.open(path, OpenMode { read_only: true, ..OpenMode::default() }).map_err(|e| StoreError::io(path, e))?;
+    let reader = disk
+        .open(path, OpenMode { read_only: true, ..OpenMode::default() })
+        .map_err(|e| StoreError::io(path, e))?;
     let mut buffer = vec![0; CHUNK_BYTES];
     let (mut offset, mut crc) = (0, 0);
     while offset < file.len {
         let len = ((file.len - offset) as usize).min(CHUNK_BYTES);
-        reader.read_at(&mut buffer[..len], offset).map_err(|e| StoreError::from_read_error(path, offset, e))?;
+        reader
+            .read_at(&mut buffer[..len], offset)
+            .map_err(|e| StoreError::from_read_error(path, offset, e))?;
         crc = crc32c::crc32c_append(crc, &buffer[..len]);
         offset += len as u64;
     }

@@ -47,7 +47,14 @@ impl TailBuffer {
         bytes[..block.len()].copy_from_slice(block);
         let block_start = offset - block.len() as u64;
         assert!(block_start.is_multiple_of(BLOCK_BYTES as u64) && block.len() < BLOCK_BYTES);
-        Self { bytes, filled: block.len(), block_start, records, written_len: block.len(), copied_range: None }
+        Self {
+            bytes,
+            filled: block.len(),
+            block_start,
+            records,
+            written_len: block.len(),
+            copied_range: None,
+        }
     }
 
     /// Moves to a block boundary of another segment, reusing the allocation.
@@ -97,13 +104,15 @@ impl TailBuffer {
         let end = self.filled.next_multiple_of(BLOCK_BYTES);
         let available_bytes = usize::try_from(segment_bytes - self.block_start).unwrap_or(usize::MAX);
         let copy = self.plan_tail_copy(placement, end, available_bytes);
-        let end =
-            copy.as_ref().map_or(end, |(records, offset)| (offset + records.len()).next_multiple_of(BLOCK_BYTES));
+        let end = copy
+            .as_ref()
+            .map_or(end, |(records, offset)| (offset + records.len()).next_multiple_of(BLOCK_BYTES));
         self.reserve(end - self.filled);
         let filled = self.filled;
         self.bytes[filled..end].fill(0);
         let in_segment = |offset: usize| self.block_start + offset as u64;
-        self.copied_range = copy.as_ref().map(|(records, _)| in_segment(records.start)..in_segment(records.end));
+        self.copied_range =
+            copy.as_ref().map(|(records, _)| in_segment(records.start)..in_segment(records.end));
         if let Some((records, offset)) = copy {
             assert!(offset >= filled, "the tail copy must not overwrite a record");
             assert!(
@@ -117,7 +126,12 @@ impl TailBuffer {
 
     /// Returns the range of the buffer to duplicate and the offset of the copy. The range covers as many
     /// complete records as fit there.
-    fn plan_tail_copy(&self, placement: TailCopyPlacement, end: usize, available_bytes: usize) -> Option<(Range<usize>, usize)> {
+    fn plan_tail_copy(
+        &self,
+        placement: TailCopyPlacement,
+        end: usize,
+        available_bytes: usize,
+    ) -> Option<(Range<usize>, usize)> {
         let (rest, next) = ((self.filled, end), (end, end + BLOCK_BYTES));
         // The copy must include the records whose durability no later record proves yet.
         let (candidates, newest) = match placement {
@@ -194,7 +208,11 @@ mod tests {
     fn tail_copy_has_all_new_records_or_is_omitted() {
         let mut tail = TailBuffer::new(0, &[], Vec::new());
         push(&mut tail, 5000, 1);
-        assert_eq!(write_batch(&mut tail, TailCopyPlacement::Adjacent)[5000..], [0; 3192], "a batch larger than a block has no tail copy");
+        assert_eq!(
+            write_batch(&mut tail, TailCopyPlacement::Adjacent)[5000..],
+            [0; 3192],
+            "a batch larger than a block has no tail copy"
+        );
         push(&mut tail, 40, 2);
         let blocks = write_batch(&mut tail, TailCopyPlacement::SeparateBlock);
         assert_eq!(blocks.len(), 2 * BLOCK_BYTES);
@@ -206,7 +224,11 @@ mod tests {
     fn tail_copy_stays_in_last_block_of_segment() {
         let mut tail = TailBuffer::new(SEGMENT_BYTES - BLOCK_BYTES as u64, &[], Vec::new());
         push(&mut tail, 3000, 1);
-        assert_eq!(write_batch(&mut tail, TailCopyPlacement::Adjacent).len(), BLOCK_BYTES, "no space for a tail copy");
+        assert_eq!(
+            write_batch(&mut tail, TailCopyPlacement::Adjacent).len(),
+            BLOCK_BYTES,
+            "no space for a tail copy"
+        );
         push(&mut tail, 40, 2);
         let blocks = write_batch(&mut tail, TailCopyPlacement::SeparateBlock);
         assert_eq!((blocks.len(), &blocks[3040..3080]), (BLOCK_BYTES, [2; 40].as_slice()));

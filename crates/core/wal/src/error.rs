@@ -31,7 +31,9 @@ pub enum WalError {
     #[error(transparent)]
     UnsupportedFormat(#[from] UnsupportedFormat),
 
-    #[error("{file} belongs to {found}, but this is {expected}; start the member with its own data directory")]
+    #[error(
+        "{file} belongs to {found}, but this is {expected}; start the member with its own data directory"
+    )]
     WrongIdentity { file: String, expected: MemberIdentity, found: MemberIdentity },
 
     /// Data that was once durable cannot be read back. Nothing was changed on disk.

@@ -100,7 +100,8 @@ impl WalDir {
 
     fn open_file(&self, path: &str, skip_sync: bool) -> io::Result<(Arc<dyn File>, bool)> {
         if self.config.direct {
-            let file = self.disk.open(path, OpenMode { direct: true, sync: !skip_sync, ..OpenMode::default() })?;
+            let file =
+                self.disk.open(path, OpenMode { direct: true, sync: !skip_sync, ..OpenMode::default() })?;
             if file.is_direct() {
                 return Ok((file, !skip_sync));
             }
@@ -119,8 +120,13 @@ impl WalDir {
     }
 
     /// Fills the segment with zeros up to `until`, which must be a multiple of the block size.
-    pub fn fill_with_zeros(&self, mut segment: UnfinishedSegment, until: u64) -> Result<UnfinishedSegment, WalError> {
-        let next_write_len = |filled_bytes| until.saturating_sub(filled_bytes).min(PREPARE_WRITE_BYTES) as usize;
+    pub fn fill_with_zeros(
+        &self,
+        mut segment: UnfinishedSegment,
+        until: u64,
+    ) -> Result<UnfinishedSegment, WalError> {
+        let next_write_len =
+            |filled_bytes| until.saturating_sub(filled_bytes).min(PREPARE_WRITE_BYTES) as usize;
         let zeros = AlignedBuf::zeroed(next_write_len(segment.filled_bytes).max(BLOCK_BYTES));
         while let len @ 1.. = next_write_len(segment.filled_bytes) {
             let written = segment.file.write_at(&zeros[..len], segment.filled_bytes);
@@ -132,8 +138,13 @@ impl WalDir {
 
     /// Completes a segment: fills the rest with zeros, writes `header` to the first block and gives the file
     /// its final name. The segment is durable when this returns.
-    pub fn finish_segment(&self, segment: UnfinishedSegment, header: Option<&[u8]>) -> Result<SegmentFile, WalError> {
-        let UnfinishedSegment { number, file, .. } = self.fill_with_zeros(segment, self.config.segment_size_bytes)?;
+    pub fn finish_segment(
+        &self,
+        segment: UnfinishedSegment,
+        header: Option<&[u8]>,
+    ) -> Result<SegmentFile, WalError> {
+        let UnfinishedSegment { number, file, .. } =
+            self.fill_with_zeros(segment, self.config.segment_size_bytes)?;
         let path = self.path(number, SEGMENT_SUFFIX);
         header
             .map_or(Ok(()), |header| file.write_at(header, 0))
@@ -276,7 +287,8 @@ fn validate_config(config: &Config) -> Result<(), WalError> {
     }
     if config.spare_segments_max == 0 {
         return invalid(
-            "spare_segments_max is 0; at least one spare segment is needed to recover from a full disk".to_owned(),
+            "spare_segments_max is 0; at least one spare segment is needed to recover from a full disk"
+                .to_owned(),
         );
     }
     match segment_size_bytes_min(payload_bytes_max) {

@@ -216,7 +216,9 @@ impl<'a> RawRecord<'a> {
             }
             kind::ENTRY => {
                 let Some(payload) = self.body.get(ENTRY_PREFIX_BYTES..) else {
-                    return Err(RecordDecodeError::Malformed("entry record is too short to hold an index and a term"));
+                    return Err(RecordDecodeError::Malformed(
+                        "entry record is too short to hold an index and a term",
+                    ));
                 };
                 RecordContent::Entry { index: LogIndex(word(0)), term: Term(word(1)), tag: None, payload }
             }
@@ -228,7 +230,9 @@ impl<'a> RawRecord<'a> {
             kind::START => RecordContent::Start,
             kind::RELEASE => RecordContent::Release { through: LogIndex(word(0)), first_sequence: word(1) },
             kind::SEAL => RecordContent::Seal,
-            kind::STAGE => return Err(RecordDecodeError::NewerFormat("a chunk of a large command".to_owned())),
+            kind::STAGE => {
+                return Err(RecordDecodeError::NewerFormat("a chunk of a large command".to_owned()));
+            }
             unknown => return Err(RecordDecodeError::NewerFormat(format!("record type {unknown}"))),
         };
         if content.body_bytes() != self.body.len() {

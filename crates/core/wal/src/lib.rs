@@ -20,7 +20,6 @@
 #![forbid(unsafe_code)]
 
 mod buffer;
-mod tail_copy;
 mod error;
 mod files;
 mod format;
@@ -28,6 +27,7 @@ pub mod mutants;
 mod recovery;
 mod scan;
 mod state;
+mod tail_copy;
 mod wal;
 
 use std::fmt;
@@ -35,10 +35,10 @@ use std::fmt;
 use bytes::Bytes;
 use quorate_ids::{LogIndex, MemberId, Term};
 
-pub use error::{WalWriteFailure, WalError};
+pub use error::{WalError, WalWriteFailure};
 pub use format::FORMAT_VERSION;
 pub use quorate_ids::MemberIdentity;
-pub use wal::{WalStats, Wal};
+pub use wal::{Wal, WalStats};
 
 /// The default size of a segment.
 pub const SEGMENT_SIZE_BYTES_DEFAULT: u64 = 8 << 20;

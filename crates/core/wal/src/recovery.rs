@@ -14,16 +14,17 @@ use bytes::Bytes;
 use quorate_ids::{LogIndex, Term};
 
 use crate::buffer::TailBuffer;
-use crate::tail_copy::{LastSegmentBytes, read_last_segment};
-use crate::files::{WalDir, WalDirListing, SegmentFile};
+use crate::files::{SegmentFile, WalDir, WalDirListing};
 use crate::format::{
-    self, BLOCK_BYTES, RecordContent, HeaderBlock, RawRecord, SEGMENT_HEADER_BYTES, SegmentHeader, RecordDecodeError,
+    self, BLOCK_BYTES, HeaderBlock, RawRecord, RecordContent, RecordDecodeError, SEGMENT_HEADER_BYTES,
+    SegmentHeader,
 };
 use crate::mutants::planted;
 use crate::scan::{RecordChain, TailScan, find_displaced_records, scan_tail};
 use crate::state::WalState;
+use crate::tail_copy::{LastSegmentBytes, read_last_segment};
 use crate::wal::{LiveSegment, WalParts, update_index_ranges};
-use crate::{MemberIdentity, WalPosition, RecoveredWal, SEGMENT_SIZE_BYTES_MAX, TailLocation, WalError};
+use crate::{MemberIdentity, RecoveredWal, SEGMENT_SIZE_BYTES_MAX, TailLocation, WalError, WalPosition};
 
 /// A segment file with an intact header.
 struct SegmentWithHeader {
@@ -81,7 +82,11 @@ pub fn recover(dir: WalDir, expected: Option<MemberIdentity>) -> Result<(WalPart
     Ok(replay.finish(dir, identity, spares, listing.next_number, &last))
 }
 
-fn read_headers(dir: &WalDir, listing: &WalDirListing, expected: Option<MemberIdentity>) -> Result<ClassifiedFiles, WalError> {
+fn read_headers(
+    dir: &WalDir,
+    listing: &WalDirListing,
+    expected: Option<MemberIdentity>,
+) -> Result<ClassifiedFiles, WalError> {
     let mut classified = ClassifiedFiles::default();
     let mut expected = expected;
     let mut unrecognized = None;
@@ -151,7 +156,10 @@ fn unrecognized_file_error(file: &SegmentFile, identity: Option<MemberIdentity>)
 /// overflow.
 fn validate_header(header: &SegmentHeader, file: &SegmentFile) -> Result<(), WalError> {
     if header.segment_size_bytes != file.len {
-        let reason = format!("the file has {} bytes, but its header specifies {}", file.len, header.segment_size_bytes);
+        let reason = format!(
+            "the file has {} bytes, but its header specifies {}",
+            file.len, header.segment_size_bytes
+        );
         return Err(WalError::corrupt(&file.path, 0, reason));
     }
     let is_valid = header.base <= format::COUNT_MAX
@@ -160,7 +168,11 @@ fn validate_header(header: &SegmentHeader, file: &SegmentFile) -> Result<(), Wal
         && (1..=header.sequence).contains(&header.first_sequence)
         && header.previous_end <= header.base
         && header.state.is_consistent();
-    if is_valid { Ok(()) } else { Err(WalError::corrupt(&file.path, 0, "the header has inconsistent fields")) }
+    if is_valid {
+        Ok(())
+    } else {
+        Err(WalError::corrupt(&file.path, 0, "the header has inconsistent fields"))
+    }
 }
 
 /// Splits the segments into the live ones, in log order, and the unneeded ones. Also returns the contents of
@@ -184,7 +196,9 @@ fn select_live_segments(
             return Err(WalError::corrupt(&segment.file.path, 0, reason));
         }
         if sequence > expected_sequence {
-            let reason = format!("segment {expected_sequence} is missing (the WAL needs segments {first} to {last_sequence})");
+            let reason = format!(
+                "segment {expected_sequence} is missing (the WAL needs segments {first} to {last_sequence})"
+            );
             return Err(WalError::corrupt(bad_header_path, 0, reason));
         }
     }
@@ -193,7 +207,11 @@ fn select_live_segments(
 
 /// Returns the sequence number of the oldest needed segment, according to the last segment. Fails if the last
 /// segment is sealed, which means that its successor is missing.
-fn first_needed_sequence(last: &SegmentWithHeader, bytes: &[u8], bad_header_path: &str) -> Result<u64, WalError> {
+fn first_needed_sequence(
+    last: &SegmentWithHeader,
+    bytes: &[u8],
+    bad_header_path: &str,
+) -> Result<u64, WalError> {
     let mut first = last.header.first_sequence;
     let mut chain = RecordChain::new(bytes, &last.header, format::record_seed(&last.header.identity));
     let mut offset = chain.offset;
@@ -217,9 +235,15 @@ fn first_needed_sequence(last: &SegmentWithHeader, bytes: &[u8], bad_header_path
     Ok(first)
 }
 
-fn decode_content<'a>(record: &RawRecord<'a>, file: &str, offset: usize) -> Result<RecordContent<'a>, WalError> {
+fn decode_content<'a>(
+    record: &RawRecord<'a>,
+    file: &str,
+    offset: usize,
+) -> Result<RecordContent<'a>, WalError> {
     record.content().map_err(|error| match error {
-        RecordDecodeError::NewerFormat(reason) => WalError::NewerFormat { file: file.to_owned(), offset: offset as u64, reason },
+        RecordDecodeError::NewerFormat(reason) => {
+            WalError::NewerFormat { file: file.to_owned(), offset: offset as u64, reason }
+        }
         RecordDecodeError::Malformed(reason) => WalError::corrupt(file, offset as u64, reason),
     })
 }
@@ -260,13 +284,22 @@ impl WalReplay {
     }
 
     /// Replays a segment other than the last. Its records must end as the next segment's header specifies.
-    fn replay_sealed_segment(&mut self, segment: SegmentWithHeader, next: &SegmentHeader) -> Result<(), WalError> {
+    fn replay_sealed_segment(
+        &mut self,
+        segment: SegmentWithHeader,
+        next: &SegmentHeader,
+    ) -> Result<(), WalError> {
         let SegmentWithHeader { header, file } = segment;
         let len = usize::try_from(file.len).expect("a segment fits in memory");
         let path = file.path.clone();
-        let expected_end = usize::try_from(next.previous_end.saturating_sub(header.base)).unwrap_or(usize::MAX);
+        let expected_end =
+            usize::try_from(next.previous_end.saturating_sub(header.base)).unwrap_or(usize::MAX);
         if next.base != header.base + file.len || !(SEGMENT_HEADER_BYTES..=len).contains(&expected_end) {
-            return Err(WalError::corrupt(&path, 0, "its header is inconsistent with that of the next segment"));
+            return Err(WalError::corrupt(
+                &path,
+                0,
+                "its header is inconsistent with that of the next segment",
+            ));
         }
         let bytes = file.read_all()?;
         self.track_misdirected_records(&path, &bytes, header.base, expected_end);
@@ -288,7 +321,11 @@ impl WalReplay {
 
     /// Replays the last segment, and checks that no record proves that the log extended past the end of its
     /// chain.
-    fn replay_last_segment(&mut self, segment: SegmentWithHeader, last: &LastSegmentBytes) -> Result<(), WalError> {
+    fn replay_last_segment(
+        &mut self,
+        segment: SegmentWithHeader,
+        last: &LastSegmentBytes,
+    ) -> Result<(), WalError> {
         let SegmentWithHeader { header, file } = segment;
         let (path, bytes) = (file.path.clone(), &last.bytes);
         self.replay_records(&header, file, bytes)?;
@@ -300,7 +337,9 @@ impl WalReplay {
         let hole = self.end_position();
         let scan = scan_tail(bytes, header.base, self.end_offset, hole, self.generation, self.seed);
         let TailScan { durability_proof: mut proof, mut torn, mut generation_max } = scan;
-        for record in find_displaced_records(bytes, header.base, self.end_offset, &self.last_positions, self.seed) {
+        for record in
+            find_displaced_records(bytes, header.base, self.end_offset, &self.last_positions, self.seed)
+        {
             let frame = record.frame;
             if !frame.is_plausible() {
                 continue;
@@ -340,7 +379,8 @@ impl WalReplay {
     fn track_misdirected_records(&mut self, file: &str, bytes: &[u8], base: u64, from: usize) {
         let misdirected = find_displaced_records(bytes, base, from, &self.last_positions, self.seed);
         let misdirected = misdirected.filter(|record| !record.is_tail_copy);
-        if let Some((position, offset)) = misdirected.map(|record| (record.frame.position, record.offset)).max()
+        if let Some((position, offset)) =
+            misdirected.map(|record| (record.frame.position, record.offset)).max()
             && self.misdirected.as_ref().is_none_or(|(furthest, _, _)| *furthest < position)
         {
             self.misdirected = Some((position, file.to_owned(), offset));
@@ -364,7 +404,12 @@ impl WalReplay {
         }
     }
 
-    fn replay_records(&mut self, header: &SegmentHeader, file: SegmentFile, bytes: &[u8]) -> Result<(), WalError> {
+    fn replay_records(
+        &mut self,
+        header: &SegmentHeader,
+        file: SegmentFile,
+        bytes: &[u8],
+    ) -> Result<(), WalError> {
         let path = file.path.clone();
         let last_index = self.state.last_index;
         let (sequence, base) = (header.sequence, header.base);
@@ -435,7 +480,11 @@ impl WalReplay {
         };
         let block_start = self.end_offset - self.end_offset % BLOCK_BYTES;
         let block = &last.bytes[block_start..self.end_offset];
-        let tail_records = self.tail_records.iter().filter_map(|offset_in_segment| offset_in_segment.checked_sub(block_start)).collect();
+        let tail_records = self
+            .tail_records
+            .iter()
+            .filter_map(|offset_in_segment| offset_in_segment.checked_sub(block_start))
+            .collect();
         let parts = WalParts {
             dir,
             identity,

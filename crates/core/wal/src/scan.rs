@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use crate::format::{
-    self, BLOCK_BYTES, RecordFrame, POSITION_OFFSET, RECORD_ALIGN_BYTES, RawRecord, SEGMENT_HEADER_BYTES,
+    self, BLOCK_BYTES, POSITION_OFFSET, RECORD_ALIGN_BYTES, RawRecord, RecordFrame, SEGMENT_HEADER_BYTES,
     SegmentHeader,
 };
 
@@ -85,7 +85,14 @@ pub struct TailScan {
 /// Records from an earlier use of the file are skipped, because their positions are lower than the ones that
 /// their offsets have in this use. Records that an earlier process left behind a torn write are found, but
 /// their synced position cannot exceed that of the torn write.
-pub fn scan_tail(bytes: &[u8], base: u64, from: usize, chain_end: u64, generation: u64, seed: u32) -> TailScan {
+pub fn scan_tail(
+    bytes: &[u8],
+    base: u64,
+    from: usize,
+    chain_end: u64,
+    generation: u64,
+    seed: u32,
+) -> TailScan {
     let mut scan = TailScan::default();
     let first = from.next_multiple_of(RECORD_ALIGN_BYTES);
     let positions = bytes.get(first + POSITION_OFFSET..).unwrap_or_default().chunks_exact(RECORD_ALIGN_BYTES);
@@ -165,7 +172,11 @@ mod tests {
     fn header() -> SegmentHeader {
         SegmentHeader {
             segment_size_bytes: 8192,
-            identity: MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) },
+            identity: MemberIdentity {
+                cluster: ClusterId(1),
+                member: MemberId(1),
+                incarnation: Incarnation(1),
+            },
             sequence: 2,
             generation: 5,
             base: BASE,
@@ -192,18 +203,37 @@ mod tests {
         RecordChain::new(&segment_with(frame), &header(), SEED).next().is_some()
     }
 
-    const VALID_FRAME: RecordFrame = RecordFrame { previous_crc: 123, generation: 5, position: FIRST.0, synced: 9000 };
+    const VALID_FRAME: RecordFrame =
+        RecordFrame { previous_crc: 123, generation: 5, position: FIRST.0, synced: 9000 };
 
     #[test]
     fn record_continues_chain_only_if_all_frame_fields_match() {
         assert!(continues_chain(VALID_FRAME));
-        assert!(continues_chain(RecordFrame { generation: 6, ..VALID_FRAME }), "a record from a later start is accepted");
-        assert!(!continues_chain(RecordFrame { generation: 4, ..VALID_FRAME }), "a record left by an earlier start is rejected");
-        assert!(!continues_chain(RecordFrame { generation: u64::MAX - 1, ..VALID_FRAME }), "a generation close to overflow is rejected");
-        assert!(!continues_chain(RecordFrame { previous_crc: 124, ..VALID_FRAME }), "a record with a different predecessor is rejected");
-        assert!(!continues_chain(RecordFrame { position: FIRST.0 + 8192, ..VALID_FRAME }), "a record with a different position is rejected");
+        assert!(
+            continues_chain(RecordFrame { generation: 6, ..VALID_FRAME }),
+            "a record from a later start is accepted"
+        );
+        assert!(
+            !continues_chain(RecordFrame { generation: 4, ..VALID_FRAME }),
+            "a record left by an earlier start is rejected"
+        );
+        assert!(
+            !continues_chain(RecordFrame { generation: u64::MAX - 1, ..VALID_FRAME }),
+            "a generation close to overflow is rejected"
+        );
+        assert!(
+            !continues_chain(RecordFrame { previous_crc: 124, ..VALID_FRAME }),
+            "a record with a different predecessor is rejected"
+        );
+        assert!(
+            !continues_chain(RecordFrame { position: FIRST.0 + 8192, ..VALID_FRAME }),
+            "a record with a different position is rejected"
+        );
         let bytes = segment_with(VALID_FRAME);
-        assert!(RecordChain::new(&bytes, &header(), SEED + 1).next().is_none(), "a record of another log is rejected");
+        assert!(
+            RecordChain::new(&bytes, &header(), SEED + 1).next().is_none(),
+            "a record of another log is rejected"
+        );
     }
 
     #[test]
@@ -212,8 +242,16 @@ mod tests {
             scan_tail(&segment_with(frame), BASE, SEGMENT_HEADER_BYTES, chain_end, 5, SEED).durability_proof
         };
         assert_eq!(durability_proof(VALID_FRAME, 8999), Some(SEGMENT_HEADER_BYTES));
-        assert_eq!(durability_proof(VALID_FRAME, 9000), None, "the synced position does not exceed the end of the chain");
-        assert_eq!(durability_proof(RecordFrame { position: FIRST.0 - 8192, ..VALID_FRAME }, 8999), None, "the record is from an earlier use of the file");
+        assert_eq!(
+            durability_proof(VALID_FRAME, 9000),
+            None,
+            "the synced position does not exceed the end of the chain"
+        );
+        assert_eq!(
+            durability_proof(RecordFrame { position: FIRST.0 - 8192, ..VALID_FRAME }, 8999),
+            None,
+            "the record is from an earlier use of the file"
+        );
     }
 
     #[test]
@@ -221,6 +259,10 @@ mod tests {
         let scan = scan_tail(&segment_with(VALID_FRAME), BASE, SEGMENT_HEADER_BYTES, 9000, 4, SEED);
         assert_eq!((scan.generation_max, scan.torn), (5, true));
         let scan = scan_tail(&segment_with(VALID_FRAME), BASE, SEGMENT_HEADER_BYTES, 9000, 6, SEED);
-        assert_eq!((scan.generation_max, scan.torn), (5, false), "an earlier start's torn write is not reported again");
+        assert_eq!(
+            (scan.generation_max, scan.torn),
+            (5, false),
+            "an earlier start's torn write is not reported again"
+        );
     }
 }

@@ -15,13 +15,13 @@ use std::sync::Arc;
 use quorate_disk::{AlignedBuf, Disk};
 use quorate_ids::LogIndex;
 
-use crate::buffer::{TailCopyPlacement, TailBuffer};
+use crate::buffer::{TailBuffer, TailCopyPlacement};
 use crate::error::WalWriteFailure;
-use crate::files::{WalDir, SegmentFile, UnfinishedSegment};
+use crate::files::{SegmentFile, UnfinishedSegment, WalDir};
 use crate::format::{self, RecordContent, RecordFrame, SEGMENT_HEADER_BYTES, SegmentHeader, framed_bytes};
 use crate::recovery;
 use crate::state::WalState;
-use crate::{Config, MemberIdentity, WalPosition, WalRecord, RecoveredWal, SEGMENT_RESERVE_BYTES, WalError};
+use crate::{Config, MemberIdentity, RecoveredWal, SEGMENT_RESERVE_BYTES, WalError, WalPosition, WalRecord};
 
 const FRAMED_EMPTY_BYTES: u64 = framed_bytes(0) as u64;
 const FRAMED_RELEASE_BYTES: u64 = framed_bytes(16) as u64;
@@ -135,7 +135,8 @@ impl Wal {
         format::encode_header(&header, &mut block);
         let file = dir.finish_segment(dir.create_segment(listing.next_number)?, Some(&block))?;
         dir.sync_parent_dirs()?;
-        let first = LiveSegment { file, sequence: 1, base: 0, floor: LogIndex::ZERO, last_index: LogIndex::ZERO };
+        let first =
+            LiveSegment { file, sequence: 1, base: 0, floor: LogIndex::ZERO, last_index: LogIndex::ZERO };
         let mut wal = Self::from_parts(WalParts {
             identity,
             state,
@@ -181,7 +182,8 @@ impl Wal {
     pub fn check_format(disk: &dyn Disk, config: &Config) -> Result<(), quorate_ids::UnsupportedFormat> {
         let mut block = vec![0; SEGMENT_HEADER_BYTES];
         for file_info in disk.list(&config.dir).unwrap_or_default() {
-            let file = disk.open(&file_info.path, quorate_disk::OpenMode { read_only: true, ..Default::default() });
+            let file =
+                disk.open(&file_info.path, quorate_disk::OpenMode { read_only: true, ..Default::default() });
             if file.and_then(|file| file.read_at(&mut block, 0)).is_ok()
                 && let format::HeaderBlock::OtherVersion { version } = format::decode_header(&block)
             {
@@ -294,10 +296,20 @@ impl Wal {
         assert!(self.generation_is_durable, "records must use a durable generation");
         assert_eq!(self.synced, self.end(), "all written records must be durable");
         assert_eq!(self.releases_pending_flush, 0, "durably released segments must have been freed");
-        assert!(self.state.restart.index <= self.state.released_through, "a restart must release all earlier entries");
-        assert!(self.state.released_through <= self.state.last_index, "released entries must not exceed the last index");
+        assert!(
+            self.state.restart.index <= self.state.released_through,
+            "a restart must release all earlier entries"
+        );
+        assert!(
+            self.state.released_through <= self.state.last_index,
+            "released entries must not exceed the last index"
+        );
         let sequences = self.active().sequence - self.live_segments[0].sequence + 1;
-        assert_eq!(sequences, self.live_segments.len() as u64, "segment sequence numbers must be consecutive");
+        assert_eq!(
+            sequences,
+            self.live_segments.len() as u64,
+            "segment sequence numbers must be consecutive"
+        );
     }
 
     /// Releases the entries up to and including `through`, which a durable checkpoint must cover. Segments
@@ -366,7 +378,8 @@ impl Wal {
         let chunk_bytes = (size / CHUNKS).next_multiple_of(format::BLOCK_BYTES as u64);
         if spare.filled_bytes < self.tail.offset().min(size) {
             // The backlog can be large after a restart, so limit the work per call.
-            let backlog_bytes = (self.tail.offset() - spare.filled_bytes).next_multiple_of(chunk_bytes).min(8 * chunk_bytes);
+            let backlog_bytes =
+                (self.tail.offset() - spare.filled_bytes).next_multiple_of(chunk_bytes).min(8 * chunk_bytes);
             let until = size.min(spare.filled_bytes + backlog_bytes);
             spare = self.dir.fill_with_zeros(spare, until)?;
         }
@@ -449,7 +462,8 @@ impl Wal {
     /// of this process can then never be mistaken for records of the next one. If the active segment has no
     /// space for a start record, the next segment's header has the same effect.
     fn persist_generation(&mut self) -> Result<(), WalError> {
-        if !self.generation_is_durable && self.remaining_bytes() >= FRAMED_EMPTY_BYTES + FRAMED_TRAILER_BYTES {
+        if !self.generation_is_durable && self.remaining_bytes() >= FRAMED_EMPTY_BYTES + FRAMED_TRAILER_BYTES
+        {
             self.push(&RecordContent::Start);
             self.flush(TailCopyPlacement::SeparateBlock)?;
             self.generation_is_durable = true;
@@ -564,7 +578,10 @@ impl Wal {
             position: active.base + self.tail.offset(),
             synced: self.synced,
         };
-        assert!(frame.synced <= frame.position, "a record's synced position must not exceed its own position");
+        assert!(
+            frame.synced <= frame.position,
+            "a record's synced position must not exceed its own position"
+        );
         self.chain_crc = format::encode_record(self.tail.extend(framed), self.seed, frame, content);
         self.state.apply(content).expect("records are validated before they are pushed");
         update_index_ranges(&mut self.live_segments, content);
@@ -610,7 +627,8 @@ impl Wal {
     }
 
     fn release_segments(&mut self) {
-        while self.live_segments.len() > 1 && self.live_segments[0].last_index <= self.state.released_through {
+        while self.live_segments.len() > 1 && self.live_segments[0].last_index <= self.state.released_through
+        {
             self.released.extend(self.live_segments.pop_front().map(|segment| segment.file));
         }
     }
@@ -637,6 +655,10 @@ pub(crate) fn update_index_ranges(live_segments: &mut VecDeque<LiveSegment>, con
                 active.floor = point.index;
             }
         }
-        RecordContent::HardState(_) | RecordContent::Mark | RecordContent::Start | RecordContent::Release { .. } | RecordContent::Seal => {}
+        RecordContent::HardState(_)
+        | RecordContent::Mark
+        | RecordContent::Start
+        | RecordContent::Release { .. }
+        | RecordContent::Seal => {}
     }
 }

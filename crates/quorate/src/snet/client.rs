@@ -39,12 +39,14 @@ impl ClientSettings {
             [("connection_timeout", self.connection_timeout), ("request_timeout", self.request_timeout)]
         {
             if timeout.is_zero() {
-                diagnostics
-                    .problem(field(name), "must be greater than zero, for example 5s");
+                diagnostics.problem(field(name), "must be greater than zero, for example 5s");
             }
         }
         if self.endpoints.is_empty() {
-            diagnostics.problem(field("endpoints"), "at least one endpoint is required, for example http://127.0.0.1:2379");
+            diagnostics.problem(
+                field("endpoints"),
+                "at least one endpoint is required, for example http://127.0.0.1:2379",
+            );
         }
         let endpoints = endpoints::normalize(&field("endpoints"), &self.endpoints, &mut diagnostics);
         if endpoints.iter().any(|endpoint| endpoint.starts_with("https://")) {

@@ -145,7 +145,9 @@ impl<'a> Section<'a> {
         convert: impl FnOnce(&Value) -> Result<T, String>,
     ) -> Option<T> {
         let value = self.take(name)?;
-        convert(&value).map_err(|reason| diagnostics.problem(self.full_name(name), format!("{value} is {reason}"))).ok()
+        convert(&value)
+            .map_err(|reason| diagnostics.problem(self.full_name(name), format!("{value} is {reason}")))
+            .ok()
     }
 
     /// Returns a string field. An empty string counts as unset.
@@ -178,7 +180,9 @@ impl<'a> Section<'a> {
     /// Returns a duration field. Zero counts as unset, as in the daemon.
     pub fn duration(&mut self, name: &str, diagnostics: &mut Diagnostics) -> Option<Duration> {
         let duration = self.field(name, diagnostics, |value| match value {
-            Value::String(text) => duration::parse(text).map_err(|reason| format!("not a valid duration: {reason}")),
+            Value::String(text) => {
+                duration::parse(text).map_err(|reason| format!("not a valid duration: {reason}"))
+            }
             Value::Number(number) if number.as_u64() == Some(0) => Ok(Duration::ZERO),
             _ => Err("not a valid duration: use a string with a unit, such as \"5s\"".to_owned()),
         });
@@ -211,9 +215,7 @@ impl<'a> Section<'a> {
             let candidate = self.read_fields.iter().min_by_key(|candidate| levenshtein(candidate, name));
             let hint = candidate.filter(|candidate| levenshtein(candidate, name) <= TYPO_DISTANCE_MAX);
             let hint = hint.map(|candidate| format!("; did you mean {candidate}?")).unwrap_or_default();
-            diagnostics
-                .notices
-                .push(format!("{}: unknown key, ignored{hint}", self.full_name(name)));
+            diagnostics.notices.push(format!("{}: unknown key, ignored{hint}", self.full_name(name)));
         }
     }
 }

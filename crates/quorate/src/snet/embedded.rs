@@ -101,7 +101,9 @@ impl EmbeddedServer {
         let failure = match tokio::time::timeout(remaining, ready).await {
             Ok(Ok(())) => None,
             Ok(Err(source)) => Some(EmbeddedError::Stopped { id: id.clone(), source }),
-            Err(_) => Some(EmbeddedError::StartupTimeout { id: id.clone(), timeout: settings.startup_timeout }),
+            Err(_) => {
+                Some(EmbeddedError::StartupTimeout { id: id.clone(), timeout: settings.startup_timeout })
+            }
         };
         if let Some(error) = failure {
             server.shutdown().with_subscriber(log).await;

@@ -136,7 +136,8 @@ fn scheme(section: &mut Section<'_>, diagnostics: &mut Diagnostics) -> bool {
     if let (Some(schema_value), Some(value)) = (&schema, &scheme)
         && schema_value != value
     {
-        diagnostics.problem(&field, format!("it is {schema_value}, but scheme is {value}: remove one of the two"));
+        diagnostics
+            .problem(&field, format!("it is {schema_value}, but scheme is {value}: remove one of the two"));
     }
     match schema.or(scheme).as_deref() {
         None | Some("http") => false,
@@ -238,7 +239,10 @@ impl ServerSettings {
             }
         };
         if let Some(duplicate) = members.iter().find(|member| member.peer_urls.len() > 1) {
-            diagnostics.problem(field, format!("the id {} is listed more than once: each member needs its own id", duplicate.name));
+            diagnostics.problem(
+                field,
+                format!("the id {} is listed more than once: each member needs its own id", duplicate.name),
+            );
             return None;
         }
         let Some(this_member) = members.iter().find(|member| member.name == self.id) else {
@@ -253,8 +257,7 @@ impl ServerSettings {
         };
         if self.peer_port == 0 {
             if members.len() > 1 {
-                let reason =
-                    "port 0 is not allowed, because the other members must know the port: use the port \
+                let reason = "port 0 is not allowed, because the other members must know the port: use the port \
                      listed in cluster";
                 diagnostics.problem(format!("{SECTION}.peer_port"), reason);
             }
@@ -281,7 +284,9 @@ impl ServerSettings {
                 let local =
                     |host: &str| if host == "localhost" { "127.0.0.1".to_owned() } else { host.to_owned() };
                 let is_wildcard = matches!(&listen_host[..], "0.0.0.0" | "::");
-                *tls == self.tls && *port == self.peer_port && (is_wildcard || local(host) == local(&listen_host))
+                *tls == self.tls
+                    && *port == self.peer_port
+                    && (is_wildcard || local(host) == local(&listen_host))
             }
             _ => true,
         };

@@ -7,7 +7,7 @@ use serde_json::Value;
 use strsim::levenshtein;
 
 use super::client::{self, ClientSettings};
-use super::document::{self, Diagnostics, SettingProblem, Section, SettingsError, TYPO_DISTANCE_MAX};
+use super::document::{self, Diagnostics, Section, SettingProblem, SettingsError, TYPO_DISTANCE_MAX};
 use super::server::{self, ServerSettings};
 
 /// The daemon's group if its configuration names none.
@@ -170,7 +170,8 @@ impl Settings {
         let document = document::parse("the configuration", &sources.json, &mut diagnostics);
         let mut root = Section::root(document, &sources.variables);
         let enabled = root.flag("blockchain_enabled", &mut diagnostics).unwrap_or(true);
-        let group = root.text("daemon_group_name", &mut diagnostics).unwrap_or_else(|| GROUP_DEFAULT.to_owned());
+        let group =
+            root.text("daemon_group_name", &mut diagnostics).unwrap_or_else(|| GROUP_DEFAULT.to_owned());
         let kind = root.text("payment_channel_storage_type", &mut diagnostics);
         let tls = TlsFiles::read(&mut root, &mut diagnostics);
         let (mut client, _) = root.section("payment_channel_storage_client", &mut diagnostics);
@@ -179,7 +180,8 @@ impl Settings {
         let server = server::read(&mut server, is_present, &tls, &mut diagnostics);
         root.report_unknown(&mut diagnostics, is_meant_for_storage);
         report_unknown_variables(&sources.variables, &mut diagnostics);
-        let group_settings = sources.metadata.as_ref().and_then(|text| metadata(text, &group, &mut diagnostics));
+        let group_settings =
+            sources.metadata.as_ref().and_then(|text| metadata(text, &group, &mut diagnostics));
         let (metadata_kind, metadata_client) = group_settings.unwrap_or_default();
         let client = client::merge(client, metadata_client, &tls, &mut diagnostics);
         let storage = storage_kind(enabled, kind.or(metadata_kind), &mut diagnostics);
@@ -249,7 +251,11 @@ fn report_unknown_variables(variables: &BTreeMap<String, String>, diagnostics: &
 }
 
 /// Reads a group's storage type and client settings from the organization's metadata.
-fn metadata(text: &str, group: &str, diagnostics: &mut Diagnostics) -> Option<(Option<String>, client::PartialClientSettings)> {
+fn metadata(
+    text: &str,
+    group: &str,
+    diagnostics: &mut Diagnostics,
+) -> Option<(Option<String>, client::PartialClientSettings)> {
     const SOURCE_NAME: &str = "the organization metadata";
     let problems = diagnostics.problems.len();
     let document = document::parse(SOURCE_NAME, text, diagnostics);

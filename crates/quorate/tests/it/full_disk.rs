@@ -46,7 +46,11 @@ async fn full_disk_rejects_writes_in_every_protocol_but_allows_deletes() {
         election_timeout: Duration::from_millis(100),
         memory_disk: Some(memory),
         wal_segment_bytes: WAL_SEGMENT_BYTES,
-        store: StoreConfig { memtable_bytes_max: MIB, segment_bytes_max: MIB as u32, ..StoreConfig::default() },
+        store: StoreConfig {
+            memtable_bytes_max: MIB,
+            segment_bytes_max: MIB as u32,
+            ..StoreConfig::default()
+        },
         reserve_bytes: 3 * WAL_SEGMENT_BYTES,
         checkpoint_entries: 50,
         log_retained_bytes: 0,
@@ -59,7 +63,8 @@ async fn full_disk_rejects_writes_in_every_protocol_but_allows_deletes() {
     let etcd2 = start_listener(Etcd2Api::new(running.handle(), etcd2::Config::new(Dialect::V2, "machine1")));
     let balsa = start_listener(BalsaApi::new(running.handle(), balsa::Config::default()));
     let (v2_addr, balsa_addr) = (etcd2.addrs()[0], balsa.addrs()[0]);
-    let endpoint = Endpoint::from_shared(format!("http://{}", etcd3.addrs()[0])).expect("the address is valid");
+    let endpoint =
+        Endpoint::from_shared(format!("http://{}", etcd3.addrs()[0])).expect("the address is valid");
     let channel = endpoint.connect().await.expect("the port is open");
     let mut keys = KvClient::new(channel.clone());
     let mut leases = LeaseClient::new(channel.clone());
@@ -79,8 +84,10 @@ async fn full_disk_rejects_writes_in_every_protocol_but_allows_deletes() {
         }
     });
     let (probe, granting) = (keys.clone(), leases.clone());
-    until("a put is rejected", async || put(&mut probe.clone(), "p".into()).await.is_err_and(|e| is_full(&e)))
-        .await;
+    until("a put is rejected", async || {
+        put(&mut probe.clone(), "p".into()).await.is_err_and(|e| is_full(&e))
+    })
+    .await;
     until("a lease grant is rejected", async || {
         granting
             .clone()
@@ -103,7 +110,12 @@ async fn full_disk_rejects_writes_in_every_protocol_but_allows_deletes() {
     .await;
     until("the endpoint status reports the full disk", async || {
         let status = MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await;
-        status.expect("the status request succeeds").into_inner().errors.iter().any(|error| error.contains("disk is full"))
+        status
+            .expect("the status request succeeds")
+            .into_inner()
+            .errors
+            .iter()
+            .any(|error| error.contains("disk is full"))
     })
     .await;
 
@@ -123,7 +135,10 @@ async fn full_disk_rejects_writes_in_every_protocol_but_allows_deletes() {
     let compact = pb::CompactionRequest { revision, physical: false };
     keys.compact(compact).await.expect("compaction still succeeds");
     until("puts are accepted again", async || put(&mut keys.clone(), "new".into()).await.is_ok()).await;
-    until("v2 writes are accepted again", async || ask(v2_addr, "PUT", "/v2/keys/again", "value=v").await.status == 201).await;
+    until("v2 writes are accepted again", async || {
+        ask(v2_addr, "PUT", "/v2/keys/again", "value=v").await.status == 201
+    })
+    .await;
     assert_eq!(ask(balsa_addr, "POST", "/set", "key=again&value=v").await.status, 200);
 
     [etcd3, etcd2, balsa].into_iter().for_each(RunningListener::stop);

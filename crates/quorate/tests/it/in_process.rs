@@ -21,7 +21,8 @@ async fn member(name: &str) -> Server {
 async fn keys_watches_leases_and_locks_work_without_a_socket() {
     let server = member("alone").await;
     let client = server.client();
-    let mut watch = client.watch(Keys::prefix("k/"), WatchOptions::new()).await.expect("the watch is created");
+    let mut watch =
+        client.watch(Keys::prefix("k/"), WatchOptions::new()).await.expect("the watch is created");
     let lease = client.lease_grant(60).await.expect("the lease is granted").id;
     client.put_with("k/a", "1", PutOptions::new().lease(lease)).await.expect("put");
     let event = &watch.next().await.expect("open").expect("the watch delivers an event").events[0];
@@ -66,7 +67,11 @@ async fn clients_of_a_stopped_member_get_an_error_and_do_not_keep_it_running() {
         let error = client.get("k").await.expect_err("the member has stopped");
         assert_eq!(error.to_string(), "stopping: the member has stopped");
     }
-    let last = watch.next().await.expect("the watch reports why it ended").expect_err("the watch ends with an error");
+    let last = watch
+        .next()
+        .await
+        .expect("the watch reports why it ended")
+        .expect_err("the watch ends with an error");
     assert_eq!(last.kind(), ErrorKind::Gone);
     assert!(watch.next().await.is_none());
 }
@@ -93,7 +98,11 @@ async fn in_process_client_of_a_balsa_node_needs_no_token() {
     let node = balsa::start(&settings, Arc::new(balsa::NullSink)).expect("the node starts");
     node.ready().await.expect("ready");
     node.client().put("balsa/k", "v").await.expect("put");
-    let network_client = quorate::Client::new([node.client_addrs()[0].to_string()]).expect("the endpoint is valid");
-    assert!(network_client.get("balsa/k").await.is_err(), "a network client without the token cannot read the key");
+    let network_client =
+        quorate::Client::new([node.client_addrs()[0].to_string()]).expect("the endpoint is valid");
+    assert!(
+        network_client.get("balsa/k").await.is_err(),
+        "a network client without the token cannot read the key"
+    );
     node.shutdown().await;
 }

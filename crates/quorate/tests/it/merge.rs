@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::{JoinPolicy, Config, Server};
+use quorate::{Config, JoinPolicy, Server};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -22,7 +22,8 @@ async fn merged_server_keeps_its_ports_and_existing_clients_keep_working() {
     let (host, joined) = (start_single_member("n1").await, start_single_member("n2").await);
     host.client().put("k", "of the host").await.expect("put");
     let in_process = joined.client();
-    let over_the_network = quorate::Client::new([joined.client_addrs()[0].to_string()]).expect("the endpoint is valid");
+    let over_the_network =
+        quorate::Client::new([joined.client_addrs()[0].to_string()]).expect("the endpoint is valid");
     assert!(in_process.get("k").await.expect("get").is_none(), "its own cluster is empty");
     over_the_network.get("k").await.expect("get");
     let (old_member_id, ports) = (joined.member_id(), joined.client_addrs().to_vec());
@@ -53,7 +54,11 @@ async fn merged_server_keeps_its_ports_and_existing_clients_keep_working() {
         all.sort();
         all
     };
-    assert_eq!(names(&host), [("n1".to_owned(), 1), ("n2".to_owned(), 1)], "the member published its name and client URL");
+    assert_eq!(
+        names(&host),
+        [("n1".to_owned(), 1), ("n2".to_owned(), 1)],
+        "the member published its name and client URL"
+    );
     let ended = tokio::time::timeout(Duration::ZERO, joined.stopped()).await;
     assert!(ended.is_err(), "the server must not report a stop: {ended:?}");
     joined.shutdown().await;

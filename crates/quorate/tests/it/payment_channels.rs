@@ -56,7 +56,11 @@ fn run(configuration: &Path, args: &[&str]) -> String {
 
 /// Starts a replica that serves until its standard input closes.
 fn serve(configuration: &Path) -> Child {
-    replica(configuration, &["serve"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("the replica starts")
+    replica(configuration, &["serve"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()
+        .expect("the replica starts")
 }
 
 #[test]

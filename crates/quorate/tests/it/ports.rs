@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::api::{ResponseFuture, Body, Api, RequestBody, ShutdownSignal, ApiHandler};
-use quorate::{JoinPolicy, Client, ClientLimits, Config, ApiPort, Server, TlsSettings, WebRules};
+use quorate::api::{Api, ApiHandler, Body, RequestBody, ResponseFuture, ShutdownSignal};
+use quorate::{ApiPort, Client, ClientLimits, Config, JoinPolicy, Server, TlsSettings, WebRules};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -101,15 +101,18 @@ async fn api_on_its_own_port_may_reuse_paths_of_other_apis() {
     assert_eq!(server.client_addrs().len(), 1);
     assert_eq!(served_cluster_id(&server), server.cluster_id().to_string());
     assert!(send(clients, "GET /health", "").ends_with(r#"{"health":"true","reason":""}"#));
-    assert_eq!((status(api_addr, "GET /version"), status(clients, "GET /version")), ("404".into(), "200".into()));
+    assert_eq!(
+        (status(api_addr, "GET /version"), status(clients, "GET /version")),
+        ("404".into(), "200".into())
+    );
     server.client().put("k", "v").await.expect("the in-process client uses the etcd API");
     server.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_ports_serve_the_new_member_after_a_merge() {
-    let [host, joined] =
-        ["n1", "n2"].map(|name| config(name).admission_policy(JoinPolicy::Anyone).api_port(ClusterIdApi::port()));
+    let [host, joined] = ["n1", "n2"]
+        .map(|name| config(name).admission_policy(JoinPolicy::Anyone).api_port(ClusterIdApi::port()));
     let (host, joined) = (start_ready(host).await, start_ready(joined).await);
     assert_ne!(served_cluster_id(&joined), served_cluster_id(&host));
     let url = format!("http://{}", joined.peer_addrs()[0]);
@@ -222,7 +225,8 @@ async fn options_head_cors_and_host_checks_work() {
         response.starts_with("http/1.0 421") && response.contains("--host-whitelist \"evil.example\""),
         "{response}"
     );
-    let fake_grpc = send("POST /etcdserverpb.KV/Put", "Host: evil.example\r\nContent-Type: application/grpc\r\n");
+    let fake_grpc =
+        send("POST /etcdserverpb.KV/Put", "Host: evil.example\r\nContent-Type: application/grpc\r\n");
     assert!(fake_grpc.starts_with("http/1.0 421"), "{fake_grpc}");
     let (head, get) =
         (send("HEAD /version", "Host: localhost\r\n"), send("GET /version", "Host: localhost\r\n"));

@@ -41,15 +41,16 @@ fn cluster(dirs: &[tempfile::TempDir], tokens: &[&str], extra_fields: &str) -> V
     let initial_members: Vec<String> =
         ports.iter().enumerate().map(|(number, (_, peer))| format!("s{number}=127.0.0.1:{peer}")).collect();
     let members = dirs.iter().zip(&ports).zip(tokens).enumerate();
-    members.map(|(number, ((temp_dir, (client, peer)), token))| {
-        let fields = format!(
-            r#""id": "s{number}", "client_port": {client}, "peer_port": {peer}, "token": "{token}",
+    members
+        .map(|(number, ((temp_dir, (client, peer)), token))| {
+            let fields = format!(
+                r#""id": "s{number}", "client_port": {client}, "peer_port": {peer}, "token": "{token}",
                "cluster": "{}" {extra_fields}"#,
-            initial_members.join(",")
-        );
-        settings(temp_dir.path(), &fields)
-    })
-    .collect()
+                initial_members.join(",")
+            );
+            settings(temp_dir.path(), &fields)
+        })
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -67,11 +68,13 @@ async fn port_0_is_reported_and_data_survives_a_restart() {
     assert!(is_free(client) && is_free(peer), "nothing listens after the stop");
     let unreachable = open.check_health().await.expect_err("no server is running").to_string();
     assert!(
-        unreachable.starts_with(&format!("etcd not healthy: no endpoint in http://127.0.0.1:{client} is serving: "))
+        unreachable
+            .starts_with(&format!("etcd not healthy: no endpoint in http://127.0.0.1:{client} is serving: "))
             && unreachable.contains("payment_channel_storage_client.endpoints"),
         "{unreachable}"
     );
-    let restarted = EmbeddedServer::start(&settings(temp_dir.path(), fields)).await.expect("the server restarts");
+    let restarted =
+        EmbeddedServer::start(&settings(temp_dir.path(), fields)).await.expect("the server restarts");
     let open = storage(&restarted.client_endpoints());
     let entry = open.storage().expect("the storage is a cluster").get(b"net//{ID: 42}").await.expect("get");
     assert_eq!(entry.expect("the key survived the restart").value[..], b"\0\xff"[..]);
@@ -149,7 +152,9 @@ async fn three_in_one_process_serve_while_one_is_down_and_each_has_its_own_log()
     let storage = open.storage().expect("the storage is a cluster");
     let lock = Locks::new(storage.clone(), "me").try_lock(b"channel").await.expect("free");
     storage.put(b"k", b"1").await.expect("put");
-    let log = |number: usize| std::fs::read_to_string(dirs[number].path().join("log")).expect("the log file is readable");
+    let log = |number: usize| {
+        std::fs::read_to_string(dirs[number].path().join("log")).expect("the log file is readable")
+    };
     // Read the logs before a member stops, because the others log warnings about it afterwards.
     let (silent, debug, info) = (log(0), log(1), log(2));
     servers.remove(2).stop().await;
@@ -160,8 +165,14 @@ async fn three_in_one_process_serve_while_one_is_down_and_each_has_its_own_log()
         server.stop().await;
     }
     assert_eq!(silent, "", "a healthy server at level error is silent");
-    assert!(debug.contains(r#"id="s1""#) && !debug.contains(r#"id="s2""#), "the log contains only this server's lines: {debug}");
-    assert!(info.contains(r#"id="s2""#) && !info.contains(r#"id="s1""#), "the log contains only this server's lines: {info}");
+    assert!(
+        debug.contains(r#"id="s1""#) && !debug.contains(r#"id="s2""#),
+        "the log contains only this server's lines: {debug}"
+    );
+    assert!(
+        info.contains(r#"id="s2""#) && !info.contains(r#"id="s1""#),
+        "the log contains only this server's lines: {info}"
+    );
     assert!(!info.contains("DEBUG") && !info.contains(" debug "), "{info}");
 }
 

@@ -92,7 +92,11 @@ fn keys_are_case_insensitive_and_values_have_several_forms() {
     assert_eq!(settings.server.log_outputs, ["stdout"]);
     assert_eq!(settings.server.startup_timeout, Duration::from_secs(90));
     assert_eq!(settings.client.endpoints, ["http://10.0.0.1:2379", "http://10.0.0.2:2379"]);
-    assert!(settings.notices.is_empty(), "other keys belong to the daemon and are not reported: {:?}", settings.notices);
+    assert!(
+        settings.notices.is_empty(),
+        "other keys belong to the daemon and are not reported: {:?}",
+        settings.notices
+    );
     for (level, expected) in
         [("error", LogLevel::Error), ("warn", LogLevel::Warn), ("debug", LogLevel::Debug)]
     {
@@ -127,7 +131,11 @@ fn configuration_overrides_metadata_and_metadata_overrides_defaults() {
             "connection_timeout": "0s", "request_timeout": "1s", "endpoints": ["http://config:1"]
         }}"#,
     );
-    assert_eq!(mixed.client.endpoints, ["http://config:1"], "a non-empty configured list overrides the metadata");
+    assert_eq!(
+        mixed.client.endpoints,
+        ["http://config:1"],
+        "a non-empty configured list overrides the metadata"
+    );
     assert_eq!(mixed.client.connection_timeout, Duration::from_secs(11), "zero means unset");
     assert_eq!(mixed.client.request_timeout, Duration::from_secs(1));
     assert_eq!(
@@ -136,7 +144,11 @@ fn configuration_overrides_metadata_and_metadata_overrides_defaults() {
     );
     assert_eq!(with(r#"{"daemon_group_name": "other"}"#).storage, StorageKind::Memory);
     let bare = with(r#"{"daemon_group_name": "other"}"#);
-    assert_eq!(bare.client.endpoints, ["http://127.0.0.1:2379"], "a field that no source sets has its default");
+    assert_eq!(
+        bare.client.endpoints,
+        ["http://127.0.0.1:2379"],
+        "a field that no source sets has its default"
+    );
     let both = with(r#"{"daemon_group_name": "other", "payment_channel_storage_type": "etcd"}"#);
     assert_eq!(both.storage, StorageKind::Etcd);
     let wrong = Settings::read(&Sources::json(r#"{"daemon_group_name": "gone"}"#).metadata(metadata));
@@ -166,10 +178,7 @@ fn environment_variables_override_the_file() {
     assert_eq!(settings.storage, StorageKind::Memory);
     assert_eq!((&settings.server.id[..], settings.server.client_port), ("b", 4379));
     assert_eq!(settings.client.endpoints, ["http://h:1", "http://h:2"]);
-    assert_eq!(
-        settings.notices,
-        ["unknown variable SNET_PAYMENT_CHANNEL_STORAGE_SERVER_IDD, ignored"]
-    );
+    assert_eq!(settings.notices, ["unknown variable SNET_PAYMENT_CHANNEL_STORAGE_SERVER_IDD, ignored"]);
 }
 
 #[test]
@@ -269,7 +278,10 @@ fn invalid_setting_is_reported_with_its_field_and_a_fix() {
         (server(r#""host": "storage.example""#), "server.host: cannot listen on \"storage.example\""),
         (server(r#""schema": "ftp""#), "server.schema: \"ftp\" is neither http nor https"),
         (server(r#""schema": "http", "scheme": "https""#), "scheme is https: remove one"),
-        (server(r#""log_level": "loud""#), "server.log_level: \"loud\" is not a log level: use error, warning"),
+        (
+            server(r#""log_level": "loud""#),
+            "server.log_level: \"loud\" is not a log level: use error, warning",
+        ),
         (server(r#""log_outputs": 7"#), "server.log_outputs: 7 is not a list"),
         (server(r#""startup_timeout": "soon""#), "server.startup_timeout: \"soon\" is not a valid duration"),
         (server(r#""startup_timeout": 5"#), "such as \"5s\""),
@@ -327,6 +339,8 @@ fn invalid_setting_is_reported_with_its_field_and_a_fix() {
     }
     let all = problems(&server(r#""client_port": "x", "log_level": "loud", "id": "a=b""#));
     assert_eq!(all.len(), 3, "all problems are reported together: {all:?}");
-    let missing = Sources::file(std::path::Path::new("/no/such.json")).expect_err("the file does not exist").to_string();
+    let missing = Sources::file(std::path::Path::new("/no/such.json"))
+        .expect_err("the file does not exist")
+        .to_string();
     assert!(missing.starts_with("/no/such.json: cannot read the configuration file"), "{missing}");
 }

@@ -28,7 +28,11 @@ fn member_uses_few_named_threads_and_joins_them_on_shutdown() {
     if std::env::var_os(HOST_VAR).is_none() {
         // Run in a separate process, because other tests run members in this one.
         let mut host = Command::new(std::env::current_exe().expect("the test binary's path is known"));
-        let output = host.args(["--exact", TEST_NAME, "--nocapture"]).env(HOST_VAR, "1").output().expect("the child process runs");
+        let output = host
+            .args(["--exact", TEST_NAME, "--nocapture"])
+            .env(HOST_VAR, "1")
+            .output()
+            .expect("the child process runs");
         assert!(output.status.success(), "{output:?}");
         return;
     }
@@ -38,7 +42,8 @@ fn member_uses_few_named_threads_and_joins_them_on_shutdown() {
         now.retain(|id, _| !before.contains_key(id));
         now
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be built");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be built");
     runtime.block_on(async {
         let config = Config::new("guest")
             .memory_only()
@@ -49,7 +54,9 @@ fn member_uses_few_named_threads_and_joins_them_on_shutdown() {
         let mut watches = Vec::new();
         for number in 0..50 {
             let client = server.client();
-            watches.push(client.watch(format!("k/{number}"), WatchOptions::new()).await.expect("the watch is created"));
+            watches.push(
+                client.watch(format!("k/{number}"), WatchOptions::new()).await.expect("the watch is created"),
+            );
             client.put(format!("k/{number}"), "v").await.expect("put");
         }
         let running = new_threads();
@@ -58,5 +65,6 @@ fn member_uses_few_named_threads_and_joins_them_on_shutdown() {
         assert!(running.values().all(|name| name.starts_with("quorate-")), "{running:?}");
         server.shutdown().await;
     });
-    wait_until("the member's threads have exited", || new_threads().is_empty()).expect("no thread outlives the shutdown");
+    wait_until("the member's threads have exited", || new_threads().is_empty())
+        .expect("no thread outlives the shutdown");
 }

@@ -33,7 +33,8 @@ async fn collector() -> (String, mpsc::UnboundedReceiver<ResourceSpans>) {
                         "/opentelemetry.proto.collector.trace.v1.TraceService/Export"
                     );
                     let body = request.into_body().collect().await.expect("the body is readable").to_bytes();
-                    let message = ExportTraceServiceRequest::decode(body.slice(5..)).expect("the message is valid");
+                    let message =
+                        ExportTraceServiceRequest::decode(body.slice(5..)).expect("the message is valid");
                     message.resource_spans.into_iter().for_each(|spans| drop(sender.send(spans)));
                     let mut trailers = HeaderMap::new();
                     trailers.insert("grpc-status", "0".parse().expect("the header value is valid"));
@@ -67,7 +68,10 @@ async fn spans_are_exported_with_the_service_name() {
     server.client().put("k", "v").await.expect("put");
     // Shutdown flushes the spans that have not been exported yet.
     server.shutdown().await;
-    let spans = tokio::time::timeout(TIMEOUT, received.recv()).await.expect("the spans arrive in time").expect("spans");
+    let spans = tokio::time::timeout(TIMEOUT, received.recv())
+        .await
+        .expect("the spans arrive in time")
+        .expect("spans");
     let attributes = spans.resource.expect("the spans have a resource").attributes;
     let name = attributes[0].value.as_ref().and_then(|value| value.value.clone());
     assert_eq!((attributes.len(), name), (1, Some(any_value::Value::StringValue("store".into()))));

@@ -35,7 +35,9 @@ pub fn etcd3_request(input: &[u8]) -> FuzzOutcome {
         }),
         1 => message(bytes, |range: pb::RangeRequest| requests::range(range).is_ok()),
         2 => message(bytes, |delete: pb::DeleteRangeRequest| {
-            requests::delete_range(delete).map(|delete| check_log_round_trip(&keys::Command::DeleteRange(delete))).is_ok()
+            requests::delete_range(delete)
+                .map(|delete| check_log_round_trip(&keys::Command::DeleteRange(delete)))
+                .is_ok()
         }),
         3 => message(bytes, transaction),
         4 => message(bytes, |_: pb::WatchRequest| true),
@@ -53,7 +55,10 @@ pub fn etcd3_request(input: &[u8]) -> FuzzOutcome {
 fn message<M: Message + Default + Clone + PartialEq>(bytes: Bytes, check: impl FnOnce(M) -> bool) -> bool {
     let Ok(message) = grpc::decode::<M>(bytes) else { return false };
     let round_tripped = grpc::decode::<M>(message.encode_to_vec().into());
-    assert!(round_tripped.is_ok_and(|round_tripped| round_tripped == message), "the message changed in an encode/decode round trip");
+    assert!(
+        round_tripped.is_ok_and(|round_tripped| round_tripped == message),
+        "the message changed in an encode/decode round trip"
+    );
     check(message)
 }
 
@@ -67,7 +72,11 @@ fn transaction(request: pb::TxnRequest) -> bool {
 
 fn check_log_round_trip(command: &keys::Command) {
     let decoded = keys::decode(&keys::encode(command));
-    assert_eq!(decoded.as_ref(), Ok(command), "the command built by the API changed in a round trip through the log encoding");
+    assert_eq!(
+        decoded.as_ref(),
+        Ok(command),
+        "the command built by the API changed in a round trip through the log encoding"
+    );
 }
 
 /// The JSON gateway paths. The first byte of an input selects one.
@@ -91,8 +100,10 @@ pub fn etcd3_json(input: &[u8]) -> FuzzOutcome {
         let Ok(message) = gateway.request(path, body).expect("the gateway serves this path") else {
             return FuzzOutcome::Rejected;
         };
-        let json =
-            gateway.body(path, message.clone()).expect("the gateway serves this path").expect("a parsed message can be serialized");
+        let json = gateway
+            .body(path, message.clone())
+            .expect("the gateway serves this path")
+            .expect("a parsed message can be serialized");
         let round_tripped = gateway.request(path, &json).expect("the gateway serves this path");
         assert_eq!(round_tripped, Ok(message), "{}", String::from_utf8_lossy(&json));
         FuzzOutcome::Accepted
@@ -200,7 +211,8 @@ pub fn etcd2_request(input: &[u8]) -> FuzzOutcome {
         return FuzzOutcome::accepted_if(etcd2_fuzzing::cluster_settings(rest));
     }
     let dialect = if selector & 1 == 0 { Dialect::V04 } else { Dialect::V2 };
-    let method = [Method::GET, Method::PUT, Method::POST, Method::DELETE][usize::from(selector >> 1 & 3)].clone();
+    let method =
+        [Method::GET, Method::PUT, Method::POST, Method::DELETE][usize::from(selector >> 1 & 3)].clone();
     let (body, query) = split_lines(rest);
     FuzzOutcome::accepted_if(etcd2::fuzzing::parameters(dialect, &method, body, query))
 }

@@ -49,7 +49,8 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         META => vec![(COMPACT_FINISHED.to_vec(), RevisionKey { main: 2, sub: 0, is_delete: false }.bytes())],
         _ => Vec::new(),
     };
-    let mut image = DatabaseImage::new(BUCKETS.map(|name| -> Bucket { (name, Box::new(entries(name))) }).into());
+    let mut image =
+        DatabaseImage::new(BUCKETS.map(|name| -> Bucket { (name, Box::new(entries(name))) }).into());
     let mut bytes = Vec::new();
     while let Some(ImageChunk::Bytes(chunk)) = image.next_chunk() {
         bytes.extend(chunk);

@@ -20,7 +20,8 @@ pub fn read(mut input: &[u8]) -> Option<Vec<NamedFile>> {
         let (name_len, rest) = input.split_first()?;
         let (name, rest) = rest.split_at_checked(usize::from(*name_len))?;
         let (lengths, rest) = rest.split_at_checked(8)?;
-        let u32_at = |offset: usize| u32::from_le_bytes([0, 1, 2, 3].map(|byte| lengths[offset + byte])) as usize;
+        let u32_at =
+            |offset: usize| u32::from_le_bytes([0, 1, 2, 3].map(|byte| lengths[offset + byte])) as usize;
         let (len, stored) = (u32_at(0), u32_at(4));
         let (stored, rest) = rest.split_at_checked(stored)?;
         if len > FILE_BYTES_MAX || stored.len() > len || files.len() == FILES_MAX {
@@ -52,7 +53,9 @@ pub fn write(files: &[NamedFile]) -> Vec<u8> {
 pub fn to_disk(files: &[NamedFile]) -> MemoryDisk {
     let disk = MemoryDisk::new();
     for (name, bytes) in files {
-        let file = disk.open(name, OpenMode { create: true, ..OpenMode::default() }).expect("the memory disk accepts any name");
+        let file = disk
+            .open(name, OpenMode { create: true, ..OpenMode::default() })
+            .expect("the memory disk accepts any name");
         file.write_at(bytes, 0).expect("the memory disk accepts any write");
     }
     disk
@@ -62,7 +65,9 @@ pub fn to_disk(files: &[NamedFile]) -> MemoryDisk {
 pub fn from_disk(disk: &MemoryDisk, dir: &str) -> Vec<NamedFile> {
     let listing = disk.list(dir).expect("the directory can be listed");
     let read = |path: &str, len: u64| {
-        let file = disk.open(path, OpenMode { read_only: true, ..OpenMode::default() }).expect("a listed file can be opened");
+        let file = disk
+            .open(path, OpenMode { read_only: true, ..OpenMode::default() })
+            .expect("a listed file can be opened");
         let mut bytes = vec![0; len as usize];
         file.read_at(&mut bytes, 0).expect("the file can be read");
         bytes

@@ -106,7 +106,9 @@ fn imported_nodes() -> Vec<tree::ImportedNode> {
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let txn = sample_txn();
     let keys::Op::Put(put) = txn.success[0].clone() else { unreachable!("the sample starts with a put") };
-    let keys::Op::DeleteRange(delete) = txn.failure[0].clone() else { unreachable!("the failure branch of the sample starts with a delete") };
+    let keys::Op::DeleteRange(delete) = txn.failure[0].clone() else {
+        unreachable!("the failure branch of the sample starts with a delete")
+    };
     let keys_commands = [
         ("put", keys::Command::Put(put)),
         ("delete", keys::Command::DeleteRange(delete)),
@@ -148,8 +150,10 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         ("end-import", keys::Command::EndImport { revision: Revision(9), compacted: Revision(4) }),
     ];
     let path = || tree::Path::clean(b"/a/b").expect("the path is valid");
-    let write =
-        || tree::NodeWrite { ttl_seconds: Some(5), ..tree::NodeWrite::file(path(), Bytes::from_static(b"v")) };
+    let write = || tree::NodeWrite {
+        ttl_seconds: Some(5),
+        ..tree::NodeWrite::file(path(), Bytes::from_static(b"v"))
+    };
     let conditions =
         || tree::Conditions { value: Some(Bytes::from_static(b"old")), index: Some(TreeIndex(4)) };
     let tree_commands = [
@@ -166,22 +170,28 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         ("import", tree::Command::Import { nodes: imported_nodes() }),
         ("end-import", tree::Command::EndImport { index: TreeIndex(300) }),
     ];
-    let keys =
-        keys_commands.iter().map(|(name, c)| (format!("keys-{name}"), envelope(ModelId::KEYS, keys::encode(c))));
-    let tree =
-        tree_commands.iter().map(|(name, c)| (format!("tree-{name}"), envelope(ModelId::TREE, tree::encode(c))));
+    let keys = keys_commands
+        .iter()
+        .map(|(name, c)| (format!("keys-{name}"), envelope(ModelId::KEYS, keys::encode(c))));
+    let tree = tree_commands
+        .iter()
+        .map(|(name, c)| (format!("tree-{name}"), envelope(ModelId::TREE, tree::encode(c))));
     let job = || jobs::JobSpec { spec: "{}".to_owned(), parents: vec![0], ..jobs::JobSpec::default() };
     let jobs_commands = [
         ("found", jobs::JobsAction::Bootstrap { salt: jobs::Salt([1; 16]) }),
         ("submit", jobs::JobsAction::Submit { colony: jobs::Name::default(), job: job() }),
-        ("workflow", jobs::JobsAction::SubmitGraph { colony: jobs::Name::default(), jobs: vec![job(), job()] }),
+        (
+            "workflow",
+            jobs::JobsAction::SubmitGraph { colony: jobs::Name::default(), jobs: vec![job(), job()] },
+        ),
         ("remove", jobs::JobsAction::RemoveProcesses(jobs::Selection::One(jobs::ObjectNumber(7)))),
     ];
     let jobs_commands = jobs_commands.into_iter().map(|(name, action)| {
         let command = jobs::Command { sender: jobs::Identity([2; 32]), action };
         (format!("jobs-{name}"), envelope(ModelId::JOBS, jobs::encode(&command)))
     });
-    let event = || streams::NewEvent { id: [3; 16], virtual_streams: vec!["$ce-a".into()], record: "{}".into() };
+    let event =
+        || streams::NewEvent { id: [3; 16], virtual_streams: vec!["$ce-a".into()], record: "{}".into() };
     let append = streams::AppendCommand {
         writes: vec![streams::StreamWrite {
             stream: "$$a-1".into(),
@@ -201,10 +211,17 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         event: event(),
     };
     let settled = streams::subscriptions::Settlement {
-        position: streams::subscriptions::DeliveryPosition { source: streams::subscriptions::DeliverySource::Parked, offset: 9 },
+        position: streams::subscriptions::DeliveryPosition {
+            source: streams::subscriptions::DeliverySource::Parked,
+            offset: 9,
+        },
         outcome: streams::subscriptions::DeliveryOutcome::Park("bad".to_owned()),
     };
-    let settle = streams::subscriptions::SubscriptionCommand::Settle { subscription: 1, consumer: 2, settled: vec![settled] };
+    let settle = streams::subscriptions::SubscriptionCommand::Settle {
+        subscription: 1,
+        consumer: 2,
+        settled: vec![settled],
+    };
     let (upload, mut uploaded) = (LogIndex(300), append.clone());
     let chunks = uploaded.take_chunks(4).remove(0);
     let streams_commands = [

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 use quorate_store::{RecordOwners, Store, StoreConfig, TableId, Unpaced};
-use quorate_wal::{Config, HardState, MemberIdentity, WalRecord, RecoveredWal, Wal};
+use quorate_wal::{Config, HardState, MemberIdentity, RecoveredWal, Wal, WalRecord};
 
 use crate::{FuzzOutcome, dir_image};
 
@@ -163,7 +163,10 @@ pub fn wal_seeds() -> Vec<(String, Vec<u8>)> {
 pub fn with_each_flag(flags: &[(&str, u8)], dirs: &[(&str, Vec<u8>)]) -> Vec<(String, Vec<u8>)> {
     let prefixed = |flag: u8, dir: &[u8]| [&[flag], dir].concat();
     let variants = |(name, dir): &(&str, Vec<u8>)| {
-        flags.iter().map(|(flag_name, flag)| (format!("{name}-{flag_name}"), prefixed(*flag, dir))).collect::<Vec<_>>()
+        flags
+            .iter()
+            .map(|(flag_name, flag)| (format!("{name}-{flag_name}"), prefixed(*flag, dir)))
+            .collect::<Vec<_>>()
     };
     dirs.iter().flat_map(variants).collect()
 }
@@ -253,15 +256,18 @@ pub fn store_seeds() -> Vec<(String, Vec<u8>)> {
 pub fn encoded_store(checkpoints: u64) -> Vec<u8> {
     let disk = MemoryDisk::new();
     let config = StoreConfig::default();
-    let store = Store::create(Arc::new(disk.clone()), config, store_identity(), 0).expect("a store can be created");
+    let store =
+        Store::create(Arc::new(disk.clone()), config, store_identity(), 0).expect("a store can be created");
     for round in 1..=checkpoints {
         let mut tables = store.write();
         tables.begin(LogIndex(round));
         for number in 0..12u64 {
             let key = format!("key/{round}/{number}");
             let (first, second) = (TableId(0x10), TableId(0x11));
-            let owners =
-                RecordOwners { first: (first, key.as_bytes()), second: Some((second, &number.to_be_bytes())) };
+            let owners = RecordOwners {
+                first: (first, key.as_bytes()),
+                second: Some((second, &number.to_be_bytes())),
+            };
             let body = tables.append(owners, &[b"a body of ", key.as_bytes()]);
             tables.put(first, key.as_bytes(), &[number as u8; 5], Some(body));
             tables.put(second, &number.to_be_bytes(), b"", Some(body));

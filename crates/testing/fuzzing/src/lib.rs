@@ -12,9 +12,9 @@
 
 mod clients;
 mod databases;
+mod dir_image;
 mod entries;
 mod files;
-mod dir_image;
 mod migration;
 pub mod mutate;
 mod peers;
@@ -67,7 +67,12 @@ pub const TARGETS: [FuzzTarget; 14] = [
     FuzzTarget { name: "peer_frame", run: peer_frame, seeds: peers::frame_seeds, mutations: 4000 },
     FuzzTarget { name: "raft_message", run: raft_message, seeds: peers::raft_seeds, mutations: 4000 },
     FuzzTarget { name: "log_entry", run: log_entry, seeds: entries::seeds, mutations: 4000 },
-    FuzzTarget { name: "http2_connection", run: http2_connection, seeds: clients::http2_seeds, mutations: 4000 },
+    FuzzTarget {
+        name: "http2_connection",
+        run: http2_connection,
+        seeds: clients::http2_seeds,
+        mutations: 4000,
+    },
     FuzzTarget { name: "etcd3_request", run: etcd3_request, seeds: clients::etcd3_seeds, mutations: 4000 },
     FuzzTarget { name: "etcd3_json", run: etcd3_json, seeds: clients::json_seeds, mutations: 4000 },
     FuzzTarget { name: "etcd2_request", run: etcd2_request, seeds: clients::etcd2_seeds, mutations: 4000 },

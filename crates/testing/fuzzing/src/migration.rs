@@ -99,8 +99,10 @@ fn fix_log_checksums(bytes: &[u8], crc: &mut u32) -> Vec<u8> {
         let length = u64::from_le_bytes(*length);
         let padding = if length >> 63 == 1 { (length >> 56 & 7) as usize } else { 0 };
         let len = usize::try_from(length & ((1 << 56) - 1)).unwrap_or(usize::MAX);
-        let split =
-            len.checked_add(padding).filter(|_| length != 0).and_then(|framed_len| remainder.split_at_checked(framed_len));
+        let split = len
+            .checked_add(padding)
+            .filter(|_| length != 0)
+            .and_then(|framed_len| remainder.split_at_checked(framed_len));
         let Some((framed, remainder)) = split else { break };
         let Ok(mut record) = Record::decode(&framed[..len]) else { break };
         if record.kind != KIND_CRC {
@@ -125,7 +127,10 @@ fn push(out: &mut Vec<u8>, record: &[u8]) {
 /// Returns one data directory of etcd 0.4 and one of etcd 2, each with a snapshot and a log.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let dirs = [("v04", v04()), ("v2", v2())];
-    with_each_flag(&[("as-it-is", 0), ("sealed", FIX_CHECKSUMS)], &dirs.map(|(name, files)| (name, dir_image::write(&files))))
+    with_each_flag(
+        &[("as-it-is", 0), ("sealed", FIX_CHECKSUMS)],
+        &dirs.map(|(name, files)| (name, dir_image::write(&files))),
+    )
 }
 
 const NEVER: &str = "0001-01-01T00:00:00Z";

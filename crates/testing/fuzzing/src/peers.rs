@@ -6,12 +6,12 @@ use quorate_consensus::{
     StepError,
 };
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
-use quorate_models::keys::{LeaseStatus, LeaseQuery};
-use quorate_models::{QueryResult, ModelId};
+use quorate_models::keys::{LeaseQuery, LeaseStatus};
+use quorate_models::{ModelId, QueryResult};
 use quorate_replica::frame::{
-    FRAME_HEADER_BYTES, ForwardRejection, ForwardedRequest, ForwardedBody, Frame, Hello, Priority, SnapshotId,
+    FRAME_HEADER_BYTES, ForwardRejection, ForwardedBody, ForwardedRequest, Frame, Hello, Priority, SnapshotId,
 };
-use quorate_replica::joining::{JoinRejection, JoiningMember, MembershipOffer, JoinRequest, JoinResponse};
+use quorate_replica::joining::{JoinRejection, JoinRequest, JoinResponse, JoiningMember, MembershipOffer};
 use quorate_replica::{Member, MemberList, MembershipRejection, MembershipRequest};
 
 use crate::{FuzzOutcome, entries};
@@ -23,7 +23,11 @@ pub fn peer_frame(input: &[u8]) -> FuzzOutcome {
     let bytes = if *selector == 0 { Bytes::copy_from_slice(rest) } else { framed(rest) };
     let _ = Frame::len_of(&bytes);
     let Ok(frame) = Frame::decode(bytes) else { return FuzzOutcome::Rejected };
-    assert_eq!(Frame::decode(frame.encode()).as_ref(), Ok(&frame), "the frame changed in an encode/decode round trip");
+    assert_eq!(
+        Frame::decode(frame.encode()).as_ref(),
+        Ok(&frame),
+        "the frame changed in an encode/decode round trip"
+    );
     check_payload(&frame);
     FuzzOutcome::Accepted
 }
@@ -88,8 +92,13 @@ pub fn raft_message(input: &[u8]) -> FuzzOutcome {
         message.encode(&mut out);
         out
     };
-    let round_tripped = Message::decode_shared(&encoded(&message).into()).expect("an encoded message decodes");
-    assert_eq!(encoded(&round_tripped), encoded(&message), "the message changed in an encode/decode round trip");
+    let round_tripped =
+        Message::decode_shared(&encoded(&message).into()).expect("an encoded message decodes");
+    assert_eq!(
+        encoded(&round_tripped),
+        encoded(&message),
+        "the message changed in an encode/decode round trip"
+    );
     for voters in [&[1, 2, 3][..], &[1], &[]] {
         let mut member = start_member(1, voters);
         let stepped = member.step(message.clone());
@@ -105,9 +114,12 @@ fn start_member(id: u64, voters: &[u64]) -> Consensus {
     let restored = if voters.is_empty() {
         RestoredState::joining()
     } else {
-        RestoredState::bootstrap(Membership::new(voters.iter().map(|id| MemberId(*id)), []).expect("the ids are distinct"))
+        RestoredState::bootstrap(
+            Membership::new(voters.iter().map(|id| MemberId(*id)), []).expect("the ids are distinct"),
+        )
     };
-    Consensus::new(Config::new(MemberId(id), 9), restored).expect("the configuration and restored state are valid")
+    Consensus::new(Config::new(MemberId(id), 9), restored)
+        .expect("the configuration and restored state are valid")
 }
 
 /// Processes all of a member's pending outputs immediately, and returns the messages that it sends.
@@ -220,9 +232,11 @@ fn sample_joining() -> Vec<Frame> {
         incarnation: Incarnation(5),
         members: sample_list(),
     };
-    let admitted = JoinResponse::Admitted { cluster: ClusterId(1), member: MemberId(9), members: sample_list() };
+    let admitted =
+        JoinResponse::Admitted { cluster: ClusterId(1), member: MemberId(9), members: sample_list() };
     let rejected = JoinResponse::Rejected(JoinRejection::Cluster(MembershipRejection::NameExists));
-    let requests = [JoinRequest::Identify, JoinRequest::Admit(joining_member), JoinRequest::Merge(offer.clone())];
+    let requests =
+        [JoinRequest::Identify, JoinRequest::Admit(joining_member), JoinRequest::Merge(offer.clone())];
     let responses = [admitted.encode(), rejected.encode(), offer.encode()];
     let requests = requests.iter().map(|request| Frame::JoinRequest(request.encode()));
     requests.chain(responses.into_iter().map(Frame::JoinResponse)).collect()
@@ -253,7 +267,10 @@ fn sample_frames() -> Vec<Frame> {
     };
     let reason = ForwardRejection::Membership(MembershipRejection::NotFound);
     let (file, key) = ("run-0000000000000001".to_owned(), bytes());
-    let (_, append) = raft_seeds().into_iter().find(|(name, _)| name == "append-with-data").expect("the seeds include an append");
+    let (_, append) = raft_seeds()
+        .into_iter()
+        .find(|(name, _)| name == "append-with-data")
+        .expect("the seeds include an append");
     let mut frames = vec![
         Frame::Hello(hello),
         Frame::Rejected { reason: "another cluster".to_owned() },
@@ -286,8 +303,10 @@ pub fn frame_seeds() -> Vec<(String, Vec<u8>)> {
         let encoded = frame.encode();
         // The kind follows the length and the checksum.
         let kind = encoded[FRAME_HEADER_BYTES - 2];
-        seeds
-            .push((format!("kind-{kind:02}-{number:02}"), [&[1], &encoded[FRAME_HEADER_BYTES - 2..]].concat()));
+        seeds.push((
+            format!("kind-{kind:02}-{number:02}"),
+            [&[1], &encoded[FRAME_HEADER_BYTES - 2..]].concat(),
+        ));
         if number % 6 == 0 {
             seeds.push((format!("whole-{kind:02}-{number:02}"), [&[0], &encoded[..]].concat()));
         }

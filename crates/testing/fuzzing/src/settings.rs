@@ -106,7 +106,8 @@ fn balsa_variables(text: &str) -> bool {
         return false;
     }
     let variables = variables(text);
-    let find = |name: &str| variables.iter().find(|(variable, _)| variable == name).map(|(_, text)| text.into());
+    let find =
+        |name: &str| variables.iter().find(|(variable, _)| variable == name).map(|(_, text)| text.into());
     balsa::BalsaEnvironment::read(find).is_ok()
 }
 
@@ -145,7 +146,8 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
                     \"group_id\": \"g\", \"payment\": {\"payment_channel_storage_type\": \"etcd\", \
                     \"payment_channel_storage_client\": {\"connection_timeout\": \"7s\", \"request_timeout\": \"5s\", \
                     \"endpoints\": [\"http://127.0.0.1:2379\"]}}}]}";
-    let seed = |name: &str, selector: u8, text: &str| (name.to_owned(), [&[selector], text.as_bytes()].concat());
+    let seed =
+        |name: &str, selector: u8, text: &str| (name.to_owned(), [&[selector], text.as_bytes()].concat());
     vec![
         seed("url", 0, "http://127.0.0.1:2379"),
         seed("url-ipv6", 0, "https://[::1]:2379/"),

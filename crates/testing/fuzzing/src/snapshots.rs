@@ -10,8 +10,10 @@ use std::sync::Arc;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_store::{FileChunk, IncomingCheckpoint, Store, StoreConfig, TableId, Unpaced};
 
-use crate::files::{FIX_CHECKSUMS, with_each_flag, fix_manifest_checksum, fix_run_checksums, store_identity, encoded_store};
 use crate::dir_image::{self, NamedFile};
+use crate::files::{
+    FIX_CHECKSUMS, encoded_store, fix_manifest_checksum, fix_run_checksums, store_identity, with_each_flag,
+};
 use crate::{FuzzOutcome, mutate::SplitMix64};
 
 /// The store generation that the receiver creates.
@@ -26,10 +28,15 @@ pub fn snapshot_restore(input: &[u8]) -> FuzzOutcome {
         return FuzzOutcome::Rejected;
     };
     let mut files = files;
-    let Some(position) = files.iter().position(|(name, _)| name == "manifest") else { return FuzzOutcome::Rejected };
+    let Some(position) = files.iter().position(|(name, _)| name == "manifest") else {
+        return FuzzOutcome::Rejected;
+    };
     let (_, mut manifest) = files.swap_remove(position);
     if flags & FIX_CHECKSUMS != 0 {
-        files.iter_mut().filter(|(name, _)| name.starts_with("run-")).for_each(|(_, bytes)| fix_run_checksums(bytes));
+        files
+            .iter_mut()
+            .filter(|(name, _)| name.starts_with("run-"))
+            .for_each(|(_, bytes)| fix_run_checksums(bytes));
         // A manifest that cannot be parsed is left unchanged.
         let _ = fix_file_checksums(&mut manifest, &files);
         fix_manifest_checksum(&mut manifest);
@@ -125,7 +132,8 @@ fn fix_file_checksums(manifest: &mut [u8], files: &[NamedFile]) -> Option<()> {
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let snapshot = |checkpoints| {
         let files = dir_image::read(&encoded_store(checkpoints)).expect("the encoded directory is valid");
-        let strip_dir = |(path, bytes): NamedFile| (path.rsplit('/').next().unwrap_or_default().to_owned(), bytes);
+        let strip_dir =
+            |(path, bytes): NamedFile| (path.rsplit('/').next().unwrap_or_default().to_owned(), bytes);
         let sent = files.into_iter().map(strip_dir).filter(|(name, _)| name != "manifest.copy");
         dir_image::write(&sent.collect::<Vec<_>>())
     };

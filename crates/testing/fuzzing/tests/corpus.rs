@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
 use quorate_fuzzing::mutate::{SplitMix64, mutated};
-use quorate_fuzzing::{FuzzOutcome, TARGETS, FuzzTarget};
+use quorate_fuzzing::{FuzzOutcome, FuzzTarget, TARGETS};
 
 /// An allocator that records the largest single allocation of each thread.
 struct PeakAllocator;
@@ -88,7 +88,11 @@ fn run(target: &FuzzTarget, input: &[u8], describe: &dyn Fn() -> String) -> Fuzz
     let largest = LARGEST_ALLOCATION.get();
     let context = || format!("{} with {}: {}", target.name, describe(), hex(input));
     let outcome = result.unwrap_or_else(|_| panic!("{} panicked", context()));
-    assert!(largest <= ALLOCATION_BYTES_MAX, "{} allocated {largest} bytes in a single allocation", context());
+    assert!(
+        largest <= ALLOCATION_BYTES_MAX,
+        "{} allocated {largest} bytes in a single allocation",
+        context()
+    );
     outcome
 }
 
@@ -99,8 +103,8 @@ fn hex(bytes: &[u8]) -> String {
 fn run_corpus(name: &str) {
     let target = TARGETS.iter().find(|target| target.name == name).expect("the target exists");
     let files = corpus(target);
-    let times =
-        std::env::var("QUORATE_FUZZ_TIMES").map_or(1, |times| times.parse::<u32>().expect("QUORATE_FUZZ_TIMES is a number"));
+    let times = std::env::var("QUORATE_FUZZ_TIMES")
+        .map_or(1, |times| times.parse::<u32>().expect("QUORATE_FUZZ_TIMES is a number"));
     for (number, (file, input)) in files.iter().enumerate() {
         run(target, input, &|| format!("the file {file}"));
         let mut rng = SplitMix64::new(number as u64);
@@ -157,8 +161,9 @@ fn the_corpus_is_small_and_most_of_it_is_accepted() {
     for target in TARGETS {
         let files = corpus(&target);
         bytes += files.iter().map(|(_, input)| input.len()).sum::<usize>();
-        let accepted =
-            files.iter().filter(|(file, input)| run(&target, input, &|| file.clone()) == FuzzOutcome::Accepted);
+        let accepted = files
+            .iter()
+            .filter(|(file, input)| run(&target, input, &|| file.clone()) == FuzzOutcome::Accepted);
         assert!(2 * accepted.count() > files.len(), "{}: most of the corpus is rejected", target.name);
     }
     assert!(bytes <= CORPUS_BYTES_MAX, "the corpus has {bytes} bytes: minimize it");

@@ -37,7 +37,11 @@ impl ProtoCrate<'_> {
             }
         }
         let range_outcome = files(&committed);
-        assert_eq!(range_outcome.keys().collect::<Vec<_>>(), fresh.keys().collect::<Vec<_>>(), "the generated files");
+        assert_eq!(
+            range_outcome.keys().collect::<Vec<_>>(),
+            fresh.keys().collect::<Vec<_>>(),
+            "the generated files"
+        );
         for (name, content) in &fresh {
             assert!(
                 range_outcome[name] == *content,
@@ -69,10 +73,14 @@ impl ProtoCrate<'_> {
 }
 
 fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
-    let entries =
-        std::fs::read_dir(dir).expect("the directory exists").map(|entry| entry.expect("read the directory entry"));
+    let entries = std::fs::read_dir(dir)
+        .expect("the directory exists")
+        .map(|entry| entry.expect("read the directory entry"));
     let read = |entry: std::fs::DirEntry| {
-        (entry.file_name().to_string_lossy().into_owned(), std::fs::read(entry.path()).expect("read the plot"))
+        (
+            entry.file_name().to_string_lossy().into_owned(),
+            std::fs::read(entry.path()).expect("read the plot"),
+        )
     };
     entries.map(read).collect()
 }

@@ -18,7 +18,9 @@ pub async fn until(description: &str, condition: impl AsyncFn() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, polling).await.unwrap_or_else(|_| panic!("timed out waiting for: {description}"));
+    tokio::time::timeout(TIMEOUT, polling)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting for: {description}"));
 }
 
 #[derive(Debug)]
@@ -61,8 +63,14 @@ pub async fn send(addr: SocketAddr, request: &str) -> HttpResponse {
 
 /// Parses an HTTP response and reassembles a chunked body.
 pub fn read(text: &str) -> HttpResponse {
-    let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("the response has no header section: {text:?}"));
-    let status = head.split(' ').nth(1).expect("the response has a status code").parse().expect("QUORATE_FUZZ_TIMES is a number");
+    let (head, body) =
+        text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("the response has no header section: {text:?}"));
+    let status = head
+        .split(' ')
+        .nth(1)
+        .expect("the response has a status code")
+        .parse()
+        .expect("QUORATE_FUZZ_TIMES is a number");
     let mut decoded_body = String::new();
     if head.to_ascii_lowercase().contains("transfer-encoding: chunked") {
         let mut rest = body;

@@ -97,21 +97,26 @@ impl TrackingAllocator {
 // thread-locals are const-initialized and have no destructors.
 unsafe impl GlobalAlloc for TrackingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let Some(padded) = Self::layout_with_owner(layout.size(), layout.align()) else { return std::ptr::null_mut() };
+        let Some(padded) = Self::layout_with_owner(layout.size(), layout.align()) else {
+            return std::ptr::null_mut();
+        };
         // SAFETY: `padded` has a non-zero size, and the resulting allocation is one byte longer than
         // `layout`.
         unsafe { Self::tag_and_charge(System.alloc(padded), layout.size(), CURRENT_OWNER.get()) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        let Some(padded) = Self::layout_with_owner(layout.size(), layout.align()) else { return std::ptr::null_mut() };
+        let Some(padded) = Self::layout_with_owner(layout.size(), layout.align()) else {
+            return std::ptr::null_mut();
+        };
         // SAFETY: as in `alloc`. The owner byte is written after the bytes that must be zero.
         unsafe { Self::tag_and_charge(System.alloc_zeroed(padded), layout.size(), CURRENT_OWNER.get()) }
     }
 
     unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         let padded = Self::layout_with_owner(layout.size(), layout.align());
-        let (Some(padded), Some(new_padded)) = (padded, Self::layout_with_owner(bytes, layout.align())) else {
+        let (Some(padded), Some(new_padded)) = (padded, Self::layout_with_owner(bytes, layout.align()))
+        else {
             return std::ptr::null_mut();
         };
         // SAFETY: `ptr` was allocated here with `layout`, so it came from `System` with `padded` and is

@@ -10,13 +10,13 @@
 #![forbid(unsafe_code)]
 
 pub mod clock;
-pub mod parallel;
 pub mod disk;
 pub mod events;
 pub mod log_world;
 pub mod nemesis;
 pub mod network;
 pub mod oracle;
+pub mod parallel;
 pub mod report;
 pub mod rng;
 pub mod scenarios;

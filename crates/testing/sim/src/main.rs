@@ -90,8 +90,11 @@ fn parse() -> Result<Arguments, String> {
                 }
                 let known = Mutant::all().iter().find(|(known, _)| *known == name);
                 let names: Vec<_> = Mutant::all().iter().map(|(name, _)| *name).collect();
-                arguments.mutant =
-                    known.ok_or_else(|| format!("this build has no mutant {name}; the available mutants are {names:?}"))?.1;
+                arguments.mutant = known
+                    .ok_or_else(|| {
+                        format!("this build has no mutant {name}; the available mutants are {names:?}")
+                    })?
+                    .1;
             }
             "--keep-going" => arguments.keep_going = true,
             "--trace" => arguments.trace = true,
@@ -121,8 +124,10 @@ fn search_all_mutants(arguments: &Arguments) -> ExitCode {
         ControlFlow::Continue(())
     });
     if !outdated.is_empty() {
-        println!("planted.txt is out of date, which makes this search slow; update it with these \
-             lines:\n{outdated}");
+        println!(
+            "planted.txt is out of date, which makes this search slow; update it with these \
+             lines:\n{outdated}"
+        );
     }
     println!("{} planted bugs, {missed} missed", Mutant::all().len());
     if missed == 0 && !Mutant::all().is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -140,7 +145,8 @@ struct MutantSearch {
 fn search_mutant(arguments: &Arguments, name: &str, mutant: Mutant) -> MutantSearch {
     if mutant.needs_scenario() {
         let detecting_scenario = scenarios::all().find(|scenario| scenario.detects.contains(&name));
-        let detected_by = detecting_scenario.map_or("requires a scenario, but none detects it", |scenario| scenario.name);
+        let detected_by =
+            detecting_scenario.map_or("requires a scenario, but none detects it", |scenario| scenario.name);
         return MutantSearch {
             row: format!("| `{name}` | | {detected_by} |"),
             is_found: detecting_scenario.is_some(),
@@ -153,7 +159,8 @@ fn search_mutant(arguments: &Arguments, name: &str, mutant: Mutant) -> MutantSea
         _ => arguments.run,
     };
     let recorded_seed = quorate_sim::report::recorded_seed(PLANTED, name);
-    let mut seeds = recorded_seed.into_iter().chain(arguments.from..arguments.from.saturating_add(arguments.seeds));
+    let mut seeds =
+        recorded_seed.into_iter().chain(arguments.from..arguments.from.saturating_add(arguments.seeds));
     let failure = seeds.find_map(|seed| {
         let outcome = run_catching_panics(RunOptions { seed, mutant, trace: false }, run);
         outcome.violation.map(|message| (seed, message))
@@ -212,7 +219,8 @@ fn run_scenario(arguments: &Arguments, scenario: &Scenario, mutant: Mutant) -> (
         let run = || run_catching_panics(options, |options| scenario.run(options));
         let outcome = run();
         totals.add(&outcome);
-        let is_deterministic = arguments.trace || mutant != Mutant::None || seed != arguments.from || outcome == run();
+        let is_deterministic =
+            arguments.trace || mutant != Mutant::None || seed != arguments.from || outcome == run();
         let differs = || "a second run of this seed had a different outcome".to_owned();
         if let Some(violation) = outcome.violation.or_else(|| (!is_deterministic).then(differs)) {
             failure = Some((seed, violation));
@@ -250,10 +258,15 @@ fn main() -> ExitCode {
     let (started, mut last_progress, mut totals) = (Instant::now(), Instant::now(), RunTotals::default());
     let seeds = arguments.from..arguments.from.saturating_add(arguments.seeds);
     // Run the regression seeds first, except when replaying a single seed or searching for a mutant.
-    let regression_list = if arguments.seeds > 1 && arguments.mutant == Mutant::None { REGRESSIONS } else { "" };
+    let regression_list =
+        if arguments.seeds > 1 && arguments.mutant == Mutant::None { REGRESSIONS } else { "" };
     let seeds = quorate_sim::report::regressions(regression_list).into_iter().chain(seeds);
-    let run =
-        |seed| run_catching_panics(RunOptions { seed, mutant: arguments.mutant, trace: arguments.trace }, arguments.run);
+    let run = |seed| {
+        run_catching_panics(
+            RunOptions { seed, mutant: arguments.mutant, trace: arguments.trace },
+            arguments.run,
+        )
+    };
     // Use one thread when tracing, so that the output is in order.
     let threads = if arguments.trace { 1 } else { parallel::core_count() };
     parallel::map_in_order(threads, seeds, run, |outcome| {

@@ -197,7 +197,11 @@ impl FaultPlan {
         allow(self.disk_errors, 1, FaultKind::DiskErrors);
         allow(self.full_disks, 1, FaultKind::FullDisk);
         // With changing membership there is not always a disk that may be corrupted, so try more often.
-        allow(self.corruption, if self.initial_members < self.members { 3 } else { 1 }, FaultKind::Corruption);
+        allow(
+            self.corruption,
+            if self.initial_members < self.members { 3 } else { 1 },
+            FaultKind::Corruption,
+        );
         allow(self.clock_jumps, 2, FaultKind::Clock);
         allow(self.transfers, 2, FaultKind::Transfer);
         allow(self.vote_races && self.members > 2, 4, FaultKind::VoteRace);
@@ -258,9 +262,10 @@ impl FaultPlan {
                     CorruptionKind::StaleRead,
                 ]),
             },
-            FaultKind::IsolatedLeader => {
-                Fault::IsolatedLeader { nanos: rng.between(500, 4_000) * MILLI, with_lease_renewals: rng.one_in(2) }
-            }
+            FaultKind::IsolatedLeader => Fault::IsolatedLeader {
+                nanos: rng.between(500, 4_000) * MILLI,
+                with_lease_renewals: rng.one_in(2),
+            },
             FaultKind::Clock => Fault::Clock {
                 member,
                 drift_ppm: rng.below(2_000) as i64 - 1_000,
@@ -268,11 +273,17 @@ impl FaultPlan {
                 frozen_nanos: if rng.one_in(3) { rng.between(100, 5_000) * MILLI } else { 0 },
             },
             FaultKind::InterruptSnapshot => Fault::InterruptSnapshot {
-                target: *rng.pick(&[SnapshotInterruption::Sender, SnapshotInterruption::Receiver, SnapshotInterruption::Link]),
+                target: *rng.pick(&[
+                    SnapshotInterruption::Sender,
+                    SnapshotInterruption::Receiver,
+                    SnapshotInterruption::Link,
+                ]),
                 kind: self.crash_kind(rng),
                 down_nanos,
             },
-            FaultKind::CorruptSnapshot => Fault::CorruptSnapshot { at: *rng.pick(&[TransferEnd::Sender, TransferEnd::Receiver]) },
+            FaultKind::CorruptSnapshot => {
+                Fault::CorruptSnapshot { at: *rng.pick(&[TransferEnd::Sender, TransferEnd::Receiver]) }
+            }
             FaultKind::Transfer => Fault::Transfer { to: member },
             FaultKind::VoteRace => Fault::VoteRace {
                 hub: member,

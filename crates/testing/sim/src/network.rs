@@ -160,7 +160,15 @@ impl SimNetwork {
     }
 
     /// Decides the outcome of sending a frame of `len` bytes.
-    pub fn send(&mut self, now: u64, from: usize, to: usize, priority: u8, strict: bool, len: usize) -> FrameOutcome {
+    pub fn send(
+        &mut self,
+        now: u64,
+        from: usize,
+        to: usize,
+        priority: u8,
+        strict: bool,
+        len: usize,
+    ) -> FrameOutcome {
         self.counts.sent += 1;
         let link = self.links.get(&(from, to)).copied().unwrap_or_default();
         // Model about 10 Gbit/s, plus queueing jitter.
@@ -177,8 +185,10 @@ impl SimNetwork {
         self.counts.lost += u64::from(lost && !cut);
         self.counts.corrupted += u64::from(corrupt);
         if strict {
-            let bandwidth_limit = self.bandwidth_limit.filter(|(bandwidth_limit, _)| *bandwidth_limit == priority);
-            let transmission_nanos = bandwidth_limit.map_or(0, |(_, kib_nanos)| kib_nanos * len as u64 / 1024);
+            let bandwidth_limit =
+                self.bandwidth_limit.filter(|(bandwidth_limit, _)| *bandwidth_limit == priority);
+            let transmission_nanos =
+                bandwidth_limit.map_or(0, |(_, kib_nanos)| kib_nanos * len as u64 / 1024);
             let (last, _) = self.strict.entry((from, to, priority)).or_default();
             *last = (now + delay).max(*last + 1) + transmission_nanos;
             let at = *last;
@@ -186,7 +196,11 @@ impl SimNetwork {
                 self.break_one(from, to, priority);
                 return FrameOutcome::Broken { known_at: now + delay };
             }
-            return if corrupt { self.corrupt(at, len) } else { FrameOutcome::Arrives { at, duplicate_at: None } };
+            return if corrupt {
+                self.corrupt(at, len)
+            } else {
+                FrameOutcome::Arrives { at, duplicate_at: None }
+            };
         }
         if lost {
             return FrameOutcome::Lost;
@@ -196,7 +210,8 @@ impl SimNetwork {
         }
         let is_duplicated = self.rng.chance(self.faults.duplicate);
         self.counts.duplicated += u64::from(is_duplicated);
-        let duplicate_at = is_duplicated.then(|| now + delay + self.rng.below(self.faults.late_nanos_max.max(1_000_000)));
+        let duplicate_at =
+            is_duplicated.then(|| now + delay + self.rng.below(self.faults.late_nanos_max.max(1_000_000)));
         FrameOutcome::Arrives { at: now + delay, duplicate_at }
     }
 

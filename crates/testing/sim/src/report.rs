@@ -324,7 +324,10 @@ impl RunTotals {
 
 /// Runs a seed and reports a panic as a violation.
 #[must_use]
-pub fn run_catching_panics(options: RunOptions, run: impl FnOnce(RunOptions) -> RunOutcome + std::panic::UnwindSafe) -> RunOutcome {
+pub fn run_catching_panics(
+    options: RunOptions,
+    run: impl FnOnce(RunOptions) -> RunOutcome + std::panic::UnwindSafe,
+) -> RunOutcome {
     options.mutant.plant();
     std::panic::catch_unwind(|| run(options)).unwrap_or_else(|panic| {
         let message = panic.downcast_ref::<String>().cloned();

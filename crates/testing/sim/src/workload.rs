@@ -12,8 +12,8 @@ mod users;
 use bytes::Bytes;
 use quorate_ids::Revision;
 use quorate_models::keys::{
-    Command, Compare, CompareOp, CompareTarget, DeleteRange, MovePrefix, Op, Put, RangeEnd, RangeQuery, KeysResult,
-    SortOrder, SortTarget, Txn,
+    Command, Compare, CompareOp, CompareTarget, DeleteRange, KeysResult, MovePrefix, Op, Put, RangeEnd,
+    RangeQuery, SortOrder, SortTarget, Txn,
 };
 
 use crate::rng::Rng;

@@ -5,7 +5,10 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Parser, Subcommand, ValueEnum};
-use quorate_api_etcd3::migrate::{TargetCommand, ImportForm, EtcdVersion, NewMember, ImportedTree, MigrationTarget, MigrationStats, migrate, read};
+use quorate_api_etcd3::migrate::{
+    EtcdVersion, ImportForm, ImportedTree, MigrationStats, MigrationTarget, NewMember, TargetCommand,
+    migrate, read,
+};
 use quorate_command::{command_line, print};
 
 /// Convert the data directory of a stopped etcd into a Quorate data directory.
@@ -118,7 +121,8 @@ impl MigrateArgs {
             (None, TargetCommand::Etcd2) => quorate_api_etcd2::settings::host_name()
                 .context("cannot determine the host name; set --name")?,
         };
-        let default_peer_url = if command == TargetCommand::Etcd2 { "http://127.0.0.1:7001" } else { "http://localhost:2380" };
+        let default_peer_url =
+            if command == TargetCommand::Etcd2 { "http://127.0.0.1:7001" } else { "http://localhost:2380" };
         let peer_url = self.peer_url.clone().unwrap_or_else(|| default_peer_url.to_owned());
         let prefix = self.prefix.clone();
         let form = match self.to {

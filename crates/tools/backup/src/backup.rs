@@ -48,17 +48,17 @@ pub fn main(arguments: &[String]) -> ExitCode {
 
 fn save(args: &BackupArgs, temp_path: &Path) -> anyhow::Result<ExitCode> {
     let (mut from, target) = (RemoteCluster::parse(&args.from).context("--from")?, args.file.display());
-    let mut file = private_file(temp_path).with_context(|| format!("cannot create {}", temp_path.display()))?;
+    let mut file =
+        private_file(temp_path).with_context(|| format!("cannot create {}", temp_path.display()))?;
     let fetched = process::runtime()?.block_on(fetch(&mut from, &mut file));
     fetched.with_context(|| format!("cannot back up {} to {target}", from.host()))?;
     let backup = quorate_api_etcd3::migrate::Backup::open(File::open(temp_path)?)?;
     let (index, bytes) = (backup.meta().applied_index, file.metadata()?.len());
     backup.verify()?;
-    std::fs::rename(temp_path, &args.file).with_context(|| format!("cannot rename the backup to {target}"))?;
+    std::fs::rename(temp_path, &args.file)
+        .with_context(|| format!("cannot rename the backup to {target}"))?;
     File::open(args.file.with_file_name("."))?.sync_all()?;
-    print::write(
-        format!("wrote    {target}: {bytes} bytes, up to log index {index}\n").as_bytes(),
-    )?;
+    print::write(format!("wrote    {target}: {bytes} bytes, up to log index {index}\n").as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -9,7 +9,8 @@ use std::process::ExitCode;
 use anyhow::{Context as _, ensure};
 use clap::Parser;
 use quorate_api_etcd3::migrate::{
-    BACKUP_MAGIC, Backup, NewMember, RestoreStats, RevisionOptions, etcd3, restore, restore_backup, restore_in_place,
+    BACKUP_MAGIC, Backup, NewMember, RestoreStats, RevisionOptions, etcd3, restore, restore_backup,
+    restore_in_place,
 };
 use quorate_command::{command_line, print};
 
@@ -100,7 +101,11 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let keys = if is_dir {
         etcd3::open_data_dir(from, args.wal_dir.as_deref())?
     } else {
-        ensure!(args.wal_dir.is_none(), "--wal-dir applies only to a data directory, but {} is a file", from.display());
+        ensure!(
+            args.wal_dir.is_none(),
+            "--wal-dir applies only to a data directory, but {} is a file",
+            from.display()
+        );
         etcd3::snapshot(from, !args.skip_hash_check)?
     };
     let notes = keys.notes.clone();
@@ -149,7 +154,8 @@ fn describe_result(target: &NewMember, restored: RestoreStats, notes: &[String])
     if restored.users + restored.roles > 0 {
         let auth_state =
             if restored.auth_enabled { "authentication is enabled" } else { "authentication is disabled" };
-        text += &format!("         and {} users and {} roles; {auth_state}\n", restored.users, restored.roles);
+        text +=
+            &format!("         and {} users and {} roles; {auth_state}\n", restored.users, restored.roles);
     }
     notes.iter().for_each(|note| text += &format!("note     {note}\n"));
     text + &format!(

@@ -17,8 +17,8 @@ use bytes::Bytes;
 
 use crate::Error;
 use crate::format::{
-    BUCKET_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_BUCKET, FLAG_LEAF, HEADER_BYTES, PageHeader, META_BYTES, MetaPage,
-    u32_at, u64_at,
+    BUCKET_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_BUCKET, FLAG_LEAF, HEADER_BYTES, META_BYTES, MetaPage,
+    PageHeader, u32_at, u64_at,
 };
 
 /// The maximum tree height. Even with only two children per page, no file is large enough to exceed it.
@@ -96,7 +96,9 @@ impl<S: ByteSource> Database<S> {
         };
         let first = meta(0)?;
         let mut newest = first;
-        for bytes in MetaPage::page_sizes().filter(|bytes| first.is_none_or(|first| first.page_bytes == *bytes)) {
+        for bytes in
+            MetaPage::page_sizes().filter(|bytes| first.is_none_or(|first| first.page_bytes == *bytes))
+        {
             let second = meta(u64::from(bytes))?.filter(|second| second.page_bytes == bytes);
             newest = [newest, second].into_iter().flatten().max_by_key(|meta| meta.transaction);
         }
@@ -212,8 +214,10 @@ impl Page {
     fn element_data(&self, offset: usize, distance: u32, len: usize) -> Result<Bytes, Error> {
         let start = offset + distance as usize;
         let end = start.checked_add(len).filter(|end| *end <= self.bytes.len());
-        let end =
-            end.ok_or(Error::Corrupt { page: self.id, reason: "a key or value extends beyond the end of the page" })?;
+        let end = end.ok_or(Error::Corrupt {
+            page: self.id,
+            reason: "a key or value extends beyond the end of the page",
+        })?;
         Ok(self.bytes.slice(start..end))
     }
 

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use crate::Error;
 use crate::etcd::{KEYS, RevisionKey};
-use crate::read::{Database, FileSource, ByteSource, Tree, TreeCursor};
+use crate::read::{ByteSource, Database, FileSource, Tree, TreeCursor};
 
 /// The length of the checksum that follows the database.
 pub const CHECKSUM_BYTES: usize = 32;

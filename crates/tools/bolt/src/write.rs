@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 use crate::format::{
     BUCKET_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_BUCKET, FLAG_FREELIST, FLAG_LEAF, FLAG_META, HEADER_BYTES,
-    PageHeader, MetaPage,
+    MetaPage, PageHeader,
 };
 
 pub const PAGE_BYTES: usize = 4096;
@@ -197,7 +197,10 @@ impl DatabaseImage {
             out.extend_from_slice(name.as_bytes());
             out.extend_from_slice(root);
         }
-        assert!(out.len() <= PAGE_BYTES * FIRST_BUCKET_PAGE as usize, "the bucket names must fit in one page");
+        assert!(
+            out.len() <= PAGE_BYTES * FIRST_BUCKET_PAGE as usize,
+            "the bucket names must fit in one page"
+        );
         out.resize(PAGE_BYTES * FIRST_BUCKET_PAGE as usize, 0);
         out
     }
@@ -220,7 +223,11 @@ impl DatabaseImage {
                 Some(level_pages) if index == level_pages.len() => self.next = (bucket, level + 1, 0),
                 Some(_) => {
                     self.next.2 += 1;
-                    if level == 0 { self.queue_leaf(bucket, index) } else { self.queue_branch(bucket, level, index) }
+                    if level == 0 {
+                        self.queue_leaf(bucket, index)
+                    } else {
+                        self.queue_branch(bucket, level, index)
+                    }
                 }
             }
         }
@@ -269,7 +276,8 @@ impl DatabaseImage {
 
     fn queue_branch(&mut self, bucket: usize, level: usize, index: usize) {
         let entries = &self.buckets[bucket].1;
-        let BucketLayout { leaves, branches } = self.layouts[bucket].as_ref().expect("a bucket with branches has a layout");
+        let BucketLayout { leaves, branches } =
+            self.layouts[bucket].as_ref().expect("a bucket with branches has a layout");
         let level_pages = &branches[level - 1];
         let below = if level == 1 { leaves } else { &branches[level - 2] };
         let PlannedPage { first, page } = level_pages[index];

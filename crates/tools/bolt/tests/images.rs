@@ -3,7 +3,7 @@
 use quorate_bolt::Error;
 use quorate_bolt::etcd::{BUCKETS, KEYS, LEASES, RevisionKey};
 use quorate_bolt::read::{Database, Tree, TreeCursor};
-use quorate_bolt::write::{DatabaseImage, PAGE_BYTES, ImageChunk};
+use quorate_bolt::write::{DatabaseImage, ImageChunk, PAGE_BYTES};
 
 type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -38,7 +38,10 @@ fn image(filled: &[(&'static str, Entries)]) -> Vec<u8> {
     };
     let buckets = BUCKETS.map(|name| (name, entries(name)));
     let mut image = DatabaseImage::new(
-        buckets.iter().map(|(name, entries)| (*name, Box::new(DeferredValues(entries.clone())) as _)).collect(),
+        buckets
+            .iter()
+            .map(|(name, entries)| (*name, Box::new(DeferredValues(entries.clone())) as _))
+            .collect(),
     );
     let mut bytes = Vec::new();
     let declared_len = image.bytes();

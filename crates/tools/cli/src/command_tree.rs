@@ -76,8 +76,7 @@ fn page(path: &[String]) -> anyhow::Result<Vec<u8>> {
     let mut command = &tree;
     let mut name = command.get_name().to_owned();
     for part in path.iter().flat_map(|part| part.split(' ')) {
-        command =
-            command.find_subcommand(part).with_context(|| format!("unknown command: {name} {part}"))?;
+        command = command.find_subcommand(part).with_context(|| format!("unknown command: {name} {part}"))?;
         name = format!("{name} {part}");
     }
     let mut page = Vec::new();
@@ -121,7 +120,9 @@ fn tree() -> Command {
             named(CompletionsArgs::command(), "completions"),
             named(ManArgs::command(), "man"),
             Command::new("version").about("Print the version"),
-            Command::new("help").about("Print general help, or the help for a command").arg(Arg::new("COMMAND")),
+            Command::new("help")
+                .about("Print general help, or the help for a command")
+                .arg(Arg::new("COMMAND")),
         ])
 }
 

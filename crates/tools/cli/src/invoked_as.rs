@@ -85,8 +85,10 @@ fn is_etcd04_only_variable(variable: &str) -> bool {
 /// Returns the candidate data directories: the configured one, or else the defaults of both etcd versions.
 fn candidate_data_dirs(arguments: &[String], variables: &BTreeMap<String, String>) -> Vec<PathBuf> {
     let configured = |names: [&str; 2], variable: &str| {
-        let last =
-            parse_flags(arguments).filter(|(name, _)| names.contains(name)).last().and_then(|(_, value)| value);
+        let last = parse_flags(arguments)
+            .filter(|(name, _)| names.contains(name))
+            .last()
+            .and_then(|(_, value)| value);
         last.or(variables.get(variable).map(String::as_str)).filter(|text| !text.is_empty())
     };
     if let Some(dir) = configured(["data-dir", "d"], "ETCD_DATA_DIR") {
@@ -95,7 +97,9 @@ fn candidate_data_dirs(arguments: &[String], variables: &BTreeMap<String, String
     let default_dir = |name: &str| PathBuf::from(format!("{name}.etcd"));
     match configured(["name", "n"], "ETCD_NAME") {
         Some(name) => vec![default_dir(name)],
-        None => std::iter::once("default".to_owned()).chain(host_name()).map(|name| default_dir(&name)).collect(),
+        None => {
+            std::iter::once("default".to_owned()).chain(host_name()).map(|name| default_dir(&name)).collect()
+        }
     }
 }
 

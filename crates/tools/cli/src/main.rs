@@ -70,7 +70,8 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
-    if let Some(selected) = invoked_as::select_command(program.as_deref(), &arguments, &process::variables().collect())
+    if let Some(selected) =
+        invoked_as::select_command(program.as_deref(), &arguments, &process::variables().collect())
     {
         return match selected.command {
             "etcd2" => etcd2::main(&arguments, Some(selected.notice)),

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name, read_json};
+use quorate_colonies_client::session::{
+    ClientSession, GlobalOptions, ServerAddressArgs, Signer, colony_name, read_json,
+};
 use quorate_colonies_wire::{PrivateKey, objects};
 use serde_json::{Value, json};
 use tracing::info;
@@ -185,7 +187,8 @@ impl BlueprintArgs {
             Command::Reconcile { item, force } => {
                 let mut message = named(&item.name);
                 message["force"] = force.into();
-                let process: objects::Process = session.create("reconcileblueprintmsg", &key, message).await?;
+                let process: objects::Process =
+                    session.create("reconcileblueprintmsg", &key, message).await?;
                 info!(ProcessId = process.processid, "Reconciliation submitted");
                 Ok(())
             }
@@ -196,8 +199,9 @@ impl BlueprintArgs {
                     session.request("getblueprinthistorymsg", &key, message).await?;
                 if let Some(generation) = generation {
                     let matching = all.iter().find(|change| change.generation == generation);
-                    return session
-                        .print_object(matching.ok_or_else(|| anyhow::anyhow!("no such generation within --limit"))?);
+                    return session.print_object(
+                        matching.ok_or_else(|| anyhow::anyhow!("no such generation within --limit"))?,
+                    );
                 }
                 session.print_rows(&all, &["GENERATION", "CHANGE", "TIME", "BY"], |item| {
                     vec![
@@ -277,7 +281,9 @@ impl<'a> ReconcilerInspector<'a> {
                     "since": since,
                     "latest": latest,
                 });
-                logs.extend(self.session.request::<Vec<objects::Log>>("getlogsmsg", self.key, message).await?);
+                logs.extend(
+                    self.session.request::<Vec<objects::Log>>("getlogsmsg", self.key, message).await?,
+                );
             }
             logs.sort_by_key(|log| log.timestamp);
             let surplus = if latest { logs.len().saturating_sub(count) } else { 0 };
@@ -323,7 +329,10 @@ impl<'a> ReconcilerInspector<'a> {
         self.session.print_rows(&findings, &["BLUEPRINT", "CHECK", "RESULT"], |item| {
             vec![item.blueprint.clone(), item.check.to_owned(), item.result.clone()]
         })?;
-        anyhow::ensure!(problem_count == 0, "{problem_count} problems prevent blueprints from being reconciled");
+        anyhow::ensure!(
+            problem_count == 0,
+            "{problem_count} problems prevent blueprints from being reconciled"
+        );
         Ok(())
     }
 
@@ -345,7 +354,14 @@ impl<'a> ReconcilerInspector<'a> {
         let has_cron = self.crons.iter().any(|item| item.name == cron);
         vec![
             ("definition", Ok(())),
-            ("executor", if has_executor { Ok(()) } else { Err(ReconcileProblem::NoExecutor(executor_type.to_owned())) }),
+            (
+                "executor",
+                if has_executor {
+                    Ok(())
+                } else {
+                    Err(ReconcileProblem::NoExecutor(executor_type.to_owned()))
+                },
+            ),
             ("reconciliation cron", if has_cron { Ok(()) } else { Err(ReconcileProblem::NoCron) }),
         ]
     }
@@ -415,7 +431,9 @@ impl DefinitionCommand {
             }
             Self::Get(item) => {
                 let message = json!({ "colonyname": colony, "name": item.name });
-                session.print_object(&session.request::<Value>("getblueprintdefinitionmsg", &key, message).await?)
+                session.print_object(
+                    &session.request::<Value>("getblueprintdefinitionmsg", &key, message).await?,
+                )
             }
             Self::Remove(item) => {
                 let message = json!({ "namespace": colony, "name": item.name });

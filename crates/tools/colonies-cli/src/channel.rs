@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions};
+use quorate_colonies_client::session::{ClientSession, GlobalOptions, ServerAddressArgs, Signer};
 use quorate_colonies_wire::objects::MsgEntry;
 use serde_json::json;
 

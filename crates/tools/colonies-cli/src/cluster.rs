@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
-use quorate_colonies_client::client::{ServerAddress, PROBE_TIMEOUT};
-use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions};
+use quorate_colonies_client::client::{PROBE_TIMEOUT, ServerAddress};
+use quorate_colonies_client::session::{ClientSession, GlobalOptions, ServerAddressArgs, Signer};
 use quorate_colonies_wire::objects::{Cluster as ClusterView, Node};
 use serde::Serialize;
 use serde_json::json;

@@ -1,7 +1,9 @@
 //! The `colony`, `user` and `location` commands.
 
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name, variable};
+use quorate_colonies_client::session::{
+    ClientSession, GlobalOptions, ServerAddressArgs, Signer, colony_name, variable,
+};
 use quorate_colonies_wire::objects;
 use serde_json::{Value, json};
 use tracing::info;
@@ -87,7 +89,8 @@ impl ColonyArgs {
             }
             ColonyCommand::Ls { serverprvkey } => {
                 let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
-                let colonies: Vec<objects::Colony> = session.request("getcoloniesmsg", &key, json!({})).await?;
+                let colonies: Vec<objects::Colony> =
+                    session.request("getcoloniesmsg", &key, json!({})).await?;
                 session.print_rows(&colonies, &["NAME", "COLONYID"], |item| {
                     vec![item.name.clone(), item.colonyid.clone()]
                 })
@@ -95,10 +98,13 @@ impl ColonyArgs {
             ColonyCommand::Stats => {
                 let (key, name) = (session.key(None, Signer::Member)?, colony_name(None)?);
                 let message = json!({ "colonyname": name });
-                session.print_object(&session.request::<objects::Statistics>("getcolonystatsmsg", &key, message).await?)
+                session.print_object(
+                    &session.request::<objects::Statistics>("getcolonystatsmsg", &key, message).await?,
+                )
             }
             ColonyCommand::Check { name, prvkey } => {
-                let (key, name) = (session.key(prvkey.as_deref(), Signer::Member)?, colony_name(name.as_deref())?);
+                let (key, name) =
+                    (session.key(prvkey.as_deref(), Signer::Member)?, colony_name(name.as_deref())?);
                 session.send("getcolonymsg", &key, json!({ "colonyname": name })).await?;
                 info!(ColonyName = name, "Colony exists");
                 Ok(())
@@ -271,13 +277,20 @@ impl LocationArgs {
                 let all: Vec<objects::Location> =
                     session.request("getlocationsmsg", &key, json!({ "colonyname": colony })).await?;
                 session.print_rows(&all, &["NAME", "DESCRIPTION", "LONG", "LAT"], |item| {
-                    vec![item.name.clone(), item.description.clone(), item.long.to_string(), item.lat.to_string()]
+                    vec![
+                        item.name.clone(),
+                        item.description.clone(),
+                        item.long.to_string(),
+                        item.lat.to_string(),
+                    ]
                 })
             }
             LocationCommand::Get { name } => {
                 let key = session.key(None, Signer::Member)?;
                 let message = json!({ "colonyname": colony, "name": name });
-                session.print_object(&session.request::<objects::Location>("getlocationmsg", &key, message).await?)
+                session.print_object(
+                    &session.request::<objects::Location>("getlocationmsg", &key, message).await?,
+                )
             }
             LocationCommand::Remove { name, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;

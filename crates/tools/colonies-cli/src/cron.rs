@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name};
+use quorate_colonies_client::session::{
+    ClientSession, GlobalOptions, ServerAddressArgs, Signer, colony_name,
+};
 use quorate_colonies_wire::objects;
 use serde_json::json;
 use tracing::info;
@@ -96,11 +98,19 @@ impl CronArgs {
                     } else {
                         item.cronexpression.clone()
                     };
-                    vec![item.name.clone(), when, item.nextrun.clone(), item.lastrun.clone(), item.cronid.clone()]
+                    vec![
+                        item.name.clone(),
+                        when,
+                        item.nextrun.clone(),
+                        item.lastrun.clone(),
+                        item.cronid.clone(),
+                    ]
                 })
             }
             Command::Get(item) => session.print_object(
-                &session.request::<objects::Cron>("getcronmsg", &key, json!({ "cronid": item.cronid })).await?,
+                &session
+                    .request::<objects::Cron>("getcronmsg", &key, json!({ "cronid": item.cronid }))
+                    .await?,
             ),
             Command::Run(item) => {
                 session.send("runcronmsg", &key, json!({ "cronid": item.cronid })).await?;

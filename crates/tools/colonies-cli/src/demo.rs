@@ -6,7 +6,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
-use quorate_colonies_client::client::{ServerAddress, ColoniesClient};
+use quorate_colonies_client::client::{ColoniesClient, ServerAddress};
 use quorate_colonies_wire::PrivateKey;
 use serde_json::json;
 
@@ -36,7 +36,9 @@ impl DemoColony {
         let path = dir.join("colonies.env");
         let existing = std::fs::read_to_string(&path).unwrap_or_default();
         let key = |name: &str| match value(&existing, name) {
-            Some(text) => text.parse::<PrivateKey>().map_err(|error| anyhow!("{}: {name}: {error}", path.display())),
+            Some(text) => {
+                text.parse::<PrivateKey>().map_err(|error| anyhow!("{}: {name}: {error}", path.display()))
+            }
             None => PrivateKey::generate().context("cannot get random bytes from the operating system"),
         };
         let (server, colony, executor) = (key(SERVER_KEY)?, key(COLONY_KEY)?, key(EXECUTOR_KEY)?);
@@ -70,7 +72,8 @@ impl DemoColony {
     /// Creates the colony and its executor unless they exist.
     pub async fn ensure_created(&self, port: u16) -> anyhow::Result<()> {
         let client = ColoniesClient::new(vec![ServerAddress { host: "127.0.0.1".to_owned(), port }], None);
-        let check_exists = || client.call("getcolonymsg", Some(&self.executor), json!({ "colonyname": COLONY }));
+        let check_exists =
+            || client.call("getcolonymsg", Some(&self.executor), json!({ "colonyname": COLONY }));
         if check_exists().await.is_ok() {
             return Ok(());
         }

@@ -6,14 +6,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name, read_json, variable};
+use quorate_colonies_client::session::{
+    ClientSession, GlobalOptions, ServerAddressArgs, Signer, colony_name, read_json, variable,
+};
 use quorate_colonies_wire::objects::{self, FunctionSpec};
 use quorate_colonies_wire::{PrivateKey, normalize_json};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use tracing::info;
 
-use super::process::{wait_until_finished, follow};
+use super::process::{follow, wait_until_finished};
 use super::security::key_id;
 
 /// Executor states: an approved executor may be assigned processes, and an unregistered one has been removed.
@@ -167,7 +169,12 @@ fn state_name(executor: &objects::Executor) -> String {
     name.map_or_else(|| executor.state.to_string(), |&name| name.to_owned())
 }
 
-async fn send_executor_request(session: &ClientSession, key: &PrivateKey, kind: &str, name: &str) -> anyhow::Result<()> {
+async fn send_executor_request(
+    session: &ClientSession,
+    key: &PrivateKey,
+    kind: &str,
+    name: &str,
+) -> anyhow::Result<()> {
     session.send(kind, key, json!({ "colonyname": colony_name(None)?, "executorname": name })).await
 }
 
@@ -189,7 +196,9 @@ impl ExecutorArgs {
                 // only after the new executor has been added.
                 let temp_file = write_temp_file(&keypath, &key.reveal())?;
                 let save_key = || {
-                    temp_file.persist(&keypath).with_context(|| format!("cannot write {}", keypath.display()))?;
+                    temp_file
+                        .persist(&keypath)
+                        .with_context(|| format!("cannot write {}", keypath.display()))?;
                     std::fs::write(&idpath, key_id(&key))
                         .with_context(|| format!("cannot write {}", idpath.display()))
                 };
@@ -207,17 +216,23 @@ impl ExecutorArgs {
                         && filter.as_ref().is_none_or(|filter| item.executorname.contains(filter))
                 });
                 if full && !session.json {
-                    return executors.iter().try_for_each(|item| session.print_object_with_state(item, state_name(item)));
+                    return executors
+                        .iter()
+                        .try_for_each(|item| session.print_object_with_state(item, state_name(item)));
                 }
-                session.print_rows(&executors, &["NAME", "TYPE", "LOCATION", "STATE", "LAST HEARD FROM"], |item| {
-                    vec![
-                        item.executorname.clone(),
-                        item.executortype.clone(),
-                        item.locationname.clone(),
-                        state_name(item),
-                        item.lastheardfromtime.clone(),
-                    ]
-                })
+                session.print_rows(
+                    &executors,
+                    &["NAME", "TYPE", "LOCATION", "STATE", "LAST HEARD FROM"],
+                    |item| {
+                        vec![
+                            item.executorname.clone(),
+                            item.executortype.clone(),
+                            item.locationname.clone(),
+                            state_name(item),
+                            item.lastheardfromtime.clone(),
+                        ]
+                    },
+                )
             }
             Command::Get { name } => {
                 let key = session.key(None, Signer::Member)?;
@@ -375,7 +390,11 @@ fn parse_pairs(all: &[String], separator: char, flag: &str) -> anyhow::Result<BT
 
 /// Resolves an executor ID to its name, because specifications refer to executors by name. Scripts also pass
 /// names to `--targetid`, so anything that is not an ID is returned unchanged.
-async fn resolve_executor_name(session: &ClientSession, submit_options: &SubmitOptions, id: String) -> anyhow::Result<String> {
+async fn resolve_executor_name(
+    session: &ClientSession,
+    submit_options: &SubmitOptions,
+    id: String,
+) -> anyhow::Result<String> {
     if hex::decode_to_slice(&id, &mut [0; 32]).is_err() {
         return Ok(id);
     }
@@ -416,7 +435,8 @@ impl FunctionArgs {
                 for (name, value) in parse_pairs(&kwargs, ':', "kwargs")? {
                     spec.kwargs.insert(name, value.into());
                 }
-                spec.conditions.executortype = targettype.context("no executor type specified; set --targettype")?;
+                spec.conditions.executortype =
+                    targettype.context("no executor type specified; set --targettype")?;
                 spec.conditions.executornames = match targetid {
                     Some(id) => vec![resolve_executor_name(&session, &submit_options, id).await?],
                     None => targetname.into_iter().collect(),
@@ -432,7 +452,8 @@ impl FunctionArgs {
                 let key = session.key(prvkey.as_deref(), Signer::Member)?;
                 let name = name.or_else(|| variable("COLONIES_EXECUTOR_NAME"));
                 let name = name.context("no executor specified; set --name")?;
-                let function = json!({ "executorname": name, "colonyname": colony_name(None)?, "funcname": func });
+                let function =
+                    json!({ "executorname": name, "colonyname": colony_name(None)?, "funcname": func });
                 let added: objects::Function =
                     session.create("addfunctionmsg", &key, json!({ "fun": function })).await?;
                 info!(FunctionID = added.functionid, "Function registered");
@@ -447,7 +468,8 @@ impl FunctionArgs {
             FunctionCommand::Ls => {
                 let key = session.key(None, Signer::Member)?;
                 let message = json!({ "colonyname": colony_name(None)? });
-                let functions: Vec<objects::Function> = session.request("getfunctionsmsg", &key, message).await?;
+                let functions: Vec<objects::Function> =
+                    session.request("getfunctionsmsg", &key, message).await?;
                 let headers = ["FUNCTION", "EXECUTOR", "TYPE", "CALLS", "AVG WAIT", "AVG RUN", "FUNCTIONID"];
                 session.print_rows(&functions, &headers, |item| {
                     vec![
@@ -465,7 +487,11 @@ impl FunctionArgs {
     }
 }
 
-async fn submit(session: &ClientSession, mut spec: FunctionSpec, submit_options: SubmitOptions) -> anyhow::Result<()> {
+async fn submit(
+    session: &ClientSession,
+    mut spec: FunctionSpec,
+    submit_options: SubmitOptions,
+) -> anyhow::Result<()> {
     let key = session.key(submit_options.prvkey.as_deref(), Signer::Member)?;
     if spec.conditions.colonyname.is_empty() {
         spec.conditions.colonyname = colony_name(None)?;
@@ -479,7 +505,8 @@ async fn submit(session: &ClientSession, mut spec: FunctionSpec, submit_options:
         mount.snapshotid =
             session.request::<objects::Snapshot>("createsnapshotmsg", &key, message).await?.snapshotid;
     }
-    let process: objects::Process = session.request("submitfuncspecmsg", &key, json!({ "spec": spec })).await?;
+    let process: objects::Process =
+        session.request("submitfuncspecmsg", &key, json!({ "spec": spec })).await?;
     info!(ProcessId = process.processid, "Process submitted");
     if submit_options.follow {
         follow(session, &key, &process.processid, 0).await?;

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name};
+use quorate_colonies_client::session::{
+    ClientSession, GlobalOptions, ServerAddressArgs, Signer, colony_name,
+};
 use quorate_colonies_wire::objects;
 use serde_json::json;
 use tracing::info;
@@ -94,22 +96,30 @@ impl GeneratorArgs {
             Command::Ls { count } => {
                 let message = json!({ "colonyname": colony_name(None)?, "count": count });
                 let all: Vec<objects::Generator> = session.request("getgeneratorsmsg", &key, message).await?;
-                session.print_rows(&all, &["NAME", "TRIGGER", "PACKED", "LAST RUN", "GENERATORID"], |generator| {
-                    vec![
-                        generator.name.clone(),
-                        generator.trigger.to_string(),
-                        generator.queuesize.to_string(),
-                        generator.lastrun.clone(),
-                        generator.generatorid.clone(),
-                    ]
-                })
+                session.print_rows(
+                    &all,
+                    &["NAME", "TRIGGER", "PACKED", "LAST RUN", "GENERATORID"],
+                    |generator| {
+                        vec![
+                            generator.name.clone(),
+                            generator.trigger.to_string(),
+                            generator.queuesize.to_string(),
+                            generator.lastrun.clone(),
+                            generator.generatorid.clone(),
+                        ]
+                    },
+                )
             }
             Command::Get(generator) => {
                 let message = json!({ "generatorid": generator.generatorid });
-                session.print_object(&session.request::<objects::Generator>("getgeneratormsg", &key, message).await?)
+                session.print_object(
+                    &session.request::<objects::Generator>("getgeneratormsg", &key, message).await?,
+                )
             }
             Command::Remove(generator) => {
-                session.send("removegeneratormsg", &key, json!({ "generatorid": generator.generatorid })).await?;
+                session
+                    .send("removegeneratormsg", &key, json!({ "generatorid": generator.generatorid }))
+                    .await?;
                 info!(GeneratorID = generator.generatorid, "Generator removed");
                 Ok(())
             }

@@ -11,6 +11,7 @@ mod channel;
 mod cluster;
 mod colony;
 mod cron;
+mod demo;
 mod executor;
 mod files;
 mod generator;
@@ -19,7 +20,6 @@ mod monitor;
 mod process;
 mod security;
 mod server;
-mod demo;
 mod workflow;
 
 use std::process::ExitCode;
@@ -161,7 +161,12 @@ mod tests {
         let mut commands = vec![ColoniesArgs::command()];
         while let Some(command) = commands.pop() {
             for option in command.get_arguments().filter(|option| !option.is_hide_set()) {
-                assert!(option.get_help().is_some(), "option {} of {} has no help text", option.get_id(), command.get_name());
+                assert!(
+                    option.get_help().is_some(),
+                    "option {} of {} has no help text",
+                    option.get_id(),
+                    command.get_name()
+                );
             }
             commands.extend(command.get_subcommands().cloned());
         }

@@ -1,7 +1,9 @@
 //! `colonies log`: reads and writes executor logs.
 
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name};
+use quorate_colonies_client::session::{
+    ClientSession, GlobalOptions, ServerAddressArgs, Signer, colony_name,
+};
 use quorate_colonies_wire::objects;
 use serde_json::{Value, json};
 
@@ -98,9 +100,12 @@ impl LogArgs {
                 print_logs(&session, &fetch_logs(&session, "getlogsmsg", message).await?)
             }
             LogCommand::Search { text, days, count, print, seconds } => {
-                let matches =
-                    fetch_logs(&session, "searchlogsmsg", json!({ "text": text, "days": days, "count": count }))
-                        .await?;
+                let matches = fetch_logs(
+                    &session,
+                    "searchlogsmsg",
+                    json!({ "text": text, "days": days, "count": count }),
+                )
+                .await?;
                 if !print {
                     return print_logs(&session, &matches);
                 }
@@ -124,7 +129,11 @@ impl LogArgs {
     }
 }
 
-async fn fetch_logs(session: &ClientSession, kind: &str, mut message: Value) -> anyhow::Result<Vec<objects::Log>> {
+async fn fetch_logs(
+    session: &ClientSession,
+    kind: &str,
+    mut message: Value,
+) -> anyhow::Result<Vec<objects::Log>> {
     message["colonyname"] = colony_name(None)?.into();
     session.request(kind, &session.key(None, Signer::Member)?, message).await
 }

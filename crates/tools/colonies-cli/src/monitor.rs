@@ -14,7 +14,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode, header};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, variable};
+use quorate_colonies_client::session::{ClientSession, GlobalOptions, ServerAddressArgs, Signer, variable};
 use quorate_colonies_wire::PrivateKey;
 use quorate_colonies_wire::objects::Statistics;
 use quorate_command::process::StopSignals;
@@ -66,7 +66,8 @@ impl MonitorArgs {
         let session = ClientSession::new(&self.server_args, options)?;
         let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
         let port: u16 = numeric_variable("COLONIES_MONITOR_PORT", PORT_DEFAULT)?;
-        let interval = Duration::from_secs(numeric_variable("COLONIES_MONITOR_INTERVAL", INTERVAL_SECS_DEFAULT)?);
+        let interval =
+            Duration::from_secs(numeric_variable("COLONIES_MONITOR_INTERVAL", INTERVAL_SECS_DEFAULT)?);
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await;
         let listener =
             listener.with_context(|| format!("COLONIES_MONITOR_PORT: cannot listen on port {port}"))?;
@@ -131,7 +132,9 @@ impl StatisticsCache {
             Some((fetched_at, statistics)) if fetched_at.elapsed() < self.interval => statistics.clone(),
             _ => {
                 let statistics = self.session.request("getstatisticsmsg", &self.key, json!({})).await;
-                let statistics = statistics.inspect_err(|error| warn!("cannot fetch statistics from any server: {error:#}")).ok();
+                let statistics = statistics
+                    .inspect_err(|error| warn!("cannot fetch statistics from any server: {error:#}"))
+                    .ok();
                 *last = Some((Instant::now(), statistics.clone()));
                 statistics
             }
@@ -147,25 +150,29 @@ fn render_metrics(statistics: Option<&Statistics>) -> String {
     let gauges = [
         ("colonies", "Colonies", value_of(|stats| stats.colonies)),
         ("executors", "Executors in any state", value_of(|stats| stats.executors)),
-        ("executors_active", "Executors that can be assigned processes", value_of(|stats| stats.activeexecutors)),
+        (
+            "executors_active",
+            "Executors that can be assigned processes",
+            value_of(|stats| stats.activeexecutors),
+        ),
         ("processes_waiting", "Waiting processes", value_of(|stats| stats.waitingprocesses)),
         ("processes_running", "Running processes", value_of(|stats| stats.runningprocesses)),
-        ("processes_successful", "Retained successful processes", value_of(|stats| stats.successfulprocesses)),
-        ("processes_failed", "Retained failed processes", value_of(|stats| stats.failedprocesses)),
         (
-            "processes_cancelled",
-            "Retained cancelled processes",
-            value_of(|stats| stats.cancelledprocesses),
+            "processes_successful",
+            "Retained successful processes",
+            value_of(|stats| stats.successfulprocesses),
         ),
+        ("processes_failed", "Retained failed processes", value_of(|stats| stats.failedprocesses)),
+        ("processes_cancelled", "Retained cancelled processes", value_of(|stats| stats.cancelledprocesses)),
         ("workflows_waiting", "Waiting workflows", value_of(|stats| stats.waitingworkflows)),
         ("workflows_running", "Running workflows", value_of(|stats| stats.runningworkflows)),
-        ("workflows_successful", "Retained successful workflows", value_of(|stats| stats.successfulworkflows)),
-        ("workflows_failed", "Retained failed workflows", value_of(|stats| stats.failedworkflows)),
         (
-            "workflows_cancelled",
-            "Retained cancelled workflows",
-            value_of(|stats| stats.cancelledworkflows),
+            "workflows_successful",
+            "Retained successful workflows",
+            value_of(|stats| stats.successfulworkflows),
         ),
+        ("workflows_failed", "Retained failed workflows", value_of(|stats| stats.failedworkflows)),
+        ("workflows_cancelled", "Retained cancelled workflows", value_of(|stats| stats.cancelledworkflows)),
     ];
     let gauge = |(name, help, value): &(&str, &str, i64)| {
         format!(
@@ -187,6 +194,11 @@ mod tests {
         assert!(text.contains("\ncolonies_server_processes_waiting 7\n"), "{text}");
         assert!(text.contains("\ncolonies_server_workflows_failed 2\n"));
         assert!(text.contains("\ncolonies_server_executors 0\n"));
-        assert!(render_metrics(None).lines().filter(|line| !line.starts_with('#')).all(|line| line.ends_with(" -1")));
+        assert!(
+            render_metrics(None)
+                .lines()
+                .filter(|line| !line.starts_with('#'))
+                .all(|line| line.ends_with(" -1"))
+        );
     }
 }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name, state_text};
+use quorate_colonies_client::session::{
+    ClientSession, GlobalOptions, ServerAddressArgs, Signer, colony_name, state_text,
+};
 use quorate_colonies_wire::PrivateKey;
 use quorate_colonies_wire::objects::{self, state};
 use serde_json::{Value, json};
@@ -170,7 +172,9 @@ impl ProcessArgs {
                     session.print_object_with_state(&process, state_text(process.state))
                 }
             }
-            Command::Cancel(target) => target.send(&session, "cancelprocessmsg", json!({}), "cancelled").await,
+            Command::Cancel(target) => {
+                target.send(&session, "cancelprocessmsg", json!({}), "cancelled").await
+            }
             Command::Remove(target) => target.send(&session, "removeprocessmsg", json!({}), "removed").await,
             Command::Removeall { waiting, successful, failed, cancelled } => {
                 let state = selected_state(waiting, successful, failed, cancelled)?;
@@ -189,7 +193,9 @@ impl ProcessArgs {
             }
             Command::Close { assigned, out } => {
                 let target = assigned.resolve(&session).await?;
-                target.send(&session, "closesuccessfulmsg", json!({ "out": out }), "closed as successful").await
+                target
+                    .send(&session, "closesuccessfulmsg", json!({ "out": out }), "closed as successful")
+                    .await
             }
             Command::Fail { assigned, errors } => {
                 let target = assigned.resolve(&session).await?;
@@ -324,14 +330,23 @@ fn print_output(session: &ClientSession, process: &objects::Process) -> anyhow::
 }
 
 /// Waits for a process to finish. Returns an error if it did not succeed.
-pub async fn wait_until_finished(session: &ClientSession, key: &PrivateKey, id: &str, output: bool) -> anyhow::Result<()> {
+pub async fn wait_until_finished(
+    session: &ClientSession,
+    key: &PrivateKey,
+    id: &str,
+    output: bool,
+) -> anyhow::Result<()> {
     loop {
         let process = get(session, key, id).await?;
         match process.state {
             state::WAITING | state::RUNNING => tokio::time::sleep(POLL_INTERVAL).await,
             state::SUCCESS => {
                 info!(ProcessId = id, "Process finished successfully");
-                return if output { print_output(session, &process) } else { session.print_json_or_text(&process, "") };
+                return if output {
+                    print_output(session, &process)
+                } else {
+                    session.print_json_or_text(&process, "")
+                };
             }
             other => {
                 bail!("process {id} {}: {}", state_text(other).to_lowercase(), process.errors.join("; "))
@@ -341,7 +356,12 @@ pub async fn wait_until_finished(session: &ClientSession, key: &PrivateKey, id: 
 }
 
 /// Prints the logs of a process until it finishes.
-pub async fn follow(session: &ClientSession, key: &PrivateKey, id: &str, mut since: u64) -> anyhow::Result<()> {
+pub async fn follow(
+    session: &ClientSession,
+    key: &PrivateKey,
+    id: &str,
+    mut since: u64,
+) -> anyhow::Result<()> {
     loop {
         let is_finished = get(session, key, id).await?.state >= state::SUCCESS;
         let message = json!({ "processid": id, "count": LOGS_MAX, "since": since });
@@ -408,7 +428,9 @@ impl AttributeArgs {
             AttributeCommand::Get { attributeid } => {
                 let key = session.key(None, Signer::Member)?;
                 let message = json!({ "attributeid": attributeid });
-                session.print_object(&session.request::<objects::Attribute>("getattributemsg", &key, message).await?)
+                session.print_object(
+                    &session.request::<objects::Attribute>("getattributemsg", &key, message).await?,
+                )
             }
         }
     }

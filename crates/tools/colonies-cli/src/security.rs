@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use quorate_colonies_client::session::{GlobalOptions, print_json_or_text, variable};
-use quorate_colonies_wire::{PrivateKey, KeyError};
+use quorate_colonies_wire::{KeyError, PrivateKey};
 use quorate_command::table::TextTable;
 use serde_json::json;
 use tracing::info;
@@ -76,8 +76,10 @@ impl DatabaseCommand {
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Create(_) => {
-                info!("no database is needed: the servers store all data themselves and initialize it on \
-                     first start");
+                info!(
+                    "no database is needed: the servers store all data themselves and initialize it on \
+                     first start"
+                );
                 Ok(())
             }
             Self::Drop(_) => {

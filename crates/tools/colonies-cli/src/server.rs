@@ -6,7 +6,9 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand, ValueEnum};
 use quorate::colonies as facade;
 use quorate_api_colonies::settings;
-use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, bool_variable, variable};
+use quorate_colonies_client::session::{
+    ClientSession, GlobalOptions, ServerAddressArgs, Signer, bool_variable, variable,
+};
 use quorate_colonies_postgres::{PostgresArgs, history};
 use quorate_colonies_wire::objects::{ServerInfo, Statistics};
 use quorate_command::memory;
@@ -170,7 +172,10 @@ impl StartArgs {
     }
 }
 
-async fn serve(settings: &facade::Settings, target: Option<history::HistoryTarget>) -> anyhow::Result<ExitCode> {
+async fn serve(
+    settings: &facade::Settings,
+    target: Option<history::HistoryTarget>,
+) -> anyhow::Result<ExitCode> {
     let mut signals = StopSignals::install()?;
     let server = facade::Server::start(settings)?;
     info!(Name = settings.name, Port = settings.api_port, "Starting a Colonies server");
@@ -237,7 +242,8 @@ impl ServerCommand {
             Self::Stats { server_args, serverprvkey } => {
                 let session = ClientSession::new(&server_args, options)?;
                 let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
-                session.print_object(&session.request::<Statistics>("getstatisticsmsg", &key, json!({})).await?)
+                session
+                    .print_object(&session.request::<Statistics>("getstatisticsmsg", &key, json!({})).await?)
             }
             Self::Chid { server_args, serverid } => {
                 let session = ClientSession::new(&server_args, options)?;

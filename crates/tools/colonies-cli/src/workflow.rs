@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name, read_json, state_text};
+use quorate_colonies_client::session::{
+    ClientSession, GlobalOptions, ServerAddressArgs, Signer, colony_name, read_json, state_text,
+};
 use quorate_colonies_wire::normalize_json;
 use quorate_colonies_wire::objects::{self, WorkflowSpec, state};
 use serde_json::{Value, json};
@@ -149,15 +151,19 @@ impl WorkflowArgs {
                 for id in &graph.processids {
                     processes.push(session.request("getprocessmsg", &key, json!({ "processid": id })).await?);
                 }
-                session.print_rows(&processes, &["NODE", "FUNCTION", "STATE", "AFTER", "PROCESSID"], |process| {
-                    vec![
-                        process.spec.nodename.clone(),
-                        process.spec.funcname.clone(),
-                        state_text(process.state),
-                        process.parents.iter().map(name).collect::<Vec<_>>().join(","),
-                        process.processid.clone(),
-                    ]
-                })
+                session.print_rows(
+                    &processes,
+                    &["NODE", "FUNCTION", "STATE", "AFTER", "PROCESSID"],
+                    |process| {
+                        vec![
+                            process.spec.nodename.clone(),
+                            process.spec.funcname.clone(),
+                            state_text(process.state),
+                            process.parents.iter().map(name).collect::<Vec<_>>().join(","),
+                            process.processid.clone(),
+                        ]
+                    },
+                )
             }
             Command::Cancel(target) => send(&session, target, "cancelprocessgraphmsg", "cancelled").await,
             Command::Remove(target) => send(&session, target, "removeprocessgraphmsg", "removed").await,
@@ -181,7 +187,12 @@ async fn get(
     session.request("getprocessgraphmsg", key, json!({ "processgraphid": id })).await
 }
 
-async fn send(session: &ClientSession, target: WorkflowIdArgs, kind: &str, action: &str) -> anyhow::Result<()> {
+async fn send(
+    session: &ClientSession,
+    target: WorkflowIdArgs,
+    kind: &str,
+    action: &str,
+) -> anyhow::Result<()> {
     let key = session.key(target.prvkey.as_deref(), Signer::Member)?;
     session.send(kind, &key, json!({ "processgraphid": target.workflowid })).await?;
     info!(WorkflowID = target.workflowid, "Workflow {action}");

@@ -86,8 +86,12 @@ impl ColoniesClient {
         let signature = key.map(|key| key.sign(&payload)).unwrap_or_default();
         let envelope = json!({ "payloadtype": kind, "payload": payload, "signature": signature });
         let (status, response) = self.post(server, envelope.to_string()).await?;
-        let unreadable =
-            || format!("{}:{} responded with status {status} and a body that is not valid JSON", server.host, server.port);
+        let unreadable = || {
+            format!(
+                "{}:{} responded with status {status} and a body that is not valid JSON",
+                server.host, server.port
+            )
+        };
         let response: Value = serde_json::from_slice(&response).with_context(unreadable)?;
         let payload =
             STANDARD.decode(response["payload"].as_str().unwrap_or_default()).with_context(unreadable)?;
@@ -122,8 +126,9 @@ pub async fn request(
     tls: Option<&ClientTls>,
     http_request: Request<Full<Bytes>>,
 ) -> anyhow::Result<Response<Incoming>> {
-    let unreachable =
-        |reason: String| anyhow!(UnreachableError { server: format!("{}:{}", server.host, server.port), reason });
+    let unreachable = |reason: String| {
+        anyhow!(UnreachableError { server: format!("{}:{}", server.host, server.port), reason })
+    };
     let connecting = TcpStream::connect((server.host.as_str(), server.port));
     let stream = match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(Ok(stream)) => stream,

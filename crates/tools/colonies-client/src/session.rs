@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::client::{ServerAddress, ColoniesClient};
+use super::client::{ColoniesClient, ServerAddress};
 
 const PORT_DEFAULT: u16 = 50080;
 const GLOBAL_HEADING: &str = "Global options";
@@ -65,9 +65,10 @@ pub fn client_tls(skip_verify: bool) -> anyhow::Result<ClientTls> {
     Ok(match variable("SSL_CERT_FILE") {
         _ if skip_verify => ClientTls::new().insecure_trust_anyone(),
         Some(file) => ClientTls::new().ca_file(file),
-        None => {
-            ClientTls::new().ca_file(quorate_api_etcd3::discovery::system_cas().context("cannot find the system's CA certificates; set SSL_CERT_FILE")?)
-        }
+        None => ClientTls::new().ca_file(
+            quorate_api_etcd3::discovery::system_cas()
+                .context("cannot find the system's CA certificates; set SSL_CERT_FILE")?,
+        ),
     })
 }
 
@@ -106,16 +107,23 @@ impl ClientSession {
             Some(port) => Some(port.to_string()),
             None => first_variable(&["COLONIES_SERVER_PORT", "COLONIES_SERVER_HTTP_PORT"]),
         };
-        let port =
-            port.map(|text| text.parse().with_context(|| format!("{text:?} is not a valid port"))).transpose()?;
-        let host =
-            server_args.host.clone().or_else(|| first_variable(&["COLONIES_SERVER_HOST", "COLONIES_SERVER_HTTP_HOST"]));
+        let port = port
+            .map(|text| text.parse().with_context(|| format!("{text:?} is not a valid port")))
+            .transpose()?;
+        let host = server_args
+            .host
+            .clone()
+            .or_else(|| first_variable(&["COLONIES_SERVER_HOST", "COLONIES_SERVER_HTTP_HOST"]));
         let host = host.unwrap_or_else(|| "localhost".to_owned());
-        let servers = host.split(',').map(|entry| parse_address(entry, port.unwrap_or(PORT_DEFAULT))).collect();
+        let servers =
+            host.split(',').map(|entry| parse_address(entry, port.unwrap_or(PORT_DEFAULT))).collect();
         let tls = bool_variable("COLONIES_TLS")?.or(bool_variable("COLONIES_SERVER_TLS")?);
         let has_tls = !options.insecure && tls.unwrap_or(false);
         Ok(Self {
-            client: ColoniesClient::new(servers, has_tls.then(|| client_tls(options.skip_tls_verify)).transpose()?),
+            client: ColoniesClient::new(
+                servers,
+                has_tls.then(|| client_tls(options.skip_tls_verify)).transpose()?,
+            ),
             json: options.json,
         })
     }
@@ -124,7 +132,9 @@ impl ClientSession {
     pub fn key(&self, explicit: Option<&str>, signer: Signer) -> anyhow::Result<PrivateKey> {
         let variables = signer.variables();
         let text = explicit.map(str::to_owned).or_else(|| first_variable(variables));
-        let text = text.with_context(|| format!("no private key to sign the request with; set {}", variables.join(" or ")))?;
+        let text = text.with_context(|| {
+            format!("no private key to sign the request with; set {}", variables.join(" or "))
+        })?;
         let from = variables.iter().find(|name| explicit.is_none() && variable(name).is_some());
         text.trim()
             .parse()
@@ -132,7 +142,12 @@ impl ClientSession {
     }
 
     /// Sends a signed request and deserializes the response.
-    pub async fn request<T: DeserializeOwned>(&self, kind: &str, key: &PrivateKey, message: Value) -> anyhow::Result<T> {
+    pub async fn request<T: DeserializeOwned>(
+        &self,
+        kind: &str,
+        key: &PrivateKey,
+        message: Value,
+    ) -> anyhow::Result<T> {
         let response = self.client.call(kind, Some(key), message).await?;
         // Empty lists may be encoded as null.
         let response = if response.is_null() { Value::Array(Vec::new()) } else { response };

@@ -15,7 +15,7 @@ use tokio_postgres::{Client, Transaction};
 use tracing::{info, warn};
 
 use super::tables::{ATTRIBUTES, COLONIES, EXECUTORS, GRAPHS, LOGS, PROCESSES, STATISTICS, TableSchema};
-use super::{PostgresConnection, PostgresArgs, has_table};
+use super::{PostgresArgs, PostgresConnection, has_table};
 
 /// The interval between backlog checks. There is no pause while the backlog has at least `CATCH_UP_ENTRIES`
 /// entries.
@@ -60,7 +60,8 @@ pub async fn export_loop(history: HistoryBacklog, target: HistoryTarget) {
     let mut exporter = HistoryExporter { history, target, connection: None, last_statistics_minute: 0 };
     let mut last_logged = None;
     loop {
-        let mut pause = if exporter.history.measure() < CATCH_UP_ENTRIES { POLL_INTERVAL } else { Duration::ZERO };
+        let mut pause =
+            if exporter.history.measure() < CATCH_UP_ENTRIES { POLL_INTERVAL } else { Duration::ZERO };
         if exporter.history.is_writer() {
             let attempt = tokio::time::timeout(EXPORT_TIMEOUT, exporter.export_once()).await;
             let result =
@@ -169,14 +170,23 @@ async fn write_page(client: &mut Client, history: &HistoryBacklog) -> anyhow::Re
     }
     let attributes = processes
         .iter()
-        .flat_map(|process| process.attributes.iter().map(|attribute| with_added_time(attribute, &process.endtime)))
+        .flat_map(|process| {
+            process.attributes.iter().map(|attribute| with_added_time(attribute, &process.endtime))
+        })
         .collect();
     insert(&transaction, &PROCESSES, processes.iter().map(|process| json!(process)).collect()).await?;
     insert(&transaction, &ATTRIBUTES, attributes).await?;
     insert(&transaction, &GRAPHS, graphs.iter().map(|graph| json!(graph)).collect()).await?;
-    insert(&transaction, &LOGS, logs.iter().map(|log| with_added_time(log, &format_time(log.timestamp))).collect()).await?;
+    insert(
+        &transaction,
+        &LOGS,
+        logs.iter().map(|log| with_added_time(log, &format_time(log.timestamp))).collect(),
+    )
+    .await?;
     let advance = "UPDATE quorate_history SET position = $2, time_nanos = $3 WHERE cluster = $1";
-    transaction.execute(advance, &[&cluster, &i64::try_from(mark.position)?, &mark.time_ns.cast_signed()]).await?;
+    transaction
+        .execute(advance, &[&cluster, &i64::try_from(mark.position)?, &mark.time_ns.cast_signed()])
+        .await?;
     transaction.commit().await?;
     if missed > 0 {
         warn!(
@@ -207,7 +217,11 @@ fn with_added_time(object: &impl Serialize, time: &str) -> Value {
     object
 }
 
-async fn insert(transaction: &Transaction<'_>, table: &TableSchema, objects: Vec<Value>) -> anyhow::Result<()> {
+async fn insert(
+    transaction: &Transaction<'_>,
+    table: &TableSchema,
+    objects: Vec<Value>,
+) -> anyhow::Result<()> {
     /// A statement ends with the first row that makes it exceed this size.
     const STATEMENT_BYTES: usize = 8 << 20;
     /// The primary key is queried, because converting a table to a hypertable requires adding a time column

@@ -112,8 +112,10 @@ impl PostgresArgs {
             ensure!(stream.read_u8().await? == b'S', "the server does not support TLS");
             self.authenticate(tls.secure_for("postgresql", &self.dbhost, stream).await?).await
         };
-        let connected =
-            tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.context("the connection timed out").flatten();
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
+            .await
+            .context("the connection timed out")
+            .flatten();
         connected.with_context(|| format!("cannot connect to PostgreSQL as {self:?}"))
     }
 

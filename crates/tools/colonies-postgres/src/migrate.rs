@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use quorate_colonies_client::client::ColoniesServerError;
-use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions};
+use quorate_colonies_client::session::{ClientSession, GlobalOptions, ServerAddressArgs, Signer};
 use quorate_colonies_wire::PrivateKey;
-use quorate_colonies_wire::import::{ImportStatus, RECORDS_MAX, ImportRecord};
+use quorate_colonies_wire::import::{ImportRecord, ImportStatus, RECORDS_MAX};
 use quorate_command::{print, process};
 use serde_json::{Value, json};
 use tokio_postgres::{IsolationLevel, Transaction};
@@ -64,7 +64,8 @@ impl ColoniesMigrateArgs {
 
     async fn import(&self) -> anyhow::Result<()> {
         let mut connection = self.database.connect().await?;
-        let transaction = connection.client.build_transaction().isolation_level(IsolationLevel::RepeatableRead);
+        let transaction =
+            connection.client.build_transaction().isolation_level(IsolationLevel::RepeatableRead);
         let transaction = transaction.read_only(true).start().await?;
         transaction.batch_execute("SET LOCAL timezone = 'UTC'").await?;
         ensure!(
@@ -76,7 +77,11 @@ impl ColoniesMigrateArgs {
         if self.dry_run {
             return Ok(());
         }
-        let options = GlobalOptions { insecure: self.insecure, skip_tls_verify: self.skip_tls_verify, ..GlobalOptions::default() };
+        let options = GlobalOptions {
+            insecure: self.insecure,
+            skip_tls_verify: self.skip_tls_verify,
+            ..GlobalOptions::default()
+        };
         let session = ClientSession::new(&self.server_args, &options)?;
         let key = session.key(None, Signer::Server)?;
         let mut progress: ImportStatus = session.request("getimportmsg", &key, json!({})).await?;
@@ -92,7 +97,10 @@ impl ColoniesMigrateArgs {
             before += count;
         }
         let ImportStatus { done, leftout, .. } = import.progress;
-        print_line(&format!("done     {} records are in the cluster, {leftout} were left out", done - leftout))
+        print_line(&format!(
+            "done     {} records are in the cluster, {leftout} were left out",
+            done - leftout
+        ))
     }
 }
 
@@ -147,8 +155,9 @@ impl Importer {
         let (portal, mut last_report) = (transaction.bind(&query, &[]).await?, Instant::now());
         while self.progress.done < before + count {
             let rows = transaction.query_portal(&portal, RECORDS_MAX as i32).await;
-            let rows =
-                rows.with_context(|| format!("cannot read {}; run this command again to resume", part.table.name))?;
+            let rows = rows.with_context(|| {
+                format!("cannot read {}; run this command again to resume", part.table.name)
+            })?;
             ensure!(!rows.is_empty(), "{} has fewer rows than were counted", part.table.name);
             let rows = rows.iter().map(|row| Ok(serde_json::from_str(row.try_get(0)?)?));
             self.rows(part, &rows.collect::<anyhow::Result<Vec<Value>>>()?).await?;
@@ -223,7 +232,8 @@ impl Importer {
                     return Ok(None);
                 }
                 progress_result if Instant::now() > deadline => {
-                    sent.and(progress_result).context("the import was interrupted; run this command again to resume")?;
+                    sent.and(progress_result)
+                        .context("the import was interrupted; run this command again to resume")?;
                     bail!("another import is running concurrently");
                 }
                 _ => tokio::time::sleep(RETRY_INTERVAL).await,

@@ -29,7 +29,12 @@ pub struct RecordSet {
     pub order: &'static str,
 }
 
-const fn record_set(name: &'static str, tag: &'static str, table: TableSchema, order: &'static str) -> RecordSet {
+const fn record_set(
+    name: &'static str,
+    tag: &'static str,
+    table: TableSchema,
+    order: &'static str,
+) -> RecordSet {
     RecordSet { name, tag, table, order }
 }
 

@@ -114,7 +114,9 @@ impl TableSchema {
         };
         self.columns
             .iter()
-            .map(|(name, kind, pointer)| (*name, cell(*kind, object.pointer(pointer).unwrap_or(&Value::Null))))
+            .map(|(name, kind, pointer)| {
+                (*name, cell(*kind, object.pointer(pointer).unwrap_or(&Value::Null)))
+            })
             .collect()
     }
 
@@ -126,7 +128,8 @@ impl TableSchema {
             let field = match kind {
                 _ if cell.is_null() => continue,
                 Json if cell == "" => continue,
-                Json => serde_json::from_str(text(cell)).with_context(|| format!("column {name} is not valid JSON"))?,
+                Json => serde_json::from_str(text(cell))
+                    .with_context(|| format!("column {name} is not valid JSON"))?,
                 Scoped => unscoped(cell, &row["colony_name"]).into(),
                 Cpu => cpu_text(cell.as_u64().unwrap_or(0)).into(),
                 Bytes => memory_text(cell.as_u64().unwrap_or(0)).into(),
@@ -263,7 +266,8 @@ pub const SNAPSHOTS: TableSchema = TableSchema {
 pub const DEFINITIONS: TableSchema =
     TableSchema { name: "prod_blueprintdefinitions", key: "id", columns: &[("data", Json, "")] };
 
-pub const BLUEPRINTS: TableSchema = TableSchema { name: "prod_blueprints", key: "id", columns: &[("data", Json, "")] };
+pub const BLUEPRINTS: TableSchema =
+    TableSchema { name: "prod_blueprints", key: "id", columns: &[("data", Json, "")] };
 
 pub const CHANGES: TableSchema = TableSchema {
     name: "prod_blueprint_history",

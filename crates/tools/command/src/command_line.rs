@@ -24,7 +24,8 @@ pub fn parse_with_go_booleans<T: Parser>(mut words: Vec<&str>) -> Result<T, clap
             result => return result,
         };
         let context_value = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
-        let (switch, value) = (context_value(ContextKind::InvalidArg), context_value(ContextKind::InvalidValue));
+        let (switch, value) =
+            (context_value(ContextKind::InvalidArg), context_value(ContextKind::InvalidValue));
         let index = words.iter().position(|word| word.split_once('=') == Some((&switch, &value)));
         match (index, value.parse()) {
             (Some(index), Ok(true)) => words[index] = &words[index][..switch.len()],

@@ -9,7 +9,8 @@ pub use quorate_logging::{Format, Settings};
 /// Installs the global log subscriber.
 pub fn install(settings: &Settings) -> anyhow::Result<()> {
     let log = quorate_logging::dispatch(settings)?;
-    tracing::dispatcher::set_global_default(log).map_err(|_| anyhow::anyhow!("a global logger is already installed"))
+    tracing::dispatcher::set_global_default(log)
+        .map_err(|_| anyhow::anyhow!("a global logger is already installed"))
 }
 
 /// Returns settings that log only to standard error.

@@ -41,7 +41,11 @@ pub fn start_trimming() {
                 // SAFETY: the call only releases unused pages, under the allocator's own locks.
                 unsafe { libc::malloc_trim(0) };
                 policy.baseline_bytes = resident_bytes().unwrap_or(resident);
-                tracing::debug!(before = resident, after = policy.baseline_bytes, "released free memory to the operating system");
+                tracing::debug!(
+                    before = resident,
+                    after = policy.baseline_bytes,
+                    "released free memory to the operating system"
+                );
             }
         }
     });

@@ -33,8 +33,12 @@ fn parse_tls_options(query: &str, mut has_tls: bool) -> anyhow::Result<Option<Cl
     let (mut verifies, mut ca, mut cert, mut key) = (true, None, None, None);
     for option in query.split('&').filter(|option| !option.is_empty()) {
         let (name, value) = option.split_once('=').unwrap_or((option, ""));
-        let parse_bool =
-            || value.to_ascii_lowercase().parse::<bool>().with_context(|| format!("option {name} must be true or false"));
+        let parse_bool = || {
+            value
+                .to_ascii_lowercase()
+                .parse::<bool>()
+                .with_context(|| format!("option {name} must be true or false"))
+        };
         match name.to_ascii_lowercase().as_str() {
             "tls" => has_tls = parse_bool()?,
             "tlsverifycert" => verifies = parse_bool()?,
@@ -79,7 +83,8 @@ impl RemoteCluster {
                 format!("{host}:{port}")
             }
         };
-        let authorization = user.map(|user| format!("Basic {}", STANDARD.encode(percent_decode(user))).parse());
+        let authorization =
+            user.map(|user| format!("Basic {}", STANDARD.encode(percent_decode(user))).parse());
         Ok(Self {
             hosts: hosts.trim_end_matches('/').split(',').map(with_port).collect(),
             tls: parse_tls_options(query, has_tls)?,
@@ -123,7 +128,8 @@ mod tests {
 
     #[test]
     fn connection_strings_are_parsed_and_errors_omit_the_password() {
-        let remote = RemoteCluster::parse("esdb+discover://a:b%40c@one,[::1],two:7/?TLS=False").expect("the connection string is valid");
+        let remote = RemoteCluster::parse("esdb+discover://a:b%40c@one,[::1],two:7/?TLS=False")
+            .expect("the connection string is valid");
         assert_eq!(remote.hosts, ["one:2113", "[::1]:2113", "two:7"]);
         assert_eq!(
             (remote.tls, remote.authorization),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use quorate::client::{Client, ClientTls};
-use quorate_api_etcd3::settings::{ValueKind, FlagValue};
+use quorate_api_etcd3::settings::{FlagValue, ValueKind};
 
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
@@ -67,7 +67,11 @@ pub fn environment(name: &str) -> Option<String> {
 
 /// Looks up the variable for an option, trying `QUORATE_` before `ETCDCTL_`. Returns its name, for error
 /// messages, and its value.
-pub fn variable(lookup: EnvLookup<'_>, quorate_suffix: &str, etcdctl_suffix: &str) -> Option<(String, String)> {
+pub fn variable(
+    lookup: EnvLookup<'_>,
+    quorate_suffix: &str,
+    etcdctl_suffix: &str,
+) -> Option<(String, String)> {
     [format!("QUORATE_{quorate_suffix}"), format!("ETCDCTL_{etcdctl_suffix}")]
         .into_iter()
         .find_map(|name| lookup(&name).map(|text| (name, text)))
@@ -118,7 +122,9 @@ impl ConnectionArgs {
         match (user.split_once(':'), password) {
             (_, Some(password)) => Ok(Some((user, password))),
             (Some((name, password)), None) => Ok(Some((name.to_owned(), password.to_owned()))),
-            (None, None) => bail!("the password of {user} is missing; use --password, or --user {user}:PASSWORD"),
+            (None, None) => {
+                bail!("the password of {user} is missing; use --password, or --user {user}:PASSWORD")
+            }
         }
     }
 
@@ -201,8 +207,8 @@ mod tests {
         assert_eq!(resolve(&[], &both[..1]).expect("valid options").endpoints, ["a:1"]);
         assert_eq!(resolve(&[], &both).expect("valid options").endpoints, ["b:1", "c:1"]);
         assert_eq!(resolve(&["--endpoints", "d:1"], &both).expect("valid options").endpoints, ["d:1"]);
-        let timed =
-            resolve(&["--dial-timeout=1m30s"], &[("ETCDCTL_COMMAND_TIMEOUT", "250ms")]).expect("valid options");
+        let timed = resolve(&["--dial-timeout=1m30s"], &[("ETCDCTL_COMMAND_TIMEOUT", "250ms")])
+            .expect("valid options");
         assert_eq!(timed.dial_timeout, Duration::from_secs(90));
         assert_eq!(timed.command_timeout, Duration::from_millis(250));
     }

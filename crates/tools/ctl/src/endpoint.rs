@@ -83,7 +83,10 @@ impl EndpointSelection {
 }
 
 /// Runs `query` on all targets concurrently, and returns the results in the order of the targets.
-pub async fn query_concurrently<W, F: Future>(targets: impl IntoIterator<Item = W>, query: impl Fn(W) -> F) -> Vec<F::Output> {
+pub async fn query_concurrently<W, F: Future>(
+    targets: impl IntoIterator<Item = W>,
+    query: impl Fn(W) -> F,
+) -> Vec<F::Output> {
     futures_util::future::join_all(targets.into_iter().map(query)).await
 }
 
@@ -92,8 +95,13 @@ impl EndpointCommand {
         match self {
             Self::Status(all) => {
                 let action = |address: &str| format!("get the status of endpoint {address}");
-                all.query_and_print(client, action, async |address| client.status(address).await, |succeeded| print_status(succeeded, out))
-                    .await
+                all.query_and_print(
+                    client,
+                    action,
+                    async |address| client.status(address).await,
+                    |succeeded| print_status(succeeded, out),
+                )
+                .await
             }
             Self::Health(all) => health(&all, client, out).await,
             Self::Hashkv { rev, all } => {
@@ -152,7 +160,9 @@ fn print_status(responses: &[(String, StatusResponse)], out: &mut Printer) -> an
     };
     match out.output() {
         OutputFormat::Json => {
-            let all = responses.iter().map(|(address, response)| json!({ "Endpoint": address, "Status": json::status(response) }));
+            let all = responses
+                .iter()
+                .map(|(address, response)| json!({ "Endpoint": address, "Status": json::status(response) }));
             out.json(&all.collect())
         }
         OutputFormat::Table | OutputFormat::Simple => {
@@ -176,9 +186,8 @@ fn print_status(responses: &[(String, StatusResponse)], out: &mut Printer) -> an
             ];
             out.rows(headers, responses.iter().map(columns))
         }
-        OutputFormat::Fields => {
-            out.fields(|fields| responses.iter().for_each(|(endpoint, status)| fields.status(endpoint, status)))
-        }
+        OutputFormat::Fields => out
+            .fields(|fields| responses.iter().for_each(|(endpoint, status)| fields.status(endpoint, status))),
     }
 }
 
@@ -201,9 +210,9 @@ fn print_hashes(responses: &[(String, HashKvResponse)], out: &mut Printer) -> an
             });
             out.rows(["ENDPOINT", "HASH", "HASH REVISION"], rows)
         }
-        OutputFormat::Fields => {
-            out.fields(|fields| responses.iter().for_each(|(endpoint, response)| fields.hash(endpoint, response)))
-        }
+        OutputFormat::Fields => out.fields(|fields| {
+            responses.iter().for_each(|(endpoint, response)| fields.hash(endpoint, response))
+        }),
     }
 }
 

@@ -45,7 +45,10 @@ pub fn base64(bytes: &[u8]) -> String {
 
 /// Starts an object with the response header, if there is one.
 pub fn with_header(response_header: Option<&ResponseHeader>) -> JsonObjectBuilder {
-    JsonObjectBuilder::default().field_if_set("header", response_header.is_some().then(|| with_header_fields(response_header).finish()))
+    JsonObjectBuilder::default().field_if_set(
+        "header",
+        response_header.is_some().then(|| with_header_fields(response_header).finish()),
+    )
 }
 
 /// Starts an object with the header's fields inlined, as etcdctl prints lease responses.
@@ -78,7 +81,9 @@ pub fn range(response: &RangeResponse) -> Value {
 }
 
 pub fn put(response: &PutResponse) -> Value {
-    with_header(response.header.as_ref()).field_if_set("prev_kv", response.prev_kv.as_ref().map(key_value)).finish()
+    with_header(response.header.as_ref())
+        .field_if_set("prev_kv", response.prev_kv.as_ref().map(key_value))
+        .finish()
 }
 
 pub fn delete(response: &DeleteRangeResponse) -> Value {
@@ -151,7 +156,10 @@ pub fn status(response: &StatusResponse) -> Value {
 }
 
 fn downgrade(info: &DowngradeInfo) -> Value {
-    JsonObjectBuilder::default().field_if_set("enabled", info.enabled).field_if_set("targetVersion", info.target_version.as_str()).finish()
+    JsonObjectBuilder::default()
+        .field_if_set("enabled", info.enabled)
+        .field_if_set("targetVersion", info.target_version.as_str())
+        .finish()
 }
 
 #[cfg(test)]

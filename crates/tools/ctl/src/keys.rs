@@ -157,7 +157,9 @@ impl GetArgs {
             OutputFormat::Fields => out.fields(|fields| fields.range(&response)),
             _ if self.count_only => out.line(response.count.to_string()),
             OutputFormat::Table => out.rows(HEADERS, response.kvs.iter().map(cells)),
-            OutputFormat::Simple if self.print_value_only => response.kvs.iter().try_for_each(|kv| out.value(kv)),
+            OutputFormat::Simple if self.print_value_only => {
+                response.kvs.iter().try_for_each(|kv| out.value(kv))
+            }
             OutputFormat::Simple => print_range(&response, out),
         }
     }

@@ -69,7 +69,10 @@ impl LeaseCommand {
                     .field("TTL", response.ttl)
                     .field("Error", response.error)
                     .finish();
-                out.line_or_json(format!("lease {} granted with TTL({}s)", format_id(response.id), response.ttl), &json)
+                out.line_or_json(
+                    format!("lease {} granted with TTL({}s)", format_id(response.id), response.ttl),
+                    &json,
+                )
             }
             Self::Revoke { id } => {
                 let response = client.lease_revoke(id).await?;
@@ -98,8 +101,12 @@ async fn time_to_live(id: i64, with_keys: bool, client: &Client, out: &mut Print
     if remaining.ttl < 0 {
         return out.line_or_json(format!("lease {} already expired", format_id(id)), &json);
     }
-    let mut line =
-        format!("lease {} granted with TTL({}s), remaining({}s)", format_id(id), remaining.granted_ttl, remaining.ttl);
+    let mut line = format!(
+        "lease {} granted with TTL({}s), remaining({}s)",
+        format_id(id),
+        remaining.granted_ttl,
+        remaining.ttl
+    );
     if with_keys {
         let keys: Vec<_> = remaining.keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
         line.push_str(&format!(", attached keys([{}])", keys.join(" ")));
@@ -128,7 +135,10 @@ impl KeepAliveArgs {
         let id = self.id;
         if self.once {
             // With `--once`, a missing lease is an error, reported with etcd's message.
-            return print_renewal(&client.lease_keep_alive_once_response(id).await.map_err(to_etcd_error)?, out);
+            return print_renewal(
+                &client.lease_keep_alive_once_response(id).await.map_err(to_etcd_error)?,
+                out,
+            );
         }
         let mut alive = match client.lease_keep_alive(id).await {
             Err(error) if error.kind() == ErrorKind::LeaseNotFound => return print_expired(id, out),

@@ -7,10 +7,10 @@
 
 #![forbid(unsafe_code)]
 
+mod concurrency;
 mod connection;
 mod endpoint;
 mod fields;
-mod concurrency;
 mod json;
 mod keys;
 mod lease;
@@ -109,7 +109,9 @@ impl Command {
     /// Returns whether the command supports `--output table`.
     fn has_table(&self) -> bool {
         match self {
-            Self::Get(_) | Self::Endpoint(_) | Self::Snapshot(snapshot::SnapshotCommand::Status { .. }) => true,
+            Self::Get(_) | Self::Endpoint(_) | Self::Snapshot(snapshot::SnapshotCommand::Status { .. }) => {
+                true
+            }
             Self::Member(member::MemberCommand::List) | Self::Lease(lease::LeaseCommand::List) => true,
             Self::Alarm(maintenance::AlarmCommand::List) => true,
             Self::Lock(command) => command.has_table(),
@@ -123,7 +125,9 @@ impl Command {
             Self::Get(_) | Self::Put(_) | Self::Del(_) | Self::Txn(_) | Self::Watch(_) => true,
             Self::Compaction(_) | Self::Lease(_) | Self::Endpoint(_) | Self::Alarm(_) | Self::Role(_) => true,
             Self::Member(member::MemberCommand::List) => true,
-            Self::User(user) => !matches!(user, users::UserCommand::Get { detail: false, .. } | users::UserCommand::List),
+            Self::User(user) => {
+                !matches!(user, users::UserCommand::Get { detail: false, .. } | users::UserCommand::List)
+            }
             _ => false,
         }
     }
@@ -137,7 +141,10 @@ pub fn main(arguments: &[String]) -> ExitCode {
 /// Returns etcdctl's version lines, which scripts parse, followed by the Quorate version.
 fn version() -> String {
     let api = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(api, _)| api);
-    format!("etcdctl version: {ETCD_VERSION}\nAPI version: {api}\n{}\n", quorate_command::version::quorate_line())
+    format!(
+        "etcdctl version: {ETCD_VERSION}\nAPI version: {api}\n{}\n",
+        quorate_command::version::quorate_line()
+    )
 }
 
 fn run(ctl: CtlArgs) -> anyhow::Result<ExitCode> {

@@ -54,7 +54,11 @@ fn print(response: &AlarmResponse, out: &mut Printer) -> anyhow::Result<()> {
     match out.output() {
         OutputFormat::Json => {
             let all = alarms.iter().map(|alarm| json!({ "memberID": alarm.member_id, "alarm": alarm.alarm }));
-            out.json(&json::with_header(response.header.as_ref()).field_if_set("alarms", all.collect::<Vec<_>>()).finish())
+            out.json(
+                &json::with_header(response.header.as_ref())
+                    .field_if_set("alarms", all.collect::<Vec<_>>())
+                    .finish(),
+            )
         }
         OutputFormat::Fields => out.fields(|fields| fields.alarms(response.header.as_ref(), alarms)),
         OutputFormat::Table => {
@@ -82,11 +86,16 @@ impl DefragArgs {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
         let print = |succeeded: &[(String, ())]| {
             succeeded.iter().try_for_each(|(endpoint, ())| {
-                out.line_or_json(format!("Finished defragmenting etcd member[{endpoint}]"), &json!({ "Endpoint": endpoint }))
+                out.line_or_json(
+                    format!("Finished defragmenting etcd member[{endpoint}]"),
+                    &json!({ "Endpoint": endpoint }),
+                )
             })
         };
         let action = |endpoint: &str| format!("defragment etcd member[{endpoint}]");
-        self.all.query_and_print(client, action, async |endpoint| client.defragment(endpoint).await, print).await?;
+        self.all
+            .query_and_print(client, action, async |endpoint| client.defragment(endpoint).await, print)
+            .await?;
         eprintln!("(Quorate members reclaim space automatically, so this has no effect on them.)");
         Ok(())
     }

@@ -96,7 +96,11 @@ impl Printer {
     }
 
     /// Reports the success of a request whose response contains only a header.
-    pub fn acknowledge(&mut self, line: impl AsRef<str>, header: Option<&ResponseHeader>) -> anyhow::Result<()> {
+    pub fn acknowledge(
+        &mut self,
+        line: impl AsRef<str>,
+        header: Option<&ResponseHeader>,
+    ) -> anyhow::Result<()> {
         match self.output {
             OutputFormat::Fields => self.fields(|fields| fields.header(header)),
             OutputFormat::Json => self.json(&json::with_header(header).finish()),
@@ -143,12 +147,21 @@ mod tests {
     fn format_flag_overrides_the_environment() {
         let lookup = |name: &str| (name == "ETCDCTL_WRITE_OUT").then(|| "json".to_owned());
         let form = OutputArgs { output: None, hex: false };
-        assert_eq!(form.printer(&lookup, OutputFormat::Simple).expect("valid options").output(), OutputFormat::Json);
+        assert_eq!(
+            form.printer(&lookup, OutputFormat::Simple).expect("valid options").output(),
+            OutputFormat::Json
+        );
         let form = OutputArgs { output: Some(OutputFormat::Table), hex: false };
-        assert_eq!(form.printer(&lookup, OutputFormat::Simple).expect("valid options").output(), OutputFormat::Table);
+        assert_eq!(
+            form.printer(&lookup, OutputFormat::Simple).expect("valid options").output(),
+            OutputFormat::Table
+        );
         let form = OutputArgs { output: None, hex: true };
         assert!(form.printer(&lookup, OutputFormat::Simple).is_err(), "--hex is rejected with JSON output");
-        assert_eq!(form.printer(&|_| None, OutputFormat::Simple).expect("valid options").output(), OutputFormat::Simple);
+        assert_eq!(
+            form.printer(&|_| None, OutputFormat::Simple).expect("valid options").output(),
+            OutputFormat::Simple
+        );
     }
 
     #[test]

@@ -67,7 +67,8 @@ async fn save(client: &Client, temp_path: &Path, file: &Path) -> anyhow::Result<
         .and_then(|out| out.sync_all())
         .with_context(write_context)?;
     snapshot::open(temp_path, true).context("the member sent an invalid snapshot")?;
-    std::fs::rename(temp_path, file).with_context(|| format!("cannot rename the snapshot to {}", file.display()))?;
+    std::fs::rename(temp_path, file)
+        .with_context(|| format!("cannot rename the snapshot to {}", file.display()))?;
     Ok(snapshot.version().to_owned())
 }
 

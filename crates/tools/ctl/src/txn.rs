@@ -86,7 +86,10 @@ impl<R: BufRead> LineReader<R> {
     }
 }
 
-fn read<R: BufRead>(lines: &mut LineReader<R>, prompt: impl Fn(&str)) -> anyhow::Result<quorate::client::Txn> {
+fn read<R: BufRead>(
+    lines: &mut LineReader<R>,
+    prompt: impl Fn(&str),
+) -> anyhow::Result<quorate::client::Txn> {
     prompt("compares:");
     let compares = lines.block(compare)?;
     prompt("success requests (get, put, del):");
@@ -163,7 +166,9 @@ fn word(text: &str) -> anyhow::Result<Option<(String, &str)>> {
     while let Some((offset, char)) = rest.next() {
         match (quote, char) {
             (None, '"' | '\'') => quote = Some(char),
-            (None, char) if char.is_whitespace() || char == ')' => return Ok(Some((parsed, &text[offset..]))),
+            (None, char) if char.is_whitespace() || char == ')' => {
+                return Ok(Some((parsed, &text[offset..])));
+            }
             (Some(open), char) if char == open => quote = None,
             (Some('"'), '\\') => match rest.next().map(|(_, char)| char) {
                 Some('n') => parsed.push('\n'),
@@ -177,7 +182,10 @@ fn word(text: &str) -> anyhow::Result<Option<(String, &str)>> {
                         _ => bail!("\\x{digits} is not an ASCII character"),
                     }
                 }
-                other => bail!("\\{} is not a valid escape sequence", other.map_or(String::new(), |char| char.to_string())),
+                other => bail!(
+                    "\\{} is not a valid escape sequence",
+                    other.map_or(String::new(), |char| char.to_string())
+                ),
             },
             (_, char) => parsed.push(char),
         }
@@ -215,7 +223,11 @@ mod tests {
             .or_else([Op::delete("z")]);
         assert_eq!(read, expected);
         let unconditional = quorate::client::Txn::new().and_then([Op::put("k", "")]);
-        assert_eq!(transaction("\nput k ''").expect("valid transaction"), unconditional, "the input may end early");
+        assert_eq!(
+            transaction("\nput k ''").expect("valid transaction"),
+            unconditional,
+            "the input may end early"
+        );
     }
 
     #[test]

@@ -49,7 +49,13 @@ impl AuthCommand {
                 let AuthStatusResponse { header, enabled, auth_revision } = client.auth_status().await?;
                 let text = format!("Authentication Status: {enabled}\nAuthRevision: {auth_revision}");
                 let json = json::with_header(header.as_ref());
-                out.line_or_json(text, &json.field_if_set("enabled", enabled).field_if_set("authRevision", auth_revision).finish())
+                out.line_or_json(
+                    text,
+                    &json
+                        .field_if_set("enabled", enabled)
+                        .field_if_set("authRevision", auth_revision)
+                        .finish(),
+                )
             }
         }
     }
@@ -143,7 +149,10 @@ impl UserCommand {
                 }
                 let role_list: String = response.roles.iter().map(|role| format!(" {role}")).collect();
                 let json = json::with_header(response.header.as_ref());
-                out.line_or_json(format!("User: {name}\nRoles:{role_list}"), &json.field_if_set("roles", response.roles).finish())
+                out.line_or_json(
+                    format!("User: {name}\nRoles:{role_list}"),
+                    &json.field_if_set("roles", response.roles).finish(),
+                )
             }
             Self::List => {
                 let response = client.user_list().await?;
@@ -166,7 +175,12 @@ impl UserCommand {
 }
 
 /// Prints the user, followed by the permissions of each of the user's roles.
-async fn print_user_detail(name: &str, roles: &[String], client: &Client, out: &mut Printer) -> anyhow::Result<()> {
+async fn print_user_detail(
+    name: &str,
+    roles: &[String],
+    client: &Client,
+    out: &mut Printer,
+) -> anyhow::Result<()> {
     out.line(format!("User: {name}"))?;
     for role in roles {
         out.line("")?;
@@ -285,7 +299,11 @@ fn print_role(name: &str, response: &RoleGetResponse, out: &mut Printer) -> anyh
         OutputFormat::Fields => out.fields(|fields| fields.role(response)),
         OutputFormat::Json => {
             let json = json::with_header(response.header.as_ref());
-            out.json(&json.field_if_set("perm", permissions.iter().map(permission_json).collect::<Vec<_>>()).finish())
+            out.json(
+                &json
+                    .field_if_set("perm", permissions.iter().map(permission_json).collect::<Vec<_>>())
+                    .finish(),
+            )
         }
         OutputFormat::Simple | OutputFormat::Table => out.line(format_role(name, permissions)),
     }
@@ -298,7 +316,11 @@ fn permission_json(permission: &Permission) -> serde_json::Value {
         Access::ReadWrite => 2,
     };
     let (key, end) = (json::base64(&permission.key), json::base64(&permission.range_end));
-    JsonObjectBuilder::default().field_if_set("permType", access).field_if_set("key", key).field_if_set("range_end", end).finish()
+    JsonObjectBuilder::default()
+        .field_if_set("permType", access)
+        .field_if_set("key", key)
+        .field_if_set("range_end", end)
+        .finish()
 }
 
 /// Formats a role as etcdctl does.

@@ -71,13 +71,15 @@ pub enum LogError {
 /// permissions.
 pub fn dispatch(settings: &Settings) -> Result<Dispatch, LogError> {
     let outputs = Outputs::open(&settings.outputs, settings.rotation)?;
-    let layer =
-        tracing_subscriber::fmt::layer().event_format(LineFormatter::new(settings.format)).with_writer(outputs);
+    let layer = tracing_subscriber::fmt::layer()
+        .event_format(LineFormatter::new(settings.format))
+        .with_writer(outputs);
     let wants_journal = settings.outputs.iter().any(|name| name == journal::OUTPUT);
     let journal = wants_journal.then(|| Journal::open(settings.level)).transpose();
     let journal = journal.map_err(|source| LogError::Output { path: journal::SOCKET.into(), source })?;
     let formatter = LineFormatter { has_time_and_level: false, ..LineFormatter::new(settings.format) };
-    let journal = journal.map(|writer| tracing_subscriber::fmt::layer().event_format(formatter).with_writer(writer));
+    let journal =
+        journal.map(|writer| tracing_subscriber::fmt::layer().event_format(formatter).with_writer(writer));
     // Third-party libraries log only warnings and errors. Their details would not help an operator.
     let filter = Targets::new()
         .with_default(settings.level.min(LevelFilter::WARN))
@@ -170,7 +172,9 @@ where
                     [("level", level), ("ts", time), ("logger", target.to_owned()), ("msg", fields.message)];
                 let mut line = Map::new();
                 line.extend(header.map(|(name, value)| (name.to_owned(), Value::String(value))));
-                line.extend(fields.others.into_iter().filter(|(name, _)| !RESERVED_KEYS.contains(&name.as_str())));
+                line.extend(
+                    fields.others.into_iter().filter(|(name, _)| !RESERVED_KEYS.contains(&name.as_str())),
+                );
                 writeln!(out, "{}", Value::Object(line))
             }
             Format::Console => {
@@ -259,7 +263,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let path = dir.path().join("log");
         let outputs = Outputs::open(&[path.display().to_string()], None).expect("opens");
-        let layer = tracing_subscriber::fmt::layer().event_format(LineFormatter::new(format)).with_writer(outputs);
+        let layer =
+            tracing_subscriber::fmt::layer().event_format(LineFormatter::new(format)).with_writer(outputs);
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
             tracing::warn!(target: "quorate_test", size_bytes = 7_u64, path = %"/a\"b", msg = "not the message", "all is {}", "well");
         });
@@ -268,7 +273,8 @@ mod tests {
 
     #[test]
     fn json_line_parses_and_reserved_keys_are_not_overwritten() {
-        let line: Value = serde_json::from_str(&log_one_event(Format::Json)).expect("the line is one JSON object");
+        let line: Value =
+            serde_json::from_str(&log_one_event(Format::Json)).expect("the line is one JSON object");
         assert_eq!(line["level"], "warn");
         assert_eq!(line["msg"], "all is well");
         assert_eq!(line["logger"], "quorate_test");
@@ -294,8 +300,7 @@ mod tests {
 
     #[test]
     fn error_names_the_output_that_cannot_be_opened() {
-        let error =
-            Outputs::open(&["/no/such/dir/log".to_owned()], None).err().expect("refused").to_string();
+        let error = Outputs::open(&["/no/such/dir/log".to_owned()], None).err().expect("refused").to_string();
         assert!(error.starts_with("log-outputs: cannot open /no/such/dir/log: "), "{error}");
     }
 }

@@ -207,7 +207,9 @@ mod tests {
     fn files(dir: &Path) -> Vec<String> {
         let mut names: Vec<String> = fs::read_dir(dir)
             .expect("the directory is readable")
-            .map(|entry| entry.expect("the directory entry is readable").file_name().into_string().expect("UTF-8"))
+            .map(|entry| {
+                entry.expect("the directory entry is readable").file_name().into_string().expect("UTF-8")
+            })
             .collect();
         names.sort();
         names
@@ -302,7 +304,10 @@ mod tests {
             assert!(error.contains(expected), "{error}");
         }
         for outputs in [vec![], vec!["stderr".to_owned()], vec!["a".to_owned(), "b".to_owned()]] {
-            assert!(matches!(LogRotation::parse("{}", &outputs), Err(RotationError::NotOneFile)), "{outputs:?}");
+            assert!(
+                matches!(LogRotation::parse("{}", &outputs), Err(RotationError::NotOneFile)),
+                "{outputs:?}"
+            );
         }
     }
 }

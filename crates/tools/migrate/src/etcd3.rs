@@ -20,7 +20,7 @@ use quorate_etcd3_wire::authpb;
 use quorate_etcd3_wire::etcdserverpb::{CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest};
 use quorate_etcd3_wire::mvccpb::KeyValue;
 
-use crate::error::{Error, Corruption};
+use crate::error::{Corruption, Error};
 use crate::etcd2::{in_use, wal};
 
 pub use members::{Etcd3Member, WalOwner, has_log, last_revision};
@@ -268,7 +268,8 @@ impl Etcd3Data {
         })?;
         let number =
             |what, number: i64| u64::try_from(number).map_err(|error| malformed(what, error.to_string()));
-        let sub = u32::try_from(revision_key.sub).map_err(|error| malformed("a revision", error.to_string()))?;
+        let sub =
+            u32::try_from(revision_key.sub).map_err(|error| malformed("a revision", error.to_string()))?;
         let kv = KeyValue::decode(entry.value).map_err(|error| malformed("a key", error.to_string()))?;
         let put = if revision_key.is_delete {
             None

@@ -45,7 +45,9 @@ pub(crate) fn store(json: &[u8], fixed: &[&'static [u8]]) -> Result<V2Store, Cor
         let parsing = std::thread::Builder::new()
             .stack_size(STACK_BYTES)
             .spawn_scoped(scope, || parse(json, fixed))
-            .map_err(|error| Corruption::malformed("the store", format!("cannot start the parser thread: {error}")))?;
+            .map_err(|error| {
+                Corruption::malformed("the store", format!("cannot start the parser thread: {error}"))
+            })?;
         parsing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
@@ -70,7 +72,8 @@ fn restore(store: &mut V2Store, parent: &[u8], name: &str, node: NodeJson) -> Re
         return Err(Corruption::malformed("the store", format!("{name:?} is not a valid node name")));
     }
     let path = [parent, b"/", name.as_bytes()].concat();
-    let expires = timestamp::parse(&node.expire_time).map_err(|reason| Corruption::malformed("an expiration", reason))?;
+    let expires = timestamp::parse(&node.expire_time)
+        .map_err(|reason| Corruption::malformed("an expiration", reason))?;
     let value = node.children.is_none().then(|| node.value.into_bytes());
     let (created, modified) = (node.created_index, node.modified_index);
     store.restore(TreeNode { path: path.clone(), value, created, modified, expires });

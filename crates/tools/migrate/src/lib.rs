@@ -19,12 +19,12 @@ mod etcd04;
 mod etcd2;
 pub mod etcd3;
 mod json;
-mod timestamp;
 mod replay;
+mod timestamp;
 
 use std::path::Path;
 
-pub use error::{Error, Corruption};
+pub use error::{Corruption, Error};
 
 /// A node of the tree, under the path that clients see.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -138,7 +138,9 @@ impl V2Store {
         self.nodes
             .range::<Vec<u8>, _>((Bound::Included(&from), Bound::Unbounded))
             .map(|(candidate, _)| &candidate[..])
-            .take_while(move |candidate| candidate.len() > path.len() && candidate.starts_with(path) && candidate[path.len()] == b'/')
+            .take_while(move |candidate| {
+                candidate.len() > path.len() && candidate.starts_with(path) && candidate[path.len()] == b'/'
+            })
     }
 
     /// Returns whether every existing ancestor of `path` is a directory.
@@ -148,7 +150,8 @@ impl V2Store {
 
     fn insert_with_parents(&mut self, path: Vec<u8>, write: WriteArgs) -> bool {
         let index = self.index + 1;
-        let missing: Vec<_> = ancestors(&path).take_while(|candidate| !self.contains(candidate)).map(<[u8]>::to_vec).collect();
+        let missing: Vec<_> =
+            ancestors(&path).take_while(|candidate| !self.contains(candidate)).map(<[u8]>::to_vec).collect();
         let template = NodeState { dir: true, created: index, modified: index, ..NodeState::default() };
         for directory in missing {
             self.put(directory, template.clone());
@@ -241,7 +244,8 @@ impl V2Store {
     }
 
     fn remove(&mut self, path: &[u8]) {
-        let removed: Vec<Vec<u8>> = std::iter::once(path).chain(self.descendants(path)).map(<[u8]>::to_vec).collect();
+        let removed: Vec<Vec<u8>> =
+            std::iter::once(path).chain(self.descendants(path)).map(<[u8]>::to_vec).collect();
         for path in removed {
             let state = self.nodes.remove(&path).expect("the path was just listed");
             if let Some(expires) = state.expires {
@@ -252,7 +256,8 @@ impl V2Store {
 
     /// Removes the nodes that expire at or before `until`.
     pub fn expire(&mut self, until: u64) {
-        while let Some((_, path)) = self.expirations.first().filter(|(expires, _)| *expires <= until).cloned() {
+        while let Some((_, path)) = self.expirations.first().filter(|(expires, _)| *expires <= until).cloned()
+        {
             self.index += 1;
             self.remove(&path);
         }

@@ -59,8 +59,10 @@ pub fn main(arguments: &[String]) -> ExitCode {
         ["-version" | "--version", ..] => return print::line(&version::text()),
         _ => {
             let command_line = arguments.join(" ");
-            eprintln!("quorate balsa: unknown arguments {command_line:?}: this command is configured by \
-                 environment variables, see --help");
+            eprintln!(
+                "quorate balsa: unknown arguments {command_line:?}: this command is configured by \
+                 environment variables, see --help"
+            );
             return ExitCode::from(2);
         }
     };

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use quorate::{JoinPolicy, Config, ApiPort, Server, colonies, etcd2, eventstore};
+use quorate::{ApiPort, Config, JoinPolicy, Server, colonies, etcd2, eventstore};
 use quorate_colonies_cli::DemoColony;
 use quorate_command::logging::{self, Format};
 use quorate_command::print;
@@ -105,9 +105,9 @@ impl DevOptions {
                 "data-dir" => options.data_dir = value.into(),
                 "port-base" => options.port_base = port_base(value)?,
                 _ => {
-                    options.level = value
-                        .parse()
-                        .map_err(|_| format!("--log-level {value:?} must be one of debug, info, warn, error"))?;
+                    options.level = value.parse().map_err(|_| {
+                        format!("--log-level {value:?} must be one of debug, info, warn, error")
+                    })?;
                 }
             }
         }
@@ -125,7 +125,8 @@ fn port_base(text: &str) -> Result<u16, String> {
 
 fn run(options: &DevOptions) -> anyhow::Result<ExitCode> {
     logging::install(&logging::on_stderr(options.level, Format::Console))?;
-    let table: Vec<MemberPorts> = (0..MEMBERS).filter_map(|number| ports(options.port_base, number)).collect();
+    let table: Vec<MemberPorts> =
+        (0..MEMBERS).filter_map(|number| ports(options.port_base, number)).collect();
     check_ports_free(&table, options.port_base)?;
     // Nothing may be written to a data directory that a member would refuse.
     for config in configs(options, &table) {
@@ -147,7 +148,10 @@ fn run(options: &DevOptions) -> anyhow::Result<ExitCode> {
             for server in &servers {
                 server.ready().await?;
             }
-            let ownership = colonies::ClusterSettings { server_id: Some(demo.server_id()), ..colonies::ClusterSettings::default() };
+            let ownership = colonies::ClusterSettings {
+                server_id: Some(demo.server_id()),
+                ..colonies::ClusterSettings::default()
+            };
             colonies::bootstrap_cluster(&servers[0], &ownership).await?;
             demo.ensure_created(table[0].colonies).await
         };
@@ -172,7 +176,8 @@ fn run(options: &DevOptions) -> anyhow::Result<ExitCode> {
 }
 
 fn configs(options: &DevOptions, table: &[MemberPorts]) -> Vec<Config> {
-    let initial_member = |(number, ports): (usize, &MemberPorts)| format!("{}={}", name(number), url(ports.peer));
+    let initial_member =
+        |(number, ports): (usize, &MemberPorts)| format!("{}={}", name(number), url(ports.peer));
     let initial_cluster = table.iter().enumerate().map(initial_member).collect::<Vec<_>>().join(",");
     let config = |(number, ports): (usize, &MemberPorts)| {
         Config::new(name(number))
@@ -334,8 +339,14 @@ mod tests {
     fn a_busy_port_names_the_flag_to_change() {
         let taken = TcpListener::bind("127.0.0.1:0").expect("a free port exists");
         let port = taken.local_addr().expect("bound").port();
-        let ports =
-            MemberPorts { client: port, peer: port, etcd2: port, colonies: port, eventstore: port, console: port };
+        let ports = MemberPorts {
+            client: port,
+            peer: port,
+            etcd2: port,
+            colonies: port,
+            eventstore: port,
+            console: port,
+        };
         let error = check_ports_free(&[ports], port).expect_err("busy").to_string();
         assert!(error.contains(&port.to_string()) && error.contains("--port-base"), "{error}");
     }

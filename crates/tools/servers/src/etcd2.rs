@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use quorate::Server;
 use quorate::etcd2::{self, Config, wipe};
-use quorate_api_etcd2::settings::{SYSTEM_FILE, FlagValues, log_settings, machine_config, page};
+use quorate_api_etcd2::settings::{FlagValues, SYSTEM_FILE, log_settings, machine_config, page};
 use quorate_command::process::{self, StopSignals};
 use quorate_command::{logging, print};
 use quorate_server::settings::Notice;

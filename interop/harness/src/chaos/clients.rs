@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use quorate_interop::Cluster;
 
-use crate::tools::{ContentionWorkload, WriteWorkload, Tools};
+use crate::tools::{ContentionWorkload, Tools, WriteWorkload};
 
 /// The message that a member logs when it serves its local state without having heard from a leader since it
 /// started.
@@ -40,7 +40,8 @@ impl ChaosClients {
             Some(_) => Some(tools.start_python(&endpoints, &acknowledged)?),
             None => None,
         };
-        let etcdctl = tools.etcdctl.is_some().then(|| EtcdctlWorkload::start(tools, &endpoints, &acknowledged));
+        let etcdctl =
+            tools.etcdctl.is_some().then(|| EtcdctlWorkload::start(tools, &endpoints, &acknowledged));
         Ok(Self { history, contention, etcdctl, python, acknowledged })
     }
 
@@ -75,8 +76,11 @@ impl ChaosClients {
                 Err(error) => violations.push(format!("Python: {error:#}")),
             }
         }
-        let leaderless_counts: Vec<usize> =
-            cluster.members.iter().map(|member| member.read_log().matches(LEADERLESS_READ_MESSAGE).count()).collect();
+        let leaderless_counts: Vec<usize> = cluster
+            .members
+            .iter()
+            .map(|member| member.read_log().matches(LEADERLESS_READ_MESSAGE).count())
+            .collect();
         match self.history.finish(&leaderless_counts) {
             Ok(summary) => println!("{}", summary.trim_end()),
             Err(error) => violations.push(format!("{error:#}")),
@@ -174,7 +178,12 @@ impl EtcdctlWorkload {
     }
 }
 
-fn run_puts(tools: &Tools, endpoints: &str, acknowledged: &Path, stop_flag: &AtomicBool) -> anyhow::Result<String> {
+fn run_puts(
+    tools: &Tools,
+    endpoints: &str,
+    acknowledged: &Path,
+    stop_flag: &AtomicBool,
+) -> anyhow::Result<String> {
     const PAUSE: Duration = Duration::from_millis(300);
     let (mut done, mut failed) = (0, 0);
     let mut list = std::fs::OpenOptions::new().create(true).append(true).open(acknowledged)?;

@@ -40,7 +40,8 @@ impl Clocks {
     pub fn set(&self, index: usize, seconds: i64) -> anyhow::Result<()> {
         // Replace the file atomically, so that it is never read half-written.
         let (file, temporary) = (&self.files[index], self.files[index].with_extension("new"));
-        std::fs::write(&temporary, format!("{seconds:+}s\n")).context("cannot write the clock offset file")?;
+        std::fs::write(&temporary, format!("{seconds:+}s\n"))
+            .context("cannot write the clock offset file")?;
         std::fs::rename(temporary, file).context("cannot rename the clock offset file")
     }
 }

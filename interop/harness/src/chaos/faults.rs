@@ -9,9 +9,9 @@ use anyhow::{Context as _, ensure};
 use quorate_interop::{Cluster, WAIT_MAX};
 
 use super::clock::Clocks;
-use super::rng::ChaosRng;
 use super::disk::{FreezableDisk, SmallDisk};
 use super::network::{Link, Network};
+use super::rng::ChaosRng;
 use crate::scenarios::membership;
 use crate::tools::Tools;
 
@@ -213,7 +213,10 @@ impl ChaosEnvironment<'_> {
     /// Injects a fault.
     pub fn inject(&mut self, fault: &Fault) -> anyhow::Result<()> {
         match fault {
-            Fault::Kill(index) | Fault::KillLeader(index) | Fault::KillTwice(index) | Fault::SwapBinary(index) => {
+            Fault::Kill(index)
+            | Fault::KillLeader(index)
+            | Fault::KillTwice(index)
+            | Fault::SwapBinary(index) => {
                 self.cluster.members[*index].kill();
             }
             Fault::KillWithUnstartedLearner(index) => {
@@ -226,9 +229,15 @@ impl ChaosEnvironment<'_> {
             Fault::StopAll => (0..self.size()).try_for_each(|index| self.stop(index))?,
             Fault::Pause(index) | Fault::PauseLeader(index) => self.signal(*index, "STOP")?,
             Fault::PauseAll => (0..self.size()).try_for_each(|index| self.signal(index, "STOP"))?,
-            Fault::FullDisk => self.small_disk.as_ref().context("this run has no disk that can be filled")?.fill()?,
-            Fault::FrozenDisk => self.freezable_disk.as_mut().context("this run has no disk that can be frozen")?.freeze()?,
-            Fault::ClockJump(index, seconds) => self.clocks.as_ref().context("this run cannot control the clocks")?.set(*index, *seconds)?,
+            Fault::FullDisk => {
+                self.small_disk.as_ref().context("this run has no disk that can be filled")?.fill()?
+            }
+            Fault::FrozenDisk => {
+                self.freezable_disk.as_mut().context("this run has no disk that can be frozen")?.freeze()?
+            }
+            Fault::ClockJump(index, seconds) => {
+                self.clocks.as_ref().context("this run cannot control the clocks")?.set(*index, *seconds)?
+            }
             Fault::Isolate(_)
             | Fault::IsolateLeader(_)
             | Fault::Mute(_)
@@ -250,8 +259,16 @@ impl ChaosEnvironment<'_> {
                 match fault {
                     Fault::Flap(_) if round % 2 == 0 => self.set_links(fault, Link::Cut)?,
                     Fault::Flap(_) => self.set_links(fault, Link::Open)?,
-                    Fault::SlowDisk if round % 2 == 0 => self.freezable_disk.as_mut().context("this run has no disk that can be frozen")?.freeze()?,
-                    Fault::SlowDisk => self.freezable_disk.as_mut().context("this run has no disk that can be frozen")?.thaw(),
+                    Fault::SlowDisk if round % 2 == 0 => self
+                        .freezable_disk
+                        .as_mut()
+                        .context("this run has no disk that can be frozen")?
+                        .freeze()?,
+                    Fault::SlowDisk => self
+                        .freezable_disk
+                        .as_mut()
+                        .context("this run has no disk that can be frozen")?
+                        .thaw(),
                     _ => {}
                 }
             }
@@ -279,9 +296,15 @@ impl ChaosEnvironment<'_> {
             }
             Fault::Pause(index) | Fault::PauseLeader(index) => self.signal(*index, "CONT")?,
             Fault::PauseAll => (0..self.size()).try_for_each(|index| self.signal(index, "CONT"))?,
-            Fault::FullDisk => self.small_disk.as_ref().context("this run has no disk that can be filled")?.free()?,
-            Fault::FrozenDisk => self.freezable_disk.as_mut().context("this run has no disk that can be frozen")?.thaw(),
-            Fault::ClockJump(index, _) => self.clocks.as_ref().context("this run cannot control the clocks")?.set(*index, 0)?,
+            Fault::FullDisk => {
+                self.small_disk.as_ref().context("this run has no disk that can be filled")?.free()?
+            }
+            Fault::FrozenDisk => {
+                self.freezable_disk.as_mut().context("this run has no disk that can be frozen")?.thaw()
+            }
+            Fault::ClockJump(index, _) => {
+                self.clocks.as_ref().context("this run cannot control the clocks")?.set(*index, 0)?
+            }
             Fault::Slow(index) => self.network.slow(*index, false)?,
             Fault::Replace(index) => {
                 let via = (*index + 1) % self.size();
@@ -363,7 +386,9 @@ impl ChaosEnvironment<'_> {
                     }
                     Fault::Mute(index) => from == *index,
                     Fault::Deaf(index) => to == *index,
-                    Fault::Partition(index, other) => (from, to) == (*index, *other) || (from, to) == (*other, *index),
+                    Fault::Partition(index, other) => {
+                        (from, to) == (*index, *other) || (from, to) == (*other, *index)
+                    }
                     Fault::PartitionAll => true,
                     _ => false,
                 };

@@ -11,12 +11,12 @@
 
 mod clients;
 mod clock;
-mod rng;
 mod disk;
 mod faults;
 mod namespaces;
 mod network;
 mod proxies;
+mod rng;
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt as _;
@@ -30,12 +30,12 @@ use quorate_interop::{Ca, Cluster, http_get_within};
 use crate::tools::{ClientCredentials, Tools};
 use clients::ChaosClients;
 use clock::Clocks;
-use rng::ChaosRng;
 use disk::{FreezableDisk, SmallDisk};
-use faults::{Fault, ChaosEnvironment};
+use faults::{ChaosEnvironment, Fault};
 use namespaces::Namespaces;
 use network::Network;
 use proxies::Proxies;
+use rng::ChaosRng;
 
 /// The time within which each member should serve again after the faults have ended, on a host that is not
 /// overloaded. A slower recovery is reported but is not a violation.
@@ -63,8 +63,14 @@ pub struct Options {
 
 /// Runs the chaos test. Returns false if it found a violation.
 pub fn run(options: &Options) -> anyhow::Result<bool> {
-    ensure!(options.tools.go.is_some(), "--go is required, because the Go client records the history that is checked");
-    ensure!(options.members.is_none_or(|members| (3..=9).contains(&members)), "--members must be between 3 and 9");
+    ensure!(
+        options.tools.go.is_some(),
+        "--go is required, because the Go client records the history that is checked"
+    );
+    ensure!(
+        options.members.is_none_or(|members| (3..=9).contains(&members)),
+        "--members must be between 3 and 9"
+    );
     let proxies = match options.network.as_str() {
         "inside" => false,
         "proxies" => true,
@@ -76,14 +82,18 @@ pub fn run(options: &Options) -> anyhow::Result<bool> {
                 true
             }
             None => {
-                bail!("network namespaces are unavailable: they require unshare, nsenter, ip and \
-                     sufficient privileges")
+                bail!(
+                    "network namespaces are unavailable: they require unshare, nsenter, ip and \
+                     sufficient privileges"
+                )
             }
         },
         other => bail!("unknown value {other} for --network; use auto, namespaces or proxies"),
     };
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(1, |now| now.as_nanos());
-    let seed = options.seed.unwrap_or_else(|| u64::try_from(now % 1_000_000_007).expect("the remainder fits in a u64"));
+    let seed = options
+        .seed
+        .unwrap_or_else(|| u64::try_from(now % 1_000_000_007).expect("the remainder fits in a u64"));
     let scratch = options.dir.join("chaos");
     if scratch.exists() {
         std::fs::remove_dir_all(&scratch).context("cannot remove the directory of a previous run")?;
@@ -143,11 +153,15 @@ impl<'a> ChaosRun<'a> {
         scratch: &Path,
     ) -> anyhow::Result<Self> {
         let placements = network.placements(scratch, size);
-        let disk_of = |index: usize| placements[index].data_dir.parent().expect("the data directory has a parent");
+        let disk_of =
+            |index: usize| placements[index].data_dir.parent().expect("the data directory has a parent");
         let (mut small_disk, mut freezable_disk) = (None, None);
         if matches!(network, Network::Namespaces(_)) {
             small_disk = available_or_skip("disk full", SmallDisk::mount(disk_of(size - 1)));
-            freezable_disk = available_or_skip("disk frozen", FreezableDisk::mount(&scratch.join("disk"), disk_of(size - 2)));
+            freezable_disk = available_or_skip(
+                "disk frozen",
+                FreezableDisk::mount(&scratch.join("disk"), disk_of(size - 2)),
+            );
         } else {
             println!("skipped  disk full, disk frozen: they require a private mount namespace");
         }
@@ -177,10 +191,13 @@ impl<'a> ChaosRun<'a> {
                 println!("skipped  {fault_name}");
             }
         }
-        let mut environment = ChaosEnvironment { tools, cluster, network, small_disk, freezable_disk, clocks, leader: 0 };
+        let mut environment =
+            ChaosEnvironment { tools, cluster, network, small_disk, freezable_disk, clocks, leader: 0 };
         environment.start_all()?;
         if ca.is_some() {
-            tools.go(&["users", "-endpoints", &environment.cluster.endpoints()]).context("cannot enable authentication")?;
+            tools
+                .go(&["users", "-endpoints", &environment.cluster.endpoints()])
+                .context("cannot enable authentication")?;
         }
         let clients = ChaosClients::start(tools, scratch, &environment.cluster)?;
         Ok(Self {
@@ -210,7 +227,11 @@ impl<'a> ChaosRun<'a> {
                 rng.between(50, 2500)
             });
             let descriptions: Vec<String> = faults.iter().map(|fault| format!("{fault:?}")).collect();
-            println!("{:>7.1} s  {} for {duration:?}", begin.elapsed().as_secs_f64(), descriptions.join(" and "));
+            println!(
+                "{:>7.1} s  {} for {duration:?}",
+                begin.elapsed().as_secs_f64(),
+                descriptions.join(" and ")
+            );
             for fault in &faults {
                 *self.faults.entry(fault.name()).or_default() += 1;
             }
@@ -285,7 +306,8 @@ impl<'a> ChaosRun<'a> {
         const POLL_INTERVAL: Duration = Duration::from_millis(20);
         const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
         let mut last_blocker = String::new();
-        let writes_before = self.clients.as_ref().context("the clients are not running")?.acknowledged_writes();
+        let writes_before =
+            self.clients.as_ref().context("the clients are not running")?.acknowledged_writes();
         while begin.elapsed() < RECOVERY_TIMEOUT {
             self.check_no_member_exited()?;
             let clients = self.clients.as_mut().context("the clients are not running")?;
@@ -337,7 +359,9 @@ impl<'a> ChaosRun<'a> {
 
 /// Returns an optional capability of the host. If it is unavailable, prints that the fault is skipped.
 fn available_or_skip<T>(fault_name: &str, result: anyhow::Result<T>) -> Option<T> {
-    result.inspect_err(|error| println!("skipped  {fault_name}: {}", format!("{error:#}").replace('\n', " "))).ok()
+    result
+        .inspect_err(|error| println!("skipped  {fault_name}: {}", format!("{error:#}").replace('\n', " ")))
+        .ok()
 }
 
 fn tail(log: &str) -> String {

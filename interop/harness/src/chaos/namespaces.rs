@@ -68,13 +68,16 @@ impl Namespaces {
     pub fn new(size: usize) -> anyhow::Result<Self> {
         ip("link set lo up")?;
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").context("cannot enable IP forwarding")?;
-        let slow = SLOW_QDISCS.into_iter().find(|qdisc| tc(&format!("qdisc add dev lo root {qdisc}")).is_ok());
+        let slow =
+            SLOW_QDISCS.into_iter().find(|qdisc| tc(&format!("qdisc add dev lo root {qdisc}")).is_ok());
         if slow.is_some() {
             tc("qdisc del dev lo root")?;
         }
         let mut namespaces = Self { holders: Vec::new(), cut_links: Vec::new(), slow };
         for index in 0..size {
-            namespaces.add(index).with_context(|| format!("cannot create the network namespace of m{}", index + 1))?;
+            namespaces
+                .add(index)
+                .with_context(|| format!("cannot create the network namespace of m{}", index + 1))?;
         }
         Ok(namespaces)
     }
@@ -90,7 +93,8 @@ impl Namespaces {
         self.holders.push(holder);
         let own_namespace = std::fs::read_link("/proc/self/ns/net")?;
         wait_until("the network namespace exists", || {
-            std::fs::read_link(format!("/proc/{pid}/ns/net")).is_ok_and(|namespace| namespace != own_namespace)
+            std::fs::read_link(format!("/proc/{pid}/ns/net"))
+                .is_ok_and(|namespace| namespace != own_namespace)
         })?;
         let number = index + 1;
         ip(&format!("link add v{number} type veth peer name eth0 netns {pid}"))?;
@@ -119,7 +123,8 @@ impl Namespaces {
 
     /// Slows down all traffic to and from a member, or restores its normal speed.
     pub fn slow(&self, index: usize, slow: bool) -> anyhow::Result<()> {
-        let qdisc = self.slow.context("the kernel supports neither netem nor tbf, so links cannot be slowed down")?;
+        let qdisc =
+            self.slow.context("the kernel supports neither netem nor tbf, so links cannot be slowed down")?;
         // The outer interface carries traffic to the member, and the inner one carries traffic from it.
         let change = |interface: &str| {
             if slow {

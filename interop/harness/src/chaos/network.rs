@@ -8,7 +8,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_interop::{Cluster, MemberPlacement, Member, free_port};
+use quorate_interop::{Cluster, Member, MemberPlacement, free_port};
 
 use super::namespaces::Namespaces;
 use super::proxies::Proxies;

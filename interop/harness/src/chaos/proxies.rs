@@ -79,7 +79,8 @@ impl Proxies {
         let (mut proxy_ports, mut member_ports) = (Vec::new(), Vec::new());
         for to in 0..size {
             let (proxy_address, listen_address) = (free_port(), free_port());
-            let listener = TcpListener::bind(("127.0.0.1", proxy_address)).context("cannot bind the proxy port")?;
+            let listener =
+                TcpListener::bind(("127.0.0.1", proxy_address)).context("cannot bind the proxy port")?;
             let shared = Arc::clone(&shared);
             // Like all proxy threads, this one runs until the process exits.
             std::thread::spawn(move || accept(&listener, &shared, to, proxy_address, listen_address));
@@ -127,7 +128,13 @@ fn accept(listener: &TcpListener, shared: &Arc<ProxyState>, to: usize, proxy_por
 }
 
 /// Proxies one connection until it closes.
-fn proxy_connection(inbound: TcpStream, shared: &Arc<ProxyState>, to: usize, proxy_port: u16, member_port: u16) -> std::io::Result<()> {
+fn proxy_connection(
+    inbound: TcpStream,
+    shared: &Arc<ProxyState>,
+    to: usize,
+    proxy_port: u16,
+    member_port: u16,
+) -> std::io::Result<()> {
     let port = inbound.peer_addr()?.port();
     // The PID of a member that has just started may not be recorded yet.
     const PID_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);

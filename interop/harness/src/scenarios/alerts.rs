@@ -63,18 +63,26 @@ const ALERT_CASES: &[(&str, SeriesOverride)] = &[
     ("etcdMembersDown", |s| override_if_named(s, "up", 0.0, 0.0)),
     ("etcdInsufficientMembers", |s| override_if_named(s, "up", 0.0, 0.0)),
     ("etcdNoLeader", |s| override_if_named(s, "etcd_server_has_leader", 0.0, 0.0)),
-    ("etcdHighNumberOfLeaderChanges", |s| override_if_named(s, "etcd_server_leader_changes_seen_total", 1.0, 1.0)),
+    ("etcdHighNumberOfLeaderChanges", |s| {
+        override_if_named(s, "etcd_server_leader_changes_seen_total", 1.0, 1.0)
+    }),
     ("etcdHighNumberOfFailedGRPCRequests", |s| {
         let failed = s.labels.contains("grpc_code=\"") && !s.labels.contains("grpc_code=\"OK\"");
         override_if_named(s, "grpc_server_handled_total", 0.0, 60.0).filter(|_| failed)
     }),
     ("etcdGRPCRequestsSlow", |s| slow_histogram(s, "grpc_server_handling_seconds")),
     ("etcdMemberCommunicationSlow", |s| slow_histogram(s, "etcd_network_peer_round_trip_time_seconds")),
-    ("etcdHighNumberOfFailedProposals", |s| override_if_named(s, "etcd_server_proposals_failed_total", 0.0, 600.0)),
+    ("etcdHighNumberOfFailedProposals", |s| {
+        override_if_named(s, "etcd_server_proposals_failed_total", 0.0, 600.0)
+    }),
     ("etcdHighFsyncDurations", |s| slow_histogram(s, "etcd_disk_wal_fsync_duration_seconds")),
     ("etcdHighCommitDurations", |s| slow_histogram(s, "etcd_disk_backend_commit_duration_seconds")),
-    ("etcdDatabaseQuotaLowSpace", |s| override_if_named(s, "etcd_mvcc_db_total_size_in_bytes", 1.96 * GIB, 0.0)),
-    ("etcdExcessiveDatabaseGrowth", |s| override_if_named(s, "etcd_mvcc_db_total_size_in_bytes", 0.0, GIB / 60.0)),
+    ("etcdDatabaseQuotaLowSpace", |s| {
+        override_if_named(s, "etcd_mvcc_db_total_size_in_bytes", 1.96 * GIB, 0.0)
+    }),
+    ("etcdExcessiveDatabaseGrowth", |s| {
+        override_if_named(s, "etcd_mvcc_db_total_size_in_bytes", 0.0, GIB / 60.0)
+    }),
     ("etcdDatabaseHighFragmentationRatio", |s| {
         let total = override_if_named(s, "etcd_mvcc_db_total_size_in_bytes", GIB, 0.0);
         total.or(override_if_named(s, "etcd_mvcc_db_total_size_in_use_in_bytes", GIB / 4.0, 0.0))
@@ -90,7 +98,10 @@ pub fn run(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     for member in &cluster.members {
         // Make one request fail, so that a series for failed requests exists.
         let (status, _) = http_send(&member.client, "POST", "/v3/auth/enable", "{}")?;
-        ensure!(status == 400, "enabling authentication without a root user returned status {status}, expected 400");
+        ensure!(
+            status == 400,
+            "enabling authentication without a root user returned status {status}, expected 400"
+        );
         http_send(&member.client, "POST", "/v3/kv/put", "{\"key\":\"YQ==\"}")?;
         let page = || http_get(&member.client, "/metrics").map(|(_, page)| page);
         let round_trip_metric = "etcd_network_peer_round_trip_time_seconds_bucket";
@@ -115,7 +126,10 @@ pub fn run(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     }
     cluster.terminate()?;
     let alerts: Vec<&str> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
-    ensure!(alerts == ALERT_CASES.iter().map(|(alert, _)| *alert).collect::<Vec<_>>(), "every alert must have a test case");
+    ensure!(
+        alerts == ALERT_CASES.iter().map(|(alert, _)| *alert).collect::<Vec<_>>(),
+        "every alert must have a test case"
+    );
     let tests = scratch.join("alerts_test.yml");
     std::fs::write(&tests, build_test_file(&scraped))?;
     let promtool = tools.promtool.as_ref().context("promtool is not available")?;

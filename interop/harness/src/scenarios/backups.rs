@@ -64,7 +64,10 @@ fn read_state(tools: &Tools, client: &str, past_revision: &str) -> anyhow::Resul
     let revision = now["header"]["revision"].clone();
     let permitted = tools.etcdctl(client, &["get", "many/1", "--user", "ann:hers"])?;
     let forbidden = tools.etcdctl(client, &["get", "changed", "--user", "ann:hers"]);
-    ensure!(permitted.starts_with("many/1") && forbidden.is_err(), "unexpected results for the user ann: permitted read {permitted:?}, forbidden read {forbidden:?}");
+    ensure!(
+        permitted.starts_with("many/1") && forbidden.is_err(),
+        "unexpected results for the user ann: permitted read {permitted:?}, forbidden read {forbidden:?}"
+    );
     let (user, role) = (query(&["user", "get", "ann"])?, query(&["role", "get", "many"])?);
     let leases = query(&["lease", "list"])?["leases"].clone();
     Ok(vec![
@@ -138,7 +141,8 @@ pub fn round_trip(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
 
     for (from, to) in [("theirs.db", "of-snapshot"), ("etcd", "of-dir")] {
         restore(tools, &path_of(from), &path_of(to))?;
-        let quorate = start(&tools.binary, true, &path_of(to), &path_of(&format!("{to}.log")))?.wait_ready(tools)?;
+        let quorate =
+            start(&tools.binary, true, &path_of(to), &path_of(&format!("{to}.log")))?.wait_ready(tools)?;
         let actual = read_state(tools, &quorate.client, PAST_REVISION)?;
         ensure!(actual == expected, "the state restored from {from} is {actual:?}\nexpected {expected:?}");
         save(&quorate.client, &format!("{to}.db"))?;
@@ -147,7 +151,10 @@ pub fn round_trip(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
 
     // Restore the Quorate snapshot into both etcd and Quorate.
     let status = |file: &str| tools.etcdctl("", &["snapshot", "status", &path_string(file)]);
-    ensure!(status("of-snapshot.db")? == status("of-dir.db")?, "identical stores must produce identical snapshots");
+    ensure!(
+        status("of-snapshot.db")? == status("of-dir.db")?,
+        "identical stores must produce identical snapshots"
+    );
     let peer = "http://127.0.0.1:1";
     let cluster = format!("m1={peer}");
     let (file, dir) = (path_string("of-snapshot.db"), path_string("etcd-again"));
@@ -155,7 +162,8 @@ pub fn round_trip(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     tools.etcdctl("", &[&["snapshot", "restore", &file, "--data-dir", &dir], &extra_args[..]].concat())?;
     restore(tools, &path_of("of-snapshot.db"), &path_of("ours-again"))?;
     for (binary, quorate, dir) in [(etcd, false, "etcd-again"), (&*tools.binary, true, "ours-again")] {
-        let server = start(binary, quorate, &path_of(dir), &path_of(&format!("{dir}.log")))?.wait_ready(tools)?;
+        let server =
+            start(binary, quorate, &path_of(dir), &path_of(&format!("{dir}.log")))?.wait_ready(tools)?;
         let actual = read_state(tools, &server.client, PAST_REVISION)?;
         ensure!(actual == expected, "the state in {dir} is {actual:?}\nexpected {expected:?}");
         server.stop()?;

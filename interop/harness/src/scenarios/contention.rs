@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use quorate_interop::{Ca, Cluster};
 
 use super::CLUSTER_SIZE;
-use crate::tools::{ContentionWorkload, WriteWorkload, ClientCredentials, Tools};
+use crate::tools::{ClientCredentials, ContentionWorkload, Tools, WriteWorkload};
 
 /// The number of locks that must be acquired and released between two faults.
 const LOCKS_BETWEEN_FAULTS: usize = 20;

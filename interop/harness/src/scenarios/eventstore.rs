@@ -114,7 +114,10 @@ impl EventStoreCluster {
     }
 
     fn client_endpoints(&self) -> String {
-        (0..CLUSTER_SIZE).map(|number| format!("127.0.0.1:{}", self.port(number, 3))).collect::<Vec<_>>().join(",")
+        (0..CLUSTER_SIZE)
+            .map(|number| format!("127.0.0.1:{}", self.port(number, 3)))
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     /// Returns the leader, once all nodes are full members and agree on it.

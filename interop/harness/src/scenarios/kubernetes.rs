@@ -112,9 +112,14 @@ pub fn run(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let kubernetes = Kubernetes::start(programs, scratch, &ca, &cluster.secured_endpoints())?;
 
     kubernetes.kubectl(&["create", "namespace", NAMESPACE])?;
-    let first =
-        kubernetes.kubectl(&["get", "namespace", NAMESPACE, "--output=jsonpath={.metadata.resourceVersion}"])?;
-    let deployment = ["create", "deployment", "web", "--image=none", "--replicas=3", "--namespace", NAMESPACE];
+    let first = kubernetes.kubectl(&[
+        "get",
+        "namespace",
+        NAMESPACE,
+        "--output=jsonpath={.metadata.resourceVersion}",
+    ])?;
+    let deployment =
+        ["create", "deployment", "web", "--image=none", "--replicas=3", "--namespace", NAMESPACE];
     kubernetes.kubectl(&deployment)?;
     wait_until("the deployment's pods exist", || kubernetes.count("pods") == 3)?;
     kubernetes.apply(WIDGET_CRD)?;
@@ -135,7 +140,11 @@ pub fn run(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         cluster.start_all()?;
     }
     let created = CLUSTER_SIZE * OBJECTS_PER_KILL;
-    ensure!(kubernetes.count("secrets") == created + 1, "unexpected number of secrets: {}", kubernetes.count("secrets"));
+    ensure!(
+        kubernetes.count("secrets") == created + 1,
+        "unexpected number of secrets: {}",
+        kubernetes.count("secrets")
+    );
     let watched_count = || watch.output().lines().filter(|line| line.starts_with("secret/s")).count();
     wait_until("the watch has reported all secrets", || watched_count() >= created)?;
     ensure!(watched_count() == created, "the watch reported {} secrets, expected {created}", watched_count());

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use quorate_interop::{Cluster, WAIT_MAX, wait_until};
 
-use crate::tools::{WriteWorkload, Tools};
+use crate::tools::{Tools, WriteWorkload};
 
 const PUTS_PER_PHASE: usize = 200;
 const CLUSTER_SIZE_MAX: usize = 5;
@@ -22,7 +22,8 @@ pub fn members_changed_under_load(tools: &Tools, scratch: &Path) -> anyhow::Resu
     for new_member in 1..CLUSTER_SIZE_MAX {
         load.wait_for(PUTS_PER_PHASE)?;
         let learner = new_member % 2 == 0;
-        add(tools, &mut cluster, new_member, learner).with_context(|| format!("adding m{}", new_member + 1))?;
+        add(tools, &mut cluster, new_member, learner)
+            .with_context(|| format!("adding m{}", new_member + 1))?;
     }
     load.wait_for(PUTS_PER_PHASE)?;
 
@@ -89,7 +90,8 @@ fn add_via(
         true
     })
     .with_context(|| last_output.clone())?;
-    let cluster_spec = cluster_spec.with_context(|| format!("etcdctl did not print an initial cluster: {last_output}"))?;
+    let cluster_spec =
+        cluster_spec.with_context(|| format!("etcdctl did not print an initial cluster: {last_output}"))?;
     member.start_with(&["--initial-cluster", &cluster_spec, "--initial-cluster-state", "existing"])?;
     on_started(cluster);
     let member = &mut cluster.members[new_member];
@@ -103,7 +105,8 @@ fn add_via(
                 Err(error) => {
                     last_output = error.to_string();
                     // The previous attempt may have succeeded even though its response was lost.
-                    last_output.contains("can only promote a learner member") && !last_output.contains("in sync")
+                    last_output.contains("can only promote a learner member")
+                        && !last_output.contains("in sync")
                 }
             }
         })
@@ -116,12 +119,14 @@ fn remove(tools: &Tools, cluster: &mut Cluster, index: usize, via: usize) -> any
     let endpoint = cluster.members[via].client.clone();
     let id = id_of(tools, &endpoint, &cluster.members[index].name)?;
     let mut last_error = String::new();
-    wait_until("the member removal is accepted", || match tools.etcdctl(&endpoint, &["member", "remove", &id]) {
-        Ok(_) => true,
-        Err(error) => {
-            last_error = error.to_string();
-            // The previous attempt may have succeeded even though its response was lost.
-            last_error.contains("not found")
+    wait_until("the member removal is accepted", || {
+        match tools.etcdctl(&endpoint, &["member", "remove", &id]) {
+            Ok(_) => true,
+            Err(error) => {
+                last_error = error.to_string();
+                // The previous attempt may have succeeded even though its response was lost.
+                last_error.contains("not found")
+            }
         }
     })
     .context(last_error)?;
@@ -173,7 +178,8 @@ pub fn replace(
     on_started: &dyn Fn(&Cluster),
 ) -> anyhow::Result<()> {
     remove(tools, cluster, index, via).context("cannot remove the member")?;
-    std::fs::remove_dir_all(&cluster.members[index].data_dir).context("cannot delete the member's data directory")?;
+    std::fs::remove_dir_all(&cluster.members[index].data_dir)
+        .context("cannot delete the member's data directory")?;
     let learner = index.is_multiple_of(2);
     add_via(tools, cluster, index, via, learner, on_started).context("cannot add the member again")
 }
@@ -264,7 +270,9 @@ mod tests {
     fn unstarted_learner_is_matched_by_full_peer_url_not_by_prefix() {
         let started_line = "1a, started, m1, http://127.0.0.1:15698, http://127.0.0.1:15704, false\n";
         assert!(find_unstarted(&ListedMember::parse_all(started_line)).is_none());
-        let both = ListedMember::parse_all(&format!("{started_line}2b, unstarted, , {UNSTARTED_PEER_URL}, , true\n"));
+        let both = ListedMember::parse_all(&format!(
+            "{started_line}2b, unstarted, , {UNSTARTED_PEER_URL}, , true\n"
+        ));
         assert_eq!(find_unstarted(&both).map(|member| member.id.as_str()), Some("2b"));
     }
 }

@@ -165,7 +165,10 @@ pub fn from_etcd(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let last = fill(&client)?;
     let expected = listing(&client)?;
     let message = migration_error(tools, &from, &scratch.join("too-early"))?;
-    ensure!(message.contains("etcd is still running on this directory"), "unexpected error for the directory of a running etcd: {message}");
+    ensure!(
+        message.contains("etcd is still running on this directory"),
+        "unexpected error for the directory of a running etcd: {message}"
+    );
     process.kill();
     let snapshots = std::fs::read_dir(from.join("member/snap"))?
         .filter_map(Result::ok)
@@ -192,7 +195,10 @@ fn to_server(
     let peer_url = format!("http://{peer}");
     migrate(tools, from, &to, &["--name", "m1", "--peer-url", &peer_url])?;
     let message = migration_error(tools, from, &to)?;
-    ensure!(message.contains("holds something already"), "unexpected error for a second migration: {message}");
+    ensure!(
+        message.contains("holds something already"),
+        "unexpected error for a second migration: {message}"
+    );
     let mut arguments = vec!["server".to_owned(), "--enable-v2".to_owned()];
     for (flag, value) in [
         ("--name", "m1"),
@@ -213,7 +219,11 @@ fn to_server(
         }
         assert_same("on quorate server", expected, &actual_listing)?;
         let index = put(&client, "/after", "value=x")?;
-        ensure!(index == last + 1 + round, "the next change has index {index}, but expected {}", last + 1 + round);
+        ensure!(
+            index == last + 1 + round,
+            "the next change has index {index}, but expected {}",
+            last + 1 + round
+        );
         process.signal("TERM")?;
         process.wait(WAIT_MAX)?;
     }
@@ -301,13 +311,19 @@ fn corrupt_wal(tools: &Tools, scratch: &Path, from: &Path) -> anyhow::Result<()>
     let file = files.last().context("no WAL file exists")?;
     let mut bytes = std::fs::read(file)?;
     let value = b"of all";
-    let offset = bytes.windows(value.len()).rposition(|window| window == value).context("the WAL does not contain the last value")?;
+    let offset = bytes
+        .windows(value.len())
+        .rposition(|window| window == value)
+        .context("the WAL does not contain the last value")?;
     bytes[offset] ^= 1;
     std::fs::write(file, &bytes)?;
     let to = scratch.join("corrupt");
     let message = migration_error(tools, from, &to)?;
     let name = file.display().to_string();
-    ensure!(message.contains(&format!("{name} is corrupt at byte ")), "unexpected error for a corrupt WAL: {message}");
+    ensure!(
+        message.contains(&format!("{name} is corrupt at byte ")),
+        "unexpected error for a corrupt WAL: {message}"
+    );
     ensure!(!to.exists(), "a data directory was created from a corrupt WAL");
     Ok(())
 }

@@ -71,17 +71,33 @@ pub const SCENARIOS: &[Scenario] = &[
         is_available: |tools| tools.go.is_some() && tools.etcdctl.is_some(),
         run: users::authentication,
     },
-    Scenario { name: "v2 python-etcd", is_available: |tools| tools.python.is_some(), run: v2::python_on_servers },
+    Scenario {
+        name: "v2 python-etcd",
+        is_available: |tools| tools.python.is_some(),
+        run: v2::python_on_servers,
+    },
     Scenario { name: "v2 node-etcd", is_available: |tools| tools.node.is_some(), run: v2::node_on_servers },
     Scenario { name: "v2 go client", is_available: |tools| tools.go.is_some(), run: v2::go_on_servers },
-    Scenario { name: "v2 etcdctl", is_available: |tools| tools.etcdctl.is_some(), run: v2::etcdctl_on_servers },
+    Scenario {
+        name: "v2 etcdctl",
+        is_available: |tools| tools.etcdctl.is_some(),
+        run: v2::etcdctl_on_servers,
+    },
     Scenario {
         name: "etcd 0.4 python-etcd",
         is_available: |tools| tools.python.is_some(),
         run: v2::python_on_machines,
     },
-    Scenario { name: "etcd 0.4 node-etcd", is_available: |tools| tools.node.is_some(), run: v2::node_on_machines },
-    Scenario { name: "etcd 0.4 go client", is_available: |tools| tools.go.is_some(), run: v2::go_on_machines },
+    Scenario {
+        name: "etcd 0.4 node-etcd",
+        is_available: |tools| tools.node.is_some(),
+        run: v2::node_on_machines,
+    },
+    Scenario {
+        name: "etcd 0.4 go client",
+        is_available: |tools| tools.go.is_some(),
+        run: v2::go_on_machines,
+    },
     Scenario {
         name: "etcd 0.4 etcdctl",
         is_available: |tools| tools.etcdctl.is_some(),
@@ -92,13 +108,21 @@ pub const SCENARIOS: &[Scenario] = &[
         is_available: |tools| tools.python.is_some() && tools.etcd.is_some(),
         run: v2::compare_with_etcd,
     },
-    Scenario { name: "migration from etcd", is_available: |tools| tools.etcd.is_some(), run: migration::from_etcd },
+    Scenario {
+        name: "migration from etcd",
+        is_available: |tools| tools.etcd.is_some(),
+        run: migration::from_etcd,
+    },
     Scenario {
         name: "backup round trip",
         is_available: |tools| tools.etcd.is_some() && tools.etcdctl.is_some(),
         run: backups::round_trip,
     },
-    Scenario { name: "responses match etcd", is_available: |tools| tools.compare.is_some(), run: compare_responses },
+    Scenario {
+        name: "responses match etcd",
+        is_available: |tools| tools.compare.is_some(),
+        run: compare_responses,
+    },
     Scenario {
         name: "colonies through pycolonies",
         is_available: |tools| tools.colonies.is_some(),
@@ -141,7 +165,11 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { name: "sizes", is_available: |_| true, run: sizes::tolerated_failures },
     Scenario { name: "four of nine slow", is_available: |_| true, run: sizes::slow_minority },
     Scenario { name: "snetd", is_available: |tools| tools.go.is_some(), run: storage::snetd },
-    Scenario { name: "storage library", is_available: |tools| tools.etcdctl.is_some(), run: storage::library },
+    Scenario {
+        name: "storage library",
+        is_available: |tools| tools.etcdctl.is_some(),
+        run: storage::library,
+    },
     Scenario {
         name: "storage library with python etcd3",
         is_available: |tools| tools.python.is_some(),
@@ -204,8 +232,12 @@ fn etcdctl(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
 
 fn transaction(tools: &Tools, endpoint: &str, key: &str) -> anyhow::Result<()> {
     let mut command = tools.etcdctl_command(endpoint)?;
-    let mut child =
-        command.arg("txn").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("cannot start etcdctl txn")?;
+    let mut child = command
+        .arg("txn")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .context("cannot start etcdctl txn")?;
     let script = format!("value(\"{key}\") = \"two\"\n\nput {key} three\nget {key}\n\nget {key}\n\n");
     child.stdin.take().context("standard input is not piped")?.write_all(script.as_bytes())?;
     let output = child.wait_with_output()?;
@@ -242,7 +274,10 @@ fn watch(tools: &Tools, endpoint: &str, number: usize) -> anyhow::Result<()> {
     let _ = child.kill();
     let _ = child.wait();
     let events = events?;
-    ensure!(events == ["PUT", &key, "0", "PUT", &key, "1", "DELETE", &key], "unexpected watch output: {events:?}");
+    ensure!(
+        events == ["PUT", &key, "0", "PUT", &key, "1", "DELETE", &key],
+        "unexpected watch output: {events:?}"
+    );
     Ok(())
 }
 
@@ -289,7 +324,8 @@ fn node(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
 
 fn rust(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&tools.binary, scratch, CLUSTER_SIZE)?;
-    let mut command = std::process::Command::new(tools.rust.as_ref().context("the Rust client is not available")?);
+    let mut command =
+        std::process::Command::new(tools.rust.as_ref().context("the Rust client is not available")?);
     crate::tools::output(command.arg(cluster.endpoints()))?;
     cluster.terminate()
 }
@@ -307,7 +343,8 @@ fn http2(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     // response, the stream has already closed cleanly and h2spec does not see the error it expects, so retry.
     const TRIES_MAX: usize = 4;
     let mut cluster = Cluster::start(&tools.binary, scratch, 1)?;
-    let (host, port) = cluster.members[0].client.rsplit_once(':').context("the client address has no port")?;
+    let (host, port) =
+        cluster.members[0].client.rsplit_once(':').context("the client address has no port")?;
     let mut command = std::process::Command::new(tools.h2spec.as_ref().context("h2spec is not available")?);
     command.args(["--strict", "--timeout", "10", "--host", host, "--port", port, "--path", PATH]).args(CASES);
     let mut output = crate::tools::output(&mut command);
@@ -336,7 +373,9 @@ fn rejections(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
 
 /// Checks that Quorate's responses match the recorded responses of etcd to the same requests.
 fn compare_responses(tools: &Tools, _: &Path) -> anyhow::Result<()> {
-    let mut command = std::process::Command::new(tools.compare.as_ref().context("the comparison program is not available")?);
+    let mut command = std::process::Command::new(
+        tools.compare.as_ref().context("the comparison program is not available")?,
+    );
     let output = crate::tools::output(command.arg("-quorate").arg(&tools.binary))?;
     println!("         {}", output.trim());
     Ok(())

@@ -159,7 +159,10 @@ pub fn on_members(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         wait_all_reconnected(&servers).with_context(|| format!("without m{}", number + 1))?;
         cluster.start_all()?;
     }
-    ensure!(servers[primary].has_role("primary"), "the primary was demoted while members were killed in turn");
+    ensure!(
+        servers[primary].has_role("primary"),
+        "the primary was demoted while members were killed in turn"
+    );
     switch_over(&servers, primary)?;
     drop(servers);
     cluster.terminate()

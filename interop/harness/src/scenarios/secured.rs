@@ -25,8 +25,9 @@ pub fn client_certificates(tools: &Tools, scratch: &Path) -> anyhow::Result<()> 
     ensure!(put.trim() == "OK", "put printed {put}");
     let without = output(tools.etcdctl_command(&secured)?.args(["--cacert", &ca, "get", "k"]));
     ensure!(without.is_err(), "a client without a certificate read {without:?}");
-    let value = output(tools.etcdctl_command(&secured)?.args(tls_flags).args(["get", "k", "--print-value-only"]))
-        .context("after the rejected request")?;
+    let value =
+        output(tools.etcdctl_command(&secured)?.args(tls_flags).args(["get", "k", "--print-value-only"]))
+            .context("after the rejected request")?;
     ensure!(value.trim() == "v", "get printed {value}");
     cluster.terminate()
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use quorate_interop::{Machine, DelayProxy, WAIT_MAX, wait_until};
+use quorate_interop::{DelayProxy, Machine, WAIT_MAX, wait_until};
 
 use crate::tools::Tools;
 
@@ -145,11 +145,15 @@ pub fn tolerated_failures(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
             // Kill the leader, so that each failure also forces an election.
             let victim = machines.leader()?;
             machines.all[victim].kill();
-            machines.writes().with_context(|| format!("{size} machines, with the maximum tolerated number dead"))?;
+            machines
+                .writes()
+                .with_context(|| format!("{size} machines, with the maximum tolerated number dead"))?;
         }
         let one_more = machines.leader()?;
         machines.all[one_more].kill();
-        machines.assert_writes_rejected().with_context(|| format!("{size} machines, with one more dead than tolerated"))?;
+        machines
+            .assert_writes_rejected()
+            .with_context(|| format!("{size} machines, with one more dead than tolerated"))?;
         machines.restart_dead()?;
         machines.writes().with_context(|| format!("{size} machines, all restarted"))?;
         machines.check()?;
@@ -189,7 +193,11 @@ pub fn slow_minority(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let mut machines = Etcd2Cluster::start(all)?;
     machines.write()?;
     let leader = machines.leader()?;
-    ensure!(leader < SIZE - SLOW, "the leader {} is one of the machines to be slowed", machines.all[leader].name);
+    ensure!(
+        leader < SIZE - SLOW,
+        "the leader {} is one of the machines to be slowed",
+        machines.all[leader].name
+    );
     let before = median_write(&machines.all[leader], "before")?;
     let memory_before = machines.all[leader].process().memory_kib()?;
     proxies.iter().for_each(|proxy| proxy.set_delay(SLOW_BY));

@@ -37,7 +37,10 @@ pub fn authentication(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         for member in &cluster.members {
             let run = |credentials: &[&str], arguments: &[&str]| ctl(&member.client, credentials, arguments);
             run(USER, &["put", "u/k", "v"])?;
-            ensure!(run(USER, &["get", "u/k", "--print-value-only"])?.trim() == "v", "the user cannot read back its own write");
+            ensure!(
+                run(USER, &["get", "u/k", "--print-value-only"])?.trim() == "v",
+                "the user cannot read back its own write"
+            );
             for (credentials, arguments) in [
                 (&[][..], &["get", "u/k"][..]),
                 (USER, &["put", "other", "v"]),

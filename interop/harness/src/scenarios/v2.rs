@@ -181,7 +181,10 @@ pub fn etcdctl_on_servers(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         let run = |arguments: &[&str]| output(etcdctl_command(tools, &member.client)?.args(arguments));
         keys_by_etcdctl(&run)?;
         let members = run(&["member", "list"])?;
-        ensure!(members.lines().count() == CLUSTER_SIZE && members.contains("isLeader=true"), "members: {members}");
+        ensure!(
+            members.lines().count() == CLUSTER_SIZE && members.contains("isLeader=true"),
+            "members: {members}"
+        );
         let health = run(&["cluster-health"])?;
         ensure!(health.contains("cluster is healthy"), "health: {health}");
         run(&["rm", "--recursive", "/ctl"])?;
@@ -205,7 +208,8 @@ fn start_etcd(tools: &Tools, scratch: &Path, size: usize) -> anyhow::Result<(Vec
     let servers: Vec<EtcdServer> = (1..=size)
         .map(|number| EtcdServer { name: format!("etcd{number}"), client: address(), peer: address() })
         .collect();
-    let all: Vec<String> = servers.iter().map(|server| format!("{}=http://{}", server.name, server.peer)).collect();
+    let all: Vec<String> =
+        servers.iter().map(|server| format!("{}=http://{}", server.name, server.peer)).collect();
     let all = all.join(",");
     let mut running = Vec::new();
     for EtcdServer { name, client, peer } in &servers {

@@ -55,6 +55,9 @@ mod tests {
             json!({ "ColonyName": "c", "x": null, "Spec": { "KwArgs": { "Aa": null }, "A": [{ "B": 1 }] } });
         let expected = json!({ "colonyname": "c", "spec": { "kwargs": { "Aa": null }, "a": [{ "b": 1 }] } });
         assert_eq!(normalize_json(message, &[]), expected);
-        assert_eq!(normalize_json(json!({ "Spec": { "A": null } }), &["spec"]), json!({ "spec": { "A": null } }));
+        assert_eq!(
+            normalize_json(json!({ "Spec": { "A": null } }), &["spec"]),
+            json!({ "spec": { "A": null } })
+        );
     }
 }

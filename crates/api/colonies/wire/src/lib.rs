@@ -9,7 +9,7 @@ pub mod objects;
 mod quantities;
 mod times;
 
-pub use keys::{PrivateKey, KeyError, SIGNATURE_DIGITS, SignatureError, hash, recover};
+pub use keys::{KeyError, PrivateKey, SIGNATURE_DIGITS, SignatureError, hash, recover};
 pub use lenient::normalize_json;
 pub use quantities::{QuantityError, cpu_millis, cpu_text, memory_bytes, memory_text};
-pub use times::{ZERO_TIME, parse_time_nanos, format_time};
+pub use times::{ZERO_TIME, format_time, parse_time_nanos};

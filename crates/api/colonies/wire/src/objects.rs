@@ -560,7 +560,8 @@ mod tests {
     fn missing_or_null_fields_default_and_lists_are_never_null() {
         let json =
             serde_json::json!({ "funcName": "f", "args": null, "conditions": { "executorNames": null } });
-        let spec: FunctionSpec = serde_json::from_value(normalize_json(json, &[])).expect("the specification parses");
+        let spec: FunctionSpec =
+            serde_json::from_value(normalize_json(json, &[])).expect("the specification parses");
         assert_eq!(spec.funcname, "f");
         let text = serde_json::to_string(&spec).expect("written");
         assert!(!text.contains("null") && text.contains("\"executornames\":[]"), "{text}");

@@ -18,7 +18,10 @@ pub fn format_time(nanos: u64) -> String {
 /// Parses a timestamp into nanoseconds since the Unix epoch. Returns 0 if it is invalid or before the epoch.
 #[must_use]
 pub fn parse_time_nanos(text: &str) -> u64 {
-    text.parse::<Timestamp>().ok().and_then(|timestamp| u64::try_from(timestamp.as_nanosecond()).ok()).unwrap_or(0)
+    text.parse::<Timestamp>()
+        .ok()
+        .and_then(|timestamp| u64::try_from(timestamp.as_nanosecond()).ok())
+        .unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -132,7 +132,11 @@ impl Etcd2Thread {
         (state.revision, principal)
     }
 
-    async fn check_access(&self, credentials: &Credentials, permission: &RequiredPermission) -> (AuthRevision, Result<Option<String>, AccessDenied>) {
+    async fn check_access(
+        &self,
+        credentials: &Credentials,
+        permission: &RequiredPermission,
+    ) -> (AuthRevision, Result<Option<String>, AccessDenied>) {
         let (revision, principal) = self.resolve_principal(credentials);
         if let (Principal::Unknown, Credentials::Password { user, .. }) = (&principal, credentials)
             && let Err(busy) = self.shared.passwords.verify_dummy(user).await
@@ -148,7 +152,9 @@ impl Etcd2Thread {
             Principal::Unknown | Principal::Guest(None) => Err(AccessDenied::Unauthorized),
             // For guests, access to a key also covers its subtree.
             Principal::Guest(Some(role)) => match permission {
-                RequiredPermission::Key { key, write, .. } if rules::allows(&role, key, *write, false) => Ok(None),
+                RequiredPermission::Key { key, write, .. } if rules::allows(&role, key, *write, false) => {
+                    Ok(None)
+                }
                 _ => Err(AccessDenied::Unauthorized),
             },
             Principal::User { user, roles, is_verified } => {
@@ -170,7 +176,11 @@ impl Etcd2Thread {
     }
 
     /// Authorizes a request. Returns the user and the auth revision at which it was authorized.
-    pub async fn authorize(&self, head: &request::Parts, permission: &RequiredPermission) -> Result<Authorization, AccessDenied> {
+    pub async fn authorize(
+        &self,
+        head: &request::Parts,
+        permission: &RequiredPermission,
+    ) -> Result<Authorization, AccessDenied> {
         let credentials = Credentials::from_request(head, self.shared.config.client_cert_auth);
         let mut rejected_at = None;
         for _ in 0..AUTH_ATTEMPTS_MAX {
@@ -194,7 +204,11 @@ impl Etcd2Thread {
     }
 
     /// Works like [`Self::authorize`], but first catches up with all previously acknowledged writes.
-    pub async fn authorize_linearizable(&self, head: &request::Parts, permission: &RequiredPermission) -> Result<Authorization, Error> {
+    pub async fn authorize_linearizable(
+        &self,
+        head: &request::Parts,
+        permission: &RequiredPermission,
+    ) -> Result<Authorization, Error> {
         self.handle().read_index().await?;
         Ok(self.authorize(head, permission).await?)
     }

@@ -57,9 +57,8 @@ fn object(body: &[u8]) -> Option<serde_json::Map<String, Value>> {
 /// Returns a field by case-insensitive name. A `null` field counts as absent.
 fn field<'a>(fields: &'a serde_json::Map<String, Value>, name: &str) -> Option<&'a Value> {
     let exact = fields.get(name);
-    let matching = exact.or_else(|| {
-        fields.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
-    });
+    let matching = exact
+        .or_else(|| fields.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value));
     matching.filter(|value| !value.is_null())
 }
 
@@ -186,8 +185,12 @@ mod tests {
             assert_eq!(UserDocument::read(body.as_bytes()), None, "{body}");
         }
         assert_eq!(UserDocument::read(b"{}"), Some(UserDocument::default()));
-        let mixed_case = UserDocument::read(br#"{"User":"u","PASSWORD":"p","roles":null}"#).expect("field names are case-insensitive");
-        assert_eq!((mixed_case.user.as_str(), mixed_case.password.as_str(), mixed_case.roles), ("u", "p", None));
+        let mixed_case = UserDocument::read(br#"{"User":"u","PASSWORD":"p","roles":null}"#)
+            .expect("field names are case-insensitive");
+        assert_eq!(
+            (mixed_case.user.as_str(), mixed_case.password.as_str(), mixed_case.roles),
+            ("u", "p", None)
+        );
     }
 
     #[test]

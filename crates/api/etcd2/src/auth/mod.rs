@@ -20,7 +20,7 @@ use super::json::array;
 use super::routes::message_response;
 use super::{Etcd2Thread, form};
 
-pub(super) use self::access::{AccessDenied, RequiredPermission, AUTH_ATTEMPTS_MAX};
+pub(super) use self::access::{AUTH_ATTEMPTS_MAX, AccessDenied, RequiredPermission};
 pub(super) use self::rules::StatusError;
 
 /// The maximum body size of a request for a user or a role.
@@ -79,7 +79,9 @@ impl Etcd2Thread {
         }
         match self.auth_request(head, &resource, body).await {
             // An unauthorized client does not get the cluster ID.
-            Err(StatusError(status @ StatusCode::UNAUTHORIZED, message)) => message_response(status, &message),
+            Err(StatusError(status @ StatusCode::UNAUTHORIZED, message)) => {
+                message_response(status, &message)
+            }
             Err(StatusError(status, message)) => self.with_cluster_id(message_response(status, &message)),
             Ok((status, body)) => self.with_cluster_id(reply(status, JSON, body)),
         }
@@ -203,7 +205,9 @@ impl Etcd2Thread {
                 }
                 AuthRequest::PutRole(request)
             }
-            AuthResource::Users | AuthResource::Roles => unreachable!("the user and role lists accept only GET"),
+            AuthResource::Users | AuthResource::Roles => {
+                unreachable!("the user and role lists accept only GET")
+            }
         })
     }
 

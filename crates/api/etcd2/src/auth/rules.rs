@@ -70,7 +70,8 @@ pub fn user(
             let message = "User JSON contains both roles and grant/revoke";
             return Err(StatusError::new(StatusCode::BAD_REQUEST, message));
         }
-        let missing = || StatusError::new(StatusCode::NOT_FOUND, format!("auth: User {name} does not exist."));
+        let missing =
+            || StatusError::new(StatusCode::NOT_FOUND, format!("auth: User {name} does not exist."));
         return Ok((updated_user(old.ok_or_else(missing)?, request, hash)?, StatusCode::OK));
     }
     match old {
@@ -83,7 +84,8 @@ pub fn user(
             if old.is_some() {
                 return Err(StatusError::conflict(format!("auth: User {name} already exists.")));
             }
-            let created = User { name: name.clone(), password: hash.to_owned(), roles: request.roles.clone() };
+            let created =
+                User { name: name.clone(), password: hash.to_owned(), roles: request.roles.clone() };
             // Creating a user with roles returns 200, as if the user had existed.
             let status = if has_roles { StatusCode::OK } else { StatusCode::CREATED };
             Ok((with_root_role(created), status))
@@ -96,12 +98,16 @@ fn updated_user(old: User, request: &UserDocument, hash: Option<&str>) -> Result
     let mut roles: BTreeSet<String> = old.roles.iter().flatten().cloned().collect();
     for role in &request.grant {
         if !roles.insert(role.clone()) {
-            return Err(StatusError::conflict(format!("auth: Granting duplicate role {role} for user {name}")));
+            return Err(StatusError::conflict(format!(
+                "auth: Granting duplicate role {role} for user {name}"
+            )));
         }
     }
     for role in &request.revoke {
         if !roles.remove(role) {
-            return Err(StatusError::conflict(format!("auth: Revoking ungranted role {role} for user {name}")));
+            return Err(StatusError::conflict(format!(
+                "auth: Revoking ungranted role {role} for user {name}"
+            )));
         }
     }
     let password = hash.map_or_else(|| old.password.clone(), str::to_owned);
@@ -156,11 +162,17 @@ pub fn check_not_root(name: &str) -> Result<(), StatusError> {
     Ok(())
 }
 
-fn granted(list: Option<Vec<String>>, added: Option<&[String]>, kind: &str) -> Result<Vec<String>, StatusError> {
+fn granted(
+    list: Option<Vec<String>>,
+    added: Option<&[String]>,
+    kind: &str,
+) -> Result<Vec<String>, StatusError> {
     let mut list: BTreeSet<String> = list.into_iter().flatten().collect();
     for pattern in added.unwrap_or_default() {
         if !list.insert(pattern.clone()) {
-            return Err(StatusError::conflict(format!("auth: Granting duplicate {kind} permission {pattern}")));
+            return Err(StatusError::conflict(format!(
+                "auth: Granting duplicate {kind} permission {pattern}"
+            )));
         }
     }
     Ok(list.into_iter().collect())
@@ -262,7 +274,8 @@ mod tests {
         let with_roles = UserDocument { roles: texts(&["b", "a"]), ..request("u") };
         let created = user(None, &with_roles, Some("h")).expect("made");
         assert_eq!(created, (stored_user("u", texts(&["b", "a"])), StatusCode::OK));
-        let again = user(Some(stored_user("u", None)), &with_roles, Some("h")).expect_err("the user already exists");
+        let again =
+            user(Some(stored_user("u", None)), &with_roles, Some("h")).expect_err("the user already exists");
         assert_eq!(again, StatusError::new(StatusCode::CONFLICT, "auth: User u already exists."));
         let root = user(None, &request("root"), Some("h")).expect("made").0;
         assert_eq!(root.roles, texts(&["root"]));
@@ -305,7 +318,10 @@ mod tests {
         let revoke = RoleDocument { revoke: some(&["/x", "/a"]), ..request("r") };
         assert_eq!(role(Some(granted.clone()), &revoke).expect("revoked").0.read, texts(&["/b"]));
         let nothing = RoleDocument { revoke: some(&["/x"]), ..request("r") };
-        assert_eq!(role(Some(granted), &nothing).expect_err("the request changes nothing").0, StatusCode::BAD_REQUEST);
+        assert_eq!(
+            role(Some(granted), &nothing).expect_err("the request changes nothing").0,
+            StatusCode::BAD_REQUEST
+        );
         assert_eq!(role(None, &grant).expect_err("the role does not exist").0, StatusCode::NOT_FOUND);
         for document in [request(ROOT), RoleDocument { grant: some(&["/"]), ..request(ROOT) }] {
             assert_eq!(role(None, &document).expect_err("root").0, StatusCode::FORBIDDEN);
@@ -330,8 +346,15 @@ mod tests {
         ] {
             let role = Role { name: "r".to_owned(), read: texts(&[pattern]), write: None };
             assert_eq!(allows(&role, key.as_bytes(), false, false), allows_key, "{pattern} {key}");
-            assert_eq!(allows(&role, key.as_bytes(), false, true), allows_subtree, "{pattern} {key}, recursively");
-            assert!(!allows(&role, key.as_bytes(), true, false), "{pattern} {key}: read access does not imply write access");
+            assert_eq!(
+                allows(&role, key.as_bytes(), false, true),
+                allows_subtree,
+                "{pattern} {key}, recursively"
+            );
+            assert!(
+                !allows(&role, key.as_bytes(), true, false),
+                "{pattern} {key}: read access does not imply write access"
+            );
         }
         let root = Role { name: ROOT.to_owned(), ..Role::default() };
         assert!(allows(&root, b"/any", true, true));

@@ -12,7 +12,9 @@ use quorate_member::MemberHandle;
 use quorate_replica::peering::votes;
 use quorate_replica::{Member, MembershipRequest, RequestError};
 
-use super::registry::{RegistryEntry, MACHINES, MachineRegistry, RegistryError, STANDBYS, is_entry_value, entry_value};
+use super::registry::{
+    MACHINES, MachineRegistry, RegistryEntry, RegistryError, STANDBYS, entry_value, is_entry_value,
+};
 use super::settings::ClusterSettings;
 
 /// The interval at which the member list is checked.
@@ -71,9 +73,9 @@ pub async fn run_leader_duties(handle: MemberHandle, bootstrap_settings: Cluster
                 tracing::debug!(%error, "cannot check for unresponsive machines");
             }
         }
-        let is_reconciled = reconciled
-            .as_ref()
-            .is_some_and(|(previous, since)| Arc::ptr_eq(previous, &members) && since.elapsed() < RECONCILE_INTERVAL);
+        let is_reconciled = reconciled.as_ref().is_some_and(|(previous, since)| {
+            Arc::ptr_eq(previous, &members) && since.elapsed() < RECONCILE_INTERVAL
+        });
         if is_reconciled {
             continue;
         }
@@ -104,11 +106,7 @@ async fn reconcile(
     let mut done = changes.is_empty();
     // A change is rejected if the member has not caught up or does not respond.
     if let Some(changed) = apply_first_change(registry, changes).await? {
-        tracing::info!(
-            ?changed,
-            voters_max,
-            "promoted or demoted a machine to match the active size"
-        );
+        tracing::info!(?changed, voters_max, "promoted or demoted a machine to match the active size");
     }
     let machines = registry.list(MACHINES).await?;
     let standbys = registry.list(STANDBYS).await?;

@@ -14,7 +14,8 @@ use http::{Method, Request, Response, StatusCode};
 use quorate_ids::{ClusterId, MemberId};
 use quorate_member::MemberHandle;
 use quorate_net::listener::{
-    ResponseFuture, Body, BodyBudget, Api, JSON, RequestBody, ShutdownSignal, TEXT, ApiHandler, not_found, reply,
+    Api, ApiHandler, Body, BodyBudget, JSON, RequestBody, ResponseFuture, ShutdownSignal, TEXT, not_found,
+    reply,
 };
 use quorate_replica::{Member, MembershipRejection, MembershipRequest, RequestError};
 use serde_json::Value;
@@ -22,7 +23,7 @@ use serde_json::Value;
 use self::registry::{MACHINES, STANDBYS};
 use super::errors::{Error, KEY_NOT_FOUND, PROMOTION_FAILED, RAFT_INTERNAL};
 use super::json::array;
-use super::{HandlerResult, Dialect, form, method_not_allowed, text};
+use super::{Dialect, HandlerResult, form, method_not_allowed, text};
 
 pub use self::leader::run_leader_duties;
 pub use self::registry::{MachineRegistry, RegistryError, percent_encoded};
@@ -114,7 +115,8 @@ impl PeerApiState {
     async fn route(&self, request: Request<RequestBody>) -> HandlerResult {
         let path = request.uri().path().to_owned();
         let method = request.method().clone();
-        let is_cluster_endpoint = ["/promote", "/remove/", ADMIN].iter().any(|prefix| path.starts_with(prefix));
+        let is_cluster_endpoint =
+            ["/promote", "/remove/", ADMIN].iter().any(|prefix| path.starts_with(prefix));
         if is_cluster_endpoint && !matches!(method, Method::GET | Method::HEAD) {
             self.check_changes_allowed().await?;
         }
@@ -129,7 +131,9 @@ impl PeerApiState {
                 return Ok(reply(StatusCode::NOT_IMPLEMENTED, TEXT, format!("{ETCD_0_4_UNSUPPORTED}\n")));
             }
             "/join" if method == Method::POST => {
-                return Err(Error::new(RAFT_INTERNAL, ETCD_0_4_UNSUPPORTED).with_status(StatusCode::BAD_REQUEST));
+                return Err(
+                    Error::new(RAFT_INTERNAL, ETCD_0_4_UNSUPPORTED).with_status(StatusCode::BAD_REQUEST)
+                );
             }
             "/promote" if method == Method::POST => return self.promote().await,
             "/join" | "/promote" => return Ok(method_not_allowed()),
@@ -236,7 +240,10 @@ impl PeerApiState {
         if announcement.cluster != this.cluster {
             return error_with(
                 StatusCode::CONFLICT,
-                format!("{name} belongs to cluster {}, but this is cluster {}", announcement.cluster, this.cluster),
+                format!(
+                    "{name} belongs to cluster {}, but this is cluster {}",
+                    announcement.cluster, this.cluster
+                ),
             );
         }
         // Catch up first, or a lagging machine could miss a member that the cluster has.
@@ -249,7 +256,10 @@ impl PeerApiState {
             );
         };
         if let Some(other) = members.iter().find(|other| other.name == name && other.id != member.id) {
-            return error_with(StatusCode::CONFLICT, format!("the name {name} is already used by member {}", other.id));
+            return error_with(
+                StatusCode::CONFLICT,
+                format!("the name {name} is already used by member {}", other.id),
+            );
         }
         if member.peer_urls != [announcement.peer_url.clone()] {
             tracing::info!(name, member = %member.id, url = announcement.peer_url, "a machine has a new peer address");

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate_ids::TreeIndex;
 use quorate_member::MemberHandle;
-use quorate_models::tree::{self, Command, Conditions, GetQuery, Path, TreeResult, Tree, TreeError, NodeWrite};
+use quorate_models::tree::{
+    self, Command, Conditions, GetQuery, NodeWrite, Path, Tree, TreeError, TreeResult,
+};
 use quorate_replica::{Member, RequestError};
 
 use super::settings::ClusterSettings;
@@ -107,7 +109,12 @@ impl MachineRegistry {
         self.write(file_path, value, existing).await
     }
 
-    async fn write(&self, file_path: Path, value: String, existing: Option<&RegistryEntry>) -> Result<(), RegistryError> {
+    async fn write(
+        &self,
+        file_path: Path,
+        value: String,
+        existing: Option<&RegistryEntry>,
+    ) -> Result<(), RegistryError> {
         let write = NodeWrite::file(file_path, Bytes::from(value));
         let command = match existing {
             None => Command::Create(write),
@@ -138,9 +145,14 @@ impl MachineRegistry {
     }
 
     /// Returns the stored cluster settings, or `bootstrap_settings` if none are stored.
-    pub async fn settings(&self, bootstrap_settings: ClusterSettings) -> Result<ClusterSettings, RegistryError> {
+    pub async fn settings(
+        &self,
+        bootstrap_settings: ClusterSettings,
+    ) -> Result<ClusterSettings, RegistryError> {
         Ok(match self.file(path(SETTINGS)?).await? {
-            Some(entry) => bootstrap_settings.merged_with(entry.value.as_bytes()).unwrap_or(bootstrap_settings),
+            Some(entry) => {
+                bootstrap_settings.merged_with(entry.value.as_bytes()).unwrap_or(bootstrap_settings)
+            }
             None => bootstrap_settings,
         })
     }

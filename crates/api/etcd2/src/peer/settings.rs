@@ -109,7 +109,9 @@ mod tests {
         );
         // Either name works, including when a client sends back both with only one changed.
         let one_changed = br#"{"activeSize":5,"promoteDelay":60,"removeDelay":1800,"syncInterval":5}"#;
-        assert!((start.merged_with(one_changed).expect("fine").promote_delay_seconds - 60.0).abs() < f64::EPSILON);
+        assert!(
+            (start.merged_with(one_changed).expect("fine").promote_delay_seconds - 60.0).abs() < f64::EPSILON
+        );
     }
 
     /// Most of these numbers need all 17 digits, so a parser that rounds would lose the last bit of some.

@@ -9,9 +9,9 @@ use quorate_models::tree::HISTORY_EVENTS_MAX;
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
 use quorate_server::validation;
-use quorate_tls::TlsSettings as TlsSettings;
+use quorate_tls::TlsSettings;
 
-use super::addresses::{HostPort, AddressError, peer_url};
+use super::addresses::{AddressError, HostPort, peer_url};
 use crate::peer::ClusterSettings;
 
 /// The certificate files of one port. A certificate and its key enable TLS; a CA makes the port require
@@ -209,7 +209,8 @@ impl Config {
         let (client_url, own_peer_url) = (client.url(self.client_tls.is_tls()), peer.url(tls));
         let peers =
             self.peers.iter().map(|text| peer_url("peers", text, tls)).collect::<Result<Vec<_>, _>>()?;
-        let server_config = self.server_config(&client_url, &own_peer_url, listen_client, listen_peer).check()?;
+        let server_config =
+            self.server_config(&client_url, &own_peer_url, listen_client, listen_peer).check()?;
         Ok(ValidatedMachineConfig {
             config: self.clone(),
             client_url,
@@ -323,7 +324,8 @@ mod tests {
             "-name: \"a/b\" must not contain '/', ',' or '=', or start with '.'"
         );
         assert!(
-            error(|c| c.client_tls.cert = file()).starts_with("-cert-file and -key-file must be set together")
+            error(|c| c.client_tls.cert = file())
+                .starts_with("-cert-file and -key-file must be set together")
         );
         assert!(error(|c| c.peer_tls.key = file()).starts_with("-peer-cert-file and -peer-key-file"));
         assert!(error(|c| c.client_tls.ca = file()).starts_with("-ca-file needs -cert-file"));

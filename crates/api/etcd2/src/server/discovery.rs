@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorate_http::{HttpResponse, HttpRequest, HttpError, system_connector};
+use quorate_http::{HttpError, HttpRequest, HttpResponse, system_connector};
 use quorate_tls::{TlsConnector, TlsError};
 use serde_json::Value;
 
@@ -82,7 +82,9 @@ impl DiscoveryClient {
         if response.status != 200 {
             return Err(self.unexpected_status(&self.base, &response));
         }
-        let peers = self.other_peer_urls(&response).ok_or_else(|| DiscoveryError::InvalidListing { url: self.base.clone() })?;
+        let peers = self
+            .other_peer_urls(&response)
+            .ok_or_else(|| DiscoveryError::InvalidListing { url: self.base.clone() })?;
         if peers.is_empty() { Err(DiscoveryError::NoPeers) } else { Ok(DiscoveryAction::Join(peers)) }
     }
 
@@ -122,7 +124,8 @@ mod tests {
     use super::*;
 
     fn discovery() -> DiscoveryClient {
-        DiscoveryClient::new("http://h:1/v2/keys/_etcd/registry/t/", "m1", "http://127.0.0.1:7001").expect("the URL is valid")
+        DiscoveryClient::new("http://h:1/v2/keys/_etcd/registry/t/", "m1", "http://127.0.0.1:7001")
+            .expect("the URL is valid")
     }
 
     fn other_peer_urls(body: &str) -> Option<Vec<String>> {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use quorate_member::MemberHandle;
 use quorate_net::listener::Api;
-use quorate_server::validation::ValidatedConfig;
 use quorate_server::ports::ApiPort;
+use quorate_server::validation::ValidatedConfig;
 
 use crate::{Config, Dialect, Etcd2Api};
 

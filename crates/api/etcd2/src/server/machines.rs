@@ -40,16 +40,20 @@ pub(crate) fn start(
 ) -> std::io::Result<(BackgroundThread, watch::Receiver<bool>)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (listed_sender, listed) = watch::channel(false);
-    let thread = BackgroundThread::start("quorate-etcd2", "runs the machine's background tasks", move |stop_signal| {
-        runtime.block_on(async {
-            tokio::select! {
-                () = MachineTask { machine, handle }.run(listed_sender) => {}
-                _ = stop_signal => {}
-            }
-        });
-        // A pending DNS lookup can block one of the runtime's threads, so do not wait for them.
-        runtime.shutdown_background();
-    })?;
+    let thread = BackgroundThread::start(
+        "quorate-etcd2",
+        "runs the machine's background tasks",
+        move |stop_signal| {
+            runtime.block_on(async {
+                tokio::select! {
+                    () = MachineTask { machine, handle }.run(listed_sender) => {}
+                    _ = stop_signal => {}
+                }
+            });
+            // A pending DNS lookup can block one of the runtime's threads, so do not wait for them.
+            runtime.shutdown_background();
+        },
+    )?;
     Ok((thread, listed))
 }
 
@@ -130,7 +134,8 @@ impl MachineTask {
             }
             for url in self.other_peer_urls() {
                 let url = format!("{}/v2/admin/machines/{}", url.trim_end_matches('/'), config.name);
-                let response = HttpRequest::put_json(&url, body.clone()).send(self.machine.tls.as_deref()).await;
+                let response =
+                    HttpRequest::put_json(&url, body.clone()).send(self.machine.tls.as_deref()).await;
                 let message = match &response {
                     Ok(response) if response.status == 200 => break,
                     Ok(response) => response.text(),
@@ -148,7 +153,11 @@ impl MachineTask {
     /// Returns the peer URLs of all members except this one.
     fn peers_among(&self, members: &[Member]) -> Vec<String> {
         let this = self.handle.identity().member;
-        members.iter().filter(|member| member.id != this).flat_map(|member| member.peer_urls.clone()).collect()
+        members
+            .iter()
+            .filter(|member| member.id != this)
+            .flat_map(|member| member.peer_urls.clone())
+            .collect()
     }
 
     /// Returns all peer URLs at which other machines may be reachable.
@@ -182,9 +191,11 @@ impl MachineTask {
             let members = self.handle.members();
             if written.as_ref().is_none_or(|previous| !Arc::ptr_eq(previous, &members)) {
                 let (peers, dir) = (self.peers_among(&members), &self.machine.validated.config.data_dir);
-                let is_written = matches!(ProtocolMarker::read(dir), Ok(Some(marker)) if marker.peers == peers);
+                let is_written =
+                    matches!(ProtocolMarker::read(dir), Ok(Some(marker)) if marker.peers == peers);
                 if !is_written
-                    && let Err(error) = (ProtocolMarker { peers, ..ProtocolMarker::new(ETCD2_PROTOCOL) }).write(dir)
+                    && let Err(error) =
+                        (ProtocolMarker { peers, ..ProtocolMarker::new(ETCD2_PROTOCOL) }).write(dir)
                 {
                     tracing::warn!(%error, "cannot store the addresses of the other machines");
                 }

@@ -3,15 +3,15 @@
 //! `/_etcd/machines`.
 
 mod addresses;
-mod extra_port;
 mod config;
 mod discovery;
+mod extra_port;
 mod machines;
 mod ports;
 mod start;
 
 pub use addresses::AddressError;
-pub use extra_port::{extra_port, v2_api};
 pub use config::{Config, ConfigError, TlsFiles};
 pub use discovery::DiscoveryError;
+pub use extra_port::{extra_port, v2_api};
 pub use start::{StartError, start, wipe};

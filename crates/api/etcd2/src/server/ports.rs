@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_member::{MemberHandle, HttpConnection, PeerHttp, RunningMember};
+use quorate_member::{HttpConnection, MemberHandle, PeerHttp, RunningMember};
 use quorate_net::listener::{ApiSet, HandoffServer};
 use quorate_server::background::BackgroundThread;
-use quorate_server::server::{SharedApis, ApiBinder, StartError};
+use quorate_server::server::{ApiBinder, SharedApis, StartError};
 
 use super::config::ValidatedMachineConfig;
 use super::machines::{self, MachineContext};
@@ -56,15 +56,21 @@ impl MachinePorts {
         PeerHttp(Arc::new(move |connection: HttpConnection| {
             let peer_connections = Arc::clone(&peer_connections);
             Box::pin(async move {
-                peer_connections.serve(connection.stream, connection.buffered.to_vec(), connection.from).await;
+                peer_connections
+                    .serve(connection.stream, connection.buffered.to_vec(), connection.from)
+                    .await;
             })
         }))
     }
 
     fn peer_api(&self, handle: MemberHandle) -> peer::PeerApi {
         let ValidatedMachineConfig { config, client_url, .. } = &self.machine.validated;
-        let (name, client_url, bootstrap_settings) = (config.name.clone(), client_url.clone(), config.cluster.clamped());
-        peer::PeerApi::new(handle, peer::Config { name, client_url, bootstrap_settings, closed: config.closed })
+        let (name, client_url, bootstrap_settings) =
+            (config.name.clone(), client_url.clone(), config.cluster.clamped());
+        peer::PeerApi::new(
+            handle,
+            peer::Config { name, client_url, bootstrap_settings, closed: config.closed },
+        )
     }
 
     fn client_api(&self, handle: MemberHandle) -> Etcd2Api {

@@ -7,14 +7,14 @@ use std::path::Path;
 use quorate_member::{JoinConfig, ListenAddress};
 use quorate_net::listener::ListenError;
 use quorate_server::data_dir::{DataDirError, refuse};
-use quorate_server::marker::{self, ETCD2_PROTOCOL, ProtocolMarker, MarkerError};
+use quorate_server::marker::{self, ETCD2_PROTOCOL, MarkerError, ProtocolMarker};
 use quorate_server::ports::listen_config;
-use quorate_server::server::{self, ServerParts, Server, SharedApis};
+use quorate_server::server::{self, Server, ServerParts, SharedApis};
 use quorate_server::tls;
 use quorate_server::traces::TraceExporter;
 
 use super::config::{Config, ConfigError, ValidatedMachineConfig};
-use super::discovery::{DiscoveryClient, DiscoveryError, DiscoveryAction};
+use super::discovery::{DiscoveryAction, DiscoveryClient, DiscoveryError};
 use super::machines::MachineContext;
 use super::ports::MachinePorts;
 
@@ -82,8 +82,10 @@ impl From<server::StartError> for StartError {
 pub fn start(config: &Config, shared: SharedApis) -> Result<Server, StartError> {
     let validated = config.check()?;
     let tls_error = |url: &str, source| StartError::Tls { url: url.to_owned(), source };
-    let client_tls = tls::client_acceptor(&validated.server).map_err(|source| tls_error(&validated.client_url, source))?;
-    let peer_tls = tls::peer_tls(&validated.server).map_err(|source| tls_error(&validated.peer_url, source))?;
+    let client_tls =
+        tls::client_acceptor(&validated.server).map_err(|source| tls_error(&validated.client_url, source))?;
+    let peer_tls =
+        tls::peer_tls(&validated.server).map_err(|source| tls_error(&validated.peer_url, source))?;
     let stored_peers = claim_data_dir(&config.data_dir)?;
     check_ports_free(&validated)?;
     let connector = peer_tls.connector.clone();
@@ -103,22 +105,36 @@ pub fn start(config: &Config, shared: SharedApis) -> Result<Server, StartError> 
             ..JoinConfig::new(peers.iter().cloned())
         });
     }
-    let ports =
-        MachinePorts::new(MachineContext { validated: validated.clone(), peers, tls: connector, discovery }, is_new, shared);
+    let ports = MachinePorts::new(
+        MachineContext { validated: validated.clone(), peers, tls: connector, discovery },
+        is_new,
+        shared,
+    );
     member.peer_http = Some(ports.peer_http());
     let mut listen = listen_config(&validated.server, client_tls.as_ref(), &ports.clients);
     listen.local = ports.local.clone();
     let exporter = TraceExporter::from_config(&validated.server)?;
-    let parts =
-        ServerParts { validated: validated.server, member, listen, api_binder: Box::new(ports), exporter, shared };
+    let parts = ServerParts {
+        validated: validated.server,
+        member,
+        listen,
+        api_binder: Box::new(ports),
+        exporter,
+        shared,
+    };
     Ok(Server::compose(parts)?)
 }
 
 /// Checks who owns the data directory, and marks it if it is new. Returns the peers stored in the marker.
 fn claim_data_dir(dir: &Path) -> Result<Vec<String>, StartError> {
-    let other_protocol = |protocol| Err(StartError::OtherProtocol { dir: dir.display().to_string(), protocol });
+    let other_protocol =
+        |protocol| Err(StartError::OtherProtocol { dir: dir.display().to_string(), protocol });
     if let Some(marker) = ProtocolMarker::read(dir)? {
-        return if marker.protocol == ETCD2_PROTOCOL { Ok(marker.peers) } else { other_protocol(marker.protocol) };
+        return if marker.protocol == ETCD2_PROTOCOL {
+            Ok(marker.peers)
+        } else {
+            other_protocol(marker.protocol)
+        };
     }
     refuse(dir, ETCD2_PROTOCOL)?;
     // `quorate etcd2` writes its marker before any data, so a log without a marker belongs to
@@ -144,7 +160,10 @@ pub fn wipe(dir: &Path) -> Result<(), StartError> {
         let name = entry.file_name();
         // Keep the lock file, so that a process still running on this directory is detected. Keep the marker,
         // so that the directory is still recognized if the wipe is interrupted.
-        if name == quorate_member::LOCK_FILE || name == tls::GENERATED_CERTS_DIR || name == marker::MARKER_FILE {
+        if name == quorate_member::LOCK_FILE
+            || name == tls::GENERATED_CERTS_DIR
+            || name == marker::MARKER_FILE
+        {
             continue;
         }
         let path = entry.path();
@@ -158,9 +177,11 @@ pub fn wipe(dir: &Path) -> Result<(), StartError> {
 /// joins the cluster.
 fn check_ports_free(validated: &ValidatedMachineConfig) -> Result<(), StartError> {
     let console = validated.server.console.as_ref().map(|console| ListenAddress::Tcp(console.addr));
-    for address in validated.server.listen_client.addresses.iter().map(|(address, _)| address).chain(&console) {
+    for address in validated.server.listen_client.addresses.iter().map(|(address, _)| address).chain(&console)
+    {
         if let ListenAddress::Tcp(addr) = address {
-            let bind_error = |error| server::StartError::from(ListenError::Bind { address: address.clone(), error });
+            let bind_error =
+                |error| server::StartError::from(ListenError::Bind { address: address.clone(), error });
             TcpListener::bind(addr).map_err(bind_error)?;
         }
     }
@@ -169,7 +190,10 @@ fn check_ports_free(validated: &ValidatedMachineConfig) -> Result<(), StartError
 
 /// Returns the peers to join through, both discovered and configured, and the discovery client if there is
 /// one.
-fn discover(validated: &ValidatedMachineConfig, is_new: bool) -> Result<(Vec<String>, Option<DiscoveryClient>), StartError> {
+fn discover(
+    validated: &ValidatedMachineConfig,
+    is_new: bool,
+) -> Result<(Vec<String>, Option<DiscoveryClient>), StartError> {
     let configured = validated.peers.clone();
     let Some(url) = &validated.config.discovery else { return Ok((configured, None)) };
     let discovery = match DiscoveryClient::new(url, &validated.config.name, &validated.peer_url) {
@@ -185,7 +209,9 @@ fn discover(validated: &ValidatedMachineConfig, is_new: bool) -> Result<(Vec<Str
     }
     match block_on_thread(discovery.discover())? {
         Ok(DiscoveryAction::Bootstrap) => Ok((configured, Some(discovery))),
-        Ok(DiscoveryAction::Join(peers)) => Ok((peers.into_iter().chain(configured).collect(), Some(discovery))),
+        Ok(DiscoveryAction::Join(peers)) => {
+            Ok((peers.into_iter().chain(configured).collect(), Some(discovery)))
+        }
         Err(error) if configured.is_empty() => Err(error.into()),
         Err(error) => {
             tracing::warn!(%error, "discovery failed; continuing with -peers only");

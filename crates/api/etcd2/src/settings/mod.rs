@@ -15,8 +15,8 @@ use crate::peer::ClusterSettings;
 use crate::server::{Config, ConfigError, TlsFiles};
 use values::split_list;
 
-pub use help::{INTRODUCTION, page, flag_help};
-pub use values::{SYSTEM_FILE, ValueError, FlagValues};
+pub use help::{INTRODUCTION, flag_help, page};
+pub use values::{FlagValues, SYSTEM_FILE, ValueError};
 
 /// The reason why the settings do not describe a valid machine.
 #[derive(Debug, thiserror::Error)]

@@ -74,7 +74,8 @@ impl Flag {
     }
 }
 
-const NO_PROFILER: &str = "there is no built-in profiler; use the metrics of 'quorate server' to see where time is spent";
+const NO_PROFILER: &str =
+    "there is no built-in profiler; use the metrics of 'quorate server' to see where time is spent";
 
 use ValueKind::{Bool, Count, List, Seconds, Text};
 
@@ -96,14 +97,14 @@ pub const FLAGS: &[Flag] = &[
         "",
         "HOST:PORT to listen on for the other machines. A host without a port uses the port of -peer-addr.",
     ),
-    flag("peers", List, "", "Peer addresses of machines in the cluster to join. One reachable machine is enough."),
-    flag("peers-file", Text, "", "File that lists peer addresses. Overrides -peers."),
     flag(
-        "discovery",
-        Text,
+        "peers",
+        List,
         "",
-        "Discovery URL through which the machines of a new cluster find each other.",
+        "Peer addresses of machines in the cluster to join. One reachable machine is enough.",
     ),
+    flag("peers-file", Text, "", "File that lists peer addresses. Overrides -peers."),
+    flag("discovery", Text, "", "Discovery URL through which the machines of a new cluster find each other."),
     flag(
         "ca-file",
         Text,
@@ -183,7 +184,8 @@ pub const FLAGS: &[Flag] = &[
     flag("http-write-timeout", Seconds, "300", "Seconds that writing a response may take.")
         .ignored("a watch stays open for as long as its client waits"),
     flag("trace", Text, "", "Serve /debug/metrics and profiles.").ignored(NO_PROFILER),
-    flag("graphite-host", Text, "", "Graphite server to send metrics to.").ignored("Quorate does not push metrics"),
+    flag("graphite-host", Text, "", "Graphite server to send metrics to.")
+        .ignored("Quorate does not push metrics"),
     flag("cpuprofile", Text, "", "File to write a CPU profile to.").ignored(NO_PROFILER),
     flag("config", Text, "", "Configuration file in TOML, read after /etc/etcd/etcd.conf."),
     flag("f", Bool, "false", "Delete the contents of the data directory and start as a new machine."),

@@ -255,7 +255,11 @@ fn toml_to_text(kind: ValueKind, value: &toml::Value) -> Result<String, String> 
 mod tests {
     use super::*;
 
-    fn gather(arguments: &[&str], variables: &[(&str, &str)], files: &[&str]) -> Result<FlagValues, ValueError> {
+    fn gather(
+        arguments: &[&str],
+        variables: &[(&str, &str)],
+        files: &[&str],
+    ) -> Result<FlagValues, ValueError> {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let mut arguments: Vec<String> = arguments.iter().map(|&argument| argument.to_owned()).collect();
         let system = dir.path().join("etcd.conf");

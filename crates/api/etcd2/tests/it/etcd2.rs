@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api_etcd2::{Config, Dialect, Etcd2Api};
 use quorate_member::{RunningMember, start};
-use quorate_net::listener::{BodyBudget, ApiSet, ListenConfig, RunningListener, serve};
+use quorate_net::listener::{ApiSet, BodyBudget, ListenConfig, RunningListener, serve};
 use quorate_raw_http::{HttpResponse, TIMEOUT, ask, read, request, until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -456,8 +456,9 @@ async fn lock_passes_to_next_waiter() {
 
     let addr = machine.addr;
     let second = tokio::spawn(async move { ask(addr, "POST", "/mod/v2/lock/l", "ttl=1&value=two").await });
-    let claims =
-        async || machine.status_and_body("GET", "/v2/keys/_etcd/mod/lock/l", "").await.1.matches("value").count();
+    let claims = async || {
+        machine.status_and_body("GET", "/v2/keys/_etcd/mod/lock/l", "").await.1.matches("value").count()
+    };
     until("two claims", async || claims().await == 2).await;
     // A third client waits and then disconnects. Its claim must be removed.
     let mut third = TcpStream::connect(addr).await.expect("the port is open");
@@ -472,7 +473,10 @@ async fn lock_passes_to_next_waiter() {
     assert_eq!(machine.status_and_body("DELETE", &format!("{lock}?value=one"), "").await.0, 200);
     assert_eq!(second.await.expect("the watch completes").status, 200);
     // Once the second client holds the lock, nothing renews its claim.
-    until("the lock is free", async || machine.status_and_body("GET", lock, "").await == (200, String::new())).await;
+    until("the lock is free", async || {
+        machine.status_and_body("GET", lock, "").await == (200, String::new())
+    })
+    .await;
     assert_eq!(machine.status_and_body("DELETE", &format!("{lock}?value=two"), "").await.0, 404);
 
     let leader = "/mod/v2/leader/l";
@@ -508,8 +512,10 @@ pub(crate) async fn start_three_with(api_config: impl Fn(String) -> Config) -> V
     // Bind all ports at the same time, so that they are distinct.
     let listeners: Vec<_> =
         (0..6).map(|_| std::net::TcpListener::bind("127.0.0.1:0").expect("a port is available")).collect();
-    let ports: Vec<u16> =
-        listeners.iter().map(|listener| listener.local_addr().expect("the listener has an address").port()).collect();
+    let ports: Vec<u16> = listeners
+        .iter()
+        .map(|listener| listener.local_addr().expect("the listener has an address").port())
+        .collect();
     drop(listeners);
     let name = |number: usize| format!("machine{}", number + 1);
     let peer_url = |number: usize| format!("http://127.0.0.1:{}", ports[number]);
@@ -533,8 +539,10 @@ pub(crate) async fn start_three_with(api_config: impl Fn(String) -> Config) -> V
         until("published", async || running.handle().publish(&name(number), &url).await.is_ok()).await;
     }
     for machine in &machines {
-        until("every member knows all client URLs", async || machine.running().handle().read_index().await.is_ok())
-            .await;
+        until("every member knows all client URLs", async || {
+            machine.running().handle().read_index().await.is_ok()
+        })
+        .await;
     }
     machines
 }
@@ -630,7 +638,10 @@ async fn removed_member_is_gone_and_unknown_member_is_not_found() {
     let (leader, follower) = find_leader_and_follower(&machines).await;
     let id = machines[follower].running().handle().identity().member;
     let path = format!("/v2/members/{id}");
-    until("the member is removed", async || machines[leader].status_and_body("DELETE", &path, "").await.0 == 410).await;
+    until("the member is removed", async || {
+        machines[leader].status_and_body("DELETE", &path, "").await.0 == 410
+    })
+    .await;
     let gone = machines[leader].status_and_body("DELETE", &path, "").await;
     assert_eq!(gone, (410, format!("{{\"message\":\"Member permanently removed: {id}\"}}")));
     let unknown = machines[leader].status_and_body("DELETE", "/v2/members/123", "").await;
@@ -653,7 +664,11 @@ async fn body_over_memory_budget_is_rejected_and_accepted_on_retry() {
         assert_eq!(rejected.status, 503, "{}", rejected.body);
         assert!(rejected.body.contains("\"errorCode\":300"), "{}", rejected.body);
         assert!(rejected.body.contains("nothing was changed, try again shortly"), "{}", rejected.body);
-        assert_eq!(machine.request("GET", "/v2/keys/", "").await.status, 200, "requests without a body are still served");
+        assert_eq!(
+            machine.request("GET", "/v2/keys/", "").await.status,
+            200,
+            "requests without a body are still served"
+        );
         stream.write_all(last.as_bytes()).await.expect("sent");
         let mut response = String::new();
         stream.read_to_string(&mut response).await.expect("the response can be read");

@@ -15,8 +15,10 @@ const ALICE: &str = "Basic YWxpY2U6YWxpY2U=";
 const ROOT_WRONG_PASSWORD: &str = "Basic cm9vdDp3cm9uZw==";
 
 async fn send_as(addr: SocketAddr, credentials: &str, method: &str, path: &str, body: &str) -> HttpResponse {
-    let content_type = if body.starts_with('{') { "application/json" } else { "application/x-www-form-urlencoded" };
-    let authorization = if credentials.is_empty() { String::new() } else { format!("Authorization: {credentials}\r\n") };
+    let content_type =
+        if body.starts_with('{') { "application/json" } else { "application/x-www-form-urlencoded" };
+    let authorization =
+        if credentials.is_empty() { String::new() } else { format!("Authorization: {credentials}\r\n") };
     let request = format!(
         "{method} {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n{authorization}Content-Type: {content_type}\r\n\
          Content-Length: {}\r\n\r\n{body}",
@@ -25,7 +27,15 @@ async fn send_as(addr: SocketAddr, credentials: &str, method: &str, path: &str, 
     send(addr, &request).await
 }
 
-async fn expect(addr: SocketAddr, credentials: &str, method: &str, path: &str, body: &str, status: u16, expected_body: &str) {
+async fn expect(
+    addr: SocketAddr,
+    credentials: &str,
+    method: &str,
+    path: &str,
+    body: &str,
+    status: u16,
+    expected_body: &str,
+) {
     let response = send_as(addr, credentials, method, path, body).await;
     let actual = (response.status, response.body.trim_end());
     assert_eq!(actual, (status, expected_body), "{credentials} {method} {path} {body}");
@@ -115,11 +125,20 @@ async fn users_and_roles_can_be_created_updated_listed_and_deleted() {
     }
     let long = format!(r#"{{"user":"u","password":"{}"}}"#, "p".repeat(73));
     let rejected = send_as(machine.addr, "", "PUT", "/v2/auth/users/u", &long).await;
-    assert_eq!((rejected.status, rejected.body.contains("the limit is 72")), (400, true), "{}", rejected.body);
+    assert_eq!(
+        (rejected.status, rejected.body.contains("the limit is 72")),
+        (400, true),
+        "{}",
+        rejected.body
+    );
     let huge = format!(r#"{{"user":"u","password":"{}"}}"#, "p".repeat(2 << 20));
     assert_eq!(send_as(machine.addr, "", "PUT", "/v2/auth/users/u", &huge).await.status, 413);
     let keys = send_as(machine.addr, "", "GET", "/v2/keys/", "").await;
-    assert_eq!(keys.header("X-Etcd-Index"), Some("0"), "auth changes do not consume an index or create a key");
+    assert_eq!(
+        keys.header("X-Etcd-Index"),
+        Some("0"),
+        "auth changes do not consume an index or create a key"
+    );
     assert!(!keys.body.contains("nodes"), "{}", keys.body);
 }
 
@@ -199,7 +218,8 @@ async fn password_change_and_role_revocation_take_effect_immediately() {
     let machine = TestMember::with_dialect(Dialect::V2).await;
     let addr = machine.addr;
     enable_auth(addr).await;
-    let read_status = async |credentials| send_as(addr, credentials, "GET", "/v2/keys/a?recursive=true", "").await.status;
+    let read_status =
+        async |credentials| send_as(addr, credentials, "GET", "/v2/keys/a?recursive=true", "").await.status;
     assert_eq!(read_status(ALICE).await, 404, "access is allowed, but the key does not exist");
     assert_eq!(read_status(ALICE).await, 404, "the second request has the same result");
     let password = r#"{"user":"alice","password":"other"}"#;
@@ -273,7 +293,10 @@ async fn no_guest_write_is_applied_after_authentication_is_enabled() {
         assert_eq!(index(machine).await, before, "nothing was written after authentication was enabled");
     }
     let after = acknowledged.load(Ordering::Relaxed);
-    assert!(after - acknowledged_before <= 3, "at most one acknowledgement per writer was in flight: {acknowledged_before} {after}");
+    assert!(
+        after - acknowledged_before <= 3,
+        "at most one acknowledgement per writer was in flight: {acknowledged_before} {after}"
+    );
     let guest = send_as(machines[leader].addr, "", "PUT", "/v2/keys/open/x", "value=1").await;
     assert_eq!(guest.status, 401, "{}", guest.body);
 }

@@ -74,13 +74,18 @@ async fn check_leader_reports_follower_stats(dialect: Dialect) {
         let (sending, _) = stats(&machines[leader], "/v2/stats/self").await;
         let (receiving, _) = stats(&machines[follower], "/v2/stats/self").await;
         let (sending, receiving) = (fields(&sending, &TRAFFIC_FIELDS), fields(&receiving, &TRAFFIC_FIELDS));
-        let sent = sending.ends_with(&TRAFFIC_FIELDS[3..].iter().map(ToString::to_string).collect::<Vec<_>>());
-        let received = receiving.starts_with(&TRAFFIC_FIELDS[..3].iter().map(ToString::to_string).collect::<Vec<_>>());
+        let sent =
+            sending.ends_with(&TRAFFIC_FIELDS[3..].iter().map(ToString::to_string).collect::<Vec<_>>());
+        let received =
+            receiving.starts_with(&TRAFFIC_FIELDS[..3].iter().map(ToString::to_string).collect::<Vec<_>>());
         sent && received
     })
     .await;
     let (_, self_stats) = stats(&machines[leader], "/v2/stats/self").await;
-    assert!(self_stats["sendAppendRequestCnt"].as_u64().expect("the counter is a number") > 0, "{self_stats}");
+    assert!(
+        self_stats["sendAppendRequestCnt"].as_u64().expect("the counter is a number") > 0,
+        "{self_stats}"
+    );
 }
 
 #[tokio::test]
@@ -134,6 +139,10 @@ async fn single_member_reports_no_followers_and_no_rates() {
         let (text, json) = stats(&machine, "/v2/stats/leader").await;
         assert_eq!(json["followers"], serde_json::json!({}), "{text}");
         let (text, _) = stats(&machine, "/v2/stats/self").await;
-        assert_eq!(fields(&text, &TRAFFIC_FIELDS), ["recvAppendRequestCnt", "sendAppendRequestCnt"], "{text}");
+        assert_eq!(
+            fields(&text, &TRAFFIC_FIELDS),
+            ["recvAppendRequestCnt", "sendAppendRequestCnt"],
+            "{text}"
+        );
     }
 }

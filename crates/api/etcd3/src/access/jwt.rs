@@ -179,8 +179,14 @@ impl Jwt {
     fn verify_uncached(&self, token: &str, now: f64) -> Option<VerifiedToken> {
         let claims: Claims = jsonwebtoken::decode(token, &self.keys.verifying, &self.validation).ok()?.claims;
         let expires_at = claims.exp.unwrap_or(f64::INFINITY);
-        let is_valid = now < expires_at && claims.nbf.is_none_or(|not_before| not_before <= now) && claims.revision >= 0.0;
-        is_valid.then_some(VerifiedToken { user: claims.username, revision: claims.revision as u64, expires_at })
+        let is_valid = now < expires_at
+            && claims.nbf.is_none_or(|not_before| not_before <= now)
+            && claims.revision >= 0.0;
+        is_valid.then_some(VerifiedToken {
+            user: claims.username,
+            revision: claims.revision as u64,
+            expires_at,
+        })
     }
 }
 

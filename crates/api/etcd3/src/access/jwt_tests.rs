@@ -49,7 +49,10 @@ fn token_is_valid_only_with_its_own_algorithm_and_key() {
         let claims = jwt.verify(&token).unwrap_or_else(|| panic!("{name}: {token}"));
         assert_eq!((&claims.user[..], claims.revision), ("u.v", 7));
         assert_eq!(jwt.verify(&token), Some(claims), "the second verification is served from the cache");
-        assert!(tokens.iter().all(|other: &String| jwt.verify(other).is_none()), "{name} accepted a token of another algorithm");
+        assert!(
+            tokens.iter().all(|other: &String| jwt.verify(other).is_none()),
+            "{name} accepted a token of another algorithm"
+        );
         let (signed, _) = token.rsplit_once('.').expect("the token has three parts");
         assert_eq!(jwt.verify(&format!("{signed}.")), None, "unsigned");
         tokens.push(token);

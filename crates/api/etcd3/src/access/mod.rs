@@ -117,7 +117,11 @@ impl Authenticator {
 
     /// Returns a user's permissions and the token signing secret. `None` means that authentication is
     /// disabled, and `Some(Err(_))` that the user does not exist.
-    pub fn lookup_user(&self, handle: &MemberHandle, name: &str) -> Option<Result<(AuthenticatedUser, Bytes), AuthRevision>> {
+    pub fn lookup_user(
+        &self,
+        handle: &MemberHandle,
+        name: &str,
+    ) -> Option<Result<(AuthenticatedUser, Bytes), AuthRevision>> {
         let auth_revision = handle.feed().enforced_auth_revision();
         if auth_revision == AuthRevision(0) {
             return None;
@@ -139,9 +143,12 @@ impl Authenticator {
             return None;
         }
         if cache.revision != state.revision || cache.users.len() >= CACHED_USERS_MAX {
-            *cache = PermissionCache { revision: state.revision, secret: state.secret, users: HashMap::new() };
+            *cache =
+                PermissionCache { revision: state.revision, secret: state.secret, users: HashMap::new() };
         }
-        let Some(lookup_user) = UserPermissions::load(&tables, name).map(Arc::new) else { return Some(Err(cache.revision)) };
+        let Some(lookup_user) = UserPermissions::load(&tables, name).map(Arc::new) else {
+            return Some(Err(cache.revision));
+        };
         cache.users.insert(name.to_owned(), Arc::clone(&lookup_user));
         Some(Ok((authenticated(cache.revision, &lookup_user), cache.secret.clone())))
     }
@@ -157,7 +164,11 @@ impl Authenticator {
     }
 
     /// Returns the user to whom a token was issued, or `None` if authentication is disabled.
-    fn authenticate_token(&self, handle: &MemberHandle, token: &str) -> Result<Option<AuthenticatedUser>, Status> {
+    fn authenticate_token(
+        &self,
+        handle: &MemberHandle,
+        token: &str,
+    ) -> Result<Option<AuthenticatedUser>, Status> {
         if let Some(jwt) = self.jwt() {
             let claims = jwt.verify(token).ok_or(INVALID_AUTH_TOKEN)?;
             return match self.lookup_user(handle, &claims.user) {
@@ -171,7 +182,9 @@ impl Authenticator {
         }
         let cached_user = self.tokens.cached_user(token, handle.feed().enforced_auth_revision());
         let is_cached = cached_user.is_some();
-        let Some(name) = cached_user.or_else(|| SimpleTokens::claimed_user(token)) else { return Err(INVALID_AUTH_TOKEN) };
+        let Some(name) = cached_user.or_else(|| SimpleTokens::claimed_user(token)) else {
+            return Err(INVALID_AUTH_TOKEN);
+        };
         match self.lookup_user(handle, &name) {
             None => Ok(None),
             Some(Err(_)) => Err(INVALID_AUTH_TOKEN),
@@ -228,7 +241,9 @@ impl RequiredPermission<'_> {
             Self::Command(command) => {
                 rights.may_propose(command)
                     && (rights.is_root
-                        || permissions::leases_of(command).into_iter().all(|id| may_write_lease_keys(handle, rights, id)))
+                        || permissions::leases_of(command)
+                            .into_iter()
+                            .all(|id| may_write_lease_keys(handle, rights, id)))
             }
         }
     }
@@ -271,14 +286,22 @@ impl std::ops::Deref for CallContext<'_> {
 }
 
 impl CallContext<'_> {
-    fn check_permission(&self, permission: &RequiredPermission<'_>) -> Result<Option<AuthenticatedUser>, Status> {
-        let Some(caller) = self.shared.access.authenticate(self.handle(), self.head)? else { return Ok(None) };
+    fn check_permission(
+        &self,
+        permission: &RequiredPermission<'_>,
+    ) -> Result<Option<AuthenticatedUser>, Status> {
+        let Some(caller) = self.shared.access.authenticate(self.handle(), self.head)? else {
+            return Ok(None);
+        };
         if permission.is_met(self.handle(), &caller) { Ok(Some(caller)) } else { Err(PERMISSION_DENIED) }
     }
 
     /// Checks that the caller has `permission`, and returns the user. Returns `None` if authentication is
     /// disabled.
-    pub async fn authorize(&self, permission: &RequiredPermission<'_>) -> Result<Option<AuthenticatedUser>, Status> {
+    pub async fn authorize(
+        &self,
+        permission: &RequiredPermission<'_>,
+    ) -> Result<Option<AuthenticatedUser>, Status> {
         let current_auth_revision = || self.handle().feed().enforced_auth_revision();
         if current_auth_revision() == AuthRevision(0) {
             return Ok(None);
@@ -306,7 +329,8 @@ impl CallContext<'_> {
     pub async fn propose(&self, command: &Command) -> Result<keys::KeysResult, Status> {
         for _ in 0..AUTH_ATTEMPTS_MAX {
             let caller = self.authorize(&RequiredPermission::Command(command)).await?;
-            let authority = caller.map(|caller| Authorization { revision: caller.revision, user: Some(caller.name) });
+            let authority =
+                caller.map(|caller| Authorization { revision: caller.revision, user: Some(caller.name) });
             match self.shared.propose_as(authority.as_ref(), command).await? {
                 keys::KeysResult::StaleAuth { .. } => {}
                 keys::KeysResult::Rejected { error, .. } => return Err(error.into()),

@@ -78,7 +78,8 @@ impl SimpleTokens {
     pub fn cached_user(&self, token: &str, revision: AuthRevision) -> Option<String> {
         let mut in_use = self.in_use.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        let active = in_use.get_mut(token).filter(|active| active.revision == revision && active.expires_at > now)?;
+        let active =
+            in_use.get_mut(token).filter(|active| active.revision == revision && active.expires_at > now)?;
         active.expires_at = now + self.time_to_live;
         Some(active.user.clone())
     }
@@ -122,13 +123,18 @@ mod tests {
 
     #[test]
     fn token_is_valid_on_every_member_until_the_password_or_secret_changes() {
-        let (issuer, verifier) = (SimpleTokens::new(Duration::from_secs(300)), SimpleTokens::new(Duration::from_secs(300)));
+        let (issuer, verifier) =
+            (SimpleTokens::new(Duration::from_secs(300)), SimpleTokens::new(Duration::from_secs(300)));
         let token = issuer.issue(SECRET, "u.v", "hash");
         assert_eq!(SimpleTokens::claimed_user(&token).as_deref(), Some("u.v"));
         assert_eq!(verifier.cached_user(&token, AuthRevision(3)), None, "the token is not cached yet");
         assert!(verifier.verify(&token, AuthRevision(3), SECRET, "hash"));
         assert_eq!(verifier.cached_user(&token, AuthRevision(3)).as_deref(), Some("u.v"));
-        assert_eq!(verifier.cached_user(&token, AuthRevision(4)), None, "a new auth revision requires verifying again");
+        assert_eq!(
+            verifier.cached_user(&token, AuthRevision(4)),
+            None,
+            "a new auth revision requires verifying again"
+        );
         assert!(!verifier.verify(&token, AuthRevision(4), SECRET, "another"));
         assert!(!verifier.verify(&token, AuthRevision(4), b"another", "hash"));
         let other = issuer.issue(SECRET, "w", "hash");

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_dns::{SrvRecord, Resolver, SrvError};
+use quorate_dns::{Resolver, SrvError, SrvRecord};
 use quorate_http::system_cas;
-use quorate_tls::{TlsConnector, PortKind, TlsSettings};
+use quorate_tls::{PortKind, TlsConnector, TlsSettings};
 use tokio::net::TcpStream;
 
 use super::DiscoveryError;
@@ -71,8 +71,9 @@ pub async fn clients(
 
 async fn verify_endpoint(connector: &TlsConnector, record: &SrvRecord) -> Result<(), String> {
     let dial = TcpStream::connect((record.host.as_str(), record.port));
-    let stream =
-        tokio::time::timeout(VERIFY_TIMEOUT, dial).await.map_err(|_| "the connection timed out".to_owned())?;
+    let stream = tokio::time::timeout(VERIFY_TIMEOUT, dial)
+        .await
+        .map_err(|_| "the connection timed out".to_owned())?;
     let stream = stream.map_err(|error| error.to_string())?;
     connector.connect(&record.host, stream, VERIFY_TIMEOUT).await.map(drop).map_err(|error| error.to_string())
 }

@@ -19,7 +19,7 @@ use quorate_tls::TlsError;
 use crate::server::Config;
 
 pub use clients::{EndpointTrust, clients};
-pub use quorate_dns::{SrvRecord, Resolver, SrvError};
+pub use quorate_dns::{Resolver, SrvError, SrvRecord};
 pub use quorate_http::system_cas;
 pub use service::DiscoveryService;
 
@@ -67,7 +67,9 @@ pub enum DiscoveryError {
     #[error("discovery: size key not found: write the number of initial members to {0}")]
     NoSize(String),
     /// The cluster size is not a positive integer.
-    #[error("discovery: size key is bad: {key} contains {text:?}, which is not a valid number of initial members")]
+    #[error(
+        "discovery: size key is bad: {key} contains {text:?}, which is not a valid number of initial members"
+    )]
     BadSize { key: String, text: String },
     /// The expected number of members has already registered.
     #[error(
@@ -112,7 +114,9 @@ impl Discovery {
     ///   again.
     pub async fn complete(&self, config: Config) -> Result<Config, DiscoveryError> {
         if config.base.has_data() {
-            tracing::info!("skipping discovery because the data directory already records the cluster's membership");
+            tracing::info!(
+                "skipping discovery because the data directory already records the cluster's membership"
+            );
             return Ok(config);
         }
         let (token, initial_cluster) = match self {
@@ -129,7 +133,8 @@ impl Discovery {
             }
         };
         tracing::info!(initial_cluster, "discovered the initial members");
-        initial_cluster::parse(&initial_cluster).map_err(|error| DiscoveryError::InvalidMembers(error.to_string()))?;
+        initial_cluster::parse(&initial_cluster)
+            .map_err(|error| DiscoveryError::InvalidMembers(error.to_string()))?;
         Ok(config.initial_cluster(initial_cluster).initial_cluster_token(token))
     }
 }
@@ -171,7 +176,8 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         assert!(matches!(select_initial_members(3, &registration, all(&[(7, "b"), (5, "a")])), Ok(None)));
-        let initial_cluster = select_initial_members(2, &registration, all(&[(9, "c"), (7, "b"), (5, "a")])).expect("complete");
+        let initial_cluster =
+            select_initial_members(2, &registration, all(&[(9, "c"), (7, "b"), (5, "a")])).expect("complete");
         assert_eq!(initial_cluster.as_deref(), Some("a=http://h:5,b=http://h:7"));
         assert!(matches!(
             select_initial_members(2, &registration, all(&[(9, "b"), (7, "c"), (5, "a")])),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use quorate_dns::{SrvRecord, Resolver};
+use quorate_dns::{Resolver, SrvRecord};
 use quorate_server::url::Url;
 
 use super::{DiscoveryError, SrvError};
@@ -102,7 +102,8 @@ mod tests {
             error.contains("(http://127.0.0.1:9)") && error.contains("http://away.invalid:2380"),
             "{error}"
         );
-        let error = discover("http://127.0.0.1:2380", "green").await.expect_err("no record matches").to_string();
+        let error =
+            discover("http://127.0.0.1:2380", "green").await.expect_err("no record matches").to_string();
         assert!(error.contains("_etcd-server-ssl-green._tcp.example.com"), "{error}");
     }
 }

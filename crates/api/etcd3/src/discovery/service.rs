@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, ClientTls, Error, ErrorKind, Keys, RangeOptions, WatchOptions};
 
-use super::{DiscoveryError, Registration, select_initial_members, parse_size};
+use super::{DiscoveryError, Registration, parse_size, select_initial_members};
 
 /// The delay between attempts while the service is unavailable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -32,7 +32,10 @@ pub struct DiscoveryService {
 
 impl DiscoveryService {
     /// Registers this member, waits for the others, and returns the `initial-cluster` string.
-    pub(super) async fn register_and_wait(&self, registration: &Registration) -> Result<String, DiscoveryError> {
+    pub(super) async fn register_and_wait(
+        &self,
+        registration: &Registration,
+    ) -> Result<String, DiscoveryError> {
         let mut builder = Client::builder(&self.endpoints)
             .connect_timeout(self.connect_timeout)
             .request_timeout(self.request_timeout);
@@ -49,7 +52,9 @@ impl DiscoveryService {
         let kv = kv.ok_or_else(|| DiscoveryError::NoSize(size_key.clone()))?;
         let size = parse_size(&size_key, &String::from_utf8_lossy(&kv.value))?;
         let members = format!("{registry}/members/");
-        let read_all = || async { retry_while_unavailable(|| client.range(Keys::prefix(&members), RangeOptions::new())).await };
+        let read_all = || async {
+            retry_while_unavailable(|| client.range(Keys::prefix(&members), RangeOptions::new())).await
+        };
         let to_registrations = |response: quorate_client::RangeResponse| -> Vec<(i64, String, String)> {
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
             let id_from_key = |key: &[u8]| text(key).strip_prefix(&members).unwrap_or_default().to_owned();
@@ -62,7 +67,10 @@ impl DiscoveryService {
             if registered.len() >= size {
                 return Err(DiscoveryError::Full { size });
             }
-            retry_while_unavailable(|| client.put(format!("{members}{}", registration.id), &registration.peer_urls)).await?;
+            retry_while_unavailable(|| {
+                client.put(format!("{members}{}", registration.id), &registration.peer_urls)
+            })
+            .await?;
         }
         loop {
             let response = read_all().await?;
@@ -74,7 +82,8 @@ impl DiscoveryService {
             }
             tracing::info!(registered_count, size, "waiting for the other initial members to register");
             let options = WatchOptions::new().start_revision(revision + 1).no_deletes();
-            let mut watch = retry_while_unavailable(|| client.watch(Keys::prefix(&members), options.clone())).await?;
+            let mut watch =
+                retry_while_unavailable(|| client.watch(Keys::prefix(&members), options.clone())).await?;
             // Any event, or the end of the watch, triggers another full read of the registrations.
             let _ = watch.next().await;
         }
@@ -82,7 +91,9 @@ impl DiscoveryService {
 }
 
 /// Retries `request` while the service is unavailable, so that a temporary outage does not abort startup.
-async fn retry_while_unavailable<T, F: Future<Output = Result<T, Error>>>(request: impl Fn() -> F) -> Result<T, Error> {
+async fn retry_while_unavailable<T, F: Future<Output = Result<T, Error>>>(
+    request: impl Fn() -> F,
+) -> Result<T, Error> {
     use ErrorKind::{ConnectionLost, NoLeader, Timeout, Unreachable};
     loop {
         match request().await {

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use quorate_http::{HttpResponse, HttpRequest, system_connector};
+use quorate_http::{HttpRequest, HttpResponse, system_connector};
 use quorate_tls::TlsConnector;
 use serde_json::Value;
 
-use super::{DiscoveryError, Registration, select_initial_members, parse_size};
+use super::{DiscoveryError, Registration, parse_size, select_initial_members};
 
 /// The interval at which the registrations are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,12 +43,16 @@ impl DiscoveryDirectory {
         let size = parse_size(&size_key, node["value"].as_str().unwrap_or_default())?;
         let registrations = self.registrations().await?;
         // A member whose earlier start was interrupted may already be registered.
-        if !registrations.iter().any(|(_, id, text)| *id == registration.id && *text == registration.peer_urls) {
+        if !registrations
+            .iter()
+            .any(|(_, id, text)| *id == registration.id && *text == registration.peer_urls)
+        {
             if registrations.len() >= size {
                 return Err(DiscoveryError::Full { size });
             }
             let own_key = format!("{}/{}?prevExist=false", self.base, registration.id);
-            let response = self.send(HttpRequest::put_form(&own_key, "value", &registration.peer_urls)).await?;
+            let response =
+                self.send(HttpRequest::put_form(&own_key, "value", &registration.peer_urls)).await?;
             parse_node(&own_key, &response)?;
         }
         let mut logged_count = 0;

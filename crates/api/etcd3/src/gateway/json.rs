@@ -7,7 +7,7 @@ use http_body_util::BodyExt as _;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
 use quorate_net::grpc;
 use quorate_net::json::JsonDepthScanner;
-use quorate_net::listener::{RequestBody, BodyReservation};
+use quorate_net::listener::{BodyReservation, RequestBody};
 use serde::de::IgnoredAny;
 use serde_json::Deserializer;
 
@@ -106,12 +106,16 @@ impl JsonRequestReader {
             match self.body.frame().await {
                 None => self.ended = true,
                 Some(Err(error)) => {
-                    return Err(Status::with(Code::Canceled, format!("the request was interrupted: {error}")));
+                    return Err(Status::with(
+                        Code::Canceled,
+                        format!("the request was interrupted: {error}"),
+                    ));
                 }
                 Some(Ok(frame)) => {
                     let Ok(data) = frame.into_data() else { continue };
                     if self.buffer.len().saturating_add(data.len()) > self.bytes_max {
-                        let message_text = format!("the request has more than {} bytes of JSON", self.bytes_max);
+                        let message_text =
+                            format!("the request has more than {} bytes of JSON", self.bytes_max);
                         return Err(Status::with(Code::ResourceExhausted, message_text));
                     }
                     self.buffer.extend_from_slice(&data);

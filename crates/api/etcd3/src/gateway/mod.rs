@@ -22,14 +22,14 @@ use prost_reflect::{DescriptorPool, MessageDescriptor};
 use quorate_net::grpc;
 use quorate_net::listener::websocket::{self, WebSocketAcceptor};
 use quorate_net::listener::{
-    Body, ClientCertNames, FromConsole, JSON, BodySender, RequestBody, MemoryReservation, body_channel, reply,
+    Body, BodySender, ClientCertNames, FromConsole, JSON, MemoryReservation, RequestBody, body_channel, reply,
 };
 use serde_json::json;
 use tokio::sync::mpsc;
 
 use self::json::{JsonRequestReader, MethodTypes};
 use super::errors::{Code, Status};
-use super::methods::{RpcKind, Method, at_gateway_path};
+use super::methods::{Method, RpcKind, at_gateway_path};
 use super::{Etcd3Thread, call};
 
 /// Headers with this prefix are passed to the call as metadata.
@@ -69,7 +69,9 @@ impl Gateway {
         let entry = method.entry();
         let service = pool.get_service_by_name(entry.service).expect("every service has a descriptor");
         let mut methods = service.methods();
-        let descriptor = methods.find(|descriptor| descriptor.name() == entry.name).expect("every method has a descriptor");
+        let descriptor = methods
+            .find(|descriptor| descriptor.name() == entry.name)
+            .expect("every method has a descriptor");
         MethodTypes { input: descriptor.input(), output: descriptor.output() }
     }
 }
@@ -80,7 +82,10 @@ pub(super) fn is_gateway_path(path: &str) -> bool {
 }
 
 /// Handles a request under `/v3/`.
-pub(super) async fn handle_request(thread: Arc<Etcd3Thread>, request: Request<RequestBody>) -> Response<Body> {
+pub(super) async fn handle_request(
+    thread: Arc<Etcd3Thread>,
+    request: Request<RequestBody>,
+) -> Response<Body> {
     if websocket::is_upgrade_request(request.headers()) {
         return socket::accept(thread, request);
     }
@@ -112,19 +117,24 @@ async fn respond(
     }
     let bytes_max = json::bytes_max(thread.shared.config.message_bytes_max());
     let share = thread.shared.config.bodies.reservation();
-    let mut requests =
-        JsonRequestReader::new(request.into_body(), types.input, is_body_open || kind == RpcKind::Bidi, bytes_max, share);
+    let mut requests = JsonRequestReader::new(
+        request.into_body(),
+        types.input,
+        is_body_open || kind == RpcKind::Bidi,
+        bytes_max,
+        share,
+    );
 
     let first = tokio::time::timeout(thread.shared.config.request_timeout, requests.next()).await;
-    let first = first
-        .map_err(|_| Status::new(Code::DeadlineExceeded, "timed out reading the request"))??;
+    let first = first.map_err(|_| Status::new(Code::DeadlineExceeded, "timed out reading the request"))??;
     // A capacity of one applies backpressure when the call stops reading.
     let (sender, receiver) = mpsc::channel(1);
     let sent = sender.try_send(first.unwrap_or_else(|| grpc::framed(&())));
     debug_assert!(sent.is_ok(), "the channel is empty and open");
     let sender = (kind == RpcKind::Bidi).then_some(sender);
     let mut forwarder = RequestForwarder { requests, sender, pending: None };
-    let response = call::handle_call(Arc::clone(&thread), head.map(|()| RequestBody::InProcess(receiver))).await;
+    let response =
+        call::handle_call(Arc::clone(&thread), head.map(|()| RequestBody::InProcess(receiver))).await;
     let mut responses = ResponseReader::new(thread, response);
 
     // Keep forwarding requests, because the first response may belong to a later request.
@@ -162,7 +172,9 @@ fn call_head(method: Method, headers: &HeaderMap) -> Request<()> {
     *head.uri_mut() = ::http::Uri::from_static(method.entry().path);
     for (name, value) in headers {
         let metadata = name.as_str().strip_prefix(METADATA_PREFIX);
-        let passed_through = ["grpc-timeout", "authorization"].into_iter().find(|passed_through| name.as_str() == *passed_through);
+        let passed_through = ["grpc-timeout", "authorization"]
+            .into_iter()
+            .find(|passed_through| name.as_str() == *passed_through);
         let metadata = metadata.or(passed_through);
         if let Some(Ok(name)) = metadata.map(|name| HeaderName::from_bytes(name.as_bytes())) {
             head.headers_mut().append(name, value.clone());

@@ -11,7 +11,7 @@ use prometheus::{
 };
 
 use super::add;
-use crate::methods::{MethodEntry, RpcKind, METHODS, Method};
+use crate::methods::{METHODS, Method, MethodEntry, RpcKind};
 
 /// The maximum number of distinct client versions that are counted. Clients can send any value, and each
 /// creates time series.
@@ -41,7 +41,10 @@ struct LatencyHistograms {
 impl LatencyHistograms {
     fn new(all: &HistogramVec, kind: &[&str]) -> Self {
         let labels = |success| [kind, &[success]].concat();
-        Self { success: all.with_label_values(&labels("true")), failure: all.with_label_values(&labels("false")) }
+        Self {
+            success: all.with_label_values(&labels("true")),
+            failure: all.with_label_values(&labels("false")),
+        }
     }
 
     fn observe(&self, started_at: Instant, success: bool) {
@@ -96,7 +99,8 @@ impl RequestMetrics {
         let ranges =
             options("etcd_server_range_duration_seconds", "Latency of range reads in seconds.", 0.0001, 20);
         let ranges = add(registry, HistogramVec::new(ranges, &["success"]));
-        let latencies = |entry| Some(LatencyHistograms::new(&seconds, &[request_type_label(entry)?.as_str()]));
+        let latencies =
+            |entry| Some(LatencyHistograms::new(&seconds, &[request_type_label(entry)?.as_str()]));
         Self {
             by_method: METHODS.iter().map(latencies).collect(),
             read_only_txns: LatencyHistograms::new(&seconds, &["ReadonlyTxn"]),
@@ -122,7 +126,10 @@ impl RequestMetrics {
             check: add(
                 registry,
                 IntGaugeVec::new(
-                    Opts::new("etcd_server_healthcheck", "Result of the most recent /livez or /readyz check (1 for success)."),
+                    Opts::new(
+                        "etcd_server_healthcheck",
+                        "Result of the most recent /livez or /readyz check (1 for success).",
+                    ),
                     &["type", "name"],
                 ),
             ),
@@ -165,7 +172,9 @@ impl RequestMetrics {
     /// Records a call from a client that reports `version`.
     pub fn record_call(&self, kind: RpcKind, version: Option<&str>) {
         let version = version.unwrap_or(UNKNOWN_VERSION);
-        let count = |entry: &VersionCounters| if kind == RpcKind::Unary { entry.unary.inc() } else { entry.streams.inc() };
+        let count = |entry: &VersionCounters| {
+            if kind == RpcKind::Unary { entry.unary.inc() } else { entry.streams.inc() }
+        };
         {
             let by_version = self.by_version.read().unwrap_or_else(PoisonError::into_inner);
             if let Some(entry) = by_version.get(version) {
@@ -176,7 +185,9 @@ impl RequestMetrics {
         let version = if by_version.len() < CLIENT_VERSIONS_MAX { version } else { UNKNOWN_VERSION };
         let counter = |kind| self.clients.with_label_values(&[kind, version]);
         let entry = by_version.entry(version.to_owned());
-        count(entry.or_insert_with(|| VersionCounters { unary: counter("unary"), streams: counter("stream") }));
+        count(
+            entry.or_insert_with(|| VersionCounters { unary: counter("unary"), streams: counter("stream") }),
+        );
     }
 
     pub fn record_request(&self, method: Method, started_at: Instant, succeeded: bool) {

@@ -11,7 +11,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use quorate_ids::{ClusterId, MemberId};
-use quorate_member::{Backup, InitialMembers, bootstrap_from_backup, bootstrap_from_commands, create_private_dir};
+use quorate_member::{
+    Backup, InitialMembers, bootstrap_from_backup, bootstrap_from_commands, create_private_dir,
+};
 use quorate_models::ModelId;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::Member;
@@ -172,18 +174,25 @@ pub(super) fn create_data_dir(
 /// loaded, or I/O fails. A partial data directory is never left in place, so fix the cause and call it again.
 pub fn restore_backup(backup: Backup, new_member: &NewMember) -> Result<(), MigrateError> {
     new_member.check()?;
-    let initial_members = new_member.initial_members(IdSource::WithData { digest: Sha256::digest(backup.manifest()).into() })?;
-    create_atomically(new_member, |dir| Ok(bootstrap_from_backup(&member_config(dir, None, new_member), initial_members, backup)?))
+    let initial_members = new_member
+        .initial_members(IdSource::WithData { digest: Sha256::digest(backup.manifest()).into() })?;
+    create_atomically(new_member, |dir| {
+        Ok(bootstrap_from_backup(&member_config(dir, None, new_member), initial_members, backup)?)
+    })
 }
 
 /// Lets `fill` populate a staging directory, then renames it to the data directory.
-fn create_atomically(new_member: &NewMember, fill: impl FnOnce(&Path) -> Result<(), MigrateError>) -> Result<(), MigrateError> {
+fn create_atomically(
+    new_member: &NewMember,
+    fill: impl FnOnce(&Path) -> Result<(), MigrateError>,
+) -> Result<(), MigrateError> {
     let staging = staging_path(&new_member.data_dir)?;
     let lock = create_staging_dir(&staging)?;
     fill(&staging)?;
     std::fs::remove_file(staging.join(IN_PROGRESS_FILE)).map_err(MigrateError::io("finishing", &staging))?;
     sync_path(&staging)?;
-    std::fs::rename(&staging, &new_member.data_dir).map_err(MigrateError::io("renaming to", &new_member.data_dir))?;
+    std::fs::rename(&staging, &new_member.data_dir)
+        .map_err(MigrateError::io("renaming to", &new_member.data_dir))?;
     sync_path(parent(&new_member.data_dir))?;
     drop(lock);
     Ok(())
@@ -240,7 +249,11 @@ pub(super) fn bootstrap_in(
     ids: IdSource,
     commands: &mut CommandStream<'_>,
 ) -> Result<(), MigrateError> {
-    bootstrap_from_commands(&member_config(dir, wal_dir, new_member), new_member.initial_members(ids)?, commands)
+    bootstrap_from_commands(
+        &member_config(dir, wal_dir, new_member),
+        new_member.initial_members(ids)?,
+        commands,
+    )
 }
 
 fn member_config(dir: &Path, wal_dir: Option<&Path>, new_member: &NewMember) -> quorate_member::Config {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_ids::{TreeIndex, WallTime};
-use quorate_migrate::{TreeNode, ImportedTree};
+use quorate_migrate::{ImportedTree, TreeNode};
 use quorate_models::ModelId;
 use quorate_models::keys::{self, Op, Put, Txn};
 use quorate_models::tree::{self, IMPORTED_PER_COMMAND_MAX, ImportedNode, Path};
@@ -129,8 +129,10 @@ fn chunks<T>(items: Vec<T>, count_max: usize, bytes_of: impl Fn(&T) -> usize) ->
 }
 
 fn to_imported_node(node: &TreeNode) -> Result<ImportedNode, MigrateError> {
-    let import_error =
-        |reason: String| MigrateError::Node { path: String::from_utf8_lossy(&node.path).into_owned(), reason };
+    let import_error = |reason: String| MigrateError::Node {
+        path: String::from_utf8_lossy(&node.path).into_owned(),
+        reason,
+    };
     let path = Path::clean(&node.path).map_err(|error| import_error(error.to_string()))?;
     let value = node.value.clone().map(Bytes::from);
     let bytes = OVERHEAD_BYTES + path.as_bytes().len() + value.as_ref().map_or(0, Bytes::len);
@@ -214,6 +216,9 @@ mod tests {
         assert_eq!(prepared.tree_commands().count(), 3, "each node gets its own command");
         let multi_entry = vec![node("/huge", Some(&"x".repeat(5 << 20)), None)];
         assert!(ImportCommands::new(&source(multi_entry), &ImportForm::Tree, 0).is_ok());
-        assert!(check_command_size(COMMAND_BYTES_MAX).is_ok() && check_command_size(COMMAND_BYTES_MAX + 1).is_err());
+        assert!(
+            check_command_size(COMMAND_BYTES_MAX).is_ok()
+                && check_command_size(COMMAND_BYTES_MAX + 1).is_err()
+        );
     }
 }

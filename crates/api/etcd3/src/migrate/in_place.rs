@@ -18,7 +18,7 @@ use quorate_migrate::etcd3;
 use quorate_server::data_dir::has_quorate_data;
 
 use super::MigrateError;
-use super::bootstrap::{CommandStream, IdSource, NewMember, create_staging_dir, bootstrap_in, sync_path};
+use super::bootstrap::{CommandStream, IdSource, NewMember, bootstrap_in, create_staging_dir, sync_path};
 
 const STAGING_DIR: &str = "taking-over";
 const COMMITTED_DIR: &str = "taken-over";
@@ -52,7 +52,8 @@ pub(super) fn bootstrap(
     let revision = etcd3::last_revision(data_dir)?.unwrap_or(0);
     bootstrap_in(&staging, log.as_deref(), new_member, ids, commands)?;
     let revision_file = staging.join(REVISION_FILE);
-    std::fs::write(&revision_file, format!("{REVISION_PREFIX}{revision}\n")).map_err(MigrateError::io("writing", &revision_file))?;
+    std::fs::write(&revision_file, format!("{REVISION_PREFIX}{revision}\n"))
+        .map_err(MigrateError::io("writing", &revision_file))?;
     sync_path(&revision_file)?;
     sync_path(&staging)?;
     if let Some(log) = &log {
@@ -107,7 +108,8 @@ fn migrated_revision(data_dir: &Path) -> Result<Option<u64>, MigrateError> {
     let revision_file: PathBuf = data_dir.join(REVISION_FILE);
     match std::fs::read_to_string(&revision_file) {
         Ok(text) => {
-            let revision = text.trim().strip_prefix(REVISION_PREFIX).and_then(|revision| revision.parse().ok());
+            let revision =
+                text.trim().strip_prefix(REVISION_PREFIX).and_then(|revision| revision.parse().ok());
             let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the file contains no revision");
             revision.map(Some).ok_or_else(|| MigrateError::io("reading", &revision_file)(invalid()))
         }

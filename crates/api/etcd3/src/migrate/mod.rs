@@ -6,30 +6,30 @@
 //!
 //! Internally, `bootstrap` creates the directory and `takeover` runs the migration when a server starts.
 
-mod commands;
 mod bootstrap;
+mod commands;
+mod in_place;
 mod restore;
 mod takeover;
-mod in_place;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use quorate_member::BootstrapError;
-use quorate_server::initial_cluster::ClusterError;
 use quorate_server::data_dir::ListDirError;
-use quorate_server::marker::{ETCD2_PROTOCOL, ProtocolMarker, MarkerError};
+use quorate_server::initial_cluster::ClusterError;
+use quorate_server::marker::{ETCD2_PROTOCOL, MarkerError, ProtocolMarker};
 
-use self::commands::ImportCommands;
 use self::bootstrap::{IdSource, create_data_dir};
+use self::commands::ImportCommands;
 
 pub use self::bootstrap::{NewMember, restore_backup};
 pub use self::restore::{RestoreStats, RevisionOptions, restore, restore_in_place};
 pub use self::takeover::TakeoverError;
 pub(crate) use self::takeover::take_over;
 pub use quorate_member::{BACKUP_MAGIC, Backup, BackupError};
-pub use quorate_migrate::{Error as ReadError, EtcdVersion, LogExtent, TreeNode, ImportedTree, etcd3, read};
+pub use quorate_migrate::{Error as ReadError, EtcdVersion, ImportedTree, LogExtent, TreeNode, etcd3, read};
 
 /// The subcommand that will be run on the new data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_ids::Revision;
-use quorate_migrate::etcd3::{AuthState, KeyChange, Etcd3Data};
+use quorate_migrate::etcd3::{AuthState, Etcd3Data, KeyChange};
 use quorate_models::ModelId;
 use quorate_models::accounts::{UsersChange, UsersState};
 use quorate_models::keys::{
@@ -15,8 +15,8 @@ use quorate_models::keys::{
 };
 use sha2::{Digest, Sha256};
 
-use super::commands::{CHUNK_BYTES, OVERHEAD_BYTES};
 use super::bootstrap::{CommandStream, IdSource, NewMember, check_command_size, create_data_dir};
+use super::commands::{CHUNK_BYTES, OVERHEAD_BYTES};
 use super::{MigrateError, ReadError, in_place};
 use crate::user_records;
 
@@ -57,7 +57,11 @@ pub struct RestoreStats {
 /// Returns a [`MigrateError`] if the settings are invalid, the directory is not empty, the data cannot be
 /// read or imported, or I/O fails. A partial data directory is never left in place, so fix the cause and call
 /// it again.
-pub fn restore(keys: Etcd3Data, new_member: &NewMember, revisions: RevisionOptions) -> Result<RestoreStats, MigrateError> {
+pub fn restore(
+    keys: Etcd3Data,
+    new_member: &NewMember,
+    revisions: RevisionOptions,
+) -> Result<RestoreStats, MigrateError> {
     new_member.check()?;
     import(keys, revisions, |ids, commands| create_data_dir(new_member, ids, commands, &|_| Ok(())))
 }
@@ -91,7 +95,8 @@ pub(super) fn import(
     bootstrap: impl FnOnce(IdSource, &mut CommandStream<'_>) -> Result<(), MigrateError>,
 ) -> Result<RestoreStats, MigrateError> {
     let auth_commands = build_auth_commands(&keys.access)?;
-    let (mut digest, mut first_pass) = (Sha256::new(), ImportCommandIter::new(&mut keys, auth_commands.clone(), revisions)?);
+    let (mut digest, mut first_pass) =
+        (Sha256::new(), ImportCommandIter::new(&mut keys, auth_commands.clone(), revisions)?);
     for command in &mut first_pass {
         let (_, command) = command?;
         digest.update((command.len() as u64).to_le_bytes());
@@ -143,7 +148,10 @@ fn build_auth_commands(access: &AuthState) -> Result<Vec<Command>, MigrateError>
         // All initial members must start with identical state, and a backup must not reveal the token signing
         // secret. The secret is therefore left empty, and the running cluster generates it at the first
         // password authentication.
-        commands.push(Command::ChangeUsers { auth_revision, change: UsersChange::Enable { secret: Bytes::new() } });
+        commands.push(Command::ChangeUsers {
+            auth_revision,
+            change: UsersChange::Enable { secret: Bytes::new() },
+        });
     }
     Ok(commands)
 }
@@ -164,7 +172,8 @@ impl Iterator for ImportCommandIter<'_> {
     type Item = Result<(ModelId, Bytes), MigrateError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let next_import_command = if self.ended { Ok(self.auth_commands.next()?) } else { self.next_import_command() };
+        let next_import_command =
+            if self.ended { Ok(self.auth_commands.next()?) } else { self.next_import_command() };
         if next_import_command.is_err() {
             self.ended = true;
             self.auth_commands = Vec::new().into_iter();
@@ -174,11 +183,17 @@ impl Iterator for ImportCommandIter<'_> {
 }
 
 impl<'a> ImportCommandIter<'a> {
-    fn new(keys: &'a mut Etcd3Data, auth_commands: Vec<Command>, revisions: RevisionOptions) -> Result<Self, MigrateError> {
+    fn new(
+        keys: &'a mut Etcd3Data,
+        auth_commands: Vec<Command>,
+        revisions: RevisionOptions,
+    ) -> Result<Self, MigrateError> {
         keys.rewind()?;
         let (leases, compacted) = (keys.leases.clone(), keys.compacted);
-        let (users, roles, auth_enabled) = (keys.access.users.len(), keys.access.roles.len(), keys.access.enabled);
-        let stats = RestoreStats { leases: leases.len(), users, roles, auth_enabled, ..RestoreStats::default() };
+        let (users, roles, auth_enabled) =
+            (keys.access.users.len(), keys.access.roles.len(), keys.access.enabled);
+        let stats =
+            RestoreStats { leases: leases.len(), users, roles, auth_enabled, ..RestoreStats::default() };
         let (changes, auth_commands) = (ChangeIter(keys).peekable(), auth_commands.into_iter());
         Ok(Self { leases, compacted, changes, auth_commands, revisions, stats, ended: false })
     }

@@ -7,13 +7,13 @@
 use std::path::Path;
 
 use quorate_migrate::etcd3::{self, Etcd3Data, Etcd3Member};
-use quorate_server::data_dir::{DataDirError, DataDirContents, detect_contents, other_kind};
+use quorate_server::data_dir::{DataDirContents, DataDirError, detect_contents, other_kind};
 use quorate_server::url::Url;
 
-use super::commands::ImportCommands;
 use super::bootstrap::{IdSource, NewMember};
-use super::restore::{RestoreStats, RevisionOptions, import};
+use super::commands::ImportCommands;
 use super::in_place::{self, LeftoverEtcd};
+use super::restore::{RestoreStats, RevisionOptions, import};
 use super::{ImportForm, MigrateError, now_unix_nanos, read};
 use crate::server::ValidatedConfig;
 
@@ -100,7 +100,11 @@ fn check_leftover_etcd_files(data_dir: &Path) -> Result<(), TakeoverError> {
     }
 }
 
-fn migrate_etcd3(validated: &ValidatedConfig, data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), TakeoverError> {
+fn migrate_etcd3(
+    validated: &ValidatedConfig,
+    data_dir: &Path,
+    wal_dir: Option<&Path>,
+) -> Result<(), TakeoverError> {
     let dir = || data_dir.display().to_string();
     let unusable = |source| unusable(data_dir, source);
     // `--wal-dir` may have been added for Quorate, in which case etcd's log is in its default location.
@@ -112,7 +116,8 @@ fn migrate_etcd3(validated: &ValidatedConfig, data_dir: &Path, wal_dir: Option<&
     };
     let is_single_member = keys.members.len() == 1;
     if !is_single_member && !validated.server.config.member.force_new_cluster {
-        let (count, commands) = (keys.members.len(), restore_command_lines(&keys.members, validated, data_dir, wal_dir));
+        let (count, commands) =
+            (keys.members.len(), restore_command_lines(&keys.members, validated, data_dir, wal_dir));
         return Err(TakeoverError::MultiMemberCluster { dir: dir(), count, commands });
     }
     tracing::info!(
@@ -122,12 +127,18 @@ fn migrate_etcd3(validated: &ValidatedConfig, data_dir: &Path, wal_dir: Option<&
     );
     let new_member = NewMember {
         initial_cluster_token: validated.server.config.member.initial_cluster_token.clone(),
-        ..NewMember::single_member(data_dir.to_owned(), validated.server.config.member.name.clone(), peer_urls(validated, &etcd_member))
+        ..NewMember::single_member(
+            data_dir.to_owned(),
+            validated.server.config.member.name.clone(),
+            peer_urls(validated, &etcd_member),
+        )
     };
     // Keep etcd's IDs only for a single-member cluster. Otherwise, the other members may still be running
     // under that cluster ID.
-    let preserved_ids = is_single_member.then_some(IdSource::Preserved { cluster: owner.cluster, member: owner.member });
-    let stats = import_keys(validated, keys, &new_member, wal_dir, etcd_wal_dir, preserved_ids).map_err(unusable)?;
+    let preserved_ids =
+        is_single_member.then_some(IdSource::Preserved { cluster: owner.cluster, member: owner.member });
+    let stats =
+        import_keys(validated, keys, &new_member, wal_dir, etcd_wal_dir, preserved_ids).map_err(unusable)?;
     tracing::info!(
         revision = stats.revision,
         changes = stats.changes,
@@ -150,13 +161,22 @@ fn import_keys(
     new_member.check_settings()?;
     in_place::check(&new_member.data_dir, wal_dir)?;
     let tree = if validated.config.enable_v2 {
-        Some(ImportCommands::new(&read(&new_member.data_dir, etcd_wal_dir)?, &ImportForm::Tree, now_unix_nanos())?)
+        Some(ImportCommands::new(
+            &read(&new_member.data_dir, etcd_wal_dir)?,
+            &ImportForm::Tree,
+            now_unix_nanos(),
+        )?)
     } else {
         None
     };
     import(keys, RevisionOptions::default(), |ids, commands| {
         let tree_commands = tree.iter().flat_map(|tree| tree.commands().map(Ok));
-        in_place::bootstrap(new_member, wal_dir, preserved_ids.unwrap_or(ids), &mut commands.chain(tree_commands))
+        in_place::bootstrap(
+            new_member,
+            wal_dir,
+            preserved_ids.unwrap_or(ids),
+            &mut commands.chain(tree_commands),
+        )
     })
 }
 
@@ -172,7 +192,12 @@ fn peer_urls(validated: &ValidatedConfig, etcd_member: &Etcd3Member) -> String {
 }
 
 /// Returns the `quorate restore` commands to run on each machine of a cluster.
-fn restore_command_lines(members: &[Etcd3Member], validated: &ValidatedConfig, data_dir: &Path, wal_dir: Option<&Path>) -> String {
+fn restore_command_lines(
+    members: &[Etcd3Member],
+    validated: &ValidatedConfig,
+    data_dir: &Path,
+    wal_dir: Option<&Path>,
+) -> String {
     let dir = data_dir.display();
     let started = || members.iter().filter(|member| !member.name.is_empty());
     let cluster =

@@ -9,7 +9,7 @@ use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::{ConnectionLimits, ServerConfig};
 use quorate_server::ports::ApiPort;
 use quorate_server::traces::TraceSettings;
-use quorate_tls::TlsSettings as TlsSettings;
+use quorate_tls::TlsSettings;
 
 use crate::{AutoCompaction, JwtSettings, QUOTA_BYTES_DEFAULT};
 

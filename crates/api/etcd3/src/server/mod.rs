@@ -1,21 +1,21 @@
 //! Configures and starts a member that serves the etcd v3 API on its client ports, as `quorate server` does.
 
 mod config;
-mod validation;
 mod ports;
+mod validation;
 
 use quorate_server::marker::ProtocolMarker;
-use quorate_server::validation::{ConfigError, first_error};
-use quorate_server::server::{ServerParts, Server, SharedApis, StartError};
+use quorate_server::server::{Server, ServerParts, SharedApis, StartError};
 use quorate_server::tls;
 use quorate_server::traces::TraceExporter;
+use quorate_server::validation::{ConfigError, first_error};
 
 use self::ports::etcd_ports;
 use crate::migrate::take_over;
 
 pub use self::config::{ClientLimits, Config, with_default_options};
-pub use self::validation::ValidatedConfig;
 pub use self::ports::{ClientPortApis, MakeBalsaApi, MakeV2Api, default_apis};
+pub use self::validation::ValidatedConfig;
 
 /// Validates the configuration, opens the data directory, binds the ports and starts the member. Returns
 /// before a leader is elected.

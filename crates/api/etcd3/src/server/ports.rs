@@ -6,9 +6,9 @@ use quorate_admin::backup::{self, BackupApi};
 use quorate_member::{MemberHandle, RunningMember};
 use quorate_net::listener::{Api, ApiSet, ListenConfig, RequestFilter};
 use quorate_net::traces::Tracer;
-use quorate_server::validation;
 use quorate_server::ports::{AdditionalPorts, listen_config, ports};
 use quorate_server::server::ApiBinder;
+use quorate_server::validation;
 use quorate_tls::{TlsAcceptor, TlsError};
 
 use super::config::with_default_options;
@@ -81,7 +81,9 @@ fn etcd_apis(
     let client_cert_auth = validated.server.config.client_tls.client_cert_auth;
     let etcd3_base = validated.config.etcd3.clone();
     let config = etcd3::Config {
-        response_bytes_max: etcd3_base.response_bytes_max.max(RESPONSE_BUDGET_FACTOR * member.request_bytes_max),
+        response_bytes_max: etcd3_base
+            .response_bytes_max
+            .max(RESPONSE_BUDGET_FACTOR * member.request_bytes_max),
         request_bytes_max: member.request_bytes_max,
         initial_cluster_token: member.initial_cluster_token.clone(),
         election_timeout: member.election_timeout,
@@ -102,10 +104,11 @@ fn etcd_apis(
     let monitoring: Arc<dyn Api> = Arc::new(etcd3.monitoring_api());
     // Additional APIs such as Colonies protect their data with their own keys. A backup must not expose that
     // data to unauthenticated clients of this port.
-    let is_exposed =
-        |(address, _): &(quorate_member::ListenAddress, _)| address.addr().is_some_and(|addr| !addr.ip().is_loopback());
-    let requires_auth =
-        !validated.server.listen_apis.is_empty() && validated.server.listen_client.addresses.iter().any(is_exposed);
+    let is_exposed = |(address, _): &(quorate_member::ListenAddress, _)| {
+        address.addr().is_some_and(|addr| !addr.ip().is_loopback())
+    };
+    let requires_auth = !validated.server.listen_apis.is_empty()
+        && validated.server.listen_client.addresses.iter().any(is_exposed);
     let backup_config = backup::Config { requires_auth, accepts_certificates: client_cert_auth };
     let mut apis: Vec<Arc<dyn Api>> = vec![Arc::new(BackupApi::new(handle.clone(), backup_config))];
     // These APIs handle only their own paths. The etcd v3 API handles all others.
@@ -124,7 +127,10 @@ fn etcd_apis(
 /// another one.
 #[must_use]
 pub fn default_apis(handle: &MemberHandle, server: &validation::ValidatedConfig) -> Vec<Arc<dyn Api>> {
-    let validated =
-        ValidatedConfig { config: with_default_options(server.config.clone()), server: server.clone(), jwt: None };
+    let validated = ValidatedConfig {
+        config: with_default_options(server.config.clone()),
+        server: server.clone(),
+        jwt: None,
+    };
     etcd_apis(handle, &validated, None, ClientPortApis::default()).0
 }

@@ -2,7 +2,7 @@
 
 use quorate_server::settings::go_flags::{FlagError, parse_flags};
 
-use super::values::{ValueSource, FlagValues};
+use super::values::{FlagValues, ValueSource};
 use super::{ValueKind, find};
 
 /// The result of parsing a command line.
@@ -17,7 +17,8 @@ pub enum ParsedCommandLine {
 pub fn read(arguments: &[String]) -> Result<ParsedCommandLine, FlagError> {
     let mut values = FlagValues::default();
     let lookup = |name: &str| find(name).map(|flag| (flag, flag.kind == ValueKind::Bool));
-    let is_complete = parse_flags(arguments, lookup, |flag, _, text| values.set(flag, text, ValueSource::Flag))?;
+    let is_complete =
+        parse_flags(arguments, lookup, |flag, _, text| values.set(flag, text, ValueSource::Flag))?;
     Ok(if is_complete { ParsedCommandLine::Values(values) } else { ParsedCommandLine::Help })
 }
 

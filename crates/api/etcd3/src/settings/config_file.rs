@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use super::values::{ValueSource, FlagValues};
+use super::values::{FlagValues, ValueSource};
 use super::{Flag, ValueKind, find};
 
 /// An error in the configuration file.
@@ -69,12 +69,15 @@ pub fn parse(text: &str, path: &Path) -> Result<FlagValues, ConfigFileError> {
     let root: BTreeMap<String, YamlNode> = if text.trim().is_empty() {
         BTreeMap::new()
     } else {
-        serde_saphyr::from_str(text)
-            .map_err(|error| ConfigFileError::Malformed { path: path.to_owned(), reason: error.to_string() })?
+        serde_saphyr::from_str(text).map_err(|error| ConfigFileError::Malformed {
+            path: path.to_owned(),
+            reason: error.to_string(),
+        })?
     };
     let mut values = FlagValues::default();
     for (key, node) in &root {
-        let bad_value = |reason| ConfigFileError::BadValue { path: path.to_owned(), key: key.clone(), reason };
+        let bad_value =
+            |reason| ConfigFileError::BadValue { path: path.to_owned(), key: key.clone(), reason };
         match (key.as_str(), node) {
             (CLIENT_SECTION | PEER_SECTION | DISCOVERY_SECTION, YamlNode::Null) => {}
             (section @ (CLIENT_SECTION | PEER_SECTION | DISCOVERY_SECTION), YamlNode::Map(inner)) => {
@@ -97,8 +100,9 @@ pub fn parse(text: &str, path: &Path) -> Result<FlagValues, ConfigFileError> {
                 ));
             }
             ("feature-gates", YamlNode::Map(gates)) => {
-                let gates =
-                    gates.iter().map(|(gate, enabled)| to_flag_text(enabled, ValueKind::Text).map(|enabled| format!("{gate}={enabled}")));
+                let gates = gates.iter().map(|(gate, enabled)| {
+                    to_flag_text(enabled, ValueKind::Text).map(|enabled| format!("{gate}={enabled}"))
+                });
                 let gates = gates.collect::<Result<Vec<_>, _>>().map_err(bad_value)?;
                 set_from_node(&mut values, find(key), key, &YamlNode::Text(gates.join(",")), path)?;
             }
@@ -110,12 +114,17 @@ pub fn parse(text: &str, path: &Path) -> Result<FlagValues, ConfigFileError> {
 
 /// Flattens a section into its keys, descending into the nested discovery sections. Returns each key's full
 /// path, its last component and its value.
-fn flatten_section<'a>(path: &str, section: &'a BTreeMap<String, YamlNode>) -> Vec<(String, &'a str, &'a YamlNode)> {
+fn flatten_section<'a>(
+    path: &str,
+    section: &'a BTreeMap<String, YamlNode>,
+) -> Vec<(String, &'a str, &'a YamlNode)> {
     let mut entries = Vec::new();
     for (key, node) in section {
         let full_key = format!("{path}.{key}");
         match node {
-            YamlNode::Map(inner) if NESTED_SECTIONS.contains(&full_key.as_str()) => entries.extend(flatten_section(&full_key, inner)),
+            YamlNode::Map(inner) if NESTED_SECTIONS.contains(&full_key.as_str()) => {
+                entries.extend(flatten_section(&full_key, inner))
+            }
             _ => entries.push((full_key, key.as_str(), node)),
         }
     }

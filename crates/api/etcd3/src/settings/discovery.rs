@@ -3,7 +3,7 @@
 use quorate_client::ClientTls;
 
 use super::values::FlagValues;
-use crate::discovery::{Discovery, Resolver, DiscoveryService, system_cas};
+use crate::discovery::{Discovery, DiscoveryService, Resolver, system_cas};
 
 /// Inconsistent discovery flags.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,7 +24,8 @@ const BOOTSTRAP_FLAGS: [&str; 4] = ["initial-cluster", "discovery", "discovery-s
 /// Returns the discovery method, or `None` if the initial members are listed explicitly or this member
 /// bootstraps alone.
 pub(super) fn from_values(values: &FlagValues) -> Result<Option<Discovery>, DiscoverySettingsError> {
-    let set_flags: Vec<&str> = BOOTSTRAP_FLAGS.into_iter().filter(|name| !values.text(name).is_empty()).collect();
+    let set_flags: Vec<&str> =
+        BOOTSTRAP_FLAGS.into_iter().filter(|name| !values.text(name).is_empty()).collect();
     if set_flags.len() > 1 {
         return Err(DiscoverySettingsError::MultipleMethods(set_flags));
     }

@@ -4,7 +4,7 @@
 use quorate_server::settings::Notice;
 
 use super::all;
-use super::values::{ValueSource, FlagValues};
+use super::values::{FlagValues, ValueSource};
 
 /// An environment variable with an invalid value.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -87,8 +87,8 @@ mod tests {
 
     #[test]
     fn variable_sets_its_flag_and_the_command_line_overrides_it() {
-        let values =
-            values_from(&["--name", "flag"], &[("ETCD_NAME", "variable"), ("ETCD_DATA_DIR", "/d")]).expect("fine");
+        let values = values_from(&["--name", "flag"], &[("ETCD_NAME", "variable"), ("ETCD_DATA_DIR", "/d")])
+            .expect("fine");
         assert_eq!(values.text("name"), "flag");
         assert_eq!(values.text("data-dir"), "/d");
         let notices = values.check_support().expect("all flags are supported");
@@ -133,12 +133,10 @@ mod tests {
 
     #[test]
     fn ignored_flags_and_deprecated_aliases_are_accepted_with_a_notice() {
-        let values =
-            values_from(&["--max-wals=3", "--experimental-compaction-batch-limit=10"], &[]).expect("readable");
+        let values = values_from(&["--max-wals=3", "--experimental-compaction-batch-limit=10"], &[])
+            .expect("readable");
         let notices = values.check_support().expect("accepted");
-        assert!(
-            notices.iter().any(|n| n.text.starts_with("--max-wals is accepted but ignored"))
-        );
+        assert!(notices.iter().any(|n| n.text.starts_with("--max-wals is accepted but ignored")));
         assert!(notices.iter().any(|n| n.text.contains("deprecated alias of --compaction-batch-limit")));
     }
 }

@@ -29,11 +29,7 @@ const GATES: &[FeatureGate] = &[
     gate("InitialCorruptCheck", false, ALWAYS_COMPARED),
     gate("LeaseCheckpoint", false, FULL_TTL),
     gate("LeaseCheckpointPersist", false, FULL_TTL),
-    gate(
-        "PriorityRequest",
-        false,
-        "keep-alives and peer messages do not queue behind client requests",
-    ),
+    gate("PriorityRequest", false, "keep-alives and peer messages do not queue behind client requests"),
     gate("SetMemberLocalAddr", false, "the operating system chooses the source address of peer connections"),
     gate("StopGRPCServiceOnDefrag", false, "Quorate never needs defragmentation"),
     gate("TxnModeWriteWithSharedBuffer", true, "transactions do not copy a read buffer"),
@@ -66,9 +62,12 @@ pub(super) fn check(text: &str) -> Result<(), String> {
 
 /// Returns a warning for each gate in `text` that has a non-default value. `text` must have been validated.
 pub(super) fn warnings(text: &str) -> Vec<String> {
-    let non_default = parse_gates(text).unwrap_or_default().into_iter().filter(|(gate, enabled)| *enabled != gate.default);
+    let non_default =
+        parse_gates(text).unwrap_or_default().into_iter().filter(|(gate, enabled)| *enabled != gate.default);
     non_default
-        .map(|(gate, enabled)| format!("the feature gate {}={enabled} has no effect: {}", gate.name, gate.behavior))
+        .map(|(gate, enabled)| {
+            format!("the feature gate {}={enabled} has no effect: {}", gate.name, gate.behavior)
+        })
         .collect()
 }
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 use quorate_logging::{self as logging, Format, LogRotation, RotationError};
 use quorate_member::InitialState;
 use quorate_net::listener::WebRules;
-use quorate_server::validation::ConfigError;
 use quorate_server::settings::Notice;
 use quorate_server::traces::TraceSettings;
-use quorate_tls::{TlsSettings as TlsSettings, TlsError, TlsVersion as TlsVersion, TlsVersionRange as TlsVersions};
+use quorate_server::validation::ConfigError;
+use quorate_tls::{TlsError, TlsSettings, TlsVersion, TlsVersionRange as TlsVersions};
 use tracing::level_filters::LevelFilter;
 
 use super::auth_token::{self, AuthTokenError};
@@ -18,7 +18,7 @@ use super::config_file::{self, ConfigFileError};
 use super::discovery::{self, DiscoverySettingsError};
 use super::environment::{self, EnvVariableError};
 use super::feature_gates;
-use super::values::{UnsupportedFlagError, FlagValues};
+use super::values::{FlagValues, UnsupportedFlagError};
 use crate::discovery::Discovery;
 use crate::server::{ClientLimits, Config};
 
@@ -70,8 +70,11 @@ impl Settings {
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, SettingsError> {
         let variables: Vec<(String, String)> = variables.into_iter().collect();
-        let file_from_env = variables.iter().find(|(name, _)| name == FILE_VARIABLE).map(|(_, path)| path.clone());
-        let Some(file) = values.non_empty_text("config-file").or(file_from_env).filter(|file| !file.is_empty()) else {
+        let file_from_env =
+            variables.iter().find(|(name, _)| name == FILE_VARIABLE).map(|(_, path)| path.clone());
+        let Some(file) =
+            values.non_empty_text("config-file").or(file_from_env).filter(|file| !file.is_empty())
+        else {
             environment::apply(&mut values, variables)?;
             return Self::from_values(&values);
         };
@@ -93,7 +96,8 @@ impl Settings {
                 "--log-rotation-config-json has no effect without --enable-log-rotation",
             ));
         }
-        notices.extend(feature_gates::warnings(&values.text("feature-gates")).into_iter().map(Notice::warning));
+        notices
+            .extend(feature_gates::warnings(&values.text("feature-gates")).into_iter().map(Notice::warning));
         let config = config(values)?;
         config.check()?;
         let (discovery, lock_memory) = (discovery::from_values(values)?, values.bool("memory-mlock"));
@@ -194,8 +198,9 @@ fn client_limits(values: &FlagValues) -> Result<ClientLimits, AuthTokenError> {
 fn tls(values: &FlagValues, prefix: &str) -> Result<TlsSettings, TlsError> {
     let peer = !prefix.is_empty();
     let path = |name: &str| values.non_empty_text(&format!("{prefix}{name}")).map(PathBuf::from);
-    let version =
-        |name, default| values.non_empty_text(name).map_or(Ok(default), |text| TlsVersion::parse(name, &text));
+    let version = |name, default| {
+        values.non_empty_text(name).map_or(Ok(default), |text| TlsVersion::parse(name, &text))
+    };
     Ok(TlsSettings {
         cert_file: path("cert-file"),
         key_file: path("key-file"),

@@ -10,13 +10,13 @@
 
 mod auth_token;
 mod auto_compaction;
+mod command_line;
 mod config_file;
 mod discovery;
 mod environment;
 mod feature_gates;
 mod help;
 mod member;
-mod command_line;
 mod table;
 mod values;
 
@@ -24,14 +24,14 @@ use quorate_server::settings::go_values;
 
 pub use auth_token::AuthTokenError;
 pub use auto_compaction::RetentionError;
+pub use command_line::{ParsedCommandLine, read};
 pub use config_file::ConfigFileError;
 pub use discovery::DiscoverySettingsError;
 pub use environment::EnvVariableError;
-pub use help::{INTRODUCTION, USAGE_HINT, page, flag_help};
+pub use help::{INTRODUCTION, USAGE_HINT, flag_help, page};
 pub use member::{Settings, SettingsError};
-pub use command_line::{ParsedCommandLine, read};
 pub use table::all;
-pub use values::{UnsupportedFlagError, ValueSource, FlagValues};
+pub use values::{FlagValues, UnsupportedFlagError, ValueSource};
 
 /// The section of `--help` in which a flag is listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,13 @@ impl FlagGroup {
     ];
 
     /// Defines a supported flag in this group.
-    const fn flag(self, name: &'static str, kind: ValueKind, default: &'static str, help: &'static str) -> Flag {
+    const fn flag(
+        self,
+        name: &'static str,
+        kind: ValueKind,
+        default: &'static str,
+        help: &'static str,
+    ) -> Flag {
         Flag { group: self, name, kind, default, status: FlagSupport::Supported, help }
     }
 

@@ -134,8 +134,9 @@ impl FlagValues {
                 FlagSupport::Renamed(_) => unreachable!("an alias's value is stored under its target"),
                 FlagSupport::Unsupported(_) if *value == flag.default_value() || is_off(value) => {}
                 FlagSupport::Unsupported(reason) => return Err(UnsupportedFlagError(name, reason)),
-                FlagSupport::Ignored(reason) => notices
-                    .push(Notice::warning(format!("--{name} is accepted but ignored: {reason}"))),
+                FlagSupport::Ignored(reason) => {
+                    notices.push(Notice::warning(format!("--{name} is accepted but ignored: {reason}")))
+                }
             }
         }
         Ok(notices)

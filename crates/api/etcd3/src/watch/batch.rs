@@ -67,7 +67,11 @@ impl EventBatch {
     }
 
     /// Calls `deliver` once for each watcher.
-    pub fn distribute(mut self, header: &pb::ResponseHeader, mut deliver: impl FnMut(WatchId, &mut WatcherEvents)) {
+    pub fn distribute(
+        mut self,
+        header: &pb::ResponseHeader,
+        mut deliver: impl FnMut(WatchId, &mut WatcherEvents),
+    ) {
         self.deliveries.sort_by_key(|(watch, _)| *watch);
         let mut watcher_events =
             WatcherEvents { header: *header, revisions: Vec::new(), encoded_for: None, messages: Vec::new() };

@@ -9,11 +9,11 @@ use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_member::MemberHandle;
 use quorate_models::keys::watch::RevisionEvents;
-use quorate_models::keys::{KeyEvent, EventKind, KeyValue, Value, load_previous};
+use quorate_models::keys::{EventKind, KeyEvent, KeyValue, Value, load_previous};
 use quorate_net::grpc;
 
-use crate::responses;
 use crate::errors::Status;
+use crate::responses;
 
 mod tag {
     pub const EVENT_TYPE: u32 = 1;
@@ -75,7 +75,8 @@ fn encode_event(event: &KeyEvent, value: &[u8]) -> Bytes {
 pub async fn previous(handle: &MemberHandle, event: &KeyEvent) -> Result<Bytes, Status> {
     let Some(previous_kv) = &event.previous else { return Ok(Bytes::new()) };
     let is_resolved = previous_kv.meta.mod_revision != event.kv.meta.mod_revision;
-    let loaded = if is_resolved { responses::value(handle, previous_kv.value.clone()).await.ok() } else { None };
+    let loaded =
+        if is_resolved { responses::value(handle, previous_kv.value.clone()).await.ok() } else { None };
     let (kv, value) = match loaded {
         Some(value) => (previous_kv.clone(), value),
         // An event can outlive the file that it refers to, so look the version up again.
@@ -114,7 +115,8 @@ pub fn messages(
             len += revisions[index].1.iter().map(EncodedEvent::encoded_len).sum::<usize>();
             index += 1;
         }
-        let events: Vec<&EncodedEvent> = revisions[start..index].iter().flat_map(|(_, events)| events).collect();
+        let events: Vec<&EncodedEvent> =
+            revisions[start..index].iter().flat_map(|(_, events)| events).collect();
         match fragment_bytes {
             Some(max) if len > max => fragments(header, watch_id, &events, max, &mut out),
             _ => out.push(message(header, watch_id, &events, false)),

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_models::AuthRevision;
-use quorate_models::keys::watch::{WatchMatches, RevisionEvents, WatchId, WatchSet, Watcher};
+use quorate_models::keys::watch::{RevisionEvents, WatchId, WatchMatches, WatchSet, Watcher};
 use quorate_models::keys::{KeysError, RangeEnd, history_slice};
 use quorate_net::grpc;
 use quorate_net::listener::BodySender;
@@ -155,7 +155,12 @@ impl WatchHub {
         self.shared.metrics.watch_streams.dec();
     }
 
-    fn remove_watcher(&self, set: &mut WatchSet, targets: &mut HashMap<WatchId, WatchTarget>, slot: WatcherSlot) {
+    fn remove_watcher(
+        &self,
+        set: &mut WatchSet,
+        targets: &mut HashMap<WatchId, WatchTarget>,
+        slot: WatcherSlot,
+    ) {
         match slot {
             WatcherSlot::Active(watch) => {
                 set.remove(watch);
@@ -172,7 +177,11 @@ impl WatchHub {
     fn send_response(&self, stream: &WatchStream, revision: Revision, response: pb::WatchResponse) {
         let response = pb::WatchResponse { header: Some(self.header(revision)), ..response };
         let message = grpc::framed(&response);
-        self.shared.metrics.watch_sent(&WatchSendTotals { messages: 1, bytes: message.len() as u64, events: 0 });
+        self.shared.metrics.watch_sent(&WatchSendTotals {
+            messages: 1,
+            bytes: message.len() as u64,
+            events: 0,
+        });
         stream.outgoing.push(message);
     }
 
@@ -235,7 +244,11 @@ impl WatchHub {
             stream.permissions.insert(watch_id, permission);
         }
         self.shared.metrics.watchers.inc();
-        self.send_response(stream, latest_revision, pb::WatchResponse { watch_id, created: true, ..Default::default() });
+        self.send_response(
+            stream,
+            latest_revision,
+            pb::WatchResponse { watch_id, created: true, ..Default::default() },
+        );
         self.wake.notify_one();
     }
 
@@ -267,7 +280,9 @@ impl WatchHub {
             for watch_id in stream.watchers.keys() {
                 let access = &self.shared.access;
                 let allowed = match stream.permissions.get(watch_id) {
-                    Some(permission) => access.may_still_read(handle, &permission.user, &permission.key, &permission.end),
+                    Some(permission) => {
+                        access.may_still_read(handle, &permission.user, &permission.key, &permission.end)
+                    }
                     // The watcher was created before authentication was enabled.
                     None => auth_revision == AuthRevision(0),
                 };
@@ -425,7 +440,8 @@ impl WatchHub {
             }
             let recipients: Vec<_> = {
                 let state = self.lock();
-                let with_options = |(watch, indexes)| Some((watch, state.targets.get(&watch)?.prev_kv, indexes));
+                let with_options =
+                    |(watch, indexes)| Some((watch, state.targets.get(&watch)?.prev_kv, indexes));
                 let watchers = matches.by_watcher().filter_map(with_options);
                 watchers
                     .flat_map(|(watch, prev_kv, indexes)| {
@@ -445,11 +461,20 @@ impl WatchHub {
         let mut state = self.lock();
         self.reauthorize(&mut state);
         let mut sent = WatchSendTotals::default();
-        batch.distribute(&header, |watch, events| self.enqueue(&mut state, watch, events, in_parts, &mut sent));
+        batch.distribute(&header, |watch, events| {
+            self.enqueue(&mut state, watch, events, in_parts, &mut sent)
+        });
         self.shared.metrics.watch_sent(&sent);
     }
 
-    fn enqueue(&self, state: &mut HubState, watch: WatchId, events: &mut WatcherEvents, in_parts: bool, sent: &mut WatchSendTotals) {
+    fn enqueue(
+        &self,
+        state: &mut HubState,
+        watch: WatchId,
+        events: &mut WatcherEvents,
+        in_parts: bool,
+        sent: &mut WatchSendTotals,
+    ) {
         // The watcher may have been canceled in the meantime.
         let Some(target) = state.targets.get_mut(&watch) else { return };
         let Some(stream) = state.streams.get_mut(&target.stream) else { return };

@@ -26,7 +26,7 @@ use super::access::{CallContext, RequiredPermission};
 use super::errors::{CANCELED, NO_LEADER, STOPPED, Status, WATCH_COMPACTED, WATCH_EMPTY_RANGE};
 use super::metrics::CallMetrics;
 use super::requests::range_end;
-use hub::{CreateWatcher, WatchPermission, StreamId};
+use hub::{CreateWatcher, StreamId, WatchPermission};
 
 pub use hub::WatchHub;
 
@@ -152,7 +152,8 @@ impl WatchStreamTask {
                     end: watcher.end.clone(),
                 });
                 let pb::WatchCreateRequest { watch_id, progress_notify, fragment, .. } = request;
-                let create = CreateWatcher { permission: reader, watcher, watch_id, progress_notify, fragment };
+                let create =
+                    CreateWatcher { permission: reader, watcher, watch_id, progress_notify, fragment };
                 self.thread.hub.create(self.stream, create);
             }
             Err(status) => self.thread.hub.reject(self.stream, &status.to_rpc_error_string()),

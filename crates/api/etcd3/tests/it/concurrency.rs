@@ -15,7 +15,12 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn lease(cluster: &Cluster, ttl: i64) -> i64 {
     let mut leases = LeaseClient::new(cluster.channel().await);
-    leases.lease_grant(pb::LeaseGrantRequest { ttl, id: 0 }).await.expect("the lease is granted").into_inner().id
+    leases
+        .lease_grant(pb::LeaseGrantRequest { ttl, id: 0 })
+        .await
+        .expect("the lease is granted")
+        .into_inner()
+        .id
 }
 
 async fn revoke(cluster: &Cluster, id: i64) {
@@ -49,7 +54,10 @@ async fn spawn_lock(cluster: &Cluster, lease: i64) -> LockTask {
 }
 
 async fn await_lock(task: LockTask) -> Result<lock::LockResponse, Status> {
-    tokio::time::timeout(TIMEOUT, task).await.expect("the lock request completes in time").expect("the task does not panic")
+    tokio::time::timeout(TIMEOUT, task)
+        .await
+        .expect("the lock request completes in time")
+        .expect("the task does not panic")
 }
 
 async fn unlock(cluster: &Cluster, key: bytes::Bytes) {
@@ -139,7 +147,13 @@ async fn campaign(
     let mut client = ElectionClient::new(cluster.channel().await);
     let request = election::CampaignRequest { name: "q".into(), lease, value: value.into() };
     tokio::spawn(async move {
-        client.campaign(request).await.expect("elected").into_inner().leader.expect("the response has a leader key")
+        client
+            .campaign(request)
+            .await
+            .expect("elected")
+            .into_inner()
+            .leader
+            .expect("the response has a leader key")
     })
 }
 
@@ -157,11 +171,23 @@ async fn an_election_has_one_leader_whom_observers_see() {
     assert_eq!((first.key.clone(), first.lease), (format!("q/{a:x}").into(), a));
     let second = campaign(&cluster, b, "two").await;
     wait_for_queue(&cluster, 2).await;
-    let leader_kv = client.leader(name()).await.expect("a leader was elected").into_inner().kv.expect("the response has a key-value pair");
+    let leader_kv = client
+        .leader(name())
+        .await
+        .expect("a leader was elected")
+        .into_inner()
+        .kv
+        .expect("the response has a key-value pair");
     assert_eq!(leader_kv.value, "one");
     let mut next = async || {
         let response = tokio::time::timeout(TIMEOUT, observed.message()).await;
-        response.expect("a response arrives in time").expect("the stream does not fail").expect("the stream does not end").kv.expect("the response has a key-value pair").value
+        response
+            .expect("a response arrives in time")
+            .expect("the stream does not fail")
+            .expect("the stream does not end")
+            .kv
+            .expect("the response has a key-value pair")
+            .value
     };
     assert_eq!(next().await, "one");
     let value = "one more".into();
@@ -179,10 +205,8 @@ async fn an_election_has_one_leader_whom_observers_see() {
     let late = election::ProclaimRequest { leader: Some(first.clone()), value: "late".into() };
     let late = client.proclaim(late).await.expect_err("the former leader cannot proclaim");
     assert_eq!((late.code(), late.message()), (Code::Unknown, "election: not leader"));
-    client
-        .resign(election::ResignRequest { leader: Some(first) })
-        .await
-        .expect("resigning is idempotent");
-    let unnamed = client.resign(election::ResignRequest { leader: None }).await.expect_err("the leader key is missing");
+    client.resign(election::ResignRequest { leader: Some(first) }).await.expect("resigning is idempotent");
+    let unnamed =
+        client.resign(election::ResignRequest { leader: None }).await.expect_err("the leader key is missing");
     assert_eq!(unnamed.message(), "\"leader\" field must be provided");
 }

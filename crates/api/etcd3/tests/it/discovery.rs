@@ -58,7 +58,8 @@ async fn members_register_with_a_running_cluster() {
     assert!(matches!(error, DiscoveryError::NoSize(_)), "{error}");
     let client = Client::new([endpoint]).expect("the endpoint is valid");
     client.put("/_etcd/registry/blue/_config/size", "2").await.expect("put");
-    let (a, b) = tokio::join!(discovery.complete(member("a", &url_a)), discovery.complete(member("b", &url_b)));
+    let (a, b) =
+        tokio::join!(discovery.complete(member("a", &url_a)), discovery.complete(member("b", &url_b)));
     let (a, b) = (Server::start(a.expect("found")), Server::start(b.expect("found")));
     let (a, b) = (a.expect("the member starts"), b.expect("the member starts"));
     a.ready().await.expect("ready");
@@ -66,7 +67,8 @@ async fn members_register_with_a_running_cluster() {
     assert_eq!(names(&a).await, ["a", "b"]);
     // A member that stopped before bootstrapping finds its registration again. A third member is rejected.
     let _ = discovery.complete(member("a", &url_a)).await.expect("the member is already registered");
-    let late = discovery.complete(member("c", &free_url())).await.expect_err("two members have already registered");
+    let late =
+        discovery.complete(member("c", &free_url())).await.expect_err("two members have already registered");
     assert!(matches!(late, DiscoveryError::Full { size: 2 }), "{late}");
     a.shutdown().await;
     b.shutdown().await;
@@ -75,7 +77,8 @@ async fn members_register_with_a_running_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_register_in_a_directory_of_the_v2_api() {
-    let running = Server::start(member("service", "http://127.0.0.1:0").enable_v2(true)).expect("the member starts");
+    let running =
+        Server::start(member("service", "http://127.0.0.1:0").enable_v2(true)).expect("the member starts");
     running.ready().await.expect("ready");
     let url = format!("http://{}/v2/keys/t", running.client_addrs()[0]);
     let discovery = Discovery::Url { url: url.clone(), proxy: String::new() };
@@ -83,11 +86,13 @@ async fn members_register_in_a_directory_of_the_v2_api() {
     let error = discovery.complete(member("a", &url_a)).await.expect_err("the cluster size is not set");
     assert!(matches!(error, DiscoveryError::NoSize(_)), "{error}");
     put(running.client_addrs()[0], "/v2/keys/t/_config/size", "value=2");
-    let (a, b) = tokio::join!(discovery.complete(member("a", &url_a)), discovery.complete(member("b", &url_b)));
+    let (a, b) =
+        tokio::join!(discovery.complete(member("a", &url_a)), discovery.complete(member("b", &url_b)));
     let (a, b) = (a.expect("found").check(), b.expect("found").check());
     assert!(a.is_ok() && b.is_ok(), "{a:?} {b:?}");
     let _ = discovery.complete(member("a", &url_a)).await.expect("the member is already registered");
-    let late = discovery.complete(member("c", &free_url())).await.expect_err("two members have already registered");
+    let late =
+        discovery.complete(member("c", &free_url())).await.expect_err("two members have already registered");
     assert!(matches!(late, DiscoveryError::Full { size: 2 }), "{late}");
     running.shutdown().await;
 }

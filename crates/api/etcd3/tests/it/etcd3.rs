@@ -32,7 +32,8 @@ impl TestWatchStream {
     async fn open(cluster: &Cluster) -> Self {
         let (requests, receiver) = mpsc::channel(64);
         let mut client = WatchClient::new(cluster.channel().await);
-        let responses = client.watch(ReceiverStream::new(receiver)).await.expect("the watch stream opens").into_inner();
+        let responses =
+            client.watch(ReceiverStream::new(receiver)).await.expect("the watch stream opens").into_inner();
         Self { requests, responses }
     }
 
@@ -48,7 +49,9 @@ impl TestWatchStream {
 
     async fn next(&mut self) -> pb::WatchResponse {
         let next = tokio::time::timeout(TIMEOUT, self.responses.message()).await;
-        next.expect("a response arrives in time").expect("the stream does not fail").expect("the stream does not end")
+        next.expect("a response arrives in time")
+            .expect("the stream does not fail")
+            .expect("the stream does not end")
     }
 }
 
@@ -64,17 +67,27 @@ async fn keys_are_put_read_and_deleted() {
     let header = first.header.expect("the response has a header");
     assert_eq!(header.revision, 2, "an empty store is at revision 1");
     assert!(header.cluster_id != 0 && header.member_id != 0 && header.raft_term != 0);
-    let again =
-        client.put(pb::PutRequest { prev_kv: true, ..put("a", "2") }).await.expect("the put succeeds").into_inner();
+    let again = client
+        .put(pb::PutRequest { prev_kv: true, ..put("a", "2") })
+        .await
+        .expect("the put succeeds")
+        .into_inner();
     assert_eq!(again.prev_kv.expect("the previous value is returned").value, "1");
     client.put(put("b", "3")).await.expect("the put succeeds");
 
-    let read = client.range(pb::RangeRequest { limit: 1, ..all() }).await.expect("the range request succeeds").into_inner();
+    let read = client
+        .range(pb::RangeRequest { limit: 1, ..all() })
+        .await
+        .expect("the range request succeeds")
+        .into_inner();
     assert_eq!((read.kvs.len(), read.count, read.more), (1, 2, true));
     assert_eq!((read.kvs[0].create_revision, read.kvs[0].mod_revision, read.kvs[0].version), (2, 3, 2));
     let past = pb::RangeRequest { revision: 2, ..all() };
     assert_eq!(client.range(past).await.expect("the range request succeeds").into_inner().kvs[0].value, "1");
-    let future = client.range(pb::RangeRequest { revision: 99, ..all() }).await.expect_err("the revision is in the future");
+    let future = client
+        .range(pb::RangeRequest { revision: 99, ..all() })
+        .await
+        .expect_err("the revision is in the future");
     assert_eq!(future.code(), Code::OutOfRange);
     assert_eq!(future.message(), "etcdserver: mvcc: required revision is a future revision");
 
@@ -146,9 +159,7 @@ async fn a_watcher_gets_each_change_once_and_in_order() {
     let duplicate = watch.create(pb::WatchCreateRequest { watch_id: 7, ..prefix("x", "", 0) }).await;
     assert!(duplicate.created && duplicate.canceled && duplicate.watch_id == -1);
     assert_eq!(duplicate.cancel_reason, "mvcc: duplicate watch ID provided on the WatchStream");
-    watch
-        .send(pb::watch_request::RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 7 }))
-        .await;
+    watch.send(pb::watch_request::RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 7 })).await;
     let canceled = watch.next().await;
     assert!(canceled.canceled && canceled.watch_id == 7);
 }
@@ -160,7 +171,10 @@ async fn watch_of_compacted_history_reports_compact_revision() {
     for value in ["1", "2", "3"] {
         client.put(put("k", value)).await.expect("the put succeeds");
     }
-    client.compact(pb::CompactionRequest { revision: 4, physical: true }).await.expect("the compaction succeeds");
+    client
+        .compact(pb::CompactionRequest { revision: 4, physical: true })
+        .await
+        .expect("the compaction succeeds");
     let mut watch = TestWatchStream::open(&cluster).await;
     assert!(watch.create(prefix("k", "", 2)).await.created);
     let canceled = watch.next().await;
@@ -184,7 +198,11 @@ async fn slow_watcher_receives_every_event_exactly_once() {
     let mut revisions = Vec::new();
     while revisions.len() < PUTS as usize {
         let events = watch.next().await.events;
-        revisions.extend(events.iter().map(|event| event.kv.as_ref().expect("the event has a key-value pair").mod_revision));
+        revisions.extend(
+            events
+                .iter()
+                .map(|event| event.kv.as_ref().expect("the event has a key-value pair").mod_revision),
+        );
     }
     assert_eq!(revisions, (2..2 + PUTS).collect::<Vec<_>>());
 }
@@ -194,8 +212,11 @@ async fn leases_are_granted_kept_alive_and_revoked() {
     let cluster = Cluster::start().await;
     let mut leases = LeaseClient::new(cluster.channel().await);
     let mut client = KvClient::new(cluster.channel().await);
-    let granted =
-        leases.lease_grant(pb::LeaseGrantRequest { ttl: 100, id: 0 }).await.expect("the lease is granted").into_inner();
+    let granted = leases
+        .lease_grant(pb::LeaseGrantRequest { ttl: 100, id: 0 })
+        .await
+        .expect("the lease is granted")
+        .into_inner();
     assert_eq!(granted.ttl, 100);
     assert!(granted.id > 0);
     client.put(pb::PutRequest { lease: granted.id, ..put("k", "v") }).await.expect("the put succeeds");
@@ -205,10 +226,21 @@ async fn leases_are_granted_kept_alive_and_revoked() {
     assert!((95..=100).contains(&remaining.ttl), "{} seconds left", remaining.ttl);
     let alive = tokio_stream::iter([granted.id, 404].map(|id| pb::LeaseKeepAliveRequest { id }));
     let mut alive = leases.lease_keep_alive(alive).await.expect("the stream opens").into_inner();
-    assert_eq!(alive.message().await.expect("the stream does not fail").expect("a response arrives").ttl, 100);
-    assert_eq!(alive.message().await.expect("the stream does not fail").expect("a response arrives").ttl, 0, "an unknown lease has a TTL of 0");
+    assert_eq!(
+        alive.message().await.expect("the stream does not fail").expect("a response arrives").ttl,
+        100
+    );
+    assert_eq!(
+        alive.message().await.expect("the stream does not fail").expect("a response arrives").ttl,
+        0,
+        "an unknown lease has a TTL of 0"
+    );
     leases.lease_revoke(pb::LeaseRevokeRequest { id: granted.id }).await.expect("the lease is revoked");
-    assert_eq!(client.range(all()).await.expect("the range request succeeds").into_inner().count, 0, "the lease's key is deleted");
+    assert_eq!(
+        client.range(all()).await.expect("the range request succeeds").into_inner().count,
+        0,
+        "the lease's key is deleted"
+    );
     let missing = leases.lease_revoke(pb::LeaseRevokeRequest { id: granted.id }).await.expect_err("gone");
     assert_eq!(
         (missing.code(), missing.message()),
@@ -221,12 +253,14 @@ async fn pipelined_keep_alive_responses_arrive_in_order() {
     const LEASES: i64 = 10_000;
     let cluster = Cluster::start().await;
     let mut leases = LeaseClient::new(cluster.channel().await);
-    let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: 100, id: 1 }).await.expect("the lease is granted");
+    let granted =
+        leases.lease_grant(pb::LeaseGrantRequest { ttl: 100, id: 1 }).await.expect("the lease is granted");
     assert_eq!(granted.into_inner().id, 1);
     let requests = tokio_stream::iter((1..=LEASES).map(|id| pb::LeaseKeepAliveRequest { id }));
     let mut alive = leases.lease_keep_alive(requests).await.expect("the stream opens").into_inner();
     for id in 1..=LEASES {
-        let response = alive.message().await.expect("the stream does not fail").expect("every request has a response");
+        let response =
+            alive.message().await.expect("the stream does not fail").expect("every request has a response");
         assert_eq!((response.id, response.ttl), (id, if id == 1 { 100 } else { 0 }));
     }
     assert_eq!(alive.message().await.expect("the stream does not fail"), None);
@@ -248,7 +282,8 @@ async fn nospace_alarm_rejects_only_puts() {
     client.delete_range(delete).await.expect("deletes still succeed");
     maintenance.timer(pb::AlarmRequest { action: 2, member_id: 0, alarm: 0 }).await.expect("cleared");
     client.put(put("k", "v")).await.expect("the put succeeds");
-    let status = maintenance.status(pb::StatusRequest {}).await.expect("the status request succeeds").into_inner();
+    let status =
+        maintenance.status(pb::StatusRequest {}).await.expect("the status request succeeds").into_inner();
     assert_eq!((status.version.as_str(), status.errors.len()), ("3.7.1", 0));
 }
 
@@ -262,7 +297,11 @@ async fn downgrade_is_validated_like_etcd_but_never_enabled() {
         maintenance.downgrade(request).await.map(|response| response.into_inner().version)
     };
     for (action, version) in [(validate, "3.6"), (validate, "3.6.14"), (cancel, "")] {
-        assert_eq!(downgrade(action, version).await.expect("the downgrade request succeeds"), "3.7", "{version}");
+        assert_eq!(
+            downgrade(action, version).await.expect("the downgrade request succeeds"),
+            "3.7",
+            "{version}"
+        );
     }
     for (action, version, text) in [
         (validate, "3.5", "etcdserver: invalid downgrade target version"),

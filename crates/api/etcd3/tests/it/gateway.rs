@@ -39,7 +39,11 @@ async fn post(addr: SocketAddr, path: &str, body: &Value) -> (u16, Value) {
 async fn post_ok(addr: SocketAddr, path: &str, body: Value) -> Value {
     let (status, mut response) = post(addr, path, &body).await;
     assert_eq!(status, 200, "{path} {body}: {response}");
-    let header = response.as_object_mut().expect("the response is an object").remove("header").expect("the response has a header");
+    let header = response
+        .as_object_mut()
+        .expect("the response is an object")
+        .remove("header")
+        .expect("the response has a header");
     assert!(header["cluster_id"].as_str().is_some_and(|id| id.parse::<u64>().is_ok()), "{header}");
     response
 }
@@ -73,7 +77,10 @@ async fn keys_are_put_read_and_deleted() {
     let deleted = post_ok(addr, "/v3/kv/deleterange", json!({"key": foo, "prev_kv": true})).await;
     assert_eq!(deleted, json!({"deleted": "1", "prev_kvs": [stored]}));
     assert_eq!(post_ok(addr, "/v3/kv/range", json!({"key": foo})).await, json!({}));
-    assert_eq!(post_ok(addr, "/v3/kv/compaction", json!({"revision": "3", "physical": true})).await, json!({}));
+    assert_eq!(
+        post_ok(addr, "/v3/kv/compaction", json!({"revision": "3", "physical": true})).await,
+        json!({})
+    );
 }
 
 #[tokio::test]
@@ -101,7 +108,11 @@ async fn leases_locks_members_and_status() {
     let granted = post_ok(addr, "/v3/lease/grant", json!({"TTL": 100, "ID": "77"})).await;
     assert_eq!(granted, json!({"ID": "77", "TTL": "100"}));
     let (status, keep_alive) = post(addr, "/v3/lease/keepalive", &json!({"ID": "77"})).await;
-    assert_eq!((status, &keep_alive["result"]["TTL"]), (200, &json!("100")), "the stream has one result line: {keep_alive}");
+    assert_eq!(
+        (status, &keep_alive["result"]["TTL"]),
+        (200, &json!("100")),
+        "the stream has one result line: {keep_alive}"
+    );
     let remaining = post_ok(addr, "/v3/kv/lease/timetolive", json!({"ID": 77, "keys": true})).await;
     assert_eq!((&remaining["ID"], &remaining["grantedTTL"]), (&json!("77"), &json!("100")));
     let locked = post_ok(addr, "/v3/lock/lock", json!({"name": base64("l"), "lease": "77"})).await;
@@ -269,7 +280,10 @@ async fn send_json(socket: &mut Socket, message: Value) {
 
 /// Returns the next message, or `None` if the member closes the socket.
 async fn receive_json(socket: &mut Socket) -> Option<Value> {
-    let frame = tokio::time::timeout(TIMEOUT, socket.read_frame()).await.expect("a frame arrives in time").expect("open");
+    let frame = tokio::time::timeout(TIMEOUT, socket.read_frame())
+        .await
+        .expect("a frame arrives in time")
+        .expect("open");
     (frame.opcode == OpCode::Text).then(|| serde_json::from_slice(&frame.payload).expect("JSON"))
 }
 
@@ -279,12 +293,18 @@ async fn a_websocket_carries_a_call() {
     let mut watch = socket(cluster.addr, "/v3/watch").await;
     for key in ["a", "b"] {
         send_json(&mut watch, json!({"create_request": {"key": base64(key)}})).await;
-        assert_eq!(receive_json(&mut watch).await.expect("the watcher is created")["result"]["created"], true);
+        assert_eq!(
+            receive_json(&mut watch).await.expect("the watcher is created")["result"]["created"],
+            true
+        );
     }
     // A unary call runs without waiting for the client to close the socket, and then closes it.
     let mut put = socket(cluster.addr, "/v3/kv/put").await;
     send_json(&mut put, json!({"key": base64("b"), "value": base64("v")})).await;
     assert_eq!(receive_json(&mut put).await.expect("a response arrives")["header"]["revision"], "2");
     assert_eq!(receive_json(&mut put).await, None);
-    assert_eq!(receive_json(&mut watch).await.expect("an event arrives")["result"]["events"][0]["kv"]["key"], base64("b"));
+    assert_eq!(
+        receive_json(&mut watch).await.expect("an event arrives")["result"]["events"][0]["kv"]["key"],
+        base64("b")
+    );
 }

@@ -19,7 +19,9 @@ async fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     stream.write_all(bytes).await.expect("written");
     let mut response = Vec::new();
     // A connection reset counts as a close.
-    let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await.expect("the connection is closed in time");
+    let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response))
+        .await
+        .expect("the connection is closed in time");
     response
 }
 

@@ -47,10 +47,14 @@ async fn puts_over_quota_are_rejected_until_space_is_freed() {
     };
     tokio::time::timeout(TIMEOUT, raised).await.expect("the alarm is raised");
     let read = client.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await;
-    let revision = read.expect("reads still succeed").into_inner().header.expect("the response has a header").revision;
+    let revision =
+        read.expect("reads still succeed").into_inner().header.expect("the response has a header").revision;
     let delete = pb::DeleteRangeRequest { key: "other".into(), ..Default::default() };
     client.delete_range(delete).await.expect("deletes still succeed");
-    client.compact(pb::CompactionRequest { revision, physical: true }).await.expect("compaction still succeeds");
+    client
+        .compact(pb::CompactionRequest { revision, physical: true })
+        .await
+        .expect("compaction still succeeds");
     let accepted = async {
         while client.put(put("k", "small")).await.is_err() {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -79,10 +83,13 @@ async fn periodic_auto_compaction_removes_old_history() {
             }
         }
     };
-    let compacted = tokio::time::timeout(TIMEOUT, wait_for_compaction).await.expect("the revision is compacted in time");
+    let compacted =
+        tokio::time::timeout(TIMEOUT, wait_for_compaction).await.expect("the revision is compacted in time");
     assert_eq!(compacted.message(), "etcdserver: mvcc: required revision has been compacted");
-    let now =
-        client.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await.expect("the range request succeeds");
+    let now = client
+        .range(pb::RangeRequest { key: "k".into(), ..Default::default() })
+        .await
+        .expect("the range request succeeds");
     assert_eq!(now.into_inner().kvs[0].value, "3");
 }
 
@@ -102,10 +109,18 @@ async fn response_over_memory_budget_is_rejected() {
     client.txn(read("")).await.expect("one value fits");
     let rejection = client.txn(read("k3")).await.expect_err("two values exceed the budget");
     assert_eq!(rejection.code(), Code::ResourceExhausted);
-    assert!(rejection.message().contains("does not fit in the response memory budget"), "{}", rejection.message());
+    assert!(
+        rejection.message().contains("does not fit in the response memory budget"),
+        "{}",
+        rejection.message()
+    );
     let delete = pb::DeleteRangeRequest { key: "k1".into(), range_end: "k3".into(), prev_kv: true };
     let rejection = client.delete_range(delete).await.expect_err("the previous values exceed the budget");
-    assert!(rejection.message().starts_with("etcdserver: the change was applied, but "), "{}", rejection.message());
+    assert!(
+        rejection.message().starts_with("etcdserver: the change was applied, but "),
+        "{}",
+        rejection.message()
+    );
     client.txn(read("k3")).await.expect("the budget is released and the keys are deleted");
 }
 
@@ -143,12 +158,17 @@ async fn large_revision_is_fragmented_only_on_request() {
     for (fragment, stream) in &mut responses {
         let (mut keys, mut parts) = (0, 0);
         while keys < 18 {
-            let next = tokio::time::timeout(TIMEOUT, stream.message()).await.expect("a response arrives in time");
+            let next =
+                tokio::time::timeout(TIMEOUT, stream.message()).await.expect("a response arrives in time");
             let response = next.expect("the stream does not fail").expect("the stream does not end");
             keys += response.events.len();
             parts += 1;
             assert!(response.events.iter().all(|event| event.prev_kv.is_some()));
-            assert_eq!(response.fragment, *fragment && keys < 18, "all fragments except the last have the flag set");
+            assert_eq!(
+                response.fragment,
+                *fragment && keys < 18,
+                "all fragments except the last have the flag set"
+            );
         }
         assert_eq!(keys, 18);
         assert_eq!(parts > 1, *fragment, "{parts} parts");

@@ -1,12 +1,12 @@
 //! Tests of the etcd v3 API: an in-memory member behind a real port, and real clients.
 
+mod concurrency;
 mod deadlines;
 mod discovery;
 mod etcd3;
 mod gateway;
 mod hostile;
 mod limits;
-mod concurrency;
 mod rejections;
 mod restore;
 mod shutdown;

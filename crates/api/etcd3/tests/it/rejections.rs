@@ -43,7 +43,8 @@ async fn out_of_range_ttl_is_rejected_or_raised_to_minimum() {
     let longest = grant(&mut leases, 0, 9_000_000_000).await.expect("the maximum TTL is accepted");
     assert_eq!(longest.ttl, 9_000_000_000);
     for ttl in [0, -1, i64::MIN] {
-        let shortest = grant(&mut leases, 0, ttl).await.expect("as in etcd, the TTL is raised to the minimum");
+        let shortest =
+            grant(&mut leases, 0, ttl).await.expect("as in etcd, the TTL is raised to the minimum");
         assert!((1..=2).contains(&shortest.ttl), "{ttl}: {}", shortest.ttl);
     }
 }
@@ -62,9 +63,17 @@ async fn duplicate_and_unknown_leases_are_rejected() {
     let txn = pb::TxnRequest { success: vec![op], ..Default::default() };
     assert_rejected(keys.txn(txn).await, Code::NotFound, "etcdserver: requested lease not found");
     let revoke = pb::LeaseRevokeRequest { id: 78 };
-    assert_rejected(leases.lease_revoke(revoke).await, Code::NotFound, "etcdserver: requested lease not found");
+    assert_rejected(
+        leases.lease_revoke(revoke).await,
+        Code::NotFound,
+        "etcdserver: requested lease not found",
+    );
     let request = pb::LeaseTimeToLiveRequest { id: 78, keys: true };
-    let unknown = leases.lease_time_to_live(request).await.expect("as in etcd, an unknown lease is not an error").into_inner();
+    let unknown = leases
+        .lease_time_to_live(request)
+        .await
+        .expect("as in etcd, an unknown lease is not an error")
+        .into_inner();
     assert_eq!((unknown.id, unknown.ttl), (78, -1));
 }
 
@@ -87,7 +96,8 @@ async fn lease_flood_stops_at_quota_and_revocation_frees_space() {
         (rejection.code(), rejection.message()),
         (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
     );
-    let listed = leases.lease_leases(pb::LeaseLeasesRequest {}).await.expect("the leases can be listed").into_inner();
+    let listed =
+        leases.lease_leases(pb::LeaseLeasesRequest {}).await.expect("the leases can be listed").into_inner();
     assert_eq!(listed.leases.len(), lease_ids.len());
     for id in lease_ids {
         leases.lease_revoke(pb::LeaseRevokeRequest { id }).await.expect("revocations still succeed");
@@ -114,7 +124,11 @@ async fn lease_key_list_over_memory_budget_is_rejected() {
     let request = |keys| pb::LeaseTimeToLiveRequest { id: lease, keys };
     let rejection = leases.lease_time_to_live(request(true)).await.expect_err("the keys exceed the budget");
     assert_eq!(rejection.code(), Code::ResourceExhausted);
-    assert!(rejection.message().contains("does not fit in the response memory budget"), "{}", rejection.message());
+    assert!(
+        rejection.message().contains("does not fit in the response memory budget"),
+        "{}",
+        rejection.message()
+    );
     leases.lease_time_to_live(request(false)).await.expect("the response fits without the keys");
 }
 
@@ -122,12 +136,24 @@ async fn lease_key_list_over_memory_budget_is_rejected() {
 async fn invalid_membership_changes_are_rejected() {
     let cluster = Cluster::start().await;
     let mut members = ClusterClient::new(cluster.channel().await);
-    let own_id = members.member_list(pb::MemberListRequest::default()).await.expect("the members can be listed").into_inner();
+    let own_id = members
+        .member_list(pb::MemberListRequest::default())
+        .await
+        .expect("the members can be listed")
+        .into_inner();
     let own_id = own_id.members[0].id;
     let urls = |url: &str| vec![url.to_owned()];
     let unknown = (Code::NotFound, "etcdserver: member not found");
-    assert_rejected(members.member_remove(pb::MemberRemoveRequest { id: UNKNOWN_MEMBER_ID }).await, unknown.0, unknown.1);
-    assert_rejected(members.member_promote(pb::MemberPromoteRequest { id: UNKNOWN_MEMBER_ID }).await, unknown.0, unknown.1);
+    assert_rejected(
+        members.member_remove(pb::MemberRemoveRequest { id: UNKNOWN_MEMBER_ID }).await,
+        unknown.0,
+        unknown.1,
+    );
+    assert_rejected(
+        members.member_promote(pb::MemberPromoteRequest { id: UNKNOWN_MEMBER_ID }).await,
+        unknown.0,
+        unknown.1,
+    );
     let update = pb::MemberUpdateRequest { id: UNKNOWN_MEMBER_ID, peer_ur_ls: urls("http://127.0.0.1:1") };
     assert_rejected(members.member_update(update).await, unknown.0, unknown.1);
     let add = |url: &str, is_learner| pb::MemberAddRequest { peer_ur_ls: urls(url), is_learner };
@@ -171,7 +197,11 @@ async fn invalid_membership_changes_are_rejected() {
         assert_rejected(result, Code::FailedPrecondition, "etcdserver: bad leader transferee");
     }
     members.member_remove(pb::MemberRemoveRequest { id: learner }).await.expect("removed");
-    assert_rejected(members.member_remove(pb::MemberRemoveRequest { id: learner }).await, unknown.0, unknown.1);
+    assert_rejected(
+        members.member_remove(pb::MemberRemoveRequest { id: learner }).await,
+        unknown.0,
+        unknown.1,
+    );
     members.member_add(add("http://127.0.0.1:1", true)).await.expect("the learner slot is free again");
 }
 
@@ -203,7 +233,9 @@ async fn compacted_or_invalid_watches_are_canceled_with_a_reason() {
         let put = pb::PutRequest { key: "k".into(), value: value.into(), ..Default::default() };
         keys.put(put).await.expect("the put succeeds");
     }
-    keys.compact(pb::CompactionRequest { revision: 4, physical: false }).await.expect("the compaction succeeds");
+    keys.compact(pb::CompactionRequest { revision: 4, physical: false })
+        .await
+        .expect("the compaction succeeds");
     let create =
         |start_revision| pb::WatchCreateRequest { key: "k".into(), start_revision, ..Default::default() };
 

@@ -19,7 +19,10 @@ struct Machines {
 
 impl Machines {
     fn new() -> Self {
-        Self { dir: tempfile::tempdir().expect("a temporary directory can be created"), first_port: free_ports(3) }
+        Self {
+            dir: tempfile::tempdir().expect("a temporary directory can be created"),
+            first_port: free_ports(3),
+        }
     }
 
     fn url(&self, name: &str) -> String {
@@ -78,12 +81,18 @@ async fn backup(to: &Path, write: impl AsyncFnOnce(&Client)) {
 
 /// Returns a client that authenticates as root if authentication is enabled.
 fn client(server: &Server) -> Client {
-    Client::builder([server.client_addrs()[0].to_string()]).user("root", "pw").build().expect("the client settings are valid")
+    Client::builder([server.client_addrs()[0].to_string()])
+        .user("root", "pw")
+        .build()
+        .expect("the client settings are valid")
 }
 
 async fn ready(servers: &[&Server]) {
     for server in servers {
-        tokio::time::timeout(TIMEOUT, server.ready()).await.expect("the member becomes ready in time").expect("ready");
+        tokio::time::timeout(TIMEOUT, server.ready())
+            .await
+            .expect("the member becomes ready in time")
+            .expect("ready");
     }
 }
 
@@ -105,7 +114,13 @@ async fn one_backup_restored_on_three_machines_forms_one_cluster_with_its_users(
     let servers = NAMES.map(|name| machines.start(name));
     let [a, b, c] = &servers;
     ready(&[a, b, c]).await;
-    assert!(Client::new([a.client_addrs()[0].to_string()]).expect("the endpoint is valid").get("k").await.is_err());
+    assert!(
+        Client::new([a.client_addrs()[0].to_string()])
+            .expect("the endpoint is valid")
+            .get("k")
+            .await
+            .is_err()
+    );
     let entry = client(a).get("k").await.expect("the get succeeds").expect("the key exists");
     assert_eq!((&entry.value[..], entry.version, entry.mod_revision), (&b"2"[..], 2, 3));
     client(b).put("k", "3").await.expect("put");

@@ -12,7 +12,7 @@ use quorate_etcd3_wire::etcdserverpb::watch_client::WatchClient;
 use quorate_etcd3_wire::v3lockpb::lock_client::LockClient;
 use quorate_etcd3_wire::{etcdserverpb as pb, v3lockpb};
 use quorate_net::listener::{
-    ResponseFuture, Body, Api, ApiSet, ListenConfig, RequestBody, ShutdownSignal, ApiHandler, serve,
+    Api, ApiHandler, ApiSet, Body, ListenConfig, RequestBody, ResponseFuture, ShutdownSignal, serve,
 };
 use tokio_stream::StreamExt as _;
 use tonic::Code;
@@ -30,16 +30,24 @@ async fn shutdown_immediately_ends_watches_keep_alives_and_lock_waits() {
     let request =
         pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
     let requests = tokio_stream::once(request).chain(tokio_stream::pending());
-    let mut watch =
-        WatchClient::new(cluster.channel().await).watch(requests).await.expect("the watch stream opens").into_inner();
-    assert!(watch.message().await.expect("the stream does not fail").expect("the stream does not end").created);
+    let mut watch = WatchClient::new(cluster.channel().await)
+        .watch(requests)
+        .await
+        .expect("the watch stream opens")
+        .into_inner();
+    assert!(
+        watch.message().await.expect("the stream does not fail").expect("the stream does not end").created
+    );
 
     let mut leases = LeaseClient::new(cluster.channel().await);
     let grant = pb::LeaseGrantRequest { ttl: 600, ..Default::default() };
     let id = leases.lease_grant(grant).await.expect("the lease is granted").into_inner().id;
     let alive = tokio_stream::once(pb::LeaseKeepAliveRequest { id }).chain(tokio_stream::pending());
     let mut alive = leases.lease_keep_alive(alive).await.expect("the keep-alive stream opens").into_inner();
-    assert_eq!(alive.message().await.expect("the stream does not fail").expect("the stream does not end").id, id);
+    assert_eq!(
+        alive.message().await.expect("the stream does not fail").expect("the stream does not end").id,
+        id
+    );
 
     let lock_request = || v3lockpb::LockRequest { name: "l".into(), lease: id };
     LockClient::new(cluster.channel().await).lock(lock_request()).await.expect("the lock is free");
@@ -71,7 +79,10 @@ async fn shutdown_immediately_ends_watches_keep_alives_and_lock_waits() {
     for status in tokio::time::timeout(TIMEOUT, ended).await.expect("all calls end in time") {
         assert_eq!(status.code(), Code::Unavailable, "{status:?}");
     }
-    tokio::time::timeout(TIMEOUT, stop).await.expect("the shutdown completes in time").expect("the task does not panic");
+    tokio::time::timeout(TIMEOUT, stop)
+        .await
+        .expect("the shutdown completes in time")
+        .expect("the task does not panic");
 }
 
 /// The state of a test API that responds to every request. A request for `/hold` blocks its network thread
@@ -99,8 +110,18 @@ impl ApiHandler for BlockingApi {
         let state = Arc::clone(&self.0);
         Box::pin(async move {
             if request.uri().path() == "/hold" {
-                state.blocked.lock().expect("the lock is not poisoned").send(()).expect("the test is receiving");
-                state.release.lock().expect("the lock is not poisoned").recv().expect("the test releases the thread");
+                state
+                    .blocked
+                    .lock()
+                    .expect("the lock is not poisoned")
+                    .send(())
+                    .expect("the test is receiving");
+                state
+                    .release
+                    .lock()
+                    .expect("the lock is not poisoned")
+                    .recv()
+                    .expect("the test releases the thread");
             }
             Response::new(Body::empty())
         })
@@ -113,7 +134,8 @@ fn connection_burst_waits_instead_of_being_dropped() {
     const BURST: usize = 400;
     let (blocked, blocked_receiver) = mpsc::channel();
     let (release_sender, release) = mpsc::channel();
-    let api = BlockingApi(Arc::new(BlockingState { blocked: Mutex::new(blocked), release: Mutex::new(release) }));
+    let api =
+        BlockingApi(Arc::new(BlockingState { blocked: Mutex::new(blocked), release: Mutex::new(release) }));
     let mut config = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], &ApiSet::of(api));
     config.net_threads = 1;
     config.handshake_timeout = TIMEOUT;

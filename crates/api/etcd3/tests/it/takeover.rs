@@ -43,7 +43,8 @@ fn write_etcd(dir: &Path, values: &[&str], members: &[(u64, &str)]) {
         MEMBERS => members.iter().map(member).collect(),
         _ => Vec::new(),
     };
-    let mut image = DatabaseImage::new(BUCKETS.map(|name| -> Bucket { (name, Box::new(entries(name))) }).into());
+    let mut image =
+        DatabaseImage::new(BUCKETS.map(|name| -> Bucket { (name, Box::new(entries(name))) }).into());
     let mut file = Vec::new();
     while let Some(ImageChunk::Bytes(bytes)) = image.next_chunk() {
         file.extend(bytes);

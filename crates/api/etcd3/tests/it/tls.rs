@@ -7,7 +7,7 @@ use hyper_util::rt::TokioIo;
 use quorate_etcd3_wire::etcdserverpb::kv_client::KvClient;
 use quorate_etcd3_wire::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_net::listener::ALPN;
-use quorate_tls::{TlsAcceptor, TlsConnector, PortKind, TlsSettings};
+use quorate_tls::{PortKind, TlsAcceptor, TlsConnector, TlsSettings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
@@ -21,13 +21,18 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 async fn start(dir: &Path) -> (Cluster, TlsSettings) {
     let settings = TlsSettings { auto_tls: true, ..TlsSettings::default() };
     let hosts = ["localhost".to_owned(), "127.0.0.1".to_owned()];
-    let identity = settings.identity(PortKind::Client, Some(dir), &hosts).expect("the certificate can be generated").expect("an identity is configured");
-    let acceptor = TlsAcceptor::new(PortKind::Client, &settings, &identity, &ALPN).expect("the TLS settings are valid");
+    let identity = settings
+        .identity(PortKind::Client, Some(dir), &hosts)
+        .expect("the certificate can be generated")
+        .expect("an identity is configured");
+    let acceptor =
+        TlsAcceptor::new(PortKind::Client, &settings, &identity, &ALPN).expect("the TLS settings are valid");
     let cluster = Cluster::with(|_, listen| {
         listen.ports[0].tls = Some(Arc::new(acceptor));
     })
     .await;
-    let client_settings = TlsSettings { trusted_ca_file: Some(dir.join("cert.pem")), ..TlsSettings::default() };
+    let client_settings =
+        TlsSettings { trusted_ca_file: Some(dir.join("cert.pem")), ..TlsSettings::default() };
     (cluster, client_settings)
 }
 
@@ -103,9 +108,13 @@ async fn tls_on_a_plain_port_is_closed() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let cluster = Cluster::start().await;
     let settings = TlsSettings { auto_tls: true, ..TlsSettings::default() };
-    settings.identity(PortKind::Client, Some(dir.path()), &["localhost".to_owned()]).expect("the certificate can be generated");
-    let client_settings = TlsSettings { trusted_ca_file: Some(dir.path().join("cert.pem")), ..TlsSettings::default() };
+    settings
+        .identity(PortKind::Client, Some(dir.path()), &["localhost".to_owned()])
+        .expect("the certificate can be generated");
+    let client_settings =
+        TlsSettings { trusted_ca_file: Some(dir.path().join("cert.pem")), ..TlsSettings::default() };
     let stream = TcpStream::connect(cluster.addr).await.expect("connected");
-    let error = connector(&client_settings, &[]).connect("localhost", stream, TIMEOUT).await.expect_err("plain");
+    let error =
+        connector(&client_settings, &[]).connect("localhost", stream, TIMEOUT).await.expect_err("plain");
     assert!(error.to_string().contains("it may not be using TLS"), "{error}");
 }

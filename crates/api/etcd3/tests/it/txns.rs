@@ -27,7 +27,12 @@ fn value_is(key: &'static str, end: &'static str, value: &'static str) -> pb::Co
 
 async fn applied_index(cluster: &Cluster) -> u64 {
     let mut maintenance = MaintenanceClient::new(cluster.channel().await);
-    maintenance.status(pb::StatusRequest {}).await.expect("the status request succeeds").into_inner().raft_applied_index
+    maintenance
+        .status(pb::StatusRequest {})
+        .await
+        .expect("the status request succeeds")
+        .into_inner()
+        .raft_applied_index
 }
 
 #[tokio::test]
@@ -75,7 +80,12 @@ async fn a_physical_compaction_waits_until_old_versions_are_gone() {
     let mut client = KvClient::new(cluster.channel().await);
     let size = async || {
         let mut maintenance = MaintenanceClient::new(cluster.channel().await);
-        maintenance.status(pb::StatusRequest {}).await.expect("the status request succeeds").into_inner().db_size_in_use
+        maintenance
+            .status(pb::StatusRequest {})
+            .await
+            .expect("the status request succeeds")
+            .into_inner()
+            .db_size_in_use
     };
     let empty = size().await;
     for _ in 0..50 {
@@ -94,7 +104,10 @@ async fn a_physical_compaction_waits_until_old_versions_are_gone() {
     );
     for revision in [0, -1] {
         let result = client.compact(pb::CompactionRequest { revision, physical: false }).await;
-        assert_eq!(result.expect_err("the revision is below the compacted revision").code(), Code::OutOfRange);
+        assert_eq!(
+            result.expect_err("the revision is below the compacted revision").code(),
+            Code::OutOfRange
+        );
     }
     let future = client.compact(pb::CompactionRequest { revision: 99, physical: true }).await;
     assert_eq!(
@@ -121,7 +134,11 @@ async fn open_ended_delete_and_put_replace_keys_atomically() {
     assert_eq!(replaced.header.expect("the response has a header").revision, 4);
     let remaining = client.range(all.clone()).await.expect("the range request succeeds").into_inner().kvs;
     let [kv] = &remaining[..] else { panic!("{remaining:?}") };
-    assert_eq!((&kv.value[..], kv.create_revision, kv.version), (&b"new"[..], 4, 1), "the key was created again");
+    assert_eq!(
+        (&kv.value[..], kv.create_revision, kv.version),
+        (&b"new"[..], 4, 1),
+        "the key was created again"
+    );
     client.txn(txn(vec![new, delete])).await.expect("the reverse order is also accepted");
     assert_eq!(client.range(all).await.expect("the range request succeeds").into_inner().count, 0);
 }

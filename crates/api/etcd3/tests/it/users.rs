@@ -45,7 +45,10 @@ async fn token(channel: &Channel, name: &str, password: &str) -> Result<String, 
 async fn grant(channel: &Channel, token: &str, perm_type: Type, key: &'static str, end: &'static str) {
     let perm = Permission { perm_type: perm_type.into(), key: key.into(), range_end: end.into() };
     let request = pb::AuthRoleGrantPermissionRequest { name: "r".to_owned(), perm: Some(perm) };
-    AuthClient::new(channel.clone()).role_grant_permission(with_token(token, request)).await.expect("granted");
+    AuthClient::new(channel.clone())
+        .role_grant_permission(with_token(token, request))
+        .await
+        .expect("granted");
 }
 
 /// Starts a cluster with authentication enabled. User `u` may read and write under `extensions/`, and may
@@ -61,7 +64,8 @@ async fn fixture() -> AuthFixture {
         let request = pb::AuthUserAddRequest { name, password, ..Default::default() };
         auth.user_add(request).await.expect("added");
     }
-    let rejection = auth.auth_enable(pb::AuthEnableRequest {}).await.expect_err("the root user lacks the root role");
+    let rejection =
+        auth.auth_enable(pb::AuthEnableRequest {}).await.expect_err("the root user lacks the root role");
     assert_eq!(rejection.message(), "etcdserver: root user does not have root role");
     auth.role_add(pb::AuthRoleAddRequest { name: "r".to_owned() }).await.expect("added");
     for (user, role) in [("root", "root"), ("u", "r")] {
@@ -81,20 +85,28 @@ async fn unauthenticated_requests_are_rejected() {
     let fixture = fixture().await;
     let mut kv = KvClient::new(fixture.channel.clone());
     let anonymous_error = kv.put(put("own/a")).await.expect_err("the request has no token");
-    assert_eq!((anonymous_error.code(), anonymous_error.message()), (Code::InvalidArgument, "etcdserver: user name is empty"));
+    assert_eq!(
+        (anonymous_error.code(), anonymous_error.message()),
+        (Code::InvalidArgument, "etcdserver: user name is empty")
+    );
     let forged = kv.put(with_token("abc.1", put("own/a"))).await.expect_err("the token is forged");
     assert_eq!((forged.code(), forged.message()), (Code::Unauthenticated, "etcdserver: invalid auth token"));
-    let wrong = token(&fixture.channel, "u", "root's").await.expect_err("the password belongs to another user");
+    let wrong =
+        token(&fixture.channel, "u", "root's").await.expect_err("the password belongs to another user");
     assert_eq!(wrong.message(), "etcdserver: authentication failed, invalid user ID or password");
     // Hashing is slow, so the password is processed only after the caller is known to be root.
     let long =
         pb::AuthUserAddRequest { name: "x".to_owned(), password: "p".repeat(73), ..Default::default() };
-    let anonymous_error = AuthClient::new(fixture.channel.clone()).user_add(long).await.expect_err("the request has no token");
+    let anonymous_error =
+        AuthClient::new(fixture.channel.clone()).user_add(long).await.expect_err("the request has no token");
     assert_eq!(anonymous_error.message(), "etcdserver: user name is empty");
     let mut maintenance = MaintenanceClient::new(fixture.channel.clone());
     assert!(maintenance.status(pb::StatusRequest {}).await.is_err());
     assert!(maintenance.status(with_token(&fixture.user, pb::StatusRequest {})).await.is_ok());
-    let hash = maintenance.hash(with_token(&fixture.user, pb::HashRequest {})).await.expect_err("only root may request a hash");
+    let hash = maintenance
+        .hash(with_token(&fixture.user, pb::HashRequest {}))
+        .await
+        .expect_err("only root may request a hash");
     assert_eq!(hash.code(), Code::PermissionDenied);
     assert!(maintenance.hash(with_token(&fixture.root, pb::HashRequest {})).await.is_ok());
     drop(fixture.cluster);
@@ -132,10 +144,18 @@ async fn user_is_limited_to_its_role_permissions() {
     let mut leases = LeaseClient::new(fixture.channel.clone());
     let grant = pb::LeaseGrantRequest { ttl: 60, id: 7 };
     leases.lease_grant(with_token(user, grant)).await.expect("any user may grant a lease");
-    kv.put(with_token(&fixture.root, pb::PutRequest { lease: 7, ..put("other") })).await.expect("root may write any key");
+    kv.put(with_token(&fixture.root, pb::PutRequest { lease: 7, ..put("other") }))
+        .await
+        .expect("root may write any key");
     let revoke = pb::LeaseRevokeRequest { id: 7 };
-    denied(leases.lease_revoke(with_token(user, revoke)).await.err(), "revoking a lease on another user's key");
-    denied(kv.put(with_token(user, pb::PutRequest { lease: 7, ..put("own/b") })).await.err(), "attaching a key to that lease");
+    denied(
+        leases.lease_revoke(with_token(user, revoke)).await.err(),
+        "revoking a lease on another user's key",
+    );
+    denied(
+        kv.put(with_token(user, pb::PutRequest { lease: 7, ..put("own/b") })).await.err(),
+        "attaching a key to that lease",
+    );
     let keys = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
     denied(leases.lease_time_to_live(with_token(user, keys)).await.err(), "listing another user's keys");
     leases.lease_revoke(with_token(&fixture.root, revoke)).await.expect("root may revoke any lease");
@@ -154,17 +174,22 @@ async fn watch_is_canceled_when_its_permission_is_revoked() {
     };
     sender.send(create("own/a")).await.expect("the channel is open");
     sender.send(create("other")).await.expect("the channel is open");
-    let mut events =
-        watch.watch(with_token(&fixture.user, ReceiverStream::new(receiver))).await.expect("the stream opens").into_inner();
+    let mut events = watch
+        .watch(with_token(&fixture.user, ReceiverStream::new(receiver)))
+        .await
+        .expect("the stream opens")
+        .into_inner();
     let created = events.message().await.expect("the stream does not fail").expect("the stream does not end");
     assert!(created.created && !created.canceled, "{created:?}");
-    let rejection = events.message().await.expect("the stream does not fail").expect("the stream does not end");
+    let rejection =
+        events.message().await.expect("the stream does not fail").expect("the stream does not end");
     assert!(rejection.created && rejection.canceled, "{rejection:?}");
     let reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     assert_eq!(rejection.cancel_reason, reason);
     let mut kv = KvClient::new(fixture.channel.clone());
     kv.put(with_token(&fixture.root, put("own/a"))).await.expect("put");
-    let event_response = events.message().await.expect("the stream does not fail").expect("the stream does not end");
+    let event_response =
+        events.message().await.expect("the stream does not fail").expect("the stream does not end");
     assert_eq!(event_response.events.len(), 1);
     let (role, key, range_end) = ("r".to_owned(), "own/".into(), "own0".into());
     let revoke = pb::AuthRoleRevokePermissionRequest { role, key, range_end };
@@ -196,21 +221,26 @@ async fn rejected_watch_reports_reason_and_stream_stays_open() {
         let mut responses = responses.expect("opening the stream needs no authentication").into_inner();
         for _ in 0..2 {
             sender.send(create("own/a", "")).await.expect("the channel is open");
-            let rejection = responses.message().await.expect("the stream stays open").expect("the stream does not end");
+            let rejection =
+                responses.message().await.expect("the stream stays open").expect("the stream does not end");
             assert!(rejection.created && rejection.canceled && rejection.watch_id == -1, "{rejection:?}");
             assert_eq!(rejection.cancel_reason, reason);
         }
     }
     // Permissions are checked before the range, so only authorized users see validation errors.
     let (sender, receiver) = tokio::sync::mpsc::channel(4);
-    let mut responses =
-        watch.watch(with_token(&fixture.user, ReceiverStream::new(receiver))).await.expect("the stream opens").into_inner();
+    let mut responses = watch
+        .watch(with_token(&fixture.user, ReceiverStream::new(receiver)))
+        .await
+        .expect("the stream opens")
+        .into_inner();
     for (key, end, reason) in [
         ("own/b", "own/a", "mvcc: watcher range is empty"),
         ("b", "a", "rpc error: code = PermissionDenied desc = etcdserver: permission denied"),
     ] {
         sender.send(create(key, end)).await.expect("the channel is open");
-        let rejection = responses.message().await.expect("the stream stays open").expect("the stream does not end");
+        let rejection =
+            responses.message().await.expect("the stream stays open").expect("the stream does not end");
         assert_eq!(rejection.cancel_reason, reason);
     }
 }
@@ -220,11 +250,16 @@ async fn auth_status_is_public_but_rejects_invalid_tokens() {
     let fixture = fixture().await;
     let mut auth = AuthClient::new(fixture.channel.clone());
     for token in ["", fixture.user.as_str(), fixture.root.as_str()] {
-        let status = auth.auth_status(with_token(token, pb::AuthStatusRequest {})).await.expect("any client may read the auth status");
+        let status = auth
+            .auth_status(with_token(token, pb::AuthStatusRequest {}))
+            .await
+            .expect("any client may read the auth status");
         assert!(status.into_inner().enabled);
     }
-    let forged =
-        auth.auth_status(with_token("long.gone", pb::AuthStatusRequest {})).await.expect_err("the token is invalid");
+    let forged = auth
+        .auth_status(with_token("long.gone", pb::AuthStatusRequest {}))
+        .await
+        .expect_err("the token is invalid");
     assert_eq!(forged.code(), Code::Unauthenticated);
 }
 
@@ -238,7 +273,10 @@ async fn permissions_with_empty_ranges_are_rejected() {
         for name in ["r", "none"] {
             let request =
                 pb::AuthRoleGrantPermissionRequest { name: name.to_owned(), perm: Some(perm.clone()) };
-            let rejection = auth.role_grant_permission(with_token(&fixture.root, request)).await.expect_err("the range is empty");
+            let rejection = auth
+                .role_grant_permission(with_token(&fixture.root, request))
+                .await
+                .expect_err("the range is empty");
             assert_eq!(rejection.message(), "etcdserver: invalid auth management", "[{key}, {end})");
         }
     }
@@ -253,7 +291,10 @@ async fn leases_on_other_users_keys_cannot_be_listed_or_renewed() {
     let mut kv = KvClient::new(fixture.channel.clone());
     let mut leases = LeaseClient::new(fixture.channel.clone());
     for (id, token, key) in [(7, &fixture.root, "other"), (8, &fixture.user, "own/a")] {
-        leases.lease_grant(with_token(token, pb::LeaseGrantRequest { ttl: 60, id })).await.expect("any user may grant a lease");
+        leases
+            .lease_grant(with_token(token, pb::LeaseGrantRequest { ttl: 60, id }))
+            .await
+            .expect("any user may grant a lease");
         kv.put(with_token(token, pb::PutRequest { lease: id, ..put(key) })).await.expect("put");
     }
     let keep_alive = async |token: &str, id: i64| {
@@ -261,18 +302,40 @@ async fn leases_on_other_users_keys_cannot_be_listed_or_renewed() {
         let requests = tokio_stream::iter([pb::LeaseKeepAliveRequest { id }]);
         leases.lease_keep_alive(with_token(token, requests)).await?.into_inner().message().await
     };
-    let renewed = keep_alive(&fixture.user, 8).await.expect("the user may renew its own lease").expect("a response arrives");
+    let renewed = keep_alive(&fixture.user, 8)
+        .await
+        .expect("the user may renew its own lease")
+        .expect("a response arrives");
     assert_eq!((renewed.id, renewed.ttl), (8, 60));
     let denied = keep_alive(&fixture.user, 7).await.expect_err("the lease is attached to another user's key");
     assert_eq!(denied.code(), Code::PermissionDenied);
-    assert_eq!(keep_alive("long.gone", 8).await.expect_err("the token is invalid").code(), Code::Unauthenticated);
+    assert_eq!(
+        keep_alive("long.gone", 8).await.expect_err("the token is invalid").code(),
+        Code::Unauthenticated
+    );
     let list = pb::LeaseLeasesRequest {};
-    let denied = leases.lease_leases(with_token(&fixture.user, list)).await.expect_err("one lease is attached to another user's key");
+    let denied = leases
+        .lease_leases(with_token(&fixture.user, list))
+        .await
+        .expect_err("one lease is attached to another user's key");
     assert_eq!(denied.code(), Code::PermissionDenied);
-    let all = leases.lease_leases(with_token(&fixture.root, list)).await.expect("root may list all leases").into_inner().leases;
+    let all = leases
+        .lease_leases(with_token(&fixture.root, list))
+        .await
+        .expect("root may list all leases")
+        .into_inner()
+        .leases;
     assert_eq!(all.len(), 2);
-    leases.lease_revoke(with_token(&fixture.root, pb::LeaseRevokeRequest { id: 7 })).await.expect("root may revoke any lease");
-    let own = leases.lease_leases(with_token(&fixture.user, list)).await.expect("only the user's own lease remains").into_inner().leases;
+    leases
+        .lease_revoke(with_token(&fixture.root, pb::LeaseRevokeRequest { id: 7 }))
+        .await
+        .expect("root may revoke any lease");
+    let own = leases
+        .lease_leases(with_token(&fixture.user, list))
+        .await
+        .expect("only the user's own lease remains")
+        .into_inner()
+        .leases;
     assert_eq!(own.iter().map(|lease| lease.id).collect::<Vec<_>>(), [8]);
 }
 
@@ -284,7 +347,10 @@ async fn password_change_invalidates_old_tokens() {
     let change = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
     auth.user_change_password(with_token(&fixture.root, change)).await.expect("changed");
     let mut kv = KvClient::new(fixture.channel.clone());
-    let old = kv.put(with_token(&fixture.user, put("own/a"))).await.expect_err("the token predates the password change");
+    let old = kv
+        .put(with_token(&fixture.user, put("own/a")))
+        .await
+        .expect_err("the token predates the password change");
     assert_eq!(old.message(), "etcdserver: invalid auth token");
     let user = token(&fixture.channel, "u", "new").await.expect("the new password is accepted");
     kv.put(with_token(&user, put("own/a"))).await.expect("the user may write its own keys");
@@ -292,8 +358,13 @@ async fn password_change_invalidates_old_tokens() {
     assert_eq!(own.expect("the user may read its own record").into_inner().roles, ["r"]);
     let others = auth.user_get(with_token(&user, pb::AuthUserGetRequest { name: "root".to_owned() })).await;
     assert_eq!(others.expect_err("the record belongs to another user").code(), Code::PermissionDenied);
-    let root = auth.user_delete(with_token(&fixture.root, pb::AuthUserDeleteRequest { name: "root".to_owned() })).await;
-    assert_eq!(root.expect_err("the root user cannot be deleted").message(), "etcdserver: invalid auth management");
+    let root = auth
+        .user_delete(with_token(&fixture.root, pb::AuthUserDeleteRequest { name: "root".to_owned() }))
+        .await;
+    assert_eq!(
+        root.expect_err("the root user cannot be deleted").message(),
+        "etcdserver: invalid auth management"
+    );
     auth.auth_disable(with_token(&fixture.root, pb::AuthDisableRequest {})).await.expect("disabled");
     kv.put(put("other")).await.expect("authentication is disabled");
 }

@@ -42,7 +42,9 @@ fn run() -> Result<(), Box<dyn std::error::Error>> {
     runtime.set_max_stack_size(STACK_BYTES_MAX);
     Context::full(&runtime)?.with(|context| {
         let prelude: Function = context.eval(include_str!("prelude.js"))?;
-        let timer = |timer_kind| Function::new(context.clone(), move |time_ms: f64| set_cpu_timer(timer_kind, time_ms));
+        let timer = |timer_kind| {
+            Function::new(context.clone(), move |time_ms: f64| set_cpu_timer(timer_kind, time_ms))
+        };
         let natives = (
             timer(libc::ITIMER_PROF)?,
             timer(libc::ITIMER_VIRTUAL)?,

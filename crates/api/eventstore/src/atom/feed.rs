@@ -52,8 +52,12 @@ impl Representation {
         }
         let accept = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
         let types = accept.unwrap_or_default().split(',');
-        let types = types.map(|media_type| media_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase());
-        let parse_type = |media_type: String| match media_type.replace("vnd.kurrent.", "vnd.eventstore.").as_str() {
+        let types = types
+            .map(|media_type| media_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase());
+        let parse_type = |media_type: String| match media_type
+            .replace("vnd.kurrent.", "vnd.eventstore.")
+            .as_str()
+        {
             "application/vnd.eventstore.atom+json" | "application/vnd.eventstore.competingatom+json" => {
                 Some(Self::AtomJson)
             }
@@ -248,7 +252,14 @@ impl FeedPage {
         format!("\"{};{}\"", self.last, representation as u8)
     }
 
-    pub fn response(&self, base: &str, name: &str, count: u64, representation: Representation, embed: Embed) -> Response<Body> {
+    pub fn response(
+        &self,
+        base: &str,
+        name: &str,
+        count: u64,
+        representation: Representation,
+        embed: Embed,
+    ) -> Response<Body> {
         let page = self.json(base, name, count, representation, embed);
         match representation {
             Representation::AtomXml | Representation::DataXml | Representation::EventXml => {
@@ -265,7 +276,14 @@ impl FeedPage {
         }
     }
 
-    fn json(&self, base: &str, name: &str, count: u64, representation: Representation, embed: Embed) -> Value {
+    fn json(
+        &self,
+        base: &str,
+        name: &str,
+        count: u64,
+        representation: Representation,
+        embed: Embed,
+    ) -> Value {
         let self_url = format!("{base}/streams/{}", percent_encode(name));
         let link = |relation: &str, rest: &str| {
             let uri = match self.filtered.as_ref().filter(|_| relation != "metadata") {
@@ -304,10 +322,14 @@ pub(super) fn description(name: &str, subscriptions: &[String]) -> Response<Body
     let link = |href: String, types: &[&str]| json!({ "href": href, "supportedContentTypes": types });
     let subscription_types =
         ["application/vnd.eventstore.competingatom+xml", "application/vnd.eventstore.competingatom+json"];
-    let subscriptions = subscriptions
-        .iter()
-        .map(|subscription| link(format!("/subscriptions/{}/{}", percent_encode(name), percent_encode(subscription)), &subscription_types));
-    let (self_url, kind) = (format!("/streams/{}", percent_encode(name)), "application/vnd.eventstore.streamdesc+json");
+    let subscriptions = subscriptions.iter().map(|subscription| {
+        link(
+            format!("/subscriptions/{}/{}", percent_encode(name), percent_encode(subscription)),
+            &subscription_types,
+        )
+    });
+    let (self_url, kind) =
+        (format!("/streams/{}", percent_encode(name)), "application/vnd.eventstore.streamdesc+json");
     let page = json!({
         "title": format!("Description document for '{name}'"),
         "_links": {
@@ -345,7 +367,9 @@ pub(crate) fn subscription_feed(
     }
     let mut links = Vec::new();
     if !ids.is_empty() {
-        let all = |action: &str| link(format!("{self_url}/{action}?ids={}", ids.join(",")), &format!("{action}All"));
+        let all = |action: &str| {
+            link(format!("{self_url}/{action}?ids={}", ids.join(",")), &format!("{action}All"))
+        };
         links.extend(["ack", "nack"].map(all));
     }
     links.extend([link(format!("{self_url}/{count}"), "previous"), link(self_url.to_owned(), "self")]);
@@ -379,7 +403,9 @@ pub(super) fn event(base: &str, read: &ReadEvent, representation: Representation
     let event = read.event.as_ref()?;
     let text = |page: &Value| format!("{page:#}\n");
     Some(match representation {
-        Representation::Data if is_json(event) => reply(StatusCode::OK, "application/json", event.data.clone()),
+        Representation::Data if is_json(event) => {
+            reply(StatusCode::OK, "application/json", event.data.clone())
+        }
         Representation::Data => reply(StatusCode::OK, "application/octet-stream", event.data.clone()),
         Representation::EventJson => reply(
             StatusCode::OK,

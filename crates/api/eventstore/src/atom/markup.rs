@@ -39,7 +39,8 @@ pub(super) fn escape(value: &Value) -> String {
 
 /// Parses an XML document and returns the content of its root element.
 pub(super) fn parse(body: &[u8]) -> Result<Value, EventStoreError> {
-    let invalid = |reason: &str| EventStoreError::invalid(format!("the body is not acceptable XML: {reason}"));
+    let invalid =
+        |reason: &str| EventStoreError::invalid(format!("the body is not acceptable XML: {reason}"));
     if body.len() > BYTES_MAX {
         return Err(invalid("it is larger than 4 MiB"));
     }
@@ -47,13 +48,16 @@ pub(super) fn parse(body: &[u8]) -> Result<Value, EventStoreError> {
     for event in EventReader::new(body) {
         match event.map_err(|error| invalid(&error.to_string()))? {
             XmlEvent::Doctype { .. } => return Err(invalid("DOCTYPE declarations are not allowed")),
-            XmlEvent::StartElement { .. } if root.is_some() => return Err(invalid("it has more than one root element")),
+            XmlEvent::StartElement { .. } if root.is_some() => {
+                return Err(invalid("it has more than one root element"));
+            }
             XmlEvent::StartElement { .. } if open.len() == DEPTH_MAX => {
                 return Err(invalid("it is nested too deeply"));
             }
             XmlEvent::StartElement { attributes, .. } => {
-                let fields =
-                    attributes.into_iter().map(|attribute| (format!("@{}", attribute.name.local_name), attribute.value.into()));
+                let fields = attributes
+                    .into_iter()
+                    .map(|attribute| (format!("@{}", attribute.name.local_name), attribute.value.into()));
                 open.push((fields.collect(), String::new()));
             }
             XmlEvent::Characters(chunk) | XmlEvent::CData(chunk) => {

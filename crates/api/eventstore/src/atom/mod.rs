@@ -5,8 +5,8 @@
 //! URL for idempotent retries.
 
 pub(super) mod feed;
-mod request_body;
 mod markup;
+mod request_body;
 
 use std::time::Duration;
 
@@ -15,19 +15,21 @@ use ::http::{HeaderMap, Method, Request, Response, StatusCode};
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use quorate_eventstore_wire::eventstore::streams::read_resp::ReadEvent;
-use quorate_models::streams::{ExpectedState, StoredEvent, subscriptions, last_position, read_stream};
+use quorate_models::streams::{ExpectedState, StoredEvent, last_position, read_stream, subscriptions};
 use quorate_net::grpc::Status;
-use quorate_net::listener::{Body, BodyError, RequestBody, TEXT, into_head_response, not_allowed, reply, read_full_body};
+use quorate_net::listener::{
+    Body, BodyError, RequestBody, TEXT, into_head_response, not_allowed, read_full_body, reply,
+};
 use serde_json::Value;
 
 use super::CallContext;
 use super::access::{Requirement, StreamPermission};
 use super::appending::{AppendOutcome, expected_from_number, number_of_revision};
+use super::error::EventStoreError;
 use super::filter::EventFilter;
 use super::http::error_page;
 use super::reading::{ALL, ReadStart, is_too_old};
-use super::error::EventStoreError;
-use super::render::{RESPONSE_BYTES_MAX, EventFormat};
+use super::render::{EventFormat, RESPONSE_BYTES_MAX};
 use feed::{Embed, FeedPage, Representation};
 
 /// The default number of entries in a feed page.
@@ -170,15 +172,18 @@ impl CallContext {
     }
 
     pub(crate) async fn atom(&self, request: Request<RequestBody>) -> Response<Body> {
-        let Some((stream, resource)) = parse_path(request.uri().path()) else { return AtomError::NotFound.response() };
+        let Some((stream, resource)) = parse_path(request.uri().path()) else {
+            return AtomError::NotFound.response();
+        };
         let accept = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
         let uses_kurrent_names = accept.is_some_and(|accept| accept.contains("vnd.kurrent."));
         let is_head = request.method() == Method::HEAD;
         let response = match (request.method(), resource) {
             (&Method::GET | &Method::HEAD, resource) => self.atom_get(&request, stream, resource).await,
-            (&Method::POST, resource @ (AtomResource::Stream | AtomResource::Metadata | AtomResource::Incoming(_))) => {
-                self.atom_post(request, stream, resource).await
-            }
+            (
+                &Method::POST,
+                resource @ (AtomResource::Stream | AtomResource::Metadata | AtomResource::Incoming(_)),
+            ) => self.atom_post(request, stream, resource).await,
             (&Method::DELETE, AtomResource::Stream) => self.atom_delete(&request, &stream).await,
             _ => return not_allowed("GET, HEAD, POST, DELETE"),
         };
@@ -220,7 +225,8 @@ impl CallContext {
         self.authorize(&[Requirement::Stream(StreamPermission::Write, stream.clone())]).await?;
         let content_type = head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let share = self.config.bodies.reservation();
-        let body = read_full_body(body, self.config.append_bytes_max, &share).await.map_err(AtomError::Body)?;
+        let body =
+            read_full_body(body, self.config.append_bytes_max, &share).await.map_err(AtomError::Body)?;
         let batch = request_body::events(self, &stream, content_type.unwrap_or_default(), body, kind, id)?;
         let events = batch.len() as u64;
         match self.append_to(&stream, expected, batch).await? {
@@ -234,7 +240,9 @@ impl CallContext {
                 set_prefixed_header(response.headers_mut(), "currentversion", revision);
                 Ok(response)
             }
-            AppendOutcome::WrongExpectedVersion(actual) => Ok(wrong_expected_version(number_of_revision(actual))),
+            AppendOutcome::WrongExpectedVersion(actual) => {
+                Ok(wrong_expected_version(number_of_revision(actual)))
+            }
         }
     }
 
@@ -266,16 +274,22 @@ impl CallContext {
         resource: AtomResource,
     ) -> Result<Response<Body>, AtomError> {
         self.read_index().await?;
-        let permission = if resource == AtomResource::Metadata { StreamPermission::ReadMetadata } else { StreamPermission::Read };
+        let permission = if resource == AtomResource::Metadata {
+            StreamPermission::ReadMetadata
+        } else {
+            StreamPermission::Read
+        };
         self.authorize(&[Requirement::Stream(permission, stream.clone())]).await?;
         let representation = Representation::from_request(request);
         match resource {
             AtomResource::Metadata => {
-                let stored = self.one_event(&format!("$${stream}"), ReadStart::End, event_format(request)).await;
+                let stored =
+                    self.one_event(&format!("$${stream}"), ReadStart::End, event_format(request)).await;
                 if let Ok(event) = &stored
                     && representation != Representation::Data
                 {
-                    return feed::event(&self.base(request.headers()), event, representation).ok_or(AtomError::NotFound);
+                    return feed::event(&self.base(request.headers()), event, representation)
+                        .ok_or(AtomError::NotFound);
                 }
                 let data = match stored {
                     Ok(event) => event.event.map(|event| event.data).unwrap_or_default(),
@@ -286,20 +300,23 @@ impl CallContext {
             }
             AtomResource::Event(from) => {
                 let event = self.one_event(&stream, from, event_format(request)).await?;
-                let mut response =
-                    feed::event(&self.base(request.headers()), &event, representation).ok_or(AtomError::NotFound)?;
+                let mut response = feed::event(&self.base(request.headers()), &event, representation)
+                    .ok_or(AtomError::NotFound)?;
                 let cache_control = if from == ReadStart::End { NO_CACHE } else { CACHE_FOREVER };
                 response.headers_mut().insert(CACHE_CONTROL, cache_control);
                 Ok(response)
             }
             AtomResource::Stream if representation == Representation::Description => {
-                let all =
-                    subscriptions::list_subscriptions(&self.handle.store().read()).into_iter().map(|(_, group)| group.name);
+                let all = subscriptions::list_subscriptions(&self.handle.store().read())
+                    .into_iter()
+                    .map(|(_, group)| group.name);
                 let names: Vec<String> =
                     all.filter(|group| group.source == stream).map(|group| group.name).collect();
                 Ok(feed::description(&stream, &names))
             }
-            AtomResource::Stream => self.page_of(request, stream, ReadStart::End, false, PAGE, representation).await,
+            AtomResource::Stream => {
+                self.page_of(request, stream, ReadStart::End, false, PAGE, representation).await
+            }
             AtomResource::Page { from, forward, count } => {
                 self.page_of(request, stream, from, forward, count, representation).await
             }
@@ -307,7 +324,12 @@ impl CallContext {
         }
     }
 
-    async fn one_event(&self, stream: &str, from: ReadStart, format: EventFormat) -> Result<ReadEvent, AtomError> {
+    async fn one_event(
+        &self,
+        stream: &str,
+        from: ReadStart,
+        format: EventFormat,
+    ) -> Result<ReadEvent, AtomError> {
         let row = self.readable_stream(stream)?.ok_or(AtomError::NotFound)?;
         let at = if let ReadStart::At(revision) = from { revision } else { row.count - 1 };
         if !row.visible().contains(&at) {
@@ -353,13 +375,19 @@ impl CallContext {
             self.authorize(&[Requirement::Stream(StreamPermission::Read, stream.clone())]).await?;
         }
         let tag = feed.tag(representation);
-        let is_cached =
-            request.headers().get(IF_NONE_MATCH).is_some_and(|client_tag| client_tag.as_bytes() == tag.as_bytes());
+        let is_cached = request
+            .headers()
+            .get(IF_NONE_MATCH)
+            .is_some_and(|client_tag| client_tag.as_bytes() == tag.as_bytes());
         let mut response = match is_cached {
             true => reply(StatusCode::NOT_MODIFIED, TEXT, ""),
-            false => {
-                feed.response(&self.base(request.headers()), &stream, count, representation, Embed::from_request(request))
-            }
+            false => feed.response(
+                &self.base(request.headers()),
+                &stream,
+                count,
+                representation,
+                Embed::from_request(request),
+            ),
         };
         let is_full = feed.entries.len() as u64 == count && from != ReadStart::End;
         response.headers_mut().insert(CACHE_CONTROL, if is_full { CACHE_FOREVER } else { NO_CACHE });
@@ -497,7 +525,8 @@ fn wrong_expected_version(actual: i64) -> Response<Body> {
 /// Parses JSON. Returns `None` if it is invalid or would use too much memory.
 fn parse_json(data: &[u8]) -> Option<Value> {
     const TREE_BYTES_MAX: usize = 128 << 20;
-    (quorate_net::json::estimated_tree_bytes(data) <= TREE_BYTES_MAX).then(|| serde_json::from_slice(data).ok())?
+    (quorate_net::json::estimated_tree_bytes(data) <= TREE_BYTES_MAX)
+        .then(|| serde_json::from_slice(data).ok())?
 }
 
 /// Parses JSON, or returns the data as a string if that fails.
@@ -529,7 +558,8 @@ mod tests {
             of("/streams/a%20b/head/backward/5"),
             named(AtomResource::Page { from: ReadStart::End, forward: false, count: 5 })
         );
-        let all = of("/streams/%24all/000000000000000A000000000000000A/forward/1").expect("the path is valid");
+        let all =
+            of("/streams/%24all/000000000000000A000000000000000A/forward/1").expect("the path is valid");
         assert_eq!(all.1, AtomResource::Page { from: ReadStart::At(10), forward: true, count: 1 });
         for none in ["/streams/", "/streams/a/x", "/streams/a/0/sideways/1", "/streams/a/0/forward/0", "/a"] {
             assert_eq!(of(none), None, "{none}");

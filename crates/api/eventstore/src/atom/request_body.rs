@@ -9,8 +9,8 @@ use serde_json::value::RawValue;
 use super::{AtomError, markup};
 use crate::EventStoreState;
 use crate::appending::AppendBatch;
-use crate::record::{ProposedEvent, id_text};
 use crate::error::EventStoreError;
+use crate::record::{ProposedEvent, id_text};
 
 const JSON: &str = "application/json";
 const BINARY: &str = "application/octet-stream";
@@ -62,7 +62,8 @@ pub(super) fn events(
 ) -> Result<AppendBatch, AtomError> {
     let content_type = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     let mut batch = AppendBatch::default();
-    let malformed = |error| EventStoreError::invalid(format!("the body is not a JSON list of events: {error}"));
+    let malformed =
+        |error| EventStoreError::invalid(format!("the body is not a JSON list of events: {error}"));
     match content_type.as_str() {
         "application/vnd.eventstore.events+json" | "application/vnd.kurrent.events+json" => {
             let parsed: Vec<JsonEvent<'_>> = serde_json::from_slice(&body).map_err(malformed)?;
@@ -71,7 +72,13 @@ pub(super) fn events(
             };
             for event in parsed {
                 let JsonEvent { event_id, event_type, data, metadata } = event;
-                let proposed = ProposedEvent::new(uuid_from_string(event_id), &event_type, true, raw(metadata), raw(data));
+                let proposed = ProposedEvent::new(
+                    uuid_from_string(event_id),
+                    &event_type,
+                    true,
+                    raw(metadata),
+                    raw(data),
+                );
                 batch.add(shared, stream, proposed)?;
             }
         }
@@ -79,7 +86,11 @@ pub(super) fn events(
             let parsed = match markup::parse(&body)?.get_mut("Event").map(Value::take) {
                 Some(Value::Array(all)) => all,
                 Some(event) => vec![event],
-                None => return Err(EventStoreError::invalid("the body has no Event element inside its root").into()),
+                None => {
+                    return Err(
+                        EventStoreError::invalid("the body has no Event element inside its root").into()
+                    );
+                }
             };
             for event in &parsed {
                 batch.add(shared, stream, from_xml_element(event)?)?;
@@ -98,7 +109,8 @@ pub(super) fn events(
                 return Err(EventStoreError::invalid(format!("the body is not valid JSON: {error}")).into());
             }
             let id = id_text(&id.unwrap_or_else(|| quorate_tls::random().to_be_bytes()));
-            let proposed = ProposedEvent::new(uuid_from_string(id), kind, content_type == JSON, Bytes::new(), body);
+            let proposed =
+                ProposedEvent::new(uuid_from_string(id), kind, content_type == JSON, Bytes::new(), body);
             batch.add(shared, stream, proposed)?;
         }
         _ => return Err(AtomError::UnsupportedType),

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use quorate_models::streams::{AppendCommand, DELETED, StreamRow, read_stream};
 
 use super::ProjectionHalt;
-use super::storage::{self, PREFIX, ProjectionPhase, limit_write, check_unchanged};
 use super::runner::ProjectionRunner;
 use super::source::{BATCH_EVENTS_MAX, text};
+use super::storage::{self, PREFIX, ProjectionPhase, check_unchanged, limit_write};
 use crate::access::StreamPermission;
 use crate::appending::check_name;
 use crate::metadata::metadata_target;
@@ -35,7 +35,8 @@ impl ProjectionRunner {
                 if before == row.count {
                     append.checks.push(check_unchanged(&stream, row.count));
                 }
-                let before = if before == row.count { DELETED } else { before.max(row.limits.truncate_before) };
+                let before =
+                    if before == row.count { DELETED } else { before.max(row.limits.truncate_before) };
                 append.writes.push(self.node.truncation_write(&stream, before).await?);
             }
             if !append.writes.is_empty() {
@@ -48,10 +49,17 @@ impl ProjectionRunner {
 
     /// For one page of the list of written events, returns the streams that start with those events, each
     /// with the revision to truncate before.
-    async fn truncation_points(&self, written: &StreamRow, from: u64) -> Result<BTreeMap<String, u64>, ProjectionHalt> {
+    async fn truncation_points(
+        &self,
+        written: &StreamRow,
+        from: u64,
+    ) -> Result<BTreeMap<String, u64>, ProjectionHalt> {
         let (node, mut points) = (&self.node, BTreeMap::new());
         let _pin = node.handle.store().pin();
-        for stored in node.query_tables(|tables| read_stream(tables, written, from, BATCH_EVENTS_MAX as u64, false)).await? {
+        for stored in node
+            .query_tables(|tables| read_stream(tables, written, from, BATCH_EVENTS_MAX as u64, false))
+            .await?
+        {
             let stream = text(&node.content(&stored).await?.0);
             let row = node.row(&stream);
             let first = points.get(&stream).copied().unwrap_or(0).max(row.visible().start);
@@ -81,7 +89,9 @@ impl ProjectionRunner {
         if stream.starts_with(&format!("$projections-{}-", self.name)) {
             return Ok(!is_deleting || definition.mode == storage::ProjectionMode::Transient);
         }
-        if list_revision < definition.inherited || definition.phase == (ProjectionPhase::Deleting { emitted: false }) {
+        if list_revision < definition.inherited
+            || definition.phase == (ProjectionPhase::Deleting { emitted: false })
+        {
             return Ok(false);
         }
         Ok(self.owner()?.has_permission(StreamPermission::Delete, stream).await?)

@@ -113,15 +113,22 @@ pub(super) struct ScriptEngine {
 }
 
 impl ScriptEngine {
-    pub async fn start(config: &ProjectionsConfig, query: &str) -> Result<(Self, ScriptManifest), ProjectionHalt> {
+    pub async fn start(
+        config: &ProjectionsConfig,
+        query: &str,
+    ) -> Result<(Self, ScriptManifest), ProjectionHalt> {
         let mut command = Command::new(&config.engine);
         command.arg0("quorate").arg(ProjectionsConfig::ARGUMENT).env_clear().env("TZ", "UTC0");
         // Use a separate process group, so that terminal signals for the node do not reach the engine.
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).kill_on_drop(true);
         let mut child = command.spawn().map_err(|error| {
-            ProjectionHalt::Interrupted(format!("cannot start the projection engine {}: {error}", config.engine.display()))
+            ProjectionHalt::Interrupted(format!(
+                "cannot start the projection engine {}: {error}",
+                config.engine.display()
+            ))
         })?;
-        let (requests, responses) = child.stdin.take().zip(child.stdout.take()).expect("stdin and stdout are piped");
+        let (requests, responses) =
+            child.stdin.take().zip(child.stdout.take()).expect("stdin and stdout are piped");
         let limit = (config.compilation_time, "--projection-compilation-timeout");
         let mut engine = Self { child, requests, responses: BufReader::new(responses), limit };
         let request = json!({
@@ -131,7 +138,9 @@ impl ScriptEngine {
         });
         let manifest: ScriptManifest = engine.call("define", request).await?;
         engine.limit = (config.execution_time, "--projection-execution-timeout");
-        if manifest.source.kind != SourceKind::All && !(1..=SOURCES_MAX).contains(&manifest.source.names.len()) {
+        if manifest.source.kind != SourceKind::All
+            && !(1..=SOURCES_MAX).contains(&manifest.source.names.len())
+        {
             return Err(ProjectionHalt::Fault(format!(
                 "a projection must read between 1 and {SOURCES_MAX} streams or categories"
             )));
@@ -147,19 +156,31 @@ impl ScriptEngine {
     }
 
     /// Runs the script on a non-empty prefix of `events`.
-    pub async fn fold(&mut self, events: &[ScriptInput], states: &[PartitionState]) -> Result<FoldResult, ProjectionHalt> {
+    pub async fn fold(
+        &mut self,
+        events: &[ScriptInput],
+        states: &[PartitionState],
+    ) -> Result<FoldResult, ProjectionHalt> {
         let folded: FoldResult = self.call("fold", BatchRequest { events, states }).await?;
         check_processed_count(folded.done, events).map(|()| folded)
     }
 
-    async fn call<T: DeserializeOwned>(&mut self, name: &str, request: impl Serialize) -> Result<T, ProjectionHalt> {
+    async fn call<T: DeserializeOwned>(
+        &mut self,
+        name: &str,
+        request: impl Serialize,
+    ) -> Result<T, ProjectionHalt> {
         let mut request = serde_json::to_vec(&(name, request)).expect("all map keys are strings");
         request.push(b'\n');
         let response =
             tokio::time::timeout(RESPONSE_TIMEOUT.saturating_add(self.limit.0), self.exchange(request)).await;
-        let response = response.map_err(|_| ProjectionHalt::Interrupted("the projection engine did not respond in time".to_owned()))??;
+        let response = response.map_err(|_| {
+            ProjectionHalt::Interrupted("the projection engine did not respond in time".to_owned())
+        })??;
         if count_commas(&response) > RESPONSE_VALUES_MAX {
-            return Err(ProjectionHalt::Fault("the script returned too many events or names at once".to_owned()));
+            return Err(ProjectionHalt::Fault(
+                "the script returned too many events or names at once".to_owned(),
+            ));
         }
         match serde_json::from_slice::<Result<T, String>>(&response) {
             Ok(response) => response.map_err(ProjectionHalt::Fault),
@@ -181,12 +202,13 @@ impl ScriptEngine {
                 "the state and emitted events exceed {RESPONSE_BYTES_MAX} bytes"
             )));
         }
-        let status = self.child.wait().await.map_err(|error| ProjectionHalt::Interrupted(error.to_string()))?;
+        let status =
+            self.child.wait().await.map_err(|error| ProjectionHalt::Interrupted(error.to_string()))?;
         let (time, flag) = self.limit;
         Err(match status.signal().and_then(Signal::from_named_raw) {
-            Some(Signal::PROF) => {
-                ProjectionHalt::Fault(format!("the script took longer than {time:?}, the limit set by {flag}"))
-            }
+            Some(Signal::PROF) => ProjectionHalt::Fault(format!(
+                "the script took longer than {time:?}, the limit set by {flag}"
+            )),
             Some(Signal::VTALARM) => {
                 ProjectionHalt::Fault("the script prevented its batch from finishing".to_owned())
             }
@@ -221,5 +243,7 @@ fn check_processed_count(processed: usize, events: &[ScriptInput]) -> Result<(),
 
 /// Returns the fault for a response that an unmodified engine would never send.
 pub(super) fn tampered() -> ProjectionHalt {
-    ProjectionHalt::Fault("the script modified built-in objects that the projection engine depends on".to_owned())
+    ProjectionHalt::Fault(
+        "the script modified built-in objects that the projection engine depends on".to_owned(),
+    )
 }

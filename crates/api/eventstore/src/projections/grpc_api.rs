@@ -12,11 +12,11 @@ use quorate_eventstore_wire::kurrentdb::{self, ListValue, Struct};
 use quorate_net::grpc::{self, Code, Status};
 use serde_json::Value;
 
-use super::storage::ProjectionMode;
 use super::management::{ProjectionChange, ProjectionSpec};
 use super::status::StateView;
-use crate::operations::OPERATOR_REQUIREMENTS;
+use super::storage::ProjectionMode;
 use crate::error::{EventStoreError, UNIMPLEMENTED};
+use crate::operations::OPERATOR_REQUIREMENTS;
 use crate::{CallContext, RequestMessages, read_unary};
 
 pub(crate) const SERVICE: &str = "/event_store.client.projections.Projections/";
@@ -57,7 +57,9 @@ fn spec_from_options(options: create_req::Options) -> Result<ProjectionSpec, Eve
             .ok_or_else(|| EventStoreError::invalid("the request does not specify the projection mode"))?
         {
             ModeOption::OneTime(_) => ProjectionSpec { mode: ProjectionMode::OneTime, ..spec },
-            ModeOption::Transient(settings) => ProjectionSpec { mode: ProjectionMode::Transient, name: settings.name, ..spec },
+            ModeOption::Transient(settings) => {
+                ProjectionSpec { mode: ProjectionMode::Transient, name: settings.name, ..spec }
+            }
             ModeOption::Continuous(settings) => ProjectionSpec {
                 name: settings.name,
                 emits: settings.emit_enabled,
@@ -75,7 +77,9 @@ fn to_proto_value(json: Value) -> kurrentdb::Value {
         Value::Bool(flag) => Kind::BoolValue(flag),
         Value::Number(number) => Kind::NumberValue(number.as_f64().unwrap_or_default()),
         Value::String(text) => Kind::StringValue(text),
-        Value::Array(items) => Kind::ListValue(ListValue { values: items.into_iter().map(to_proto_value).collect() }),
+        Value::Array(items) => {
+            Kind::ListValue(ListValue { values: items.into_iter().map(to_proto_value).collect() })
+        }
         Value::Object(fields) => Kind::StructValue(Struct {
             fields: fields.into_iter().map(|(name, field)| (name, to_proto_value(field))).collect(),
         }),
@@ -85,7 +89,10 @@ fn to_proto_value(json: Value) -> kurrentdb::Value {
 
 fn state_response(json: Option<Bytes>) -> Result<Bytes, EventStoreError> {
     let unsupported = |reason: &dyn std::fmt::Display| {
-        Status::with(Code::FailedPrecondition, format!("cannot send this state over gRPC ({reason}); fetch it over HTTP instead"))
+        Status::with(
+            Code::FailedPrecondition,
+            format!("cannot send this state over gRPC ({reason}); fetch it over HTTP instead"),
+        )
     };
     let json = json.as_deref().unwrap_or(b"{}");
     if json.iter().filter(|byte| b",[{".contains(byte)).count() > VALUES_MAX {
@@ -116,7 +123,10 @@ impl CallContext {
         let done = grpc::framed(&Empty {});
         let (name, change) = match method {
             "Create" => {
-                return self.create_projection(spec_from_options(options!(CreateReq, messages))?).await.map(|_| done);
+                return self
+                    .create_projection(spec_from_options(options!(CreateReq, messages))?)
+                    .await
+                    .map(|_| done);
             }
             "Statistics" => return self.handle_statistics_call(options!(StatisticsReq, messages)).await,
             "State" | "Result" => {
@@ -134,7 +144,11 @@ impl CallContext {
                 let options = options!(UpdateReq, messages);
                 (
                     options.name,
-                    ProjectionChange::Update { query: Some(options.query), emits: options.emit_enabled, tracks: None },
+                    ProjectionChange::Update {
+                        query: Some(options.query),
+                        emits: options.emit_enabled,
+                        tracks: None,
+                    },
                 )
             }
             "Delete" => {
@@ -143,7 +157,14 @@ impl CallContext {
             }
             "Disable" => {
                 let options = options!(CommandReq, messages);
-                (options.name, if options.write_checkpoint { ProjectionChange::Disable } else { ProjectionChange::Abort })
+                (
+                    options.name,
+                    if options.write_checkpoint {
+                        ProjectionChange::Disable
+                    } else {
+                        ProjectionChange::Abort
+                    },
+                )
             }
             "Enable" => (options!(CommandReq, messages).name, ProjectionChange::Enable),
             "Reset" => (options!(CommandReq, messages).name, ProjectionChange::Reset),
@@ -152,7 +173,10 @@ impl CallContext {
         self.change_projection(&name, change).await.map(|()| done).map_err(as_failed_operation)
     }
 
-    async fn handle_statistics_call(&self, options: statistics_req::Options) -> Result<Bytes, EventStoreError> {
+    async fn handle_statistics_call(
+        &self,
+        options: statistics_req::Options,
+    ) -> Result<Bytes, EventStoreError> {
         use statistics_req::options::Mode as ModeOption;
         let with_mode = |filter: Option<ProjectionMode>| {
             self.all_statistics(move |mode| filter.is_none_or(|filter| filter == mode))

@@ -5,17 +5,17 @@ use ::http::request::Parts;
 use ::http::{Request, Response, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use quorate_eventstore_wire::eventstore::projections::statistics_resp::Details;
-use quorate_net::listener::{Body, RequestBody, TEXT, reply, read_full_body};
+use quorate_net::listener::{Body, RequestBody, TEXT, read_full_body, reply};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::storage::ProjectionMode;
-use super::management::{ProjectionChange, QUERY_BYTES_MAX, ProjectionSpec};
+use super::management::{ProjectionChange, ProjectionSpec, QUERY_BYTES_MAX};
 use super::status::StateView;
+use super::storage::ProjectionMode;
 use crate::CallContext;
-use crate::http::{JSON, segments_after_first, json_page};
-use crate::operations::OPERATOR_REQUIREMENTS;
 use crate::error::EventStoreError;
+use crate::http::{JSON, json_page, segments_after_first};
+use crate::operations::OPERATOR_REQUIREMENTS;
 
 const ROUTES_HELP: &str = "\
 GET /projections/any|all-non-transient|continuous|onetime|transient
@@ -77,9 +77,13 @@ impl CallContext {
         let selector = segments_after_first(head.uri.path()).join("/").to_ascii_lowercase();
         let all = match (head.method.as_str(), selector.as_str(), parse_mode(&selector)) {
             ("GET", "" | "any", _) => self.all_statistics(|_| true).await?,
-            ("GET", "all-non-transient", _) => self.all_statistics(|mode| mode != ProjectionMode::Transient).await?,
+            ("GET", "all-non-transient", _) => {
+                self.all_statistics(|mode| mode != ProjectionMode::Transient).await?
+            }
             ("GET", _, Some(requested)) => self.all_statistics(|mode| mode == requested).await?,
-            ("POST", "restart", _) => return self.authorize(&OPERATOR_REQUIREMENTS).await.map(|()| json_page(&json!({}))),
+            ("POST", "restart", _) => {
+                return self.authorize(&OPERATOR_REQUIREMENTS).await.map(|()| json_page(&json!({})));
+            }
             ("POST", _, Some(mode)) => {
                 let requested = ProjectionSpec {
                     query: self.read_projection_body(&head, body).await?,
@@ -114,9 +118,9 @@ impl CallContext {
         let Some((name, rest)) = parts.split_first() else { return Ok(not_found()) };
         let change = match (head.method.as_str(), rest.join("/").as_str()) {
             ("GET", resource) => return self.get_projection_resource(&head, name, resource).await,
-            ("DELETE", "") => {
-                ProjectionChange::Delete { emitted: bool_parameter(&head, "deleteEmittedStreams")? == Some(true) }
-            }
+            ("DELETE", "") => ProjectionChange::Delete {
+                emitted: bool_parameter(&head, "deleteEmittedStreams")? == Some(true),
+            },
             ("POST", "command/enable") => ProjectionChange::Enable,
             ("POST", "command/disable") => ProjectionChange::Disable,
             ("POST", "command/abort") => ProjectionChange::Abort,
@@ -126,10 +130,12 @@ impl CallContext {
                 ProjectionChange::Update { query, emits: bool_parameter(&head, "emit")?, tracks: None }
             }
             ("PUT", "config") => {
-                let config: Config =
-                    quorate_net::json::from_slice_case_insensitive(self.read_projection_body(&head, body).await?.as_bytes()).map_err(
-                        |error| EventStoreError::invalid(format!("the body is not a valid JSON configuration: {error}")),
-                    )?;
+                let config: Config = quorate_net::json::from_slice_case_insensitive(
+                    self.read_projection_body(&head, body).await?.as_bytes(),
+                )
+                .map_err(|error| {
+                    EventStoreError::invalid(format!("the body is not a valid JSON configuration: {error}"))
+                })?;
                 ProjectionChange::Update {
                     query: None,
                     emits: config.emit_enabled,
@@ -142,7 +148,12 @@ impl CallContext {
         Ok(json_page(&json!({ "name": name })))
     }
 
-    async fn get_projection_resource(&self, head: &Parts, name: &str, resource: &str) -> Result<Response<Body>, EventStoreError> {
+    async fn get_projection_resource(
+        &self,
+        head: &Parts,
+        name: &str,
+        resource: &str,
+    ) -> Result<Response<Body>, EventStoreError> {
         Ok(json_page(&match resource {
             "" => self.details_json(head, &self.statistics(name).await?),
             "statistics" => {

@@ -7,14 +7,17 @@ use quorate_models::streams::{AppendCommand, Command, last_position};
 use quorate_net::grpc::{Code, Status};
 
 use super::engine::ScriptEngine;
-use super::storage::{self, CATALOG, ProjectionCatalog, ProjectionDefinition, VersionedValue, ProjectionMode, ProjectionPhase, json_content, replace_write, check_unchanged};
 use super::runner::truncate_text;
+use super::storage::{
+    self, CATALOG, ProjectionCatalog, ProjectionDefinition, ProjectionMode, ProjectionPhase, VersionedValue,
+    check_unchanged, json_content, replace_write,
+};
 use super::{ProjectionHalt, ProjectionsConfig};
 use crate::CallContext;
 use crate::access::ADMINS;
+use crate::error::{EventStoreError, NO_PROJECTIONS, TOO_BUSY};
 use crate::operations::OPERATOR_REQUIREMENTS;
 use crate::record::id_text;
-use crate::error::{NO_PROJECTIONS, EventStoreError, TOO_BUSY};
 use crate::write_result::WriteError;
 
 /// The system projections, whose virtual streams always exist.
@@ -90,7 +93,9 @@ impl CallContext {
     /// immediately.
     async fn validate_query(&self, query: &str) -> Result<Option<ProjectionPhase>, EventStoreError> {
         if query.len() > QUERY_BYTES_MAX {
-            return Err(EventStoreError::invalid(format!("the query exceeds the limit of {QUERY_BYTES_MAX} bytes")));
+            return Err(EventStoreError::invalid(format!(
+                "the query exceeds the limit of {QUERY_BYTES_MAX} bytes"
+            )));
         }
         match ScriptEngine::start(self.projections()?, query).await {
             Ok(_) | Err(ProjectionHalt::Conflict) => Ok(None),
@@ -106,7 +111,8 @@ impl CallContext {
         if name.is_empty() && mode != ProjectionMode::Continuous {
             name = id_text(&quorate_tls::random().to_be_bytes());
         }
-        let is_invalid = name.starts_with('$') || name.contains(|char: char| char == '/' || char.is_control());
+        let is_invalid =
+            name.starts_with('$') || name.contains(|char: char| char == '/' || char.is_control());
         if is_invalid || !(1..=NAME_BYTES_MAX).contains(&name.len()) {
             return Err(EventStoreError::invalid(format!(
                 "a projection name must be 1 to {NAME_BYTES_MAX} bytes long, must not contain a slash or \
@@ -114,25 +120,40 @@ impl CallContext {
             )));
         }
         if tracks && !emits {
-            return Err(EventStoreError::invalid("emitted streams can be tracked only where emit is enabled"));
+            return Err(EventStoreError::invalid(
+                "emitted streams can be tracked only where emit is enabled",
+            ));
         }
         let _guard = self.projection_change_lock.lock().await;
         self.check_result_stream_clash(&name).await?;
         self.check_leftovers(&name).await?;
-        let phase =
-            self.validate_query(&query).await?.unwrap_or(if is_stopped { ProjectionPhase::Stopped } else { ProjectionPhase::Running });
+        let phase = self.validate_query(&query).await?.unwrap_or(if is_stopped {
+            ProjectionPhase::Stopped
+        } else {
+            ProjectionPhase::Running
+        });
         let owner = self.caller.name.clone();
-        let new = ProjectionDefinition { query, mode, phase, owner, emits, tracks, ..ProjectionDefinition::default() };
+        let new = ProjectionDefinition {
+            query,
+            mode,
+            phase,
+            owner,
+            emits,
+            tracks,
+            ..ProjectionDefinition::default()
+        };
         let created = self.redefine(&name, |current| match current.value.phase {
             ProjectionPhase::Absent => {
-                current.value =
-                    ProjectionDefinition { inherited: self.row(&storage::written_events_stream(&name)).count, ..new.clone() };
+                current.value = ProjectionDefinition {
+                    inherited: self.row(&storage::written_events_stream(&name)).count,
+                    ..new.clone()
+                };
                 self.begin_epoch(current);
                 Ok(())
             }
-            ProjectionPhase::Deleting { .. } => {
-                Err(failed_precondition(format!("Projection '{name}' is still being deleted; try again later")))
-            }
+            ProjectionPhase::Deleting { .. } => Err(failed_precondition(format!(
+                "Projection '{name}' is still being deleted; try again later"
+            ))),
             _ => Err(Status::with(Code::AlreadyExists, format!("Projection '{name}' already exists")).into()),
         });
         created.await.map(|()| name.clone())
@@ -146,7 +167,12 @@ impl CallContext {
             |long: &str, short: &str| long.strip_prefix(short).is_some_and(|rest| rest.starts_with('-'));
         for other in self.load_value::<ProjectionCatalog>(CATALOG).await?.value.into_keys() {
             if (extends(name, &other) || extends(&other, name))
-                && !self.owns(&self.load_value::<ProjectionDefinition>(&storage::definition_stream(&other)).await?.value)
+                && !self.owns(
+                    &self
+                        .load_value::<ProjectionDefinition>(&storage::definition_stream(&other))
+                        .await?
+                        .value,
+                )
             {
                 return Err(EventStoreError::invalid(format!(
                     "'{name}' could share result streams with '{other}', which belongs to another user; \
@@ -160,9 +186,13 @@ impl CallContext {
     /// Checks for results that another user's deleted projection left behind. A new projection of the same
     /// name would remove them and write to the same streams.
     async fn check_leftovers(&self, name: &str) -> Result<(), EventStoreError> {
-        let previous = self.load_value::<ProjectionDefinition>(&storage::definition_stream(name)).await?.value;
+        let previous =
+            self.load_value::<ProjectionDefinition>(&storage::definition_stream(name)).await?.value;
         let results = storage::result_stream(name, "");
-        if previous.phase != ProjectionPhase::Absent || self.owns(&previous) || self.row(&results).visible().is_empty() {
+        if previous.phase != ProjectionPhase::Absent
+            || self.owns(&previous)
+            || self.row(&results).visible().is_empty()
+        {
             return Ok(());
         }
         Err(EventStoreError::invalid(format!(
@@ -172,11 +202,15 @@ impl CallContext {
 
     fn begin_epoch(&self, current: &mut VersionedValue<ProjectionDefinition>) {
         current.value.epoch = current.count + 1;
-        current.value.until =
-            (current.value.mode != ProjectionMode::Continuous).then(|| last_position(&self.handle.store().read()));
+        current.value.until = (current.value.mode != ProjectionMode::Continuous)
+            .then(|| last_position(&self.handle.store().read()));
     }
 
-    pub(super) async fn change_projection(&self, name: &str, change: ProjectionChange) -> Result<(), EventStoreError> {
+    pub(super) async fn change_projection(
+        &self,
+        name: &str,
+        change: ProjectionChange,
+    ) -> Result<(), EventStoreError> {
         self.authorize(&OPERATOR_REQUIREMENTS).await?;
         if SYSTEM_PROJECTIONS.contains(&name) {
             return match change {
@@ -201,22 +235,33 @@ impl CallContext {
         drop(guard);
         if matches!(change, ProjectionChange::Delete { .. }) {
             let (mut visible, stream) = (self.handle.visible(), storage::definition_stream(name));
-            let is_deleting = |current: VersionedValue<ProjectionDefinition>| matches!(current.value.phase, ProjectionPhase::Deleting { .. });
+            let is_deleting = |current: VersionedValue<ProjectionDefinition>| {
+                matches!(current.value.phase, ProjectionPhase::Deleting { .. })
+            };
             let deleted = async {
-                while self.load_value(&stream).await.is_ok_and(is_deleting) && visible.changed().await.is_ok() {}
+                while self.load_value(&stream).await.is_ok_and(is_deleting) && visible.changed().await.is_ok()
+                {
+                }
             };
             let _ = tokio::time::timeout(DELETION_TIMEOUT, deleted).await;
         }
         Ok(())
     }
 
-    fn apply_projection_change(&self, name: &str, change: &ProjectionChange, current: &mut VersionedValue<ProjectionDefinition>) -> Result<(), EventStoreError> {
+    fn apply_projection_change(
+        &self,
+        name: &str,
+        change: &ProjectionChange,
+        current: &mut VersionedValue<ProjectionDefinition>,
+    ) -> Result<(), EventStoreError> {
         let definition = &mut current.value;
         if !definition.exists() {
             return Err(not_found(name));
         }
         // The state and streams of a projection need the same protection as its owner's own data.
-        if !matches!(change, ProjectionChange::Enable | ProjectionChange::Disable | ProjectionChange::Abort) && !self.owns(definition) {
+        if !matches!(change, ProjectionChange::Enable | ProjectionChange::Disable | ProjectionChange::Abort)
+            && !self.owns(definition)
+        {
             return Err(EventStoreError::access_denied());
         }
         match change {
@@ -240,9 +285,12 @@ impl CallContext {
                 }
             }
             ProjectionChange::Delete { .. }
-                if definition.phase == ProjectionPhase::Running && definition.mode != ProjectionMode::Transient =>
+                if definition.phase == ProjectionPhase::Running
+                    && definition.mode != ProjectionMode::Transient =>
             {
-                return Err(failed_precondition(format!("Projection '{name}' is running; disable it before deleting it")));
+                return Err(failed_precondition(format!(
+                    "Projection '{name}' is running; disable it before deleting it"
+                )));
             }
             ProjectionChange::Delete { emitted } => {
                 definition.phase = ProjectionPhase::Deleting { emitted: *emitted && definition.tracks };
@@ -261,7 +309,13 @@ impl CallContext {
             self.read_index().await?;
             let mut current = self.load_value(&storage::definition_stream(name)).await?;
             change(&mut current)?;
-            match self.write(&OPERATOR_REQUIREMENTS, &Command::Append(self.definition_append(name, &current).await?)).await {
+            match self
+                .write(
+                    &OPERATOR_REQUIREMENTS,
+                    &Command::Append(self.definition_append(name, &current).await?),
+                )
+                .await
+            {
                 Ok(_) => return Ok(()),
                 Err(WriteError::Conflict { .. }) => {}
                 Err(WriteError::Request(refused)) => return Err(refused),
@@ -271,7 +325,11 @@ impl CallContext {
     }
 
     /// Builds the append that replaces the definition from which `new` was derived.
-    pub(super) async fn definition_append(&self, name: &str, new: &VersionedValue<ProjectionDefinition>) -> Result<AppendCommand, EventStoreError> {
+    pub(super) async fn definition_append(
+        &self,
+        name: &str,
+        new: &VersionedValue<ProjectionDefinition>,
+    ) -> Result<AppendCommand, EventStoreError> {
         let mut catalog: VersionedValue<ProjectionCatalog> = self.load_value(CATALOG).await?;
         match new.value.phase {
             ProjectionPhase::Absent => catalog.value.remove(name),

@@ -8,17 +8,17 @@
 //! ([`output`]). Each event is therefore processed exactly once, even if several nodes believe that they are
 //! the leader.
 
-mod grpc_api;
-mod http_api;
 mod cleanup;
 mod engine;
-mod storage;
-mod supervisor;
+mod grpc_api;
+mod http_api;
 mod management;
+mod output;
 mod runner;
 mod source;
 mod status;
-mod output;
+mod storage;
+mod supervisor;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use quorate_models::streams::{AppendCommand, Command, EVENTS_PER_APPEND_MAX, ExpectedState, StreamWrite};
 
 use super::ProjectionHalt;
-use super::engine::{ChangedState, FoldResult, ScriptOutput, ScriptManifest, tampered};
-use super::storage::{self, ProjectionCheckpoint, json_content, replace_write, check_unchanged};
+use super::engine::{ChangedState, FoldResult, ScriptManifest, ScriptOutput, tampered};
 use super::runner::ProjectionRunner;
+use super::storage::{self, ProjectionCheckpoint, check_unchanged, json_content, replace_write};
 use crate::CallContext;
 use crate::access::StreamPermission;
 use crate::appending::{AppendBatch, check_name};
-use crate::record::{EventContent, LINK, ProposedEvent, linked_stream, id_to_wire};
+use crate::record::{EventContent, LINK, ProposedEvent, id_to_wire, linked_stream};
 use crate::write_result::WriteError;
 
 /// The type of an event that refers to a whole stream.
@@ -32,7 +32,13 @@ struct AppendBuilder<'a> {
 
 impl AppendBuilder<'_> {
     /// Adds an event and returns the revision that it is expected to get.
-    async fn push(&mut self, stream: &str, kind: &str, data: String, metadata: String) -> Result<u64, ProjectionHalt> {
+    async fn push(
+        &mut self,
+        stream: &str,
+        kind: &str,
+        data: String,
+        metadata: String,
+    ) -> Result<u64, ProjectionHalt> {
         self.push_as(stream, kind, data, metadata, false).await
     }
 
@@ -89,7 +95,8 @@ impl AppendBuilder<'_> {
         let definition = &self.runner.definition.value;
         if !definition.emits {
             return Err(ProjectionHalt::Fault(
-                "the projection emits events, but emit is not enabled; update it with emit enabled".to_owned(),
+                "the projection emits events, but emit is not enabled; update it with emit enabled"
+                    .to_owned(),
             ));
         }
         let stream = self.authorize_stream(stream).await?;
@@ -104,14 +111,24 @@ impl AppendBuilder<'_> {
             && !self.next.contains_key(&stream)
             && self.owner.row(&stream).visible().is_empty()
         {
-            self.push(&storage::tracking_stream(&self.runner.name), STREAM_TRACKED, stream.clone(), String::new()).await?;
+            self.push(
+                &storage::tracking_stream(&self.runner.name),
+                STREAM_TRACKED,
+                stream.clone(),
+                String::new(),
+            )
+            .await?;
         }
         self.push_as(&stream, &output.kind, output.data, output.metadata, output.is_text).await.map(drop)
     }
 
     /// Adds a result. A partition's result goes to its own stream, with a link in the projection's result
     /// stream.
-    async fn push_result(&mut self, manifest: &ScriptManifest, output: ScriptOutput) -> Result<(), ProjectionHalt> {
+    async fn push_result(
+        &mut self,
+        manifest: &ScriptManifest,
+        output: ScriptOutput,
+    ) -> Result<(), ProjectionHalt> {
         let ScriptOutput { partition, kind, data, metadata, .. } = output;
         // Reject other types, because a link would bypass the read permission check on its target.
         if !["Result", "ResultRemoved"].contains(&kind.as_str()) {
@@ -154,8 +171,14 @@ impl AppendBuilder<'_> {
 impl ProjectionRunner {
     /// Builds the append: emitted events and results in the order that the script produced them, then the
     /// states.
-    pub async fn build_append(&self, owner: &CallContext, manifest: &ScriptManifest, folded: FoldResult) -> Result<AppendCommand, ProjectionHalt> {
-        let mut builder = AppendBuilder { runner: self, owner, append: AppendCommand::default(), next: HashMap::new() };
+    pub async fn build_append(
+        &self,
+        owner: &CallContext,
+        manifest: &ScriptManifest,
+        folded: FoldResult,
+    ) -> Result<AppendCommand, ProjectionHalt> {
+        let mut builder =
+            AppendBuilder { runner: self, owner, append: AppendCommand::default(), next: HashMap::new() };
         for mut output in folded.outputs {
             match output.stream.take() {
                 Some(stream) => builder.emit(stream, output).await?,
@@ -188,9 +211,17 @@ impl ProjectionRunner {
     }
 
     /// Like [`Self::write`], but also writes the checkpoint at the end of the append.
-    pub async fn commit(&mut self, mut append: AppendCommand, checkpoint: ProjectionCheckpoint) -> Result<(), ProjectionHalt> {
+    pub async fn commit(
+        &mut self,
+        mut append: AppendCommand,
+        checkpoint: ProjectionCheckpoint,
+    ) -> Result<(), ProjectionHalt> {
         let content = json_content("$ProjectionCheckpoint", &checkpoint);
-        append.writes.push(replace_write(&storage::checkpoint_stream(&self.name), self.checkpoint.count, &content));
+        append.writes.push(replace_write(
+            &storage::checkpoint_stream(&self.name),
+            self.checkpoint.count,
+            &content,
+        ));
         let events: usize = append.writes.iter().map(|write| write.events.len()).sum();
         let end = self.write(append).await? + 1;
         self.written.retain(|range| range.end > checkpoint.position);

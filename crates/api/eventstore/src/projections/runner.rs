@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 use quorate_models::streams::AppendCommand;
 use tokio::sync::Semaphore;
 
-use super::engine::{ScriptEngine, Partitioning, ScriptManifest, PartitionState};
-use super::storage::{self, ProjectionCheckpoint, ProjectionDefinition, VersionedValue, ProjectionMode, ProjectionPhase};
+use super::engine::{PartitionState, Partitioning, ScriptEngine, ScriptManifest};
 use super::source::{BATCH_BYTES, BATCH_EVENTS_MAX, InputPage, text};
+use super::storage::{
+    self, ProjectionCheckpoint, ProjectionDefinition, ProjectionMode, ProjectionPhase, VersionedValue,
+};
 use super::{ProjectionHalt, ProjectionsConfig};
 use crate::CallContext;
 use crate::error::{EventStoreError, STOPPED};
@@ -44,7 +46,11 @@ pub(super) fn truncate_text(text: &str) -> String {
 }
 
 impl ProjectionRunner {
-    pub async fn load(node: &CallContext, name: &str, permits: &Arc<Semaphore>) -> Result<Self, EventStoreError> {
+    pub async fn load(
+        node: &CallContext,
+        name: &str,
+        permits: &Arc<Semaphore>,
+    ) -> Result<Self, EventStoreError> {
         node.read_index().await?;
         Ok(Self {
             node: node.as_node(),
@@ -62,7 +68,11 @@ impl ProjectionRunner {
             Ok(None) => return Ok(()),
             Ok(Some(phase)) => phase,
             // The fault is already recorded.
-            Err(ProjectionHalt::Fault(_)) if matches!(self.definition.value.phase, ProjectionPhase::Faulted(_)) => return Ok(()),
+            Err(ProjectionHalt::Fault(_))
+                if matches!(self.definition.value.phase, ProjectionPhase::Faulted(_)) =>
+            {
+                return Ok(());
+            }
             Err(ProjectionHalt::Fault(reason)) => {
                 let reason = truncate_text(&reason);
                 tracing::warn!(
@@ -79,23 +89,35 @@ impl ProjectionRunner {
             // Keep the owner, because the projection's results may remain.
             value = ProjectionDefinition { owner: value.owner, ..ProjectionDefinition::default() };
         }
-        self.write(self.node.definition_append(&self.name, &VersionedValue { value, count: self.definition.count }).await?)
-            .await
-            .map(drop)
+        self.write(
+            self.node
+                .definition_append(&self.name, &VersionedValue { value, count: self.definition.count })
+                .await?,
+        )
+        .await
+        .map(drop)
     }
 
     /// Does the work of the current phase. Returns the next phase, or `None` if the phase stays the same.
-    async fn run_phase(&mut self, config: &ProjectionsConfig) -> Result<Option<ProjectionPhase>, ProjectionHalt> {
+    async fn run_phase(
+        &mut self,
+        config: &ProjectionsConfig,
+    ) -> Result<Option<ProjectionPhase>, ProjectionHalt> {
         let ProjectionDefinition { epoch, mode, .. } = self.definition.value;
         match self.definition.value.phase {
             ProjectionPhase::Absent => return Ok(None),
-            ProjectionPhase::Deleting { .. } => return self.clear().await.map(|_| Some(ProjectionPhase::Absent)),
+            ProjectionPhase::Deleting { .. } => {
+                return self.clear().await.map(|_| Some(ProjectionPhase::Absent));
+            }
             _ => {}
         }
         if self.checkpoint.value.epoch != epoch {
             let written_from = self.clear().await?;
-            self.commit(AppendCommand::default(), ProjectionCheckpoint { epoch, written_from, ..ProjectionCheckpoint::default() })
-                .await?;
+            self.commit(
+                AppendCommand::default(),
+                ProjectionCheckpoint { epoch, written_from, ..ProjectionCheckpoint::default() },
+            )
+            .await?;
         }
         if self.definition.value.phase == ProjectionPhase::Running {
             return self.process_events(config).await.map(|()| Some(ProjectionPhase::Completed));
@@ -172,7 +194,11 @@ impl ProjectionRunner {
     }
 
     /// Skips a page that has no input for the script. Returns the new checkpoint deadline.
-    async fn skip_page(&mut self, page: &InputPage, checkpoint_due: Option<Instant>) -> Result<Option<Instant>, ProjectionHalt> {
+    async fn skip_page(
+        &mut self,
+        page: &InputPage,
+        checkpoint_due: Option<Instant>,
+    ) -> Result<Option<Instant>, ProjectionHalt> {
         let (next_checkpoint, now) = (page.checkpoint_after(&self.checkpoint.value), Instant::now());
         let later = Some(now + IDLE_CHECKPOINT_INTERVAL);
         if checkpoint_due.is_none_or(|checkpoint_due| checkpoint_due > now) {
@@ -218,7 +244,11 @@ impl ProjectionRunner {
 
     /// Loads the partition states that the page's events need. Truncates the page where the states become too
     /// large.
-    async fn load_states(&self, manifest: &ScriptManifest, page: &mut InputPage) -> Result<Vec<PartitionState>, ProjectionHalt> {
+    async fn load_states(
+        &self,
+        manifest: &ScriptManifest,
+        page: &mut InputPage,
+    ) -> Result<Vec<PartitionState>, ProjectionHalt> {
         let (mut states, mut bytes) = (BTreeMap::new(), 0);
         if manifest.is_shared {
             states.insert(String::new(), self.load_state("").await?);

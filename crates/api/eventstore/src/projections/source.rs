@@ -8,12 +8,12 @@ use serde::Serialize;
 
 use super::ProjectionHalt;
 use super::engine::{Partitioning, ScriptManifest, SourceKind};
-use super::storage::{ProjectionCheckpoint, PREFIX};
+use super::storage::{PREFIX, ProjectionCheckpoint};
 use crate::CallContext;
-use crate::metadata::{metadata_target, limits};
+use crate::error::EventStoreError;
+use crate::metadata::{limits, metadata_target};
 use crate::reading::ALL;
 use crate::record::{EventContent, LINK, category, id_text};
-use crate::error::EventStoreError;
 
 /// The maximum number of events scanned for one batch.
 pub(super) const BATCH_EVENTS_MAX: usize = 512;
@@ -58,7 +58,9 @@ impl ScriptInput {
             position: stored.position,
             stream_id: stream.to_owned(),
             sequence_number: stored.row.revision(),
-            partition: Some(if manifest.partitioning == Partitioning::Stream { stream } else { "" }.to_owned()),
+            partition: Some(
+                if manifest.partitioning == Partitioning::Stream { stream } else { "" }.to_owned(),
+            ),
             event_id: id_text(&stored.row.id),
             event_type: content.kind().to_owned(),
             category: category(stream).map(str::to_owned),
@@ -122,7 +124,11 @@ pub(super) struct InputPage {
 }
 
 impl InputPage {
-    fn read_streams(tables: &Tables, names: &[String], from: &ProjectionCheckpoint) -> Result<Self, MissingLeaf> {
+    fn read_streams(
+        tables: &Tables,
+        names: &[String],
+        from: &ProjectionCheckpoint,
+    ) -> Result<Self, MissingLeaf> {
         let mut page = Self { horizon: last_position(tables), is_at_end: true, ..Self::default() };
         let per_stream = (BATCH_EVENTS_MAX / names.len()).max(EVENTS_PER_STREAM_MIN) as u64;
         for name in names {
@@ -180,10 +186,14 @@ impl CallContext {
         let names = manifest.streams();
         for name in names.iter().filter(|_| manifest.source.kind == SourceKind::Streams) {
             if name == ALL {
-                return Err(ProjectionHalt::Fault("$all is not a stream; use fromAll() to read all events".to_owned()));
+                return Err(ProjectionHalt::Fault(
+                    "$all is not a stream; use fromAll() to read all events".to_owned(),
+                ));
             }
             if !self.may_read(name).await? {
-                return Err(ProjectionHalt::Fault(format!("the projection's owner may not read the stream '{name}'")));
+                return Err(ProjectionHalt::Fault(format!(
+                    "the projection's owner may not read the stream '{name}'"
+                )));
             }
         }
         let _pin = self.handle.store().pin();
@@ -230,25 +240,33 @@ impl CallContext {
     ) -> Result<Option<ScriptInput>, EventStoreError> {
         let deletion = match metadata_target(stream) {
             _ if !manifest.handlers.contains("$deleted") => None,
-            Some(deleted_stream) => (limits(content).truncate_before == DELETED).then_some((deleted_stream, "soft")),
+            Some(deleted_stream) => {
+                (limits(content).truncate_before == DELETED).then_some((deleted_stream, "soft"))
+            }
             None => (stored.row.revision() == TOMBSTONE).then_some((stream, "hard")),
         };
         if let Some((deleted_stream, deletion_kind)) = deletion {
-            let is_relevant = manifest.accepts_stream(deleted_stream) && self.may_read(deleted_stream).await?;
-            return Ok(
-                is_relevant.then(|| ScriptInput { deleted: Some(deletion_kind), ..ScriptInput::new(manifest, stored, deleted_stream, content) })
-            );
+            let is_relevant =
+                manifest.accepts_stream(deleted_stream) && self.may_read(deleted_stream).await?;
+            return Ok(is_relevant.then(|| ScriptInput {
+                deleted: Some(deletion_kind),
+                ..ScriptInput::new(manifest, stored, deleted_stream, content)
+            }));
         }
         let is_link = content.kind() == LINK;
         let accepts_links = manifest.source.kind != SourceKind::All || manifest.includes_links;
         let is_wanted = if is_link { accepts_links } else { manifest.accepts_type(content.kind()) };
-        if !is_wanted || !manifest.accepts_stream(stream) || !self.is_readable_in_own_stream(stream.as_bytes(), stored).await? {
+        if !is_wanted
+            || !manifest.accepts_stream(stream)
+            || !self.is_readable_in_own_stream(stream.as_bytes(), stored).await?
+        {
             return Ok(None);
         }
         if !is_link {
             return Ok(Some(ScriptInput::new(manifest, stored, stream, content)));
         }
-        let target = self.resolve_link(content).await?.filter(|target| manifest.accepts_type(target.content.kind()));
+        let target =
+            self.resolve_link(content).await?.filter(|target| manifest.accepts_type(target.content.kind()));
         Ok(target.map(|target| ScriptInput {
             position: stored.position,
             link_metadata_raw: text(&content.custom),

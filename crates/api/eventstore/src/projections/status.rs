@@ -4,12 +4,15 @@ use bytes::Bytes;
 use quorate_eventstore_wire::eventstore::projections::statistics_resp::Details;
 use quorate_models::streams::last_position;
 
-use super::storage::{self, CATALOG, ProjectionCatalog, ProjectionCheckpoint, ProjectionDefinition, ProjectionMode, ProjectionPhase};
 use super::management::{SYSTEM_PROJECTIONS, not_found};
+use super::storage::{
+    self, CATALOG, ProjectionCatalog, ProjectionCheckpoint, ProjectionDefinition, ProjectionMode,
+    ProjectionPhase,
+};
 use crate::CallContext;
-use crate::access::{Requirement, OPERATORS, StreamPermission};
-use crate::operations::OPERATOR_REQUIREMENTS;
+use crate::access::{OPERATORS, Requirement, StreamPermission};
 use crate::error::EventStoreError;
+use crate::operations::OPERATOR_REQUIREMENTS;
 
 /// Selects the raw state or the result that the script derives from it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -21,28 +24,43 @@ pub(super) enum StateView {
 impl CallContext {
     async fn definition(&self, name: &str) -> Result<ProjectionDefinition, EventStoreError> {
         if SYSTEM_PROJECTIONS.contains(&name) {
-            return Ok(ProjectionDefinition { phase: ProjectionPhase::Running, ..ProjectionDefinition::default() });
+            return Ok(ProjectionDefinition {
+                phase: ProjectionPhase::Running,
+                ..ProjectionDefinition::default()
+            });
         }
         Ok(self.load_value(&storage::definition_stream(name)).await?.value)
     }
 
     /// Returns a projection's definition if the caller owns it, may read its results, or `is_privileged` is
     /// true.
-    async fn definition_for_caller(&self, name: &str, is_privileged: bool) -> Result<ProjectionDefinition, EventStoreError> {
+    async fn definition_for_caller(
+        &self,
+        name: &str,
+        is_privileged: bool,
+    ) -> Result<ProjectionDefinition, EventStoreError> {
         self.read_index().await?;
         let definition = self.definition(name).await?;
         if !is_privileged && !self.owns(&definition) {
-            self.authorize(&[Requirement::Stream(StreamPermission::Read, storage::result_stream(name, ""))]).await?;
+            self.authorize(&[Requirement::Stream(StreamPermission::Read, storage::result_stream(name, ""))])
+                .await?;
         }
         if definition.exists() { Ok(definition) } else { Err(not_found(name)) }
     }
 
-    pub(super) async fn visible_definition(&self, name: &str) -> Result<ProjectionDefinition, EventStoreError> {
+    pub(super) async fn visible_definition(
+        &self,
+        name: &str,
+    ) -> Result<ProjectionDefinition, EventStoreError> {
         self.definition_for_caller(name, self.caller.is_in(OPERATORS)).await
     }
 
     /// Returns the checkpoint, or `None` if the projection has not started since it was created or reset.
-    async fn checkpoint(&self, name: &str, definition: &ProjectionDefinition) -> Result<Option<ProjectionCheckpoint>, EventStoreError> {
+    async fn checkpoint(
+        &self,
+        name: &str,
+        definition: &ProjectionDefinition,
+    ) -> Result<Option<ProjectionCheckpoint>, EventStoreError> {
         let stored = self.load_value::<ProjectionCheckpoint>(&storage::checkpoint_stream(name)).await?;
         Ok(Some(stored.value).filter(|checkpoint| checkpoint.epoch == definition.epoch))
     }
@@ -59,8 +77,9 @@ impl CallContext {
             return Ok(None);
         }
         let stored = self.latest_event(&storage::state_stream(name, partition)).await?.value;
-        let json = stored
-            .map(|stored| if view == StateView::State || stored.custom.is_empty() { stored.data } else { stored.custom });
+        let json = stored.map(|stored| {
+            if view == StateView::State || stored.custom.is_empty() { stored.data } else { stored.custom }
+        });
         Ok(json.filter(|json| json != "null"))
     }
 
@@ -69,7 +88,10 @@ impl CallContext {
     }
 
     /// Returns the statistics of all projections whose mode passes the filter.
-    pub(super) async fn all_statistics(&self, mode_filter: impl Fn(ProjectionMode) -> bool) -> Result<Vec<Details>, EventStoreError> {
+    pub(super) async fn all_statistics(
+        &self,
+        mode_filter: impl Fn(ProjectionMode) -> bool,
+    ) -> Result<Vec<Details>, EventStoreError> {
         self.authorize(&OPERATOR_REQUIREMENTS).await?;
         self.read_index().await?;
         self.list_projections(&SYSTEM_PROJECTIONS, mode_filter).await
@@ -80,7 +102,11 @@ impl CallContext {
         self.list_projections(&[], |_| true).await
     }
 
-    async fn list_projections(&self, first: &[&str], mode_filter: impl Fn(ProjectionMode) -> bool) -> Result<Vec<Details>, EventStoreError> {
+    async fn list_projections(
+        &self,
+        first: &[&str],
+        mode_filter: impl Fn(ProjectionMode) -> bool,
+    ) -> Result<Vec<Details>, EventStoreError> {
         let mut names: Vec<String> = first.iter().map(|&name| name.to_owned()).collect();
         names.extend(self.load_value::<ProjectionCatalog>(CATALOG).await?.value.into_keys());
         let mut all = Vec::new();
@@ -93,22 +119,28 @@ impl CallContext {
         Ok(all)
     }
 
-    async fn details(&self, name: &str, definition: ProjectionDefinition) -> Result<Details, EventStoreError> {
+    async fn details(
+        &self,
+        name: &str,
+        definition: ProjectionDefinition,
+    ) -> Result<Details, EventStoreError> {
         let mut checkpoint = self.checkpoint(name, &definition).await?.unwrap_or_default();
         let last = definition.until.unwrap_or_else(|| last_position(&self.handle.store().read()));
-        let (lag, total) = if SYSTEM_PROJECTIONS.contains(&name) || definition.phase == ProjectionPhase::Completed {
-            checkpoint.position = last;
-            (0, last)
-        } else if !checkpoint.next.is_empty() {
-            let total: u64 = checkpoint.next.keys().map(|stream| self.row(stream).count).fold(0, u64::saturating_add);
-            (total.saturating_sub(checkpoint.next.values().copied().fold(0, u64::saturating_add)), total)
-        } else if checkpoint.is_at_end && definition.phase == ProjectionPhase::Running {
-            // The projection's own checkpoint event always lies after its position, so do not count that as
-            // lag.
-            (0, last)
-        } else {
-            (last.saturating_sub(checkpoint.position), last)
-        };
+        let (lag, total) =
+            if SYSTEM_PROJECTIONS.contains(&name) || definition.phase == ProjectionPhase::Completed {
+                checkpoint.position = last;
+                (0, last)
+            } else if !checkpoint.next.is_empty() {
+                let total: u64 =
+                    checkpoint.next.keys().map(|stream| self.row(stream).count).fold(0, u64::saturating_add);
+                (total.saturating_sub(checkpoint.next.values().copied().fold(0, u64::saturating_add)), total)
+            } else if checkpoint.is_at_end && definition.phase == ProjectionPhase::Running {
+                // The projection's own checkpoint event always lies after its position, so do not count that as
+                // lag.
+                (0, last)
+            } else {
+                (last.saturating_sub(checkpoint.position), last)
+            };
         let (status, state_reason) = match definition.phase {
             ProjectionPhase::Running => ("Running", String::new()),
             ProjectionPhase::Stopped => ("Stopped", String::new()),

@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_models::streams::{
-    StreamCheck, NewEvent, ExpectedState, StreamLimits, LimitsUpdate, StreamRow, StreamWrite, read_stream, stream,
+    ExpectedState, LimitsUpdate, NewEvent, StreamCheck, StreamLimits, StreamRow, StreamWrite, read_stream,
+    stream,
 };
 use quorate_net::grpc::{Code, Status};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::EventStoreState;
-use crate::record::EventContent;
 use crate::error::EventStoreError;
+use crate::record::EventContent;
 
 /// The name prefix of these streams.
 pub(crate) const PREFIX: &str = "$projections-$";
@@ -149,7 +150,13 @@ pub(super) fn limit_write(stream: &str, before: u64) -> StreamWrite {
         stream: stream.clone(),
         limits: StreamLimits { truncate_before: before, max_count: 1, max_age_secs: 0 },
     });
-    StreamWrite { stream, expected: ExpectedState::Any, events: Vec::new(), virtual_streams_if_new: Vec::new(), metadata_for: governs }
+    StreamWrite {
+        stream,
+        expected: ExpectedState::Any,
+        events: Vec::new(),
+        virtual_streams_if_new: Vec::new(),
+        metadata_for: governs,
+    }
 }
 
 /// Returns a write that replaces the value of a stream that has `count` events.
@@ -158,7 +165,11 @@ pub(super) fn replace_write(stream: &str, count: u64, content: &EventContent) ->
     // Set the limits only occasionally, because each time the leader scans all streams.
     let interval = (OBSOLETE_BYTES_MAX / (record.len() as u64).next_power_of_two()).max(1);
     write.metadata_for.take_if(|_| !count.is_multiple_of(interval));
-    write.events.push(NewEvent { id: quorate_tls::random().to_be_bytes(), virtual_streams: Vec::new(), record });
+    write.events.push(NewEvent {
+        id: quorate_tls::random().to_be_bytes(),
+        virtual_streams: Vec::new(),
+        record,
+    });
     write
 }
 
@@ -173,7 +184,10 @@ impl EventStoreState {
     }
 
     /// Returns the last event of a stream, if it is readable.
-    pub(super) async fn latest_event(&self, name: &str) -> Result<VersionedValue<Option<EventContent>>, EventStoreError> {
+    pub(super) async fn latest_event(
+        &self,
+        name: &str,
+    ) -> Result<VersionedValue<Option<EventContent>>, EventStoreError> {
         let _pin = self.handle.store().pin();
         // Read the row and the event in one query, because the next append frees this event.
         let lookup = self.query_tables(|tables| {
@@ -187,7 +201,10 @@ impl EventStoreState {
         })
     }
 
-    pub(super) async fn load_value<T: DeserializeOwned + Default>(&self, name: &str) -> Result<VersionedValue<T>, EventStoreError> {
+    pub(super) async fn load_value<T: DeserializeOwned + Default>(
+        &self,
+        name: &str,
+    ) -> Result<VersionedValue<T>, EventStoreError> {
         let VersionedValue { value, count } = self.latest_event(name).await?;
         let value =
             value.map(|content| serde_json::from_slice(&content.data)).transpose().map_err(|error| {

@@ -8,8 +8,8 @@ use quorate_net::listener::ShutdownSignal;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-use super::storage::{CATALOG, ProjectionCatalog};
 use super::runner::ProjectionRunner;
+use super::storage::{CATALOG, ProjectionCatalog};
 use super::{ProjectionHalt, ProjectionsConfig};
 use crate::{CallContext, EventStoreState};
 
@@ -37,9 +37,10 @@ impl EventStoreState {
     pub(crate) fn run_projections(self: Arc<Self>, stopping: ShutdownSignal) {
         let Some(config) = self.config.projections.clone() else { return };
         let node = CallContext { shared: self, caller: Arc::default() }.as_node();
-        let log_failure =
-            |error| tracing::error!(%error, "cannot start the projection thread, so no projections will run while this node is the \
-                 leader; restart the node");
+        let log_failure = |error| {
+            tracing::error!(%error, "cannot start the projection thread, so no projections will run while this node is the \
+                 leader; restart the node")
+        };
         let work = async move {
             tokio::select! {
                 () = supervise(node, config) => {}
@@ -67,8 +68,11 @@ async fn supervise(node: CallContext, config: ProjectionsConfig) {
             catalog_count = catalog.count;
             tasks.retain(|name, task| catalog.value.get(name) == Some(&task.definition));
             for (name, definition) in catalog.value {
-                let running = run_with_retries(node.clone(), config.clone(), name.clone(), Arc::clone(&permits));
-                tasks.entry(name).or_insert_with(|| ProjectionTask { definition, handle: tokio::spawn(running) });
+                let running =
+                    run_with_retries(node.clone(), config.clone(), name.clone(), Arc::clone(&permits));
+                tasks
+                    .entry(name)
+                    .or_insert_with(|| ProjectionTask { definition, handle: tokio::spawn(running) });
             }
         }
         tokio::time::sleep(POLL_INTERVAL.0).await;
@@ -78,11 +82,18 @@ async fn supervise(node: CallContext, config: ProjectionsConfig) {
     }
 }
 
-async fn run_with_retries(node: CallContext, config: ProjectionsConfig, name: String, permits: Arc<Semaphore>) {
+async fn run_with_retries(
+    node: CallContext,
+    config: ProjectionsConfig,
+    name: String,
+    permits: Arc<Semaphore>,
+) {
     let mut delay = RETRY_DELAY.0;
     loop {
         let started = std::time::Instant::now();
-        match async { ProjectionRunner::load(&node, &name, &permits).await?.run_to_completion(&config).await }.await {
+        match async { ProjectionRunner::load(&node, &name, &permits).await?.run_to_completion(&config).await }
+            .await
+        {
             Ok(()) => return,
             Err(ProjectionHalt::Conflict) => delay = RETRY_DELAY.0,
             Err(ProjectionHalt::Interrupted(reason) | ProjectionHalt::Fault(reason)) => {

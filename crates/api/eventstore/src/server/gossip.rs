@@ -6,16 +6,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_dns::{SrvRecord, Resolver};
+use quorate_dns::{Resolver, SrvRecord};
 use quorate_http::HttpRequest;
 use quorate_net::listener::{self, ApiSet, ListenError};
-use quorate_server::validation::ValidatedConfig;
 use quorate_server::ports::listen_config;
 use quorate_server::tls;
+use quorate_server::validation::ValidatedConfig;
 use quorate_tls::{TlsConnector, TlsError};
 
 use super::{Settings, bootstrap_vote};
-use crate::bootstrap::{BootstrapState, BootstrapStep, DiscoveryError, PATH, BootstrapApi};
+use crate::bootstrap::{BootstrapApi, BootstrapState, BootstrapStep, DiscoveryError, PATH};
 
 /// The timeout for one gossip request to another node.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -84,7 +84,8 @@ impl GossipSeeds {
             records.map(|records| records.into_iter().map(seed).collect()).map_err(|error| error.to_string())
         } else {
             let addresses = tokio::net::lookup_host((name.as_str(), port)).await;
-            let seed = |addr: SocketAddr| Seed { address: addr.to_string(), tls_server_name: Some(name.clone()) };
+            let seed =
+                |addr: SocketAddr| Seed { address: addr.to_string(), tls_server_name: Some(name.clone()) };
             addresses.map(|resolved| resolved.map(seed).collect()).map_err(|error| error.to_string())
         };
         resolved.unwrap_or_else(|error| {
@@ -112,7 +113,11 @@ async fn fetch_status(seed: Seed, tls: Option<&TlsConnector>) -> Option<Bootstra
 
 /// Polls the other nodes until a cluster is agreed on or found, and meanwhile responds to their polls on the
 /// client ports. The ports are released before it returns.
-pub(crate) async fn discover_cluster(settings: &Settings, seeds: &GossipSeeds, validated: &ValidatedConfig) -> Result<DiscoveredCluster, GossipError> {
+pub(crate) async fn discover_cluster(
+    settings: &Settings,
+    seeds: &GossipSeeds,
+    validated: &ValidatedConfig,
+) -> Result<DiscoveredCluster, GossipError> {
     let (own_url, size, dir) = (settings.peer_url(), settings.cluster_size, settings.data_dir.as_deref());
     let mut status = BootstrapState {
         own: own_url.clone(),
@@ -157,7 +162,12 @@ pub(crate) async fn discover_cluster(settings: &Settings, seeds: &GossipSeeds, v
             last_logged_at = Some(tokio::time::Instant::now());
             let nodes: Vec<&str> = status.peers.iter().map(String::as_str).collect();
             let voted_for = status.pledge.as_ref().map(|vote| &vote.proposer);
-            tracing::info!(size, ?nodes, voted_for, "waiting for a running cluster, or for a majority of the nodes to bootstrap one");
+            tracing::info!(
+                size,
+                ?nodes,
+                voted_for,
+                "waiting for a running cluster, or for a majority of the nodes to bootstrap one"
+            );
         }
         tokio::time::sleep(settings.gossip_interval).await;
     };

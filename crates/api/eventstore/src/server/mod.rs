@@ -4,8 +4,8 @@
 //! are to be several, a node without data waits until a majority found each other, or joins the cluster that
 //! is there (module `gossip`).
 
-mod gossip;
 mod bootstrap_vote;
+mod gossip;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -15,15 +15,15 @@ use std::time::Duration;
 use quorate_admin::backup::{self, BackupApi};
 use quorate_member::{InitialState, JoinConfig, RunningMember};
 use quorate_models::staged::COMMAND_BYTES_MAX;
-use quorate_net::listener::{HostGuard, Api, ApiSet, ListenPort, ProtocolSlot};
+use quorate_net::listener::{Api, ApiSet, HostGuard, ListenPort, ProtocolSlot};
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
-use quorate_server::validation::{ConfigError, ValidatedConfig};
 use quorate_server::ports::{ApiPort, listen_config};
-use quorate_server::server::{self, ServerParts, Server, SharedApis, ApiBinder};
+use quorate_server::server::{self, ApiBinder, Server, ServerParts, SharedApis};
 use quorate_server::tls;
 use quorate_server::traces::TraceExporter;
 use quorate_server::url::Url;
+use quorate_server::validation::{ConfigError, ValidatedConfig};
 use quorate_tls::TlsError;
 use tokio::sync::Notify;
 
@@ -258,7 +258,8 @@ impl Settings {
             advertised_addresses.push(self.internal.advertised_address(port));
         }
         let urls = |addresses: Vec<String>| addresses.into_iter().map(|address| self.url(&address));
-        let tcp_url = self.tcp_port.map(|port| format!("{}{}", crate::TCP_URL, self.external.advertised_address(port)));
+        let tcp_url =
+            self.tcp_port.map(|port| format!("{}{}", crate::TCP_URL, self.external.advertised_address(port)));
         if let Some(certificates) = &self.certificates {
             config.client_tls = certificates.client_tls();
             config.peer_tls = certificates.peer_tls()?;
@@ -273,12 +274,14 @@ impl Settings {
         config.member.force_new_cluster = self.force_new_cluster;
         config.member.request_bytes_max =
             self.append_bytes_max.saturating_add(APPEND_OVERHEAD_BYTES).min(COMMAND_BYTES_MAX);
-        config.member.join_policy = if self.certificates.is_some() { JoinPolicy::Authenticated } else { JoinPolicy::Anyone };
+        config.member.join_policy =
+            if self.certificates.is_some() { JoinPolicy::Authenticated } else { JoinPolicy::Anyone };
         let advertised = self.external.host.iter().chain(&self.internal.host);
         config.clients.web.hosts = advertised.chain(&self.hosts).cloned().collect();
         // Ports chosen by the operating system are advertised after they are bound.
         if self.http_port != 0 {
-            let advertised = urls(advertised_addresses).chain(tcp_url).chain(crate::priority_url(self.priority));
+            let advertised =
+                urls(advertised_addresses).chain(tcp_url).chain(crate::priority_url(self.priority));
             config.advertise_client_urls = Some(advertised.collect());
         }
         if self.peer_port != 0 {
@@ -390,8 +393,10 @@ async fn join_running_cluster(
 
 impl Settings {
     async fn compose(&self, config: ServerConfig, shared: SharedApis) -> Result<Server, StartError> {
-        let (api_config, tcp) = (self.api_config(), self.tcp_port.map(|port| self.external.listen_address(port)));
-        let starting = tokio::task::spawn_blocking(move || compose_blocking(&config, api_config, tcp, shared));
+        let (api_config, tcp) =
+            (self.api_config(), self.tcp_port.map(|port| self.external.listen_address(port)));
+        let starting =
+            tokio::task::spawn_blocking(move || compose_blocking(&config, api_config, tcp, shared));
         Ok(starting.await.map_err(|_| StartError::Thread)??)
     }
 }
@@ -419,12 +424,24 @@ fn compose_blocking(
     let tcp_protocol = ProtocolSlot::default();
     if let Some(addr) = tcp {
         let invalid_url = |reason| ConfigError::Url { setting: "ext-tcp-port", text: addr.clone(), reason };
-        let listen_address = Url::parse(&format!("http://{addr}")).and_then(|url| url.listen_address()).map_err(invalid_url)?;
+        let listen_address = Url::parse(&format!("http://{addr}"))
+            .and_then(|url| url.listen_address())
+            .map_err(invalid_url)?;
         let port = ListenPort::plain(listen_address, ApiSet::default());
-        listen.ports.push(ListenPort { raw_protocol: Some(tcp_protocol.clone()), tls: client_tls.clone(), ..port });
+        listen.ports.push(ListenPort {
+            raw_protocol: Some(tcp_protocol.clone()),
+            tls: client_tls.clone(),
+            ..port
+        });
     }
-    let api_binder =
-        Box::new(NodePorts { validated: validated.clone(), api_config, apis, tcp_protocol, local: ApiSet::default(), shared });
+    let api_binder = Box::new(NodePorts {
+        validated: validated.clone(),
+        api_config,
+        apis,
+        tcp_protocol,
+        local: ApiSet::default(),
+        shared,
+    });
     listen.local = api_binder.local.clone();
     Server::compose(ServerParts { validated, member, listen, api_binder, exporter, shared })
 }
@@ -445,8 +462,10 @@ impl ApiBinder for NodePorts {
     fn bind(&self, member: &RunningMember) -> Result<(), server::StartError> {
         let handle = member.handle();
         self.local.replace(self.shared.in_process_apis(&handle, &self.validated));
-        let backups =
-            BackupApi::new(handle.clone(), backup::Config { requires_auth: self.api_config.requires_auth, accepts_certificates: true });
+        let backups = BackupApi::new(
+            handle.clone(),
+            backup::Config { requires_auth: self.api_config.requires_auth, accepts_certificates: true },
+        );
         let api = Arc::new(EventStore::new(handle, self.api_config.clone()));
         self.tcp_protocol.replace(api.tcp());
         let with_host_check = |api: Arc<dyn Api>| -> Arc<dyn Api> {
@@ -480,7 +499,7 @@ pub fn port(
 
 #[cfg(test)]
 mod tests {
-    use quorate_tls::{TlsConnector, PortKind};
+    use quorate_tls::{PortKind, TlsConnector};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpStream;
 
@@ -490,7 +509,8 @@ mod tests {
 
     #[test]
     fn node_is_named_after_its_advertised_address() {
-        let with_internal_port = Settings { internal_http_port: Some(1113), http_port: 1114, ..Settings::in_memory() };
+        let with_internal_port =
+            Settings { internal_http_port: Some(1113), http_port: 1114, ..Settings::in_memory() };
         assert_eq!(with_internal_port.name(), "127.0.0.1:1113");
         let external = NetworkAddress { host: Some("node1".to_owned()), ..NetworkAddress::new("0.0.0.0") };
         let with_advertised_host = Settings { external, ..Settings::in_memory() };
@@ -515,7 +535,8 @@ mod tests {
         let rejection = async |name: &str| {
             let settings = certificates(name).peer_tls().expect("the certificate files are readable");
             let identity = settings.identity(PortKind::Peer, None, &[]).expect("the certificate is valid");
-            let connector = TlsConnector::new(PortKind::Peer, &settings, identity.as_ref(), &[]).expect("the CA is valid");
+            let connector = TlsConnector::new(PortKind::Peer, &settings, identity.as_ref(), &[])
+                .expect("the CA is valid");
             let stream = TcpStream::connect(("127.0.0.1", peer_port)).await.expect("the port is open");
             let stream = connector.connect("127.0.0.1", stream, Duration::from_secs(30)).await;
             let mut stream = stream.expect("the server presents a node certificate");
@@ -532,7 +553,10 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn restarted_node_keeps_its_bootstrap_vote() {
-        let (dir, port) = (tempfile::tempdir().expect("a temporary directory can be created"), quorate_interop::free_ports(3));
+        let (dir, port) = (
+            tempfile::tempdir().expect("a temporary directory can be created"),
+            quorate_interop::free_ports(3),
+        );
         let seeds = Some(GossipSeeds::Listed(vec![format!("127.0.0.1:{}", port + 2)]));
         let settings = Settings {
             http_port: port,
@@ -550,7 +574,8 @@ mod tests {
         bootstrap_vote::store(Some(dir.path()), Some(&vote)).expect("kept");
         let starting = tokio::spawn(async move { start(&settings, NO_SHARED_APIS).await.map(drop) });
         let fetch_status = || quorate_interop::http_get(&format!("127.0.0.1:{port}"), crate::bootstrap::PATH);
-        quorate_interop::wait_until("a gossip response", || fetch_status().is_ok()).expect("the node responds");
+        quorate_interop::wait_until("a gossip response", || fetch_status().is_ok())
+            .expect("the node responds");
         let status: crate::bootstrap::BootstrapState =
             serde_json::from_str(&fetch_status().expect("the node responds").1).expect("JSON");
         assert_eq!((status.pledge, status.cluster), (Some(vote), None));

@@ -16,8 +16,8 @@ use std::time::Duration;
 use quorate_server::settings::{Notice, Severity};
 use tracing::level_filters::LevelFilter;
 
-use self::table::{OptionSupport, ValueKind, OPTIONS, OptionSpec};
-use crate::server::{Certificates, NetworkAddress, GossipSeeds, Settings};
+use self::table::{OPTIONS, OptionSpec, OptionSupport, ValueKind};
+use crate::server::{Certificates, GossipSeeds, NetworkAddress, Settings};
 use crate::{InitialAccounts, ProjectionsConfig};
 
 /// The configuration files that are read, if they exist, when `--config` is not given.
@@ -127,8 +127,11 @@ pub fn read(
     }
     // Each value keeps the name under which it was given, because an option has several names.
     let overrides: Vec<_> = from_environment.into_iter().chain(flags).collect();
-    let config_path = overrides.iter().rfind(|(_, row, _)| row.names[0] == "Config").map(|(_, _, value)| value.clone());
-    for path in config_path.as_deref().into_iter().chain(SYSTEM_FILES.into_iter().filter(|_| config_path.is_none())) {
+    let config_path =
+        overrides.iter().rfind(|(_, row, _)| row.names[0] == "Config").map(|(_, _, value)| value.clone());
+    for path in
+        config_path.as_deref().into_iter().chain(SYSTEM_FILES.into_iter().filter(|_| config_path.is_none()))
+    {
         match read_file(path)? {
             Some(text) => values.read_yaml(path, &text, &mut unknown)?,
             None if config_path.is_some() => return Err(format!("--config: the file {path} does not exist")),
@@ -146,7 +149,11 @@ pub fn read(
         values.warn(text);
     }
     let start = values.build_startup()?;
-    Ok(if values.bool("WhatIf") { Command::WhatIf(values.what_if_page()) } else { Command::Start(Box::new(start)) })
+    Ok(if values.bool("WhatIf") {
+        Command::WhatIf(values.what_if_page())
+    } else {
+        Command::Start(Box::new(start))
+    })
 }
 
 fn parse_bool(text: &str) -> Option<bool> {
@@ -220,7 +227,9 @@ impl OptionValues {
                 Value::Number(value) => value.to_string(),
                 Value::Text(value) => value,
                 Value::List(values) => values.join(","),
-                Value::Other(_) => return Err(format!("{origin} must be a string, a number, a boolean or a list")),
+                Value::Other(_) => {
+                    return Err(format!("{origin} must be a string, a number, a boolean or a list"));
+                }
             };
             self.set(row, value, &origin)?;
         }
@@ -285,9 +294,9 @@ impl OptionValues {
 
     /// Returns the `--what-if` output: each supported option with its value.
     fn what_if_page(&self) -> String {
-        let used = OPTIONS
-            .iter()
-            .filter(|row| row.support == OptionSupport::Supported && !matches!(row.names[0], "WhatIf" | "Config"));
+        let used = OPTIONS.iter().filter(|row| {
+            row.support == OptionSupport::Supported && !matches!(row.names[0], "WhatIf" | "Config")
+        });
         let mut page = String::new();
         for row in used {
             let default_marker = if self.explicit.contains_key(row.names[0]) { "" } else { "  (default)" };
@@ -305,7 +314,8 @@ impl OptionValues {
         let (ip, host) = (self.text(&format!("{side}Ip")), self.explicit(&format!("{side}HostAdvertiseAs")));
         let is_wildcard = ip.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_unspecified());
         if is_wildcard && host.is_none() {
-            let (ip_flag, host_flag) = (flag_name(&format!("{side}Ip")), flag_name(&format!("{side}HostAdvertiseAs")));
+            let (ip_flag, host_flag) =
+                (flag_name(&format!("{side}Ip")), flag_name(&format!("{side}HostAdvertiseAs")));
             return Err(format!(
                 "{ip_flag}: the wildcard address {ip} cannot be advertised; set {host_flag} to an \
                  address at which the node is reachable"
@@ -319,7 +329,8 @@ impl OptionValues {
         const NAMES: [&str; 3] =
             ["CertificateFile", "CertificatePrivateKeyFile", "TrustedRootCertificatesPath"];
         let paths = NAMES.map(|name| self.path(name));
-        let missing = NAMES.iter().zip(&paths).find(|(_, path)| path.is_none()).map(|(name, _)| flag_name(name));
+        let missing =
+            NAMES.iter().zip(&paths).find(|(_, path)| path.is_none()).map(|(name, _)| flag_name(name));
         let [Some(cert_file), Some(key_file), Some(trusted_ca)] = paths.clone() else {
             let has_some = paths.iter().any(Option::is_some);
             return match missing.filter(|_| has_some) {
@@ -358,18 +369,24 @@ impl OptionValues {
             _ if cluster_size == 1 && !is_read_only => {
                 let has_seeds = !listed.is_empty() || domain.is_some();
                 if has_seeds && !self.explicit.contains_key("ClusterSize") {
-                    return Err("--gossip-seed and --cluster-dns need --cluster-size: without it this node would \
-                         bootstrap its own cluster".to_owned());
+                    return Err(
+                        "--gossip-seed and --cluster-dns need --cluster-size: without it this node would \
+                         bootstrap its own cluster"
+                            .to_owned(),
+                    );
                 }
                 if has_seeds {
-                    self.warn("--gossip-seed and --cluster-dns have no effect with --cluster-size 1".to_owned());
+                    self.warn(
+                        "--gossip-seed and --cluster-dns have no effect with --cluster-size 1".to_owned(),
+                    );
                 }
                 None
             }
             _ if !listed.is_empty() => Some(GossipSeeds::Listed(listed)),
-            Some(name) => {
-                Some(GossipSeeds::Domain { name, port: self.number("ClusterGossipPort")?.unwrap_or_default() })
-            }
+            Some(name) => Some(GossipSeeds::Domain {
+                name,
+                port: self.number("ClusterGossipPort")?.unwrap_or_default(),
+            }),
             None => {
                 return Err(format!(
                     "a cluster of {cluster_size} nodes needs --gossip-seed with the HTTP addresses of \
@@ -471,8 +488,10 @@ pub fn page() -> String {
         }
         page.push('\n');
     }
-    page.push_str("\nOptions that have no effect in Quorate are accepted, and the log explains why. --version \
-         prints the version.\n");
+    page.push_str(
+        "\nOptions that have no effect in Quorate are accepted, and the log explains why. --version \
+         prints the version.\n",
+    );
     page
 }
 
@@ -528,7 +547,10 @@ mod tests {
         let texts: Vec<&str> = start.notices.iter().map(|notice| notice.text.as_str()).collect();
         assert_eq!(texts, ["unknown variable EVENTSTORE_X__Y, ignored"]);
         let dns = started("--cluster-size=3 --cluster-dns nodes.example --cluster-gossip-port=9", &[], None);
-        assert_eq!(dns.settings.seeds, Some(GossipSeeds::Domain { name: "nodes.example".to_owned(), port: 9 }));
+        assert_eq!(
+            dns.settings.seeds,
+            Some(GossipSeeds::Domain { name: "nodes.example".to_owned(), port: 9 })
+        );
     }
 
     #[test]
@@ -544,7 +566,10 @@ mod tests {
                 "--certificate-private-key-file is missing: TLS needs --certificate-file,",
             ),
             ("--certificate-password c", "--certificate-password: the certificate and key must be PEM files"),
-            ("--ext-ip 0.0.0.0", "--ext-ip: the wildcard address 0.0.0.0 cannot be advertised; set --ext-host-advertise-as"),
+            (
+                "--ext-ip 0.0.0.0",
+                "--ext-ip: the wildcard address 0.0.0.0 cannot be advertised; set --ext-host-advertise-as",
+            ),
             ("--config g", "--config: the file g does not exist"),
             ("node", "\"node\" is not an option"),
             ("--gossip-seed a:1", "--gossip-seed and --cluster-dns need --cluster-size"),
@@ -569,11 +594,14 @@ mod tests {
 
     #[test]
     fn names_are_unique_and_help_lists_only_supported_options() {
-        let names: Vec<String> = OPTIONS.iter().flat_map(|row| row.names).map(|name| normalize_name(name)).collect();
+        let names: Vec<String> =
+            OPTIONS.iter().flat_map(|row| row.names).map(|name| normalize_name(name)).collect();
         let distinct: std::collections::BTreeSet<&String> = names.iter().collect();
         assert_eq!(names.len(), distinct.len());
         assert!(page().contains("--int-http-port N") && !page().contains("--cached-chunks"));
-        let Ok(Command::WhatIf(text)) = run("--what-if --mem-db", &[], None) else { panic!("expected the --what-if output") };
+        let Ok(Command::WhatIf(text)) = run("--what-if --mem-db", &[], None) else {
+            panic!("expected the --what-if output")
+        };
         assert!(text.contains("ExtHttpPort             2113  (default)\n"), "{text}");
     }
 }

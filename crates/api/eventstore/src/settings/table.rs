@@ -27,7 +27,12 @@ pub(super) struct OptionSpec {
     pub help: &'static str,
 }
 
-const fn supported(names: &'static [&'static str], kind: ValueKind, default: &'static str, help: &'static str) -> OptionSpec {
+const fn supported(
+    names: &'static [&'static str],
+    kind: ValueKind,
+    default: &'static str,
+    help: &'static str,
+) -> OptionSpec {
     OptionSpec { names, kind, default, support: OptionSupport::Supported, help }
 }
 
@@ -36,7 +41,13 @@ const fn ignored(names: &'static [&'static str], kind: ValueKind, reason: &'stat
 }
 
 const fn rejected(names: &'static [&'static str], reason: &'static str) -> OptionSpec {
-    OptionSpec { names, kind: ValueKind::Text, default: "", support: OptionSupport::Rejected(reason), help: "" }
+    OptionSpec {
+        names,
+        kind: ValueKind::Text,
+        default: "",
+        support: OptionSupport::Rejected(reason),
+        help: "",
+    }
 }
 
 const PEM_ONLY: &str = "the certificate and key must be PEM files without a password; use --certificate-file and \
@@ -54,10 +65,25 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "false",
         "Keep all data in memory. After a restart, the node fetches its data from the other nodes",
     ),
-    supported(&["Log"], ValueKind::Text, "", "Directory for the log file. The log is also written to standard output"),
+    supported(
+        &["Log"],
+        ValueKind::Text,
+        "",
+        "Directory for the log file. The log is also written to standard output",
+    ),
     supported(&["DisableLogFile"], ValueKind::Bool, "false", "Do not write a log file"),
-    supported(&["LogLevel"], ValueKind::Text, "Information", "Verbose, Debug, Information, Warning, Error or Fatal"),
-    supported(&["IntIp", "ReplicationIp"], ValueKind::Text, "127.0.0.1", "IP address to listen on for the other nodes"),
+    supported(
+        &["LogLevel"],
+        ValueKind::Text,
+        "Information",
+        "Verbose, Debug, Information, Warning, Error or Fatal",
+    ),
+    supported(
+        &["IntIp", "ReplicationIp"],
+        ValueKind::Text,
+        "127.0.0.1",
+        "IP address to listen on for the other nodes",
+    ),
     supported(&["ExtIp", "NodeIp"], ValueKind::Text, "127.0.0.1", "IP address to listen on for clients"),
     supported(
         &["IntTcpPort", "ReplicationPort", "ReplicationTcpPort"],
@@ -113,8 +139,18 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "",
         "Port advertised to clients, if it differs from the listen port",
     ),
-    supported(&["ClusterSize"], ValueKind::Number, "1", "Number of nodes in a new cluster. A majority of them is required to bootstrap it"),
-    supported(&["GossipSeed"], ValueKind::Text, "", "HTTP addresses of all other nodes, as comma-separated HOST:PORT"),
+    supported(
+        &["ClusterSize"],
+        ValueKind::Number,
+        "1",
+        "Number of nodes in a new cluster. A majority of them is required to bootstrap it",
+    ),
+    supported(
+        &["GossipSeed"],
+        ValueKind::Text,
+        "",
+        "HTTP addresses of all other nodes, as comma-separated HOST:PORT",
+    ),
     supported(
         &["DiscoverViaDns"],
         ValueKind::Bool,
@@ -127,14 +163,24 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "",
         "DNS name that resolves to all nodes. A name that begins with _ is looked up as SRV records",
     ),
-    supported(&["ClusterGossipPort"], ValueKind::Number, "2113", "HTTP port of the nodes found through --cluster-dns"),
+    supported(
+        &["ClusterGossipPort"],
+        ValueKind::Number,
+        "2113",
+        "HTTP port of the nodes found through --cluster-dns",
+    ),
     supported(
         &["GossipIntervalMs"],
         ValueKind::Number,
         "500",
         "Milliseconds between polls of the other nodes, until a cluster exists",
     ),
-    supported(&["ReadOnlyReplica"], ValueKind::Bool, "false", "Join as a read-only replica, which never votes or leads"),
+    supported(
+        &["ReadOnlyReplica"],
+        ValueKind::Bool,
+        "false",
+        "Join as a read-only replica, which never votes or leads",
+    ),
     supported(&["Console"], ValueKind::Text, "", quorate_server::settings::CONSOLE_HELP),
     supported(
         &["HostWhitelist"],
@@ -142,7 +188,12 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "",
         "Additional host names that browsers may use to reach a node without TLS, comma-separated",
     ),
-    supported(&["NodePriority"], ValueKind::Number, "0", "Leader election priority. The available node with the highest priority leads"),
+    supported(
+        &["NodePriority"],
+        ValueKind::Number,
+        "0",
+        "Leader election priority. The available node with the highest priority leads",
+    ),
     supported(
         &["ForceNewCluster"],
         ValueKind::Bool,
@@ -151,7 +202,12 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
          permanently lost",
     ),
     supported(&["MaxAppendEventSize"], ValueKind::Number, "16777216", "Maximum size of one event, in bytes"),
-    supported(&["MaxAppendSize"], ValueKind::Number, "268435456", "Maximum total size of the events in one append, in bytes"),
+    supported(
+        &["MaxAppendSize"],
+        ValueKind::Number,
+        "268435456",
+        "Maximum total size of the events in one append, in bytes",
+    ),
     supported(
         &["CertificateFile"],
         ValueKind::Text,
@@ -159,7 +215,12 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "PEM file with the node's certificate. Enables TLS on all ports and certificate authentication \
          between nodes",
     ),
-    supported(&["CertificatePrivateKeyFile"], ValueKind::Text, "", "PEM file with the certificate's private key"),
+    supported(
+        &["CertificatePrivateKeyFile"],
+        ValueKind::Text,
+        "",
+        "PEM file with the certificate's private key",
+    ),
     supported(
         &["TrustedRootCertificatesPath"],
         ValueKind::Text,
@@ -190,7 +251,12 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "changeit",
         "Initial password of the user admin, set at bootstrap. Prefer the environment variable",
     ),
-    supported(&["DefaultOpsPassword"], ValueKind::Text, "changeit", "Initial password of the user ops, set at bootstrap"),
+    supported(
+        &["DefaultOpsPassword"],
+        ValueKind::Text,
+        "changeit",
+        "Initial password of the user ops, set at bootstrap",
+    ),
     supported(
         &["AllowAnonymousStreamAccess"],
         ValueKind::Bool,
@@ -264,7 +330,11 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         ValueKind::Text,
         "addresses are configured by IP address and port",
     ),
-    ignored(&["MinFlushDelayMs"], ValueKind::Text, "every acknowledged write is on disk on a majority of the nodes"),
+    ignored(
+        &["MinFlushDelayMs"],
+        ValueKind::Text,
+        "every acknowledged write is on disk on a majority of the nodes",
+    ),
     ignored(
         &["UnsafeDisableFlushToDisk", "WriteThrough", "Unbuffered"],
         ValueKind::Bool,
@@ -304,7 +374,11 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         ValueKind::Bool,
         "gossip, /info, /ping and /health/live are public; all other endpoints require authentication",
     ),
-    ignored(&["PrepareAckCount", "CommitAckCount", "PrepareCount", "CommitCount"], ValueKind::Number, USES_RAFT),
+    ignored(
+        &["PrepareAckCount", "CommitAckCount", "PrepareCount", "CommitCount"],
+        ValueKind::Number,
+        USES_RAFT,
+    ),
     ignored(
         &[
             "PrepareTimeoutMs",
@@ -409,10 +483,7 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         &["GiveUpData"],
         "start the node with an empty --db; it joins as a new node and fetches its data from the others",
     ),
-    rejected(
-        &["Dev"],
-        "'quorate dev' starts a development cluster; a single node needs only --mem-db",
-    ),
+    rejected(&["Dev"], "'quorate dev' starts a development cluster; a single node needs only --mem-db"),
     rejected(
         &[
             "AuthenticationType",

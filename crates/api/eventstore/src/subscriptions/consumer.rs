@@ -13,19 +13,20 @@ use quorate_eventstore_wire::eventstore::persistent_subscriptions::{ReadReq, Rea
 use quorate_eventstore_wire::eventstore::streams::read_req::options::uuid_option;
 use quorate_models::streams::EventId;
 use quorate_models::streams::subscriptions::{
-    self, PersistentSubscription, SubscriptionCommand, SubscriptionName, SubscriptionResult, InFlightEvent, DeliverySource, DeliveryOutcome, DeliveryPosition, IN_FLIGHT_MAX, NodeSession, Settlement,
+    self, DeliveryOutcome, DeliveryPosition, DeliverySource, IN_FLIGHT_MAX, InFlightEvent, NodeSession,
+    PersistentSubscription, Settlement, SubscriptionCommand, SubscriptionName, SubscriptionResult,
 };
 use quorate_net::grpc::{self, Code};
 use quorate_net::listener::{Body, BodySender, ShutdownSignal, body_channel};
 
 use super::dispatch::Dispatcher;
-use super::{not_found, name, rejection_error, status};
+use super::{name, not_found, rejection_error, status};
 use crate::access::{Requirement, StreamPermission};
+use crate::error::{EventStoreError, STOPPED};
 use crate::reading::{QUEUED_BYTES_MAX, is_full};
 use crate::record::{event_id, is_virtual_stream};
-use crate::error::{EventStoreError, STOPPED};
 use crate::render::{EventFormat, id_in};
-use crate::{CallContext, RequestMessages, MESSAGE_TIMEOUT};
+use crate::{CallContext, MESSAGE_TIMEOUT, RequestMessages};
 
 /// The interval at which a node renews its session.
 pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(4);
@@ -74,7 +75,10 @@ struct ConnectedConsumer {
 }
 
 /// Returns the virtual stream that an event was read from, or `None` if it was read from its own stream.
-pub(super) fn virtual_stream_of(subscription: &PersistentSubscription, position: DeliveryPosition) -> Option<&str> {
+pub(super) fn virtual_stream_of(
+    subscription: &PersistentSubscription,
+    position: DeliveryPosition,
+) -> Option<&str> {
     let source = subscription.name.source.as_str();
     (position.source == DeliverySource::Subscribed && is_virtual_stream(source)).then_some(source)
 }
@@ -104,19 +108,29 @@ impl CallContext {
             outgoing.finish(result.map_or_else(|error| error.trailers(), |()| grpc::trailers_ok()));
             // Leave, so that in-flight events are redelivered immediately. If this fails, the consumer times
             // out.
-            let leave = SubscriptionCommand::Leave { consumers: vec![(consumer.subscription, consumer.number)] };
+            let leave =
+                SubscriptionCommand::Leave { consumers: vec![(consumer.subscription, consumer.number)] };
             drop(self.propose_as_node(leave).await);
         });
         grpc::response(body)
     }
 
-    async fn connect_consumer(&self, messages: &mut RequestMessages, connection: &str) -> Result<ConnectedConsumer, EventStoreError> {
+    async fn connect_consumer(
+        &self,
+        messages: &mut RequestMessages,
+        connection: &str,
+    ) -> Result<ConnectedConsumer, EventStoreError> {
         let first = tokio::time::timeout(MESSAGE_TIMEOUT, messages.next()).await;
-        let first = first.map_err(|_| EventStoreError::invalid("timed out waiting for the first message of the call"))??;
+        let first = first
+            .map_err(|_| EventStoreError::invalid("timed out waiting for the first message of the call"))??;
         let options =
             match first.map(grpc::decode::<ReadReq>).transpose()?.and_then(|request| request.content) {
                 Some(read_req::Content::Options(options)) => options,
-                _ => return Err(EventStoreError::invalid("the first message of the call must contain the options")),
+                _ => {
+                    return Err(EventStoreError::invalid(
+                        "the first message of the call must contain the options",
+                    ));
+                }
             };
         let stream = match options.stream_option {
             Some(StreamOption::StreamIdentifier(stream)) => Some(stream),
@@ -131,18 +145,31 @@ impl CallContext {
             subscription: name.clone(),
             session: self.renewal.session,
             capacity,
-            description: status::consumer_description(self.caller.name.as_deref(), self.handle.identity().member, connection),
+            description: status::consumer_description(
+                self.caller.name.as_deref(),
+                self.handle.identity().member,
+                connection,
+            ),
         };
         let requirements = [Requirement::Stream(StreamPermission::Read, name.source.clone())];
         let result = self.propose_subscription_command(&requirements, command).await?;
         let SubscriptionResult::Connected { subscription, consumer: number } = result else {
             return Err(rejection_error(result, &name));
         };
-        let row = subscriptions::get_subscription(&self.handle.store().read(), subscription).ok_or_else(|| not_found(&name))?;
+        let row = subscriptions::get_subscription(&self.handle.store().read(), subscription)
+            .ok_or_else(|| not_found(&name))?;
         let settings = super::settings::options(&row).settings.unwrap_or_default();
         let format = EventFormat { structured_ids, resolve_links: settings.resolve_links };
         let dispatcher = Dispatcher::new(subscription, &row);
-        Ok(ConnectedConsumer { name, subscription, number, format, dispatcher, sent: BTreeMap::new(), positions: HashMap::new() })
+        Ok(ConnectedConsumer {
+            name,
+            subscription,
+            number,
+            format,
+            dispatcher,
+            sent: BTreeMap::new(),
+            positions: HashMap::new(),
+        })
     }
 
     async fn serve_consumer(
@@ -193,14 +220,24 @@ impl CallContext {
 
     /// Sends the consumer's in-flight events that have not been sent yet. Returns true if more are waiting
     /// for the client to read the queued ones.
-    async fn deliver(&self, consumer: &mut ConnectedConsumer, outgoing: &BodySender) -> Result<bool, EventStoreError> {
+    async fn deliver(
+        &self,
+        consumer: &mut ConnectedConsumer,
+        outgoing: &BodySender,
+    ) -> Result<bool, EventStoreError> {
         let (subscription, in_flight) = {
             let tables = self.handle.store().read();
-            let subscription = subscriptions::get_subscription(&tables, consumer.subscription).ok_or_else(|| not_found(&consumer.name))?;
+            let subscription = subscriptions::get_subscription(&tables, consumer.subscription)
+                .ok_or_else(|| not_found(&consumer.name))?;
             let row = subscriptions::consumer(&tables, consumer.subscription, consumer.number);
             let row = row.ok_or_else(|| {
                 let reason = "was updated, or this node's session expired";
-                EventStoreError::subscription_error("persistent-subscription-dropped", Code::Canceled, reason, &consumer.name)
+                EventStoreError::subscription_error(
+                    "persistent-subscription-dropped",
+                    Code::Canceled,
+                    reason,
+                    &consumer.name,
+                )
             })?;
             (subscription, row.in_flight)
         };
@@ -243,10 +280,15 @@ impl CallContext {
         let _pin = self.handle.store().pin();
         let Some(stored) = self.subscription_event(subscription, position).await? else { return Ok(None) };
         let virtual_stream = virtual_stream_of(subscription, position);
-        let format = EventFormat { resolve_links: format.resolve_links || position.source == DeliverySource::Parked, ..format };
+        let format = EventFormat {
+            resolve_links: format.resolve_links || position.source == DeliverySource::Parked,
+            ..format
+        };
         let mut rendered = self.render_event(&stored, virtual_stream, format).await?;
         // If the target exists but this consumer may not read it, deliver the link instead.
-        if rendered.event.is_none() && self.as_node().render_event(&stored, virtual_stream, format).await?.event.is_some() {
+        if rendered.event.is_none()
+            && self.as_node().render_event(&stored, virtual_stream, format).await?.event.is_some()
+        {
             rendered.event = rendered.link.take();
         }
         if rendered.event.is_none() {
@@ -261,7 +303,11 @@ impl CallContext {
         Ok(Some((id_in(&stored, virtual_stream), event)))
     }
 
-    async fn settle(&self, consumer: &ConnectedConsumer, settled: Vec<Settlement>) -> Result<(), EventStoreError> {
+    async fn settle(
+        &self,
+        consumer: &ConnectedConsumer,
+        settled: Vec<Settlement>,
+    ) -> Result<(), EventStoreError> {
         if settled.is_empty() {
             return Ok(());
         }
@@ -293,7 +339,11 @@ impl CallContext {
                     };
                     (nack.ids, outcome)
                 }
-                _ => return Err(EventStoreError::invalid("only the first message of the call may contain options")),
+                _ => {
+                    return Err(EventStoreError::invalid(
+                        "only the first message of the call may contain options",
+                    ));
+                }
             };
             let positions = ids.into_iter().filter_map(|id| consumer.positions.remove(&event_id(Some(id))?));
             settled.extend(positions.map(|position| Settlement { position, outcome: outcome.clone() }));

@@ -5,7 +5,8 @@
 //! applied first. Concurrent dispatchers, or one with stale state, therefore do no harm.
 
 use quorate_models::streams::subscriptions::{
-    self, Consumer, Dispatch, Delivery, PersistentSubscription, SubscriptionCommand, SubscriptionResult, DeliverySource, DeliveryPosition, WaitingEvent,
+    self, Consumer, Delivery, DeliveryPosition, DeliverySource, Dispatch, PersistentSubscription,
+    SubscriptionCommand, SubscriptionResult, WaitingEvent,
 };
 use quorate_models::streams::{ExpectedState, StoredEvent, event, read_stream, stream};
 use quorate_store::Tables;
@@ -16,10 +17,10 @@ use super::settings::{ConsumerStrategy, filter, options, strategy};
 use super::{ALL, parked_stream};
 use crate::CallContext;
 use crate::appending::AppendBatch;
+use crate::error::EventStoreError;
 use crate::filter::EventFilter;
 use crate::reading::is_too_old;
 use crate::record::{EventContent, LINK, ProposedEvent, id_text, id_to_wire};
-use crate::error::EventStoreError;
 
 /// The number of events that are read at a time.
 const PAGE_SIZE: usize = 256;
@@ -87,8 +88,9 @@ impl Dispatcher {
             ConsumerStrategy::Pinned | ConsumerStrategy::PinnedByCorrelation => {
                 let bucket = crc32c::crc32c(pin_key) as u64 % BUCKETS;
                 // Rendezvous hashing, so that few buckets move when a consumer joins or leaves.
-                let rank =
-                    |index: &usize| hash_parts(&[&bucket.to_be_bytes(), &plan.consumers[*index].0.to_be_bytes()]);
+                let rank = |index: &usize| {
+                    hash_parts(&[&bucket.to_be_bytes(), &plan.consumers[*index].0.to_be_bytes()])
+                };
                 (0..count).min_by_key(rank).filter(has_capacity)
             }
         };
@@ -119,7 +121,9 @@ fn pinning_key(strategy: ConsumerStrategy, stream_name: &[u8], content: &EventCo
 fn is_dispatcher(tables: &Tables, subscription: u64, consumer: u64) -> bool {
     let Some(first) = subscriptions::first_consumer(tables, subscription) else { return false };
     let is_http = |consumer: &Consumer| is_http_consumer(consumer);
-    if first == consumer || !subscriptions::consumer(tables, subscription, first).as_ref().is_some_and(is_http) {
+    if first == consumer
+        || !subscriptions::consumer(tables, subscription, first).as_ref().is_some_and(is_http)
+    {
         return first == consumer;
     }
     let consumers = subscriptions::consumers(tables, subscription);
@@ -129,7 +133,11 @@ fn is_dispatcher(tables: &Tables, subscription: u64, consumer: u64) -> bool {
 impl CallContext {
     /// Runs one dispatch round if `consumer` is the subscription's dispatcher. Returns true if this or a
     /// concurrent dispatch made progress.
-    pub(super) async fn run_dispatch(&self, dispatcher: &mut Dispatcher, consumer: u64) -> Result<bool, EventStoreError> {
+    pub(super) async fn run_dispatch(
+        &self,
+        dispatcher: &mut Dispatcher,
+        consumer: u64,
+    ) -> Result<bool, EventStoreError> {
         let consumers = {
             let tables = self.handle.store().read();
             if !is_dispatcher(&tables, dispatcher.subscription, consumer) {
@@ -151,11 +159,14 @@ impl CallContext {
         let number = dispatcher.subscription;
         let (subscription, waiting) = {
             let tables = self.handle.store().read();
-            let Some(subscription) = subscriptions::get_subscription(&tables, number) else { return Ok(false) };
+            let Some(subscription) = subscriptions::get_subscription(&tables, number) else {
+                return Ok(false);
+            };
             (subscription, subscriptions::waiting(&tables, number, PAGE_SIZE))
         };
-        let (parking, to_retry): (Vec<_>, Vec<_>) =
-            waiting.into_iter().partition(|(_, waiting): &(DeliveryPosition, WaitingEvent)| waiting.park_reason.is_some());
+        let (parking, to_retry): (Vec<_>, Vec<_>) = waiting
+            .into_iter()
+            .partition(|(_, waiting): &(DeliveryPosition, WaitingEvent)| waiting.park_reason.is_some());
         if !parking.is_empty() {
             self.park(number, &subscription, parking).await?;
             return Ok(true);
@@ -166,15 +177,21 @@ impl CallContext {
             if !plan.has_capacity() {
                 break;
             }
-            let pin_key =
-                if dispatcher.is_pinned() { self.pinning_key_at(dispatcher.strategy, &subscription, position).await? } else { Vec::new() };
+            let pin_key = if dispatcher.is_pinned() {
+                self.pinning_key_at(dispatcher.strategy, &subscription, position).await?
+            } else {
+                Vec::new()
+            };
             dispatcher.assign(&mut plan, position, &pin_key);
         }
         let mut next = subscription.next;
         while next[1] < subscription.replayed && plan.has_capacity() {
             let position = DeliveryPosition { source: DeliverySource::Parked, offset: next[1] };
-            let pin_key =
-                if dispatcher.is_pinned() { self.pinning_key_at(dispatcher.strategy, &subscription, position).await? } else { Vec::new() };
+            let pin_key = if dispatcher.is_pinned() {
+                self.pinning_key_at(dispatcher.strategy, &subscription, position).await?
+            } else {
+                Vec::new()
+            };
             if !dispatcher.assign(&mut plan, position, &pin_key) {
                 break;
             }
@@ -186,13 +203,19 @@ impl CallContext {
         if plan.deliveries.is_empty() && next[0] < subscription.next[0] + SKIPPED_EVENTS_MAX {
             return Ok(false);
         }
-        let dispatch = Dispatch { subscription: number, from: subscription.next, next, deliveries: plan.deliveries };
+        let dispatch =
+            Dispatch { subscription: number, from: subscription.next, next, deliveries: plan.deliveries };
         let result = self.propose_as_node(SubscriptionCommand::Dispatch(dispatch)).await?;
         Ok(result != SubscriptionResult::NotFound)
     }
 
     /// Assigns events that were never delivered, and returns the position of the first one that remains.
-    async fn assign_new_events(&self, dispatcher: &mut Dispatcher, subscription: &PersistentSubscription, plan: &mut DispatchPlan) -> Result<u64, EventStoreError> {
+    async fn assign_new_events(
+        &self,
+        dispatcher: &mut Dispatcher,
+        subscription: &PersistentSubscription,
+        plan: &mut DispatchPlan,
+    ) -> Result<u64, EventStoreError> {
         let mut next = subscription.next[0].max(dispatcher.scanned_to);
         for _ in 0..PAGES_MAX {
             let page = self.read_source_page(subscription, next).await?;
@@ -203,7 +226,8 @@ impl CallContext {
                 let mut is_wanted = *is_retained;
                 if is_wanted && needs_content {
                     let (stream_name, content) = self.content(stored).await?;
-                    is_wanted = subscription.name.source != ALL || dispatcher.filter.matches(&stream_name, content.kind());
+                    is_wanted = subscription.name.source != ALL
+                        || dispatcher.filter.matches(&stream_name, content.kind());
                     pin_key = pinning_key(dispatcher.strategy, &stream_name, &content);
                 }
                 if is_wanted && !dispatcher.assign(plan, position, &pin_key) {
@@ -222,7 +246,11 @@ impl CallContext {
         Ok(next)
     }
 
-    async fn read_source_page(&self, subscription: &PersistentSubscription, next: u64) -> Result<SourcePage, EventStoreError> {
+    async fn read_source_page(
+        &self,
+        subscription: &PersistentSubscription,
+        next: u64,
+    ) -> Result<SourcePage, EventStoreError> {
         if subscription.name.source == ALL {
             let page = self.page_of_all(next, PAGE_SIZE, false).await?;
             let is_end = page.events.is_empty();
@@ -234,7 +262,8 @@ impl CallContext {
             return Ok(SourcePage { events: Vec::new(), next, is_end: true });
         };
         let next = next.max(row.visible().start);
-        let stored = self.query_tables(|tables| read_stream(tables, &row, next, PAGE_SIZE as u64, false)).await?;
+        let stored =
+            self.query_tables(|tables| read_stream(tables, &row, next, PAGE_SIZE as u64, false)).await?;
         let events = stored.into_iter().map(|stored| {
             let is_retained = !is_too_old(&row, stored.row.created);
             (stored.revision, stored, is_retained)
@@ -244,7 +273,11 @@ impl CallContext {
     }
 
     /// Returns the event at a delivery position, if it is still readable.
-    pub(super) async fn subscription_event(&self, subscription: &PersistentSubscription, position: DeliveryPosition) -> Result<Option<StoredEvent>, EventStoreError> {
+    pub(super) async fn subscription_event(
+        &self,
+        subscription: &PersistentSubscription,
+        position: DeliveryPosition,
+    ) -> Result<Option<StoredEvent>, EventStoreError> {
         let source = match position.source {
             DeliverySource::Subscribed if subscription.name.source == ALL => {
                 return self.query_tables(|tables: &Tables| event(tables, position.offset)).await;
@@ -258,14 +291,26 @@ impl CallContext {
         Ok(self.query_tables(|tables| read_stream(tables, &row, position.offset, 1, false)).await?.pop())
     }
 
-    async fn pinning_key_at(&self, strategy: ConsumerStrategy, subscription: &PersistentSubscription, position: DeliveryPosition) -> Result<Vec<u8>, EventStoreError> {
-        let Some(stored) = self.subscription_event(subscription, position).await? else { return Ok(Vec::new()) };
+    async fn pinning_key_at(
+        &self,
+        strategy: ConsumerStrategy,
+        subscription: &PersistentSubscription,
+        position: DeliveryPosition,
+    ) -> Result<Vec<u8>, EventStoreError> {
+        let Some(stored) = self.subscription_event(subscription, position).await? else {
+            return Ok(Vec::new());
+        };
         let (stream_name, content) = self.content(&stored).await?;
         Ok(pinning_key(strategy, &stream_name, &content))
     }
 
     /// Appends events to the subscription's parked stream. This is idempotent.
-    async fn park(&self, number: u64, subscription: &PersistentSubscription, parking: Vec<(DeliveryPosition, WaitingEvent)>) -> Result<(), EventStoreError> {
+    async fn park(
+        &self,
+        number: u64,
+        subscription: &PersistentSubscription,
+        parking: Vec<(DeliveryPosition, WaitingEvent)>,
+    ) -> Result<(), EventStoreError> {
         let parked = parked_stream(&subscription.name);
         let resolves = options(subscription).settings.is_some_and(|settings| settings.resolve_links);
         let mut positions = Vec::with_capacity(parking.len());
@@ -288,11 +333,16 @@ impl CallContext {
             // later.
             let key = [number, position.offset, since].map(u64::to_be_bytes);
             let id = hash_parts(&[key.as_flattened(), &[position.source as u8]]);
-            let proposed = ProposedEvent::new(id_to_wire(&id, true), LINK, false, custom.to_string().into(), link);
+            let proposed =
+                ProposedEvent::new(id_to_wire(&id, true), LINK, false, custom.to_string().into(), link);
             let mut batch = AppendBatch::default();
             batch.add(self, &parked, proposed)?;
             self.as_node().append_to(&parked, ExpectedState::Any, batch).await?;
-            tracing::debug!(subscription = subscription.name.name, event = id_text(&stored.row.id), "parked an event");
+            tracing::debug!(
+                subscription = subscription.name.name,
+                event = id_text(&stored.row.id),
+                "parked an event"
+            );
         }
         self.propose_as_node(SubscriptionCommand::Parked { subscription: number, positions }).await.map(drop)
     }

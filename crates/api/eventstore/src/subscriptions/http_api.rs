@@ -15,9 +15,10 @@ use quorate_eventstore_wire::eventstore::persistent_subscriptions::read_resp;
 use quorate_eventstore_wire::eventstore::tcp;
 use quorate_models::streams::EventId;
 use quorate_models::streams::subscriptions::{
-    self, Consumer, PersistentSubscription, SubscriptionCommand, SubscriptionName, SubscriptionResult, InFlightEvent, DeliveryOutcome, IN_FLIGHT_MAX, Settlement,
+    self, Consumer, DeliveryOutcome, IN_FLIGHT_MAX, InFlightEvent, PersistentSubscription, Settlement,
+    SubscriptionCommand, SubscriptionName, SubscriptionResult,
 };
-use quorate_net::listener::{Body, RequestBody, ShutdownSignal, TEXT, not_allowed, reply, read_full_body};
+use quorate_net::listener::{Body, RequestBody, ShutdownSignal, TEXT, not_allowed, read_full_body, reply};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -28,9 +29,9 @@ use crate::CallContext;
 use crate::access::{Requirement, StreamPermission};
 use crate::atom::feed::{self, Embed, Representation};
 use crate::atom::put;
-use crate::http::{segments_after_first, json_page, query_parameter};
-use crate::record::id_from_text;
 use crate::error::EventStoreError;
+use crate::http::{json_page, query_parameter, segments_after_first};
+use crate::record::id_from_text;
 use crate::render::{EventFormat, id_in};
 
 /// The suffix that marks the description of an HTTP consumer.
@@ -144,7 +145,8 @@ impl HttpSettings {
 fn parse_ids(text: &str) -> Result<Vec<EventId>, EventStoreError> {
     let text = percent_decode_str(text).decode_utf8_lossy();
     let id = |text: &str| {
-        id_from_text(text.trim()).ok_or_else(|| EventStoreError::invalid(format!("{text:?} is not a valid event ID")))
+        id_from_text(text.trim())
+            .ok_or_else(|| EventStoreError::invalid(format!("{text:?} is not a valid event ID")))
     };
     text.split(',').map(id).collect()
 }
@@ -173,12 +175,14 @@ impl CallContext {
     ) -> Result<Response<Body>, EventStoreError> {
         let parts = segments_after_first(request.uri().path());
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
-        let named = |source: &str, name: &str| SubscriptionName { source: source.to_owned(), name: name.to_owned() };
+        let named =
+            |source: &str, name: &str| SubscriptionName { source: source.to_owned(), name: name.to_owned() };
         let query = request.uri().query().unwrap_or_default().to_owned();
         let done = || Ok(reply(StatusCode::OK, TEXT, ""));
         match (request.method(), &parts[..]) {
             (&Method::GET, []) => {
-                let pages: Vec<Value> = self.subscriptions_info(None).await?.iter().map(status::to_json).collect();
+                let pages: Vec<Value> =
+                    self.subscriptions_info(None).await?.iter().map(status::to_json).collect();
                 Ok(json_page(&pages.into()))
             }
             (&Method::POST, ["restart"]) => {
@@ -208,7 +212,8 @@ impl CallContext {
             }
             (&Method::POST, [source, name, action @ ("replayParked" | "truncateParked")]) => {
                 let until = query_parameter(&query, "stopAt").map(str::parse).transpose();
-                let until = until.map_err(|_| EventStoreError::invalid("stopAt must be a non-negative integer"))?;
+                let until =
+                    until.map_err(|_| EventStoreError::invalid("stopAt must be a non-negative integer"))?;
                 match *action {
                     "replayParked" => self.replay_parked(named(source, name), until).await?,
                     _ => self.truncate_parked(named(source, name), until).await?,
@@ -217,24 +222,42 @@ impl CallContext {
             }
             (&Method::POST, [source, name, action @ ("ack" | "nack"), rest @ ..]) if rest.len() < 2 => {
                 let ids_text = rest.first().copied().or_else(|| query_parameter(&query, "ids"));
-                let ids = parse_ids(ids_text.ok_or_else(|| EventStoreError::invalid("the request specifies no event IDs"))?)?;
-                let outcome =
-                    if *action == "ack" { DeliveryOutcome::Ack } else { parse_nack_action(query_parameter(&query, "action"))? };
+                let ids = parse_ids(
+                    ids_text.ok_or_else(|| EventStoreError::invalid("the request specifies no event IDs"))?,
+                )?;
+                let outcome = if *action == "ack" {
+                    DeliveryOutcome::Ack
+                } else {
+                    parse_nack_action(query_parameter(&query, "action"))?
+                };
                 self.settle_http_events(&named(source, name), &ids, &outcome).await?;
                 Ok(reply(StatusCode::ACCEPTED, TEXT, ""))
             }
             (&Method::GET, [source, name, rest @ ..]) if rest.len() < 2 => {
                 let count = rest.first().map_or(Some(1), |count| count.parse().ok());
                 let count = count.filter(|count| (1..=COUNT_MAX).contains(count)).ok_or_else(|| {
-                    EventStoreError::invalid(format!("Message count must be an integer between 1 and {COUNT_MAX}"))
+                    EventStoreError::invalid(format!(
+                        "Message count must be an integer between 1 and {COUNT_MAX}"
+                    ))
                 })?;
                 let subscription = named(source, name);
                 let events = self.fetch_events(&subscription, count, stopping).await?;
                 let base = self.base(request.headers());
-                let self_url = format!("{base}/subscriptions/{}/{}", feed::percent_encode(source), feed::percent_encode(name));
+                let self_url = format!(
+                    "{base}/subscriptions/{}/{}",
+                    feed::percent_encode(source),
+                    feed::percent_encode(name)
+                );
                 let title = format!("Messages for '{source}/{name}'");
-                let (representation, embed) = (Representation::from_request(&request), Embed::from_request(&request));
-                Ok(feed::subscription_feed((&base, &self_url), title, count, &events, (representation, embed)))
+                let (representation, embed) =
+                    (Representation::from_request(&request), Embed::from_request(&request));
+                Ok(feed::subscription_feed(
+                    (&base, &self_url),
+                    title,
+                    count,
+                    &events,
+                    (representation, embed),
+                ))
             }
             _ => Ok(not_allowed("GET, PUT, POST, DELETE")),
         }
@@ -250,7 +273,8 @@ impl CallContext {
         let (head, body) = request.into_parts();
         let body = read_full_body(body, SETTINGS_BYTES_MAX, &self.config.bodies.reservation()).await;
         let body = body.map_err(|error| EventStoreError::invalid(error.to_string()))?;
-        let options = settings::options_from_tcp(HttpSettings::parse(&body)?.into_change_request(&subscription));
+        let options =
+            settings::options_from_tcp(HttpSettings::parse(&body)?.into_change_request(&subscription));
         let status = if head.method == Method::PUT {
             self.create_subscription(options).await?;
             StatusCode::CREATED
@@ -259,7 +283,8 @@ impl CallContext {
             StatusCode::OK
         };
         let mut response = reply(status, TEXT, "");
-        let (source, name) = (feed::percent_encode(&subscription.source), feed::percent_encode(&subscription.name));
+        let (source, name) =
+            (feed::percent_encode(&subscription.source), feed::percent_encode(&subscription.name));
         let location = format!("{}/subscriptions/{source}/{name}", self.base(&head.headers));
         put(response.headers_mut(), "location", &location);
         Ok(response)
@@ -283,7 +308,8 @@ impl CallContext {
         let mut events = Vec::new();
         while events.is_empty() {
             let before = row().ok_or_else(|| not_found(name))?;
-            let capacity = u32::try_from(before.in_flight.len() + count).unwrap_or(u32::MAX).min(before.capacity);
+            let capacity =
+                u32::try_from(before.in_flight.len() + count).unwrap_or(u32::MAX).min(before.capacity);
             let consumers = vec![(consumer, Consumer { capacity, ..before.clone() })];
             if !self.dispatch_to(&mut dispatcher, consumers).await? {
                 break;
@@ -291,14 +317,24 @@ impl CallContext {
             // Another dispatcher may have won the race, so check what was actually delivered.
             let in_flight = row().map(|row| row.in_flight).unwrap_or_default().into_iter();
             let mut unreadable = Vec::new();
-            for InFlightEvent { position, retries, .. } in in_flight.filter(|in_flight| !before.in_flight.contains(in_flight)) {
-                match self.render_delivery(event_format(&subscription), &subscription, position, retries).await? {
+            for InFlightEvent { position, retries, .. } in
+                in_flight.filter(|in_flight| !before.in_flight.contains(in_flight))
+            {
+                match self
+                    .render_delivery(event_format(&subscription), &subscription, position, retries)
+                    .await?
+                {
                     Some((_, event)) => events.push(event),
                     None => unreadable.push(Settlement { position, outcome: DeliveryOutcome::Ack }),
                 }
             }
             if !unreadable.is_empty() {
-                self.propose_as_node(SubscriptionCommand::Settle { subscription: number, consumer, settled: unreadable }).await?;
+                self.propose_as_node(SubscriptionCommand::Settle {
+                    subscription: number,
+                    consumer,
+                    settled: unreadable,
+                })
+                .await?;
             }
         }
         Ok(events)
@@ -313,21 +349,30 @@ impl CallContext {
     ) -> Result<u64, EventStoreError> {
         let session = self.renewal.session();
         let consumers = subscriptions::consumers(&self.handle.store().read(), subscription);
-        if let Some((number, _)) = consumers.iter().find(|(_, row)| is_http_consumer(row) && row.session == session)
+        if let Some((number, _)) =
+            consumers.iter().find(|(_, row)| is_http_consumer(row) && row.session == session)
         {
             return Ok(*number);
         }
         let description = format!("@{}{HTTP_CONSUMER_SUFFIX}", self.handle.identity().member);
-        let connect = SubscriptionCommand::Connect { subscription: name.clone(), session, capacity: IN_FLIGHT_MAX, description };
+        let connect = SubscriptionCommand::Connect {
+            subscription: name.clone(),
+            session,
+            capacity: IN_FLIGHT_MAX,
+            description,
+        };
         let result = self.propose_as_node(connect).await?;
-        let SubscriptionResult::Connected { subscription, consumer } = result else { return Err(rejection_error(result, name)) };
+        let SubscriptionResult::Connected { subscription, consumer } = result else {
+            return Err(rejection_error(result, name));
+        };
         tokio::spawn(self.as_node().keep_http_consumer_alive(subscription, consumer, stopping.clone()));
         Ok(consumer)
     }
 
     /// Renews the node's session for as long as the HTTP consumer has events in flight.
     async fn keep_http_consumer_alive(self, subscription: u64, consumer: u64, stopping: ShutdownSignal) {
-        let leave = || self.propose_as_node(SubscriptionCommand::Leave { consumers: vec![(subscription, consumer)] });
+        let leave =
+            || self.propose_as_node(SubscriptionCommand::Leave { consumers: vec![(subscription, consumer)] });
         let in_flight_count = || {
             let row = subscriptions::consumer(&self.handle.store().read(), subscription, consumer);
             row.map(|row| row.in_flight.len())
@@ -379,13 +424,17 @@ impl CallContext {
         for (consumer, row) in consumers.into_iter().filter(|(_, row)| is_http_consumer(row)) {
             let mut settled = Vec::new();
             for InFlightEvent { position, .. } in row.in_flight {
-                let id = self.subscription_event(&subscription, position).await?.map(|stored| id_in(&stored, virtual_stream_of(&subscription, position)));
+                let id = self
+                    .subscription_event(&subscription, position)
+                    .await?
+                    .map(|stored| id_in(&stored, virtual_stream_of(&subscription, position)));
                 if id.is_some_and(|id| ids.contains(&id)) {
                     settled.push(Settlement { position, outcome: outcome.clone() });
                 }
             }
             if !settled.is_empty() {
-                self.propose_as_node(SubscriptionCommand::Settle { subscription: number, consumer, settled }).await?;
+                self.propose_as_node(SubscriptionCommand::Settle { subscription: number, consumer, settled })
+                    .await?;
             }
         }
         if let DeliveryOutcome::Park(_) = outcome {

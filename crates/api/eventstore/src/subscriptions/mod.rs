@@ -5,9 +5,9 @@
 //! oldest consumer acts as the dispatcher for all its consumers: it decides which events can be delivered,
 //! and to whom.
 
-mod http_api;
 mod consumer;
 mod dispatch;
+mod http_api;
 mod rates;
 pub(super) mod settings;
 mod status;
@@ -19,20 +19,22 @@ use quorate_eventstore_wire::eventstore::persistent_subscriptions::{
     list_req, replay_parked_req,
 };
 use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier};
-use quorate_models::streams::subscriptions::{self, SubscriptionCommand, SubscriptionName, SubscriptionResult};
+use quorate_models::streams::subscriptions::{
+    self, SubscriptionCommand, SubscriptionName, SubscriptionResult,
+};
 use quorate_models::streams::{AppendCommand, Command, NAME_BYTES_MAX, StreamsResult, stream};
 use quorate_net::grpc::{self, Code};
 
-use super::access::{Requirement, OPERATORS};
+use super::access::{OPERATORS, Requirement};
 use super::appending::stream_name_of;
-use super::reading::ALL;
 use super::error::EventStoreError;
+use super::reading::ALL;
 use super::write_result::WriteError;
-use super::{CallContext, RequestMessages, EventStoreState, read_unary};
+use super::{CallContext, EventStoreState, RequestMessages, read_unary};
 use settings::SubscriptionSpec;
 
-pub(super) use http_api::HttpConsumers;
 pub(super) use consumer::SessionRenewal;
+pub(super) use http_api::HttpConsumers;
 pub(super) use rates::SettlementRates;
 pub(super) use status::metrics;
 
@@ -47,7 +49,10 @@ fn parked_stream(subscription: &SubscriptionName) -> String {
     if "$$".len() + name.len() <= NAME_BYTES_MAX {
         return name;
     }
-    format!("$persistentsubscription-{}-parked", super::record::id_text(&dispatch::hash_parts(&[name.as_bytes()])))
+    format!(
+        "$persistentsubscription-{}-parked",
+        super::record::id_text(&dispatch::hash_parts(&[name.as_bytes()]))
+    )
 }
 
 /// Builds a subscription name. A `stream` of `None` means `$all`.
@@ -66,16 +71,24 @@ fn missing_options() -> EventStoreError {
 /// Converts a rejected subscription command to the error that clients expect.
 fn rejection_error(result: SubscriptionResult, subscription: &SubscriptionName) -> EventStoreError {
     match result {
-        SubscriptionResult::Exists => {
-            EventStoreError::subscription_error("persistent-subscription-exists", Code::AlreadyExists, "already exists", subscription)
-        }
+        SubscriptionResult::Exists => EventStoreError::subscription_error(
+            "persistent-subscription-exists",
+            Code::AlreadyExists,
+            "already exists",
+            subscription,
+        ),
         SubscriptionResult::Full => EventStoreError::max_subscribers_reached(subscription),
         _ => not_found(subscription),
     }
 }
 
 fn not_found(subscription: &SubscriptionName) -> EventStoreError {
-    EventStoreError::subscription_error("persistent-subscription-does-not-exist", Code::NotFound, "does not exist", subscription)
+    EventStoreError::subscription_error(
+        "persistent-subscription-does-not-exist",
+        Code::NotFound,
+        "does not exist",
+        subscription,
+    )
 }
 
 /// Extracts the subscription name from the options of a request.
@@ -93,7 +106,11 @@ macro_rules! subscription_name_of {
 
 impl CallContext {
     /// Handles the unary calls of the service.
-    pub(super) async fn handle_subscription_call(&self, method: &str, messages: &mut RequestMessages) -> Result<Bytes, EventStoreError> {
+    pub(super) async fn handle_subscription_call(
+        &self,
+        method: &str,
+        messages: &mut RequestMessages,
+    ) -> Result<Bytes, EventStoreError> {
         match method {
             "Create" => {
                 let request: CreateReq = read_unary(messages).await?;
@@ -112,8 +129,9 @@ impl CallContext {
             }
             "GetInfo" => {
                 let request: GetInfoReq = read_unary(messages).await?;
-                let subscription_info =
-                    Some(self.subscription_info(&subscription_name_of!(request.options, get_info_req)).await?);
+                let subscription_info = Some(
+                    self.subscription_info(&subscription_name_of!(request.options, get_info_req)).await?,
+                );
                 Ok(grpc::framed(&GetInfoResp { subscription_info }))
             }
             "List" => self.list_subscriptions(read_unary(messages).await?).await,
@@ -122,10 +140,11 @@ impl CallContext {
                 let request: ReplayParkedReq = read_unary(messages).await?;
                 let until = match request.options.as_ref().and_then(|options| options.stop_at_option.as_ref())
                 {
-                    Some(StopAtOption::StopAt(revision)) => Some(
-                        u64::try_from(*revision)
-                            .map_err(|_| EventStoreError::invalid("the stop position must not be negative"))?,
-                    ),
+                    Some(StopAtOption::StopAt(revision)) => {
+                        Some(u64::try_from(*revision).map_err(|_| {
+                            EventStoreError::invalid("the stop position must not be negative")
+                        })?)
+                    }
                     Some(StopAtOption::NoLimit(_)) | None => None,
                 };
                 let subscription = subscription_name_of!(request.options, replay_parked_req);
@@ -144,7 +163,11 @@ impl CallContext {
         }
     }
 
-    async fn propose_subscription_command(&self, requirements: &[Requirement], command: SubscriptionCommand) -> Result<SubscriptionResult, EventStoreError> {
+    async fn propose_subscription_command(
+        &self,
+        requirements: &[Requirement],
+        command: SubscriptionCommand,
+    ) -> Result<SubscriptionResult, EventStoreError> {
         match self.propose(requirements, &Command::Subscription(command)).await? {
             StreamsResult::Subscription(result) => Ok(result),
             _ => unreachable!("a subscription command returns a subscription result"),
@@ -152,12 +175,19 @@ impl CallContext {
     }
 
     /// Proposes a command with the node's own authority, on behalf of the consumers that it serves.
-    async fn propose_as_node(&self, command: SubscriptionCommand) -> Result<SubscriptionResult, EventStoreError> {
+    async fn propose_as_node(
+        &self,
+        command: SubscriptionCommand,
+    ) -> Result<SubscriptionResult, EventStoreError> {
         self.as_node().propose_subscription_command(&[], command).await
     }
 
     /// Proposes a command that creates, updates or deletes a subscription.
-    async fn manage_subscription(&self, subscription: &SubscriptionName, command: SubscriptionCommand) -> Result<(), EventStoreError> {
+    async fn manage_subscription(
+        &self,
+        subscription: &SubscriptionName,
+        command: SubscriptionCommand,
+    ) -> Result<(), EventStoreError> {
         match self.propose_subscription_command(&MANAGE_REQUIREMENTS, command).await? {
             SubscriptionResult::Done => Ok(()),
             result => Err(rejection_error(result, subscription)),
@@ -165,8 +195,13 @@ impl CallContext {
     }
 
     pub(super) async fn create_subscription(&self, options: GroupOptions) -> Result<(), EventStoreError> {
-        let SubscriptionSpec { subscription, limits: settings, start } = SubscriptionSpec::from_options(options)?;
-        self.manage_subscription(&subscription, SubscriptionCommand::Create { subscription: subscription.clone(), settings, start }).await
+        let SubscriptionSpec { subscription, limits: settings, start } =
+            SubscriptionSpec::from_options(options)?;
+        self.manage_subscription(
+            &subscription,
+            SubscriptionCommand::Create { subscription: subscription.clone(), settings, start },
+        )
+        .await
     }
 
     pub(super) async fn update_subscription(&self, mut options: GroupOptions) -> Result<(), EventStoreError> {
@@ -174,24 +209,48 @@ impl CallContext {
         // The filter cannot be changed, and update requests do not repeat it.
         let existing = subscriptions::find(&self.handle.store().read(), &requested.subscription);
         settings::keep_filter(&mut options, existing.as_ref().map(|(_, subscription)| subscription));
-        let SubscriptionSpec { subscription, limits: settings, start } = SubscriptionSpec::from_options(options)?;
-        self.manage_subscription(&subscription, SubscriptionCommand::Update { subscription: subscription.clone(), settings, start }).await
+        let SubscriptionSpec { subscription, limits: settings, start } =
+            SubscriptionSpec::from_options(options)?;
+        self.manage_subscription(
+            &subscription,
+            SubscriptionCommand::Update { subscription: subscription.clone(), settings, start },
+        )
+        .await
     }
 
-    pub(super) async fn delete_subscription(&self, subscription: SubscriptionName) -> Result<(), EventStoreError> {
-        self.manage_subscription(&subscription, SubscriptionCommand::Delete { subscription: subscription.clone() }).await
+    pub(super) async fn delete_subscription(
+        &self,
+        subscription: SubscriptionName,
+    ) -> Result<(), EventStoreError> {
+        self.manage_subscription(
+            &subscription,
+            SubscriptionCommand::Delete { subscription: subscription.clone() },
+        )
+        .await
     }
 
     /// Redelivers parked events: all of them, or those before revision `until` of the parked stream.
-    async fn replay_parked(&self, subscription: SubscriptionName, until: Option<u64>) -> Result<(), EventStoreError> {
+    async fn replay_parked(
+        &self,
+        subscription: SubscriptionName,
+        until: Option<u64>,
+    ) -> Result<(), EventStoreError> {
         self.read_index().await?;
         let parked = stream_count(self, &parked_stream(&subscription));
         let until = until.map_or(parked, |until| until.min(parked));
-        self.manage_subscription(&subscription, SubscriptionCommand::Replay { subscription: subscription.clone(), until }).await
+        self.manage_subscription(
+            &subscription,
+            SubscriptionCommand::Replay { subscription: subscription.clone(), until },
+        )
+        .await
     }
 
     /// Discards parked events, selected as in [`Self::replay_parked`].
-    async fn truncate_parked(&self, subscription: SubscriptionName, until: Option<u64>) -> Result<(), EventStoreError> {
+    async fn truncate_parked(
+        &self,
+        subscription: SubscriptionName,
+        until: Option<u64>,
+    ) -> Result<(), EventStoreError> {
         self.subscription_info(&subscription).await?;
         let name = parked_stream(&subscription);
         let parked = stream(&self.handle.store().read(), name.as_bytes()).unwrap_or_default().visible();
@@ -199,7 +258,8 @@ impl CallContext {
         if until <= parked.start {
             return Ok(());
         }
-        let append = AppendCommand { writes: vec![self.truncation_write(&name, until).await?], checks: Vec::new() };
+        let append =
+            AppendCommand { writes: vec![self.truncation_write(&name, until).await?], checks: Vec::new() };
         match self.write(&MANAGE_REQUIREMENTS, &Command::Append(append)).await {
             Ok(_) => Ok(()),
             Err(WriteError::Conflict { .. }) => Err(super::error::TOO_BUSY.into()),
@@ -216,14 +276,19 @@ impl CallContext {
     }
 
     /// Returns information on all subscriptions, or on those of `source`. Fails if `source` has none.
-    async fn subscriptions_info(&self, source: Option<&str>) -> Result<Vec<SubscriptionInfo>, EventStoreError> {
+    async fn subscriptions_info(
+        &self,
+        source: Option<&str>,
+    ) -> Result<Vec<SubscriptionInfo>, EventStoreError> {
         self.read_index().await?;
         self.authorize(&MANAGE_REQUIREMENTS).await?;
         let tables = self.handle.store().read();
         let groups = subscriptions::list_subscriptions(&tables).into_iter();
-        let groups = groups.filter(|(_, subscription)| source.is_none_or(|source| subscription.name.source == source));
-        let infos: Vec<_> =
-            groups.map(|(number, subscription)| status::info(&tables, &self.rates, number, &subscription)).collect();
+        let groups =
+            groups.filter(|(_, subscription)| source.is_none_or(|source| subscription.name.source == source));
+        let infos: Vec<_> = groups
+            .map(|(number, subscription)| status::info(&tables, &self.rates, number, &subscription))
+            .collect();
         match source {
             Some(source) if infos.is_empty() => {
                 Err(not_found(&SubscriptionName { source: source.to_owned(), name: String::new() }))

@@ -54,7 +54,11 @@ fn settled(tables: &Tables) -> HashMap<u64, u64> {
     let mut totals = HashMap::new();
     for (number, subscription) in subscriptions::list_subscriptions(tables) {
         totals.insert(number, subscription.settled);
-        totals.extend(subscriptions::consumers(tables, number).iter().map(|(consumer_number, consumer)| (*consumer_number, consumer.settled)));
+        totals.extend(
+            subscriptions::consumers(tables, number)
+                .iter()
+                .map(|(consumer_number, consumer)| (*consumer_number, consumer.settled)),
+        );
     }
     totals
 }
@@ -88,7 +92,11 @@ mod tests {
         rates.record([(1, 1000)].into(), at(0));
         rates.record([(1, 1500)].into(), at(5));
         assert_eq!(rates.rate(1, 1800, at(8)), SettlementRate { events: 800, per_second: 100 });
-        assert_eq!(rates.rate(2, 3, at(8)), SettlementRate { events: 3, per_second: 1 }, "a consumer that has no sample yet");
+        assert_eq!(
+            rates.rate(2, 3, at(8)),
+            SettlementRate { events: 3, per_second: 1 },
+            "a consumer that has no sample yet"
+        );
         rates.record([(1, 1800)].into(), at(10));
         rates.record([(1, 1800)].into(), at(15));
         assert_eq!(rates.rate(1, 1800, at(16)), SettlementRate::default());

@@ -9,12 +9,14 @@ use quorate_eventstore_wire::eventstore::persistent_subscriptions::settings::{
 };
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::{GroupOptions, Settings};
 use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier, tcp};
-use quorate_models::streams::subscriptions::{SubscriptionStart, SUBSCRIPTION_BYTES_MAX, PersistentSubscription, SubscriptionName, SubscriptionSettings};
+use quorate_models::streams::subscriptions::{
+    PersistentSubscription, SUBSCRIPTION_BYTES_MAX, SubscriptionName, SubscriptionSettings, SubscriptionStart,
+};
 use quorate_net::grpc::Code;
 
 use super::name;
-use crate::filter::EventFilter;
 use crate::error::EventStoreError;
+use crate::filter::EventFilter;
 
 const TICKS_PER_MS: i64 = 10_000;
 const NANOS_PER_MS: u64 = 1_000_000;
@@ -212,15 +214,23 @@ pub(super) fn filter(options: GroupOptions) -> EventFilter {
 }
 
 impl EventStoreError {
-    pub(super) fn subscription_error(exception: &'static str, code: Code, detail: &str, subscription: &SubscriptionName) -> Self {
+    pub(super) fn subscription_error(
+        exception: &'static str,
+        code: Code,
+        detail: &str,
+        subscription: &SubscriptionName,
+    ) -> Self {
         let SubscriptionName { source, name } = subscription;
         let message = format!("Subscription group {name} on stream {source} {detail}.");
-        Self::with_exception(exception, code, message).with_trailer("stream-name", source).with_trailer("group-name", name)
+        Self::with_exception(exception, code, message)
+            .with_trailer("stream-name", source)
+            .with_trailer("group-name", name)
     }
 
     fn subscription_failed(subscription: &SubscriptionName, reason: &str) -> Self {
         let detail = format!("failed: {reason}");
-        Self::subscription_error("persistent-subscription-failed", Code::Internal, &detail, subscription).with_trailer("reason", reason)
+        Self::subscription_error("persistent-subscription-failed", Code::Internal, &detail, subscription)
+            .with_trailer("reason", reason)
     }
 
     /// Returns the error for too many subscribers. Clients match the start of the message.
@@ -255,7 +265,8 @@ mod tests {
         let spec = SubscriptionSpec::from_options(options.clone()).expect("the options are valid");
         assert_eq!((spec.subscription.source.as_str(), spec.start), ("a", SubscriptionStart::End));
         let bad = Settings { consumer_strategy: "Nobody".to_owned(), ..settings };
-        let error = SubscriptionSpec::from_options(GroupOptions { settings: Some(bad), ..options }).expect_err("the strategy is unknown");
+        let error = SubscriptionSpec::from_options(GroupOptions { settings: Some(bad), ..options })
+            .expect_err("the strategy is unknown");
         assert_eq!(error.status.code, Code::Internal);
     }
 }

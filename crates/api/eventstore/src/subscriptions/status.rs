@@ -5,7 +5,9 @@ use std::time::Instant;
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::SubscriptionInfo;
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::subscription_info::ConnectionInfo;
 use quorate_ids::MemberId;
-use quorate_models::streams::subscriptions::{self, SubscriptionStart, Consumer, PersistentSubscription, SubscriptionName};
+use quorate_models::streams::subscriptions::{
+    self, Consumer, PersistentSubscription, SubscriptionName, SubscriptionStart,
+};
 use quorate_models::streams::{last_position, stream};
 use quorate_store::Tables;
 use serde_json::{Value, json};
@@ -72,7 +74,12 @@ fn connection(rates: &SettlementRates, number: u64, consumer: &Consumer) -> Conn
     }
 }
 
-pub(super) fn info(tables: &Tables, rates: &SettlementRates, number: u64, subscription: &PersistentSubscription) -> SubscriptionInfo {
+pub(super) fn info(
+    tables: &Tables,
+    rates: &SettlementRates,
+    number: u64,
+    subscription: &PersistentSubscription,
+) -> SubscriptionInfo {
     let settings = options(subscription).settings.unwrap_or_default();
     let consumers = subscriptions::consumers(tables, number);
     let in_flight: usize = consumers.iter().map(|(_, consumer)| consumer.in_flight.len()).sum();
@@ -84,7 +91,10 @@ pub(super) fn info(tables: &Tables, rates: &SettlementRates, number: u64, subscr
         event_source: subscription.name.source.clone(),
         group_name: subscription.name.name.clone(),
         status: "Live".to_owned(),
-        connections: consumers.iter().map(|(consumer_number, consumer)| connection(rates, *consumer_number, consumer)).collect(),
+        connections: consumers
+            .iter()
+            .map(|(consumer_number, consumer)| connection(rates, *consumer_number, consumer))
+            .collect(),
         total_items: i64::try_from(subscription.settled).unwrap_or(i64::MAX),
         average_per_second: rate.per_second,
         count_since_last_measurement: rate.events,

@@ -7,9 +7,9 @@
 //! Invariants: a connection's memory use is limited, for incomplete packages, requests in progress and queued
 //! responses alike. A connection that stays silent for too long is closed.
 
-mod subscriptions;
 mod packages;
 mod reading;
+mod subscriptions;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -26,17 +26,17 @@ use quorate_eventstore_wire::eventstore::tcp::{
 };
 use quorate_models::streams::ExpectedState;
 use quorate_net::grpc::{Code, Status};
-use quorate_net::listener::{Connection, Protocol, ServingConnection, BodyReservation, ShutdownSignal};
+use quorate_net::listener::{BodyReservation, Connection, Protocol, ServingConnection, ShutdownSignal};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
 use super::access::{ADMINS, Credentials, Requirement, StreamPermission};
-use super::appending::{AppendOutcome, AppendBatch, check_name, expected_from_number, number_of_revision};
-use super::record::{ProposedEvent, id_to_wire};
+use super::appending::{AppendBatch, AppendOutcome, check_name, expected_from_number, number_of_revision};
 use super::error::EventStoreError;
+use super::record::{ProposedEvent, id_to_wire};
 use super::{CallContext, EventStoreState};
+use packages::{CorrelationId, Package, decode_package, event_id, package};
 use subscriptions::TcpSubscription;
-use packages::{CorrelationId, Package, event_id, package, decode_package};
 
 /// The maximum number of requests in progress per connection, including subscriptions.
 const IN_FLIGHT_REQUESTS_MAX: usize = 1000;
@@ -100,7 +100,9 @@ mod command {
             TRANSACTION_START..=TRANSACTION_COMMIT => "Transaction",
             READ_EVENT..=READ_FILTERED_BACKWARD => "Read",
             SUBSCRIBE | SUBSCRIBE_FILTERED | CONNECT_TO_PERSISTENT_SUBSCRIPTION => "Subscribe",
-            CREATE_PERSISTENT_SUBSCRIPTION | UPDATE_PERSISTENT_SUBSCRIPTION | DELETE_PERSISTENT_SUBSCRIPTION => "ChangeGroup",
+            CREATE_PERSISTENT_SUBSCRIPTION
+            | UPDATE_PERSISTENT_SUBSCRIPTION
+            | DELETE_PERSISTENT_SUBSCRIPTION => "ChangeGroup",
             _ => "Unknown",
         }
     }
@@ -154,7 +156,8 @@ struct TcpSession {
 
 /// Parses an expected version.
 fn expected(number: i64) -> Result<ExpectedState, EventStoreError> {
-    expected_from_number(number).ok_or_else(|| EventStoreError::invalid(format!("invalid expected version {number}")))
+    expected_from_number(number)
+        .ok_or_else(|| EventStoreError::invalid(format!("invalid expected version {number}")))
 }
 
 fn read<M: Message + Default>(body: Bytes) -> Result<M, EventStoreError> {
@@ -192,7 +195,8 @@ impl TcpSession {
             let (mut buffer, mut jobs) = (BytesMut::new(), FuturesUnordered::new());
             // The total size of the packages that are being handled.
             let mut in_flight_bytes = 0;
-            let (mut heartbeat, mut last_received) = (tokio::time::interval(HEARTBEAT_INTERVAL), tokio::time::Instant::now());
+            let (mut heartbeat, mut last_received) =
+                (tokio::time::interval(HEARTBEAT_INTERVAL), tokio::time::Instant::now());
             loop {
                 tokio::select! {
                     read = reader.read_buf(&mut buffer), if jobs.len() < IN_FLIGHT_REQUESTS_MAX && in_flight_bytes < bytes_max => {
@@ -277,7 +281,8 @@ impl TcpSession {
 
     async fn execute(&self, package: Package) -> Result<(), EventStoreError> {
         let Package { command, id, login, body } = package;
-        let claim = login.map_or(Credentials::Anonymous, |(name, password)| Credentials::Password(name, password));
+        let claim =
+            login.map_or(Credentials::Anonymous, |(name, password)| Credentials::Password(name, password));
         let caller = self.shared.caller(&claim).await?;
         let call = CallContext { shared: Arc::clone(&self.shared), caller: Arc::new(caller) };
         match command {
@@ -304,7 +309,9 @@ impl TcpSession {
             | command::READ_ALL_BACKWARD => self.read(&call, command, &id, body).await,
             command::SUBSCRIBE | command::SUBSCRIBE_FILTERED => self.subscribe(call, &id, body).await,
             command::CONNECT_TO_PERSISTENT_SUBSCRIPTION => self.consume(call, &id, body).await,
-            command::CREATE_PERSISTENT_SUBSCRIPTION | command::UPDATE_PERSISTENT_SUBSCRIPTION | command::DELETE_PERSISTENT_SUBSCRIPTION => {
+            command::CREATE_PERSISTENT_SUBSCRIPTION
+            | command::UPDATE_PERSISTENT_SUBSCRIPTION
+            | command::DELETE_PERSISTENT_SUBSCRIPTION => {
                 self.change_persistent_subscription(&call, command, &id, body).await
             }
             other => Err(EventStoreError::invalid(format!("unknown command {other:#04x}"))),
@@ -329,13 +336,19 @@ impl TcpSession {
         }
     }
 
-    fn add_events(&self, batch: &mut AppendBatch, stream: &str, events: Vec<tcp::NewEvent>) -> Result<(), EventStoreError> {
+    fn add_events(
+        &self,
+        batch: &mut AppendBatch,
+        stream: &str,
+        events: Vec<tcp::NewEvent>,
+    ) -> Result<(), EventStoreError> {
         for event in events {
             let id = event_id(&event.event_id)
                 .ok_or_else(|| EventStoreError::invalid("an event ID is not a valid UUID"))?;
             let custom = event.metadata.unwrap_or_default();
             let is_json = event.data_content_type == 1;
-            let proposed = ProposedEvent::new(id_to_wire(&id, true), &event.event_type, is_json, custom, event.data);
+            let proposed =
+                ProposedEvent::new(id_to_wire(&id, true), &event.event_type, is_json, custom, event.data);
             batch.add(&self.shared, stream, proposed)?;
         }
         Ok(())
@@ -386,7 +399,12 @@ impl TcpSession {
         })
     }
 
-    async fn write(&self, call: &CallContext, id: &CorrelationId, body: Bytes) -> Result<(), EventStoreError> {
+    async fn write(
+        &self,
+        call: &CallContext,
+        id: &CorrelationId,
+        body: Bytes,
+    ) -> Result<(), EventStoreError> {
         let request: tcp::WriteEvents = read(body)?;
         let stream = request.event_stream_id;
         check_name(&stream)?;
@@ -398,7 +416,12 @@ impl TcpSession {
         Ok(())
     }
 
-    async fn delete(&self, call: &CallContext, id: &CorrelationId, body: Bytes) -> Result<(), EventStoreError> {
+    async fn delete(
+        &self,
+        call: &CallContext,
+        id: &CorrelationId,
+        body: Bytes,
+    ) -> Result<(), EventStoreError> {
         let request: tcp::DeleteStream = read(body)?;
         let (stream, expected) = (&request.event_stream_id, expected(request.expected_version)?);
         check_name(stream)?;
@@ -429,7 +452,13 @@ impl TcpSession {
     }
 
     /// Handles a transaction command. A transaction lives only as long as the connection that started it.
-    async fn handle_transaction(&self, call: &CallContext, command: u8, id: &CorrelationId, body: Bytes) -> Result<(), EventStoreError> {
+    async fn handle_transaction(
+        &self,
+        call: &CallContext,
+        command: u8,
+        id: &CorrelationId,
+        body: Bytes,
+    ) -> Result<(), EventStoreError> {
         let not_found = || EventStoreError::invalid("the transaction does not exist on this connection");
         let result = OperationResult::Success as i32;
         match command {
@@ -439,7 +468,9 @@ impl TcpSession {
                 let expected = expected(request.expected_version)?;
                 let stream = request.event_stream_id;
                 // Authorize before the client can make the server buffer anything.
-                if let Err(error) = call.authorize(&[Requirement::Stream(StreamPermission::Write, stream.clone())]).await {
+                if let Err(error) =
+                    call.authorize(&[Requirement::Stream(StreamPermission::Write, stream.clone())]).await
+                {
                     if error.status.code != Code::PermissionDenied {
                         return Err(error);
                     }
@@ -461,7 +492,9 @@ impl TcpSession {
                 {
                     let mut transactions = self.transactions();
                     if transactions.len() == TRANSACTIONS_MAX {
-                        return Err(EventStoreError::invalid("too many transactions are open on this connection"));
+                        return Err(EventStoreError::invalid(
+                            "too many transactions are open on this connection",
+                        ));
                     }
                     transactions.insert(transaction_id, transaction);
                 }
@@ -489,7 +522,8 @@ impl TcpSession {
             }
             _ => {
                 let request: tcp::TransactionCommit = read(body)?;
-                let transaction = self.transactions().remove(&request.transaction_id).ok_or_else(not_found)?;
+                let transaction =
+                    self.transactions().remove(&request.transaction_id).ok_or_else(not_found)?;
                 // Hold the memory reservations until the append completes.
                 let TcpTransaction { stream, expected, batch, shares: _shares } = transaction;
                 let completed = self.append(call, &stream, expected, batch).await?;

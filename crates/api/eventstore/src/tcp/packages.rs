@@ -103,7 +103,8 @@ mod tests {
         buffer.put_slice(&with_login);
         let ping = Package { command: 0x03, id: [7; 16], login: None, body: Bytes::new() };
         assert_eq!(decode_package(&mut buffer, 100), Ok(Some(ping)));
-        let read = decode_package(&mut buffer, 100).expect("the package is valid").expect("the package is complete");
+        let read =
+            decode_package(&mut buffer, 100).expect("the package is valid").expect("the package is complete");
         assert_eq!(read.login, Some(("ann".to_owned(), b"x".to_vec())));
         assert_eq!((read.body, decode_package(&mut buffer, 100)), ("rest".into(), Ok(None)));
         let decode = |bytes: &[u8]| decode_package(&mut BytesMut::from(bytes), 100);

@@ -19,11 +19,11 @@ use super::packages::{CorrelationId, event_id};
 use super::{TcpSession, command, read};
 use crate::CallContext;
 use crate::access::{Requirement, StreamPermission};
+use crate::error::EventStoreError;
 use crate::filter::EventFilter;
 use crate::reading::{ALL, is_too_old};
 use crate::record::event_id as id_of;
-use crate::error::EventStoreError;
-use crate::render::{RESPONSE_BYTES_MAX, EventFormat};
+use crate::render::{EventFormat, RESPONSE_BYTES_MAX};
 
 /// The maximum number of events in a slice.
 const SLICE_EVENTS_MAX: u64 = 4096;
@@ -52,7 +52,10 @@ fn to_event_record(event: RecordedEvent) -> EventRecord {
 
 /// Converts an event and the link that led to it. These clients always require an event, so a dangling link
 /// is sent as the event itself.
-pub(super) fn to_indexed_event(event: Option<RecordedEvent>, link: Option<RecordedEvent>) -> ResolvedIndexedEvent {
+pub(super) fn to_indexed_event(
+    event: Option<RecordedEvent>,
+    link: Option<RecordedEvent>,
+) -> ResolvedIndexedEvent {
     let (event, link) = match (event, link) {
         (Some(event), link) => (to_event_record(event), link.map(to_event_record)),
         (None, Some(link)) => (to_event_record(link), None),
@@ -79,7 +82,11 @@ pub(super) fn filter_options(filter: tcp::Filter, window: u32) -> Result<FilterO
     let expression = match (Kind::try_from(filter.kind), &filter.data[..]) {
         (Ok(Kind::Regex), [regex]) => Expression { regex: regex.clone(), prefix: Vec::new() },
         (Ok(Kind::Prefix), [_, ..]) => Expression { regex: String::new(), prefix: filter.data },
-        _ => return Err(EventStoreError::invalid("a filter must have either one regular expression or at least one prefix")),
+        _ => {
+            return Err(EventStoreError::invalid(
+                "a filter must have either one regular expression or at least one prefix",
+            ));
+        }
     };
     let filter = Context::try_from(filter.context).ok().map(|context| match context {
         Context::StreamId => FilterKind::StreamIdentifier(expression),
@@ -105,7 +112,13 @@ struct StreamSlice {
 }
 
 impl TcpSession {
-    pub(super) async fn read(&self, call: &CallContext, command: u8, id: &CorrelationId, body: Bytes) -> Result<(), EventStoreError> {
+    pub(super) async fn read(
+        &self,
+        call: &CallContext,
+        command: u8,
+        id: &CorrelationId,
+        body: Bytes,
+    ) -> Result<(), EventStoreError> {
         call.read_index().await?;
         match command {
             command::READ_EVENT => {
@@ -113,7 +126,8 @@ impl TcpSession {
                 self.send(command + 1, id, &done).await;
             }
             command::READ_STREAM_FORWARD | command::READ_STREAM_BACKWARD => {
-                let done = self.read_stream(call, read(body)?, command == command::READ_STREAM_BACKWARD).await?;
+                let done =
+                    self.read_stream(call, read(body)?, command == command::READ_STREAM_BACKWARD).await?;
                 self.send(command + 1, id, &done).await;
             }
             command::READ_FILTERED_FORWARD => {
@@ -159,7 +173,8 @@ impl TcpSession {
                 count = stored.revision.abs_diff(from);
                 break;
             }
-            let rendered = call.render_event(stored, row.is_virtual.then_some(name), event_format(resolves)).await?;
+            let rendered =
+                call.render_event(stored, row.is_virtual.then_some(name), event_format(resolves)).await?;
             bytes += rendered.encoded_len();
             events.push(to_indexed_event(rendered.event, rendered.link));
         }
@@ -172,7 +187,11 @@ impl TcpSession {
         Ok(Some(StreamSlice { events, next, last: last.cast_signed(), is_end }))
     }
 
-    async fn read_event(&self, call: &CallContext, request: tcp::ReadEvent) -> Result<ReadEventCompleted, EventStoreError> {
+    async fn read_event(
+        &self,
+        call: &CallContext,
+        request: tcp::ReadEvent,
+    ) -> Result<ReadEventCompleted, EventStoreError> {
         let (name, number) = (request.event_stream_id, request.event_number);
         let done = |result, event: Option<ResolvedIndexedEvent>, error| ReadEventCompleted {
             result: result as i32,
@@ -270,7 +289,11 @@ impl TcpSession {
         };
         let window = request.max_search_window();
         let options = filter_options(request.filter, 1)?;
-        let filter = if call.is_denied_everything() { EventFilter::none() } else { EventFilter::from_options(options)? };
+        let filter = if call.is_denied_everything() {
+            EventFilter::none()
+        } else {
+            EventFilter::from_options(options)?
+        };
         let done = self.read_all(call, plain, backwards, (&filter, window)).await?;
         let next = done.next_commit_position;
         let is_denied = done.error.is_some();
@@ -306,7 +329,9 @@ impl TcpSession {
                 result: Some(result as i32),
                 error,
             };
-        if let Err(failure) = call.authorize(&[Requirement::Stream(StreamPermission::Read, ALL.to_owned())]).await {
+        if let Err(failure) =
+            call.authorize(&[Requirement::Stream(StreamPermission::Read, ALL.to_owned())]).await
+        {
             if failure.status.code != Code::PermissionDenied {
                 return Err(failure);
             }
@@ -331,7 +356,9 @@ impl TcpSession {
             if !filter.matches(&stream_name, content.kind()) {
                 continue;
             }
-            let rendered = call.render_content(stored, stream_name, content, None, event_format(request.resolve_link_tos)).await?;
+            let rendered = call
+                .render_content(stored, stream_name, content, None, event_format(request.resolve_link_tos))
+                .await?;
             bytes += rendered.encoded_len();
             events.push(to_resolved_event(rendered));
         }

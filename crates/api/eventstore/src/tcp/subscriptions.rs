@@ -25,11 +25,11 @@ use tokio::sync::{mpsc, oneshot};
 use super::packages::{CorrelationId, event_id, package};
 use super::reading::{filter_options, to_indexed_event, to_resolved_event};
 use super::{TcpSession, command, read};
-use crate::filter::EventFilter;
-use crate::subscriptions::settings;
-use crate::record::id_to_wire;
 use crate::error::EventStoreError;
-use crate::{CallContext, RequestMessages, EventStoreState};
+use crate::filter::EventFilter;
+use crate::record::id_to_wire;
+use crate::subscriptions::settings;
+use crate::{CallContext, EventStoreState, RequestMessages};
 
 /// The maximum number of client messages queued for one subscription.
 const QUEUED_REQUESTS_MAX: usize = 64;
@@ -91,21 +91,30 @@ impl EventStoreState {
 }
 
 impl TcpSession {
-    fn lock_subscriptions(&self) -> std::sync::MutexGuard<'_, std::collections::HashMap<CorrelationId, TcpSubscription>> {
+    fn lock_subscriptions(
+        &self,
+    ) -> std::sync::MutexGuard<'_, std::collections::HashMap<CorrelationId, TcpSubscription>> {
         self.subscriptions.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// Registers a subscription. Returns its request stream, which yields `first` and then the client's
     /// further messages, and a receiver that completes when the subscription is removed.
-    fn register_subscription(&self, id: &CorrelationId, first: Bytes) -> (RequestMessages, oneshot::Receiver<()>) {
+    fn register_subscription(
+        &self,
+        id: &CorrelationId,
+        first: Bytes,
+    ) -> (RequestMessages, oneshot::Receiver<()>) {
         let (requests, receiver) = mpsc::channel(QUEUED_REQUESTS_MAX);
         // The new channel has capacity for the first message.
         let _ = requests.try_send(first);
         let (cancel, cancelled) = oneshot::channel();
         self.lock_subscriptions().insert(*id, TcpSubscription { requests, _cancel: cancel });
         let config = &self.shared.config;
-        let messages =
-            MessageReader::new(RequestBody::InProcess(receiver), config.append_bytes_max, config.bodies.reservation());
+        let messages = MessageReader::new(
+            RequestBody::InProcess(receiver),
+            config.append_bytes_max,
+            config.bodies.reservation(),
+        );
         (messages, cancelled)
     }
 
@@ -157,11 +166,17 @@ impl TcpSession {
         }
     }
 
-    pub(super) async fn subscribe(&self, call: CallContext, id: &CorrelationId, body: Bytes) -> Result<(), EventStoreError> {
+    pub(super) async fn subscribe(
+        &self,
+        call: CallContext,
+        id: &CorrelationId,
+        body: Bytes,
+    ) -> Result<(), EventStoreError> {
         let mut request: tcp::SubscribeToStream = read(body)?;
         request.filter.take_if(|_| call.is_denied_everything());
         let (name, wants_checkpoints) = (request.event_stream_id.clone(), request.checkpoint_interval() > 0);
-        let (messages, cancelled) = self.register_subscription(id, grpc::framed(&to_grpc_subscription(request)?));
+        let (messages, cancelled) =
+            self.register_subscription(id, grpc::framed(&to_grpc_subscription(request)?));
         let response = call.read(messages, self.stopping.clone()).await;
         let to_package = |response: ReadResp| match response.content? {
             read_resp::Content::Confirmation(_) => {
@@ -173,12 +188,15 @@ impl TcpSession {
                 };
                 Some(package(command::SUBSCRIBE + 1, id, &confirmation))
             }
-            read_resp::Content::Event(event) => {
-                Some(package(command::EVENT_APPEARED, id, &StreamEventAppeared { event: to_resolved_event(event) }))
-            }
+            read_resp::Content::Event(event) => Some(package(
+                command::EVENT_APPEARED,
+                id,
+                &StreamEventAppeared { event: to_resolved_event(event) },
+            )),
             read_resp::Content::Checkpoint(checkpoint) if wants_checkpoints => {
                 let position = checkpoint.commit_position.cast_signed();
-                let reached = tcp::CheckpointReached { commit_position: position, prepare_position: position };
+                let reached =
+                    tcp::CheckpointReached { commit_position: position, prepare_position: position };
                 Some(package(command::CHECKPOINT_REACHED, id, &reached))
             }
             _ => None,
@@ -190,7 +208,12 @@ impl TcpSession {
         self.relay(id, (response, cancelled), to_package, reason).await
     }
 
-    pub(super) async fn consume(&self, call: CallContext, id: &CorrelationId, body: Bytes) -> Result<(), EventStoreError> {
+    pub(super) async fn consume(
+        &self,
+        call: CallContext,
+        id: &CorrelationId,
+        body: Bytes,
+    ) -> Result<(), EventStoreError> {
         let request: tcp::ConnectToGroup = read(body)?;
         let options = group_req::Options {
             stream_option: Some(group_options::StreamOption::StreamIdentifier(identifier(
@@ -224,7 +247,8 @@ impl TcpSession {
                     Some(group_resp::read_event::Count::RetryCount(count)) => Some(count),
                     _ => None,
                 };
-                let appeared = GroupEventAppeared { event: to_indexed_event(event.event, event.link), retry_count };
+                let appeared =
+                    GroupEventAppeared { event: to_indexed_event(event.event, event.link), retry_count };
                 Some(package(command::PERSISTENT_EVENT_APPEARED, id, &appeared))
             }
         };
@@ -253,7 +277,8 @@ impl TcpSession {
                 })
             }),
         };
-        let subscription = self.lock_subscriptions().get(id).map(|subscription| subscription.requests.clone());
+        let subscription =
+            self.lock_subscriptions().get(id).map(|subscription| subscription.requests.clone());
         match (content, subscription) {
             (Ok(content), Some(subscription)) => {
                 let message = grpc::framed(&groups::ReadReq { content: Some(content) });

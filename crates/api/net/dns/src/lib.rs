@@ -7,4 +7,4 @@ mod srv;
 #[cfg(any(test, feature = "test-server"))]
 pub mod test_server;
 
-pub use srv::{SrvRecord, Resolver, SrvError};
+pub use srv::{Resolver, SrvError, SrvRecord};

@@ -106,7 +106,8 @@ impl Resolver {
     /// - [`SrvError::NoResponse`]: no name server responded successfully; it is safe to retry.
     /// - [`SrvError::NoRecords`]: the name has no SRV records; check the DNS zone.
     pub async fn look_up_name(&self, name: &str) -> Result<Vec<SrvRecord>, SrvError> {
-        let search_names = self.search.iter().map(|search| format!("{name}.{}", search.trim_end_matches('.')));
+        let search_names =
+            self.search.iter().map(|search| format!("{name}.{}", search.trim_end_matches('.')));
         for name in std::iter::once(name.to_owned()).chain(search_names) {
             let records = self.records(&name).await?;
             if !records.is_empty() {
@@ -190,7 +191,8 @@ fn records_in(packet: &Packet<'_>) -> Result<Vec<SrvRecord>, DnsQueryError> {
         }),
         _ => None,
     };
-    let mut records: Vec<SrvRecord> = packet.answers.iter().filter_map(|response| record(&response.rdata)).collect();
+    let mut records: Vec<SrvRecord> =
+        packet.answers.iter().filter_map(|response| record(&response.rdata)).collect();
     // Servers return records in varying order, so sort them.
     records.sort_by(|a, b| (a.priority, &a.host, a.port).cmp(&(b.priority, &b.host, b.port)));
     Ok(records)
@@ -231,8 +233,10 @@ mod tests {
     #[tokio::test]
     async fn error_names_the_unreachable_server() {
         // Use a port that was just released.
-        let closed_addr =
-            UdpSocket::bind("127.0.0.1:0").await.and_then(|socket| socket.local_addr()).expect("a port is free");
+        let closed_addr = UdpSocket::bind("127.0.0.1:0")
+            .await
+            .and_then(|socket| socket.local_addr())
+            .expect("a port is free");
         let resolver = Resolver { servers: vec![closed_addr], search: Vec::new() };
         let error = resolver.look_up("etcd-server", "example.com").await.expect_err("no server responds");
         assert!(error.to_string().contains(&closed_addr.to_string()), "{error}");

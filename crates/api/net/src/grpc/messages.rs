@@ -88,7 +88,10 @@ where
                 None if self.chunk.is_empty() && self.buffer.is_empty() => return Ok(None),
                 None => return Err(Status::new(Code::Internal, "unexpected EOF")),
                 Some(Err(error)) => {
-                    return Err(Status::with(Code::Canceled, format!("the request was interrupted: {error}")));
+                    return Err(Status::with(
+                        Code::Canceled,
+                        format!("the request was interrupted: {error}"),
+                    ));
                 }
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
@@ -197,13 +200,18 @@ mod tests {
             })
         };
         let decoded = |events| {
-            decode::<BatchAppendReq>(encoded(events).slice(PREFIX_BYTES..)).map(drop).map_err(|status| status.code)
+            decode::<BatchAppendReq>(encoded(events).slice(PREFIX_BYTES..))
+                .map(drop)
+                .map_err(|status| status.code)
         };
         assert_eq!((decoded(FIELDS_MAX), decoded(FIELDS_MAX + 1)), (Ok(()), Err(Code::ResourceExhausted)));
     }
 
     fn block_on<F: Future>(future: F) -> F::Output {
-        tokio::runtime::Builder::new_current_thread().build().expect("a runtime can be built").block_on(future)
+        tokio::runtime::Builder::new_current_thread()
+            .build()
+            .expect("a runtime can be built")
+            .block_on(future)
     }
 
     fn in_chunks(
@@ -226,7 +234,8 @@ mod tests {
             bytes.extend_from_slice(message);
         }
         for chunk in 1..bytes.len() {
-            let mut messages = MessageReader::new(in_chunks(&bytes, chunk), MAX, BodyBudget::default().reservation());
+            let mut messages =
+                MessageReader::new(in_chunks(&bytes, chunk), MAX, BodyBudget::default().reservation());
             for message in sent {
                 assert_eq!(
                     block_on(messages.next()),
@@ -241,8 +250,11 @@ mod tests {
     #[test]
     fn incomplete_or_malformed_messages_are_rejected() {
         let code = |bytes: &'static [u8]| {
-            let mut messages =
-                MessageReader::new(Full::new(Bytes::from_static(bytes)), MAX, BodyBudget::default().reservation());
+            let mut messages = MessageReader::new(
+                Full::new(Bytes::from_static(bytes)),
+                MAX,
+                BodyBudget::default().reservation(),
+            );
             block_on(messages.single_message()).expect_err("hostile").code
         };
         assert_eq!(code(b""), Code::Internal, "nothing");

@@ -28,7 +28,8 @@ pub fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(text) = headers.get(GRPC_TIMEOUT) else { return Ok(None) };
     let malformed = || Status::new(Code::Internal, "malformed grpc-timeout");
     let text = text.to_str().map_err(|_| malformed())?;
-    let Some((digits, unit)) = text.len().checked_sub(1).and_then(|index| text.split_at_checked(index)) else {
+    let Some((digits, unit)) = text.len().checked_sub(1).and_then(|index| text.split_at_checked(index))
+    else {
         return Err(malformed());
     };
     // The protocol allows at most eight digits.

@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use super::{Api, ShutdownSignal, ApiHandler};
+use super::{Api, ApiHandler, ShutdownSignal};
 
 /// The APIs of a port. A request goes to the first API that handles its path. Clones share their state, so
 /// ports with clones of one set serve the same APIs and switch together.

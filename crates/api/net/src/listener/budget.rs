@@ -60,7 +60,11 @@ impl MemoryReservation {
     /// Returns `bytes` wrapped so that this reservation is held until the connection has consumed them.
     #[must_use]
     pub fn attach_to(self, bytes: Bytes) -> Bytes {
-        struct ReservedBytes(Bytes, #[expect(dead_code, reason = "the reservation is released when this is dropped")] MemoryReservation);
+        struct ReservedBytes(
+            Bytes,
+            #[expect(dead_code, reason = "the reservation is released when this is dropped")]
+            MemoryReservation,
+        );
         impl AsRef<[u8]> for ReservedBytes {
             fn as_ref(&self) -> &[u8] {
                 &self.0

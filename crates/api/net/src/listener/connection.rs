@@ -15,12 +15,12 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Du
 use tokio::sync::watch;
 
 use super::api_set::ThreadApis;
-use super::detect::{self, PrefixedStream, DetectedProtocol};
+use super::detect::{self, DetectedProtocol, PrefixedStream};
 use super::protocol::ProtocolSlot;
 use super::request_body::RequestBody;
 use super::{
-    ResponseFuture, Body, ClientCertNames, ListenConfig, ListenPort, RequestFilter, ShutdownSignal, TEXT, ApiHandler, http2,
-    not_found, reply, web,
+    ApiHandler, Body, ClientCertNames, ListenConfig, ListenPort, RequestFilter, ResponseFuture,
+    ShutdownSignal, TEXT, http2, not_found, reply, web,
 };
 
 /// The maximum number of reads used to drain a plaintext client on a TLS port. The next constant limits the
@@ -64,7 +64,10 @@ impl ConnectionHandler {
             }
             return;
         }
-        let Some(mut stream) = self.tls_handshake(&tls, PrefixedStream::new(bytes, stream), peer).await else { return };
+        let Some(mut stream) = self.tls_handshake(&tls, PrefixedStream::new(bytes, stream), peer).await
+        else {
+            return;
+        };
         let names = quorate_tls::common_names_of(&stream);
         let names = (!names.is_empty()).then(|| ClientCertNames(names.into()));
         let Some((protocol, bytes)) = self.detect_protocol(&mut stream, peer).await else { return };
@@ -87,7 +90,12 @@ impl ConnectionHandler {
     }
 
     /// Performs the TLS handshake. Returns `None` if the client was rejected or the server is shutting down.
-    async fn tls_handshake<S>(&self, tls: &TlsAcceptor, stream: S, peer: RemoteAddress) -> Option<TlsStream<S>>
+    async fn tls_handshake<S>(
+        &self,
+        tls: &TlsAcceptor,
+        stream: S,
+        peer: RemoteAddress,
+    ) -> Option<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -113,13 +121,20 @@ impl ConnectionHandler {
 
     /// Serves an in-process connection, which has neither TLS nor a socket.
     pub(super) async fn run_local(self, mut stream: DuplexStream) {
-        let Some((protocol, bytes)) = self.detect_protocol(&mut stream, RemoteAddress::InProcess).await else { return };
+        let Some((protocol, bytes)) = self.detect_protocol(&mut stream, RemoteAddress::InProcess).await
+        else {
+            return;
+        };
         self.serve(protocol, PrefixedStream::new(bytes, stream), RemoteAddress::InProcess, None).await;
     }
 
     /// Returns the stream's protocol and the bytes read to identify it. Returns `None` on timeout, error or
     /// shutdown.
-    async fn detect_protocol<S: AsyncRead + Unpin>(&self, stream: &mut S, peer: RemoteAddress) -> Option<(DetectedProtocol, Vec<u8>)> {
+    async fn detect_protocol<S: AsyncRead + Unpin>(
+        &self,
+        stream: &mut S,
+        peer: RemoteAddress,
+    ) -> Option<(DetectedProtocol, Vec<u8>)> {
         let mut stopping = self.stopping.clone();
         let detect_protocol = tokio::select! {
             detect_protocol = tokio::time::timeout(self.config.handshake_timeout, detect::read_protocol(stream)) => detect_protocol,
@@ -139,8 +154,13 @@ impl ConnectionHandler {
     }
 
     /// Serves a stream whose protocol is known. `names` are the common names in the client's certificate.
-    pub(super) async fn serve<S>(self, protocol: DetectedProtocol, stream: S, peer: RemoteAddress, names: Option<ClientCertNames>)
-    where
+    pub(super) async fn serve<S>(
+        self,
+        protocol: DetectedProtocol,
+        stream: S,
+        peer: RemoteAddress,
+        names: Option<ClientCertNames>,
+    ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let result = match protocol {
@@ -241,7 +261,9 @@ impl RequestRouter {
         // A web page can label its request as gRPC, but no browser uses HTTP/2 without TLS. Apply the web
         // rules to all HTTP/1 requests.
         let is_web = !is_grpc || matches!(request.body(), RequestBody::Http1(_));
-        let Some(rules) = port.web.as_ref().filter(|_| is_web) else { return self.dispatch(&*handler, request) };
+        let Some(rules) = port.web.as_ref().filter(|_| is_web) else {
+            return self.dispatch(&*handler, request);
+        };
         let origin = rules.origin(request.headers());
         let response_future = match rules.intercept(&request, port.tls.is_some(), &self.config.log_limiter) {
             Some(response) => ready(response),

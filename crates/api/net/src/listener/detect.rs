@@ -40,7 +40,9 @@ pub(super) fn detect_protocol(bytes: &[u8]) -> Option<DetectedProtocol> {
 }
 
 /// Reads until the protocol is identified, and returns it with the bytes that were read.
-pub(super) async fn read_protocol<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<(DetectedProtocol, Vec<u8>)> {
+pub(super) async fn read_protocol<S: AsyncRead + Unpin>(
+    stream: &mut S,
+) -> io::Result<(DetectedProtocol, Vec<u8>)> {
     let mut bytes = Vec::with_capacity(256);
     loop {
         let mut chunk = [0; 256];
@@ -126,7 +128,11 @@ mod tests {
         assert_eq!(detect_protocol(b"\x00\x01garbage"), Some(DetectedProtocol::Unknown));
         assert_eq!(detect_protocol(b"get / HTTP/1.1"), Some(DetectedProtocol::Unknown));
         assert_eq!(detect_protocol(b" GET"), Some(DetectedProtocol::Unknown));
-        assert_eq!(detect_protocol(&[b'A'; 17]), Some(DetectedProtocol::Unknown), "the method name is too long");
+        assert_eq!(
+            detect_protocol(&[b'A'; 17]),
+            Some(DetectedProtocol::Unknown),
+            "the method name is too long"
+        );
     }
 
     #[test]

@@ -6,9 +6,9 @@ use quorate_member::RemoteAddress;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
-use super::connection::ConnectionHandler;
 use super::api_set::ThreadApis;
-use super::detect::{PrefixedStream, DetectedProtocol};
+use super::connection::ConnectionHandler;
+use super::detect::{DetectedProtocol, PrefixedStream};
 use super::{ApiSet, ListenConfig, ShutdownSignal};
 
 /// Serves handed-off connections with a set of APIs until it is stopped. It has no threads; each connection

@@ -15,10 +15,10 @@
 //! - A TLS port sends no plaintext, except for an error that says that it requires TLS.
 //! - [`Serving::stop`] returns within its timeout.
 
+mod api_set;
 mod body;
 mod budget;
 mod connection;
-mod api_set;
 mod detect;
 mod handoff;
 mod http2;
@@ -44,18 +44,20 @@ use std::time::Duration;
 use http::{Request, Response};
 use quorate_member::{ListenAddress, LogRateLimiter};
 
-pub use body::{Body, BodyAborted, BodySender, body_channel};
-pub use budget::{MemoryBudget, BudgetExceeded, MemoryReservation};
 pub use api_set::ApiSet;
+pub use body::{Body, BodyAborted, BodySender, body_channel};
+pub use budget::{BudgetExceeded, MemoryBudget, MemoryReservation};
 pub use handoff::HandoffServer;
 #[doc(hidden)]
 pub use http2::fuzzing;
 pub use port::{ListenPort, RequestFilter};
-pub use protocol::{Connection, Protocol, ConnectionFuture as ServingConnection, ProtocolSlot};
+pub use protocol::{Connection, ConnectionFuture as ServingConnection, Protocol, ProtocolSlot};
 pub use rebinding::HostGuard;
 pub use rebinding::is_trusted_host;
 pub use request_body::read_full_body;
-pub use request_body::{BODIES_BYTES_MAX, BodyBudget, BodyError, RequestBody, RequestAborted, BodyReservation};
+pub use request_body::{
+    BODIES_BYTES_MAX, BodyBudget, BodyError, BodyReservation, RequestAborted, RequestBody,
+};
 pub use response::{JSON, TEXT, into_head_response, not_allowed, not_found, reply};
 pub use shutdown::ShutdownSignal;
 pub use threads::{LocalPort, RunningListener};

@@ -65,7 +65,9 @@ impl BoundPort {
     pub fn new(mut port: ListenPort, config: &ListenConfig) -> Result<Self, ListenError> {
         let listener = match &port.address {
             ListenAddress::Tcp(addr) => bind_tcp(*addr, config).map(Listener::Tcp),
-            ListenAddress::Unix(path) => listen_on_unix(path).map(|(listener, file)| Listener::Unix(listener, file)),
+            ListenAddress::Unix(path) => {
+                listen_on_unix(path).map(|(listener, file)| Listener::Unix(listener, file))
+            }
         };
         let bound = listener.and_then(|listener| {
             if let Listener::Tcp(listener) = &listener {

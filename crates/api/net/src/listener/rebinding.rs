@@ -9,7 +9,9 @@ use std::sync::Arc;
 use http::header::{ACCEPT_LANGUAGE, ORIGIN};
 use http::{Request, StatusCode};
 
-use super::{ResponseFuture, ApiKind, Api, FromConsole, RequestBody, ShutdownSignal, TEXT, ApiHandler, host, reply};
+use super::{
+    Api, ApiHandler, ApiKind, FromConsole, RequestBody, ResponseFuture, ShutdownSignal, TEXT, host, reply,
+};
 
 /// Wraps an API so that browsers can reach it only by IP address, as `localhost`, or by one of `names`.
 pub struct HostGuard<F: ?Sized = dyn Api> {

@@ -161,7 +161,8 @@ impl BodyReservation {
 
     async fn wait_for(&self, bytes: usize) -> Result<OwnedSemaphorePermit, BodyError> {
         let exhausted = || BodyError::OverBudget { bytes_max: self.budget.bytes_max };
-        let count = u32::try_from(bytes).ok().filter(|_| bytes <= self.budget.bytes_max).ok_or_else(exhausted)?;
+        let count =
+            u32::try_from(bytes).ok().filter(|_| bytes <= self.budget.bytes_max).ok_or_else(exhausted)?;
         let acquire = Arc::clone(&self.budget.semaphore).acquire_many_owned(count);
         let additional = tokio::time::timeout(self.budget.timeout, acquire).await.map_err(|_| exhausted())?;
         // The semaphore is never closed.
@@ -215,7 +216,11 @@ pub enum BodyError {
 }
 
 /// Reads a complete body of at most `bytes_max` bytes, and charges its memory to `reservation`.
-pub async fn read_full_body<B>(body: B, bytes_max: usize, reservation: &BodyReservation) -> Result<Bytes, BodyError>
+pub async fn read_full_body<B>(
+    body: B,
+    bytes_max: usize,
+    reservation: &BodyReservation,
+) -> Result<Bytes, BodyError>
 where
     B: http_body::Body + Send,
     B::Data: Send,
@@ -272,8 +277,14 @@ mod tests {
     async fn oversized_body_reserves_no_more_than_the_request_limit() {
         let budget = BodyBudget::new(100);
         let reservation = budget.reservation();
-        assert_eq!(read_full_body(body(81), 80, &reservation).await, Err(BodyError::TooLong { bytes_max: 80 }));
+        assert_eq!(
+            read_full_body(body(81), 80, &reservation).await,
+            Err(BodyError::TooLong { bytes_max: 80 })
+        );
         assert_eq!(budget.semaphore.available_permits(), 100);
-        assert_eq!(read_full_body(body(101), 1000, &reservation).await, Err(BodyError::OverBudget { bytes_max: 100 }));
+        assert_eq!(
+            read_full_body(body(101), 1000, &reservation).await,
+            Err(BodyError::OverBudget { bytes_max: 100 })
+        );
     }
 }

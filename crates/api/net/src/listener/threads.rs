@@ -8,12 +8,14 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate_member::{RemoteAddress, ListenAddress, LogRateLimiter, enable_inline_stages, with_current_subscriber};
+use quorate_member::{
+    ListenAddress, LogRateLimiter, RemoteAddress, enable_inline_stages, with_current_subscriber,
+};
 use tokio::io::DuplexStream;
 use tokio::sync::{mpsc, watch};
 
-use super::connection::ConnectionHandler;
 use super::api_set::ThreadApiCache;
+use super::connection::ConnectionHandler;
 use super::open_files;
 use super::port::{BoundPort, Listener};
 use super::{ListenConfig, ListenPort, ShutdownSignal};
@@ -77,7 +79,8 @@ impl LocalPort {
 
 impl RunningListener {
     pub(super) fn start(config: ListenConfig, ports: Vec<BoundPort>) -> io::Result<Self> {
-        let listen_addresses: Vec<ListenAddress> = ports.iter().map(|bound| bound.port.address.clone()).collect();
+        let listen_addresses: Vec<ListenAddress> =
+            ports.iter().map(|bound| bound.port.address.clone()).collect();
         let (stop, stopping) = watch::channel(false);
         let mut listener = Self {
             addrs: listen_addresses.iter().filter_map(ListenAddress::addr).collect(),
@@ -91,7 +94,11 @@ impl RunningListener {
         let connections_max = config.connections_max.min(open_files::connections_max());
         if connections_max < config.connections_max {
             let configured = config.connections_max;
-            tracing::info!(connections_max, configured, "the limit on open files lowers the client connection limit");
+            tracing::info!(
+                connections_max,
+                configured,
+                "the limit on open files lowers the client connection limit"
+            );
         }
         let cores = || std::thread::available_parallelism().map_or(1, usize::from);
         let count = if config.net_threads == 0 { cores() } else { config.net_threads };
@@ -101,7 +108,9 @@ impl RunningListener {
             let net = NetThread { config: Arc::clone(&config), stopping: stopping.clone() };
             let runtime = runtime()?;
             let thread = std::thread::Builder::new().name(format!("quorate-net-{number}"));
-            listener.threads.push(thread.spawn(with_current_subscriber(move || net.run(&runtime, accepted)))?);
+            listener
+                .threads
+                .push(thread.spawn(with_current_subscriber(move || net.run(&runtime, accepted)))?);
             queues.push(sender);
         }
         let acceptor = Arc::new(ConnectionAcceptor {
@@ -190,7 +199,11 @@ impl Drop for ConnectionSlot {
 }
 
 impl NetThread {
-    fn run(self, runtime: &tokio::runtime::Runtime, mut accepted: mpsc::Receiver<(AcceptedConnection, ConnectionSlot)>) {
+    fn run(
+        self,
+        runtime: &tokio::runtime::Runtime,
+        mut accepted: mpsc::Receiver<(AcceptedConnection, ConnectionSlot)>,
+    ) {
         enable_inline_stages();
         runtime.block_on(async {
             let mut handlers = ThreadApiCache::new(ShutdownSignal::new(self.stopping.clone()));
@@ -307,7 +320,11 @@ impl ConnectionAcceptor {
             Listener::Unix(listener, _file) => match tokio::net::UnixListener::from_std(listener) {
                 Ok(listener) => loop {
                     let accepted = listener.accept().await.and_then(|(stream, _)| stream.into_std());
-                    self.handle_accept(accepted.map(|stream| (Socket::Unix(stream), RemoteAddress::Unix)), &port).await;
+                    self.handle_accept(
+                        accepted.map(|stream| (Socket::Unix(stream), RemoteAddress::Unix)),
+                        &port,
+                    )
+                    .await;
                 },
                 Err(error) => tracing::error!(%error, "cannot accept connections on a Unix socket"),
             },
@@ -367,7 +384,10 @@ impl ConnectionAcceptor {
     }
 
     /// Tries to queue a connection for a network thread. Returns the connection if all queues are full.
-    fn try_enqueue(&self, mut connection: (AcceptedConnection, ConnectionSlot)) -> Option<(AcceptedConnection, ConnectionSlot)> {
+    fn try_enqueue(
+        &self,
+        mut connection: (AcceptedConnection, ConnectionSlot),
+    ) -> Option<(AcceptedConnection, ConnectionSlot)> {
         use mpsc::error::TrySendError;
         let first = self.next.fetch_add(1, Ordering::Relaxed);
         for number in 0..self.queues.len() {

@@ -7,16 +7,20 @@ use std::sync::{Arc, OnceLock};
 
 use http::{HeaderMap, Request};
 
-use super::{ResponseFuture, Body, RequestBody, ApiHandler, is_grpc};
+use super::{ApiHandler, Body, RequestBody, ResponseFuture, is_grpc};
 use crate::grpc::{Code, status_of};
-use crate::traces::{ActiveSpan, Tracer, SpanValue};
+use crate::traces::{ActiveSpan, SpanValue, Tracer};
 
 /// An extension of traced requests. An API whose paths do not identify the operation sets the span's name
 /// here.
 #[derive(Clone, Default)]
 pub struct SpanName(pub Arc<OnceLock<String>>);
 
-pub(super) fn call_traced(traces: &Tracer, handler: &dyn ApiHandler, mut request: Request<RequestBody>) -> ResponseFuture {
+pub(super) fn call_traced(
+    traces: &Tracer,
+    handler: &dyn ApiHandler,
+    mut request: Request<RequestBody>,
+) -> ResponseFuture {
     let started = handler.trace_name().and_then(|api| Some((api, traces.start_span(request.headers())?)));
     let Some((api, mut span)) = started else { return handler.call(request) };
     span.set_text("quorate.api", api);
@@ -43,7 +47,9 @@ pub(super) fn call_traced(traces: &Tracer, handler: &dyn ApiHandler, mut request
         }
         record_grpc_status(&mut span, response.headers());
         match response.body() {
-            Body::Full { trailer, .. } => record_grpc_status(&mut span, &trailer.cloned().into_iter().collect()),
+            Body::Full { trailer, .. } => {
+                record_grpc_status(&mut span, &trailer.cloned().into_iter().collect())
+            }
             Body::Streamed(queue) => queue.attach_span(span),
         }
         response

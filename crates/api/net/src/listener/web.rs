@@ -95,7 +95,8 @@ fn allows(allowed: &[String], name: &str) -> bool {
 /// Returns the host that a request is addressed to, without the port.
 pub fn host<B>(request: &Request<B>) -> &str {
     let authority = request.headers().get(HOST).and_then(|host| host.to_str().ok());
-    let authority = authority.or_else(|| request.uri().authority().map(http::uri::Authority::as_str)).unwrap_or("");
+    let authority =
+        authority.or_else(|| request.uri().authority().map(http::uri::Authority::as_str)).unwrap_or("");
     let bare = match authority.rsplit_once(':') {
         // The last colon of a bare IPv6 address does not introduce a port.
         Some((host, _)) if !host.contains(':') || host.ends_with(']') => host,
@@ -109,7 +110,12 @@ mod tests {
     use super::*;
 
     fn request(method: &str, host: &'static str) -> Request<()> {
-        Request::builder().method(method).uri("/health").header(HOST, host).body(()).expect("the request is valid")
+        Request::builder()
+            .method(method)
+            .uri("/health")
+            .header(HOST, host)
+            .body(())
+            .expect("the request is valid")
     }
 
     fn texts(texts: &[&str]) -> Vec<String> {
@@ -120,23 +126,32 @@ mod tests {
     fn port_without_tls_accepts_only_allowed_hosts() {
         let rules = WebRules { hosts: texts(&["localhost", "::1"]), ..WebRules::default() };
         for allowed_host in ["localhost", "localhost:2379", "[::1]:2379", "::1"] {
-            assert!(rules.intercept(&request("GET", allowed_host), false, &LogRateLimiter::default()).is_none(), "{allowed_host}");
+            assert!(
+                rules.intercept(&request("GET", allowed_host), false, &LogRateLimiter::default()).is_none(),
+                "{allowed_host}"
+            );
         }
-        let rejection =
-            rules.intercept(&request("OPTIONS", "evil.example:2379"), false, &LogRateLimiter::default()).expect("refused");
+        let rejection = rules
+            .intercept(&request("OPTIONS", "evil.example:2379"), false, &LogRateLimiter::default())
+            .expect("refused");
         assert_eq!(rejection.status(), 421);
         assert!(misdirected_message("evil.example").contains("--host-whitelist \"evil.example\"\n"));
         assert!(
             rules.intercept(&request("GET", "evil.example"), true, &LogRateLimiter::default()).is_none(),
             "with TLS, the certificate restricts the host name"
         );
-        assert!(WebRules::default().intercept(&request("GET", "any"), false, &LogRateLimiter::default()).is_none());
+        assert!(
+            WebRules::default()
+                .intercept(&request("GET", "any"), false, &LogRateLimiter::default())
+                .is_none()
+        );
     }
 
     #[test]
     fn options_request_succeeds_for_any_path() {
-        let response =
-            WebRules::default().intercept(&request("OPTIONS", "h"), false, &LogRateLimiter::default()).expect("OPTIONS gets a response");
+        let response = WebRules::default()
+            .intercept(&request("OPTIONS", "h"), false, &LogRateLimiter::default())
+            .expect("OPTIONS gets a response");
         assert_eq!(response.status(), 200);
     }
 

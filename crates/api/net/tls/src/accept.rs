@@ -15,12 +15,15 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_rustls::server::TlsStream;
 
 use crate::address;
-use crate::verifiers::{AllowedNames, ClientVerifier};
 use crate::exact_trust::ExactTrust;
 use crate::explain::HandshakeErrorContext;
 use crate::pem;
 use crate::reload::Reloadable;
-use crate::{AddressError, HandshakeError, TlsIdentity, PortKind, TlsSettings, MaybeTlsStream, TlsError, ciphers, provider};
+use crate::verifiers::{AllowedNames, ClientVerifier};
+use crate::{
+    AddressError, HandshakeError, MaybeTlsStream, PortKind, TlsError, TlsIdentity, TlsSettings, ciphers,
+    provider,
+};
 
 /// The limits, in reads and in time, on draining a connection after a failed handshake.
 const LINGER_READS_MAX: usize = 64;
@@ -100,7 +103,11 @@ impl TlsAcceptor {
 
     /// Checks that the client's certificate is valid for the source address `from`, if the settings require
     /// it. DNS lookups for the certificate's names take at most a few seconds.
-    pub async fn check_address<S>(&self, stream: &MaybeTlsStream<S>, source: IpAddr) -> Result<(), AddressError> {
+    pub async fn check_address<S>(
+        &self,
+        stream: &MaybeTlsStream<S>,
+        source: IpAddr,
+    ) -> Result<(), AddressError> {
         let MaybeTlsStream::Tls(stream) = stream else { return Ok(()) };
         match stream.get_ref().1.peer_certificates().and_then(<[_]>::first) {
             Some(certificate) if self.checks_addresses => address::check(certificate, source).await,
@@ -190,14 +197,24 @@ pub(crate) fn client_verifier(
 }
 
 /// Loads the certificates that are trusted by exact match, and the revocation lists.
-pub(crate) fn load_exact_trust(port: PortKind, settings: &TlsSettings, ca: &Path) -> Result<ExactTrust, TlsError> {
-    let revoked = settings.crl_file.as_ref().map(|crl| pem::read_crls(port.crl_setting(), crl)).transpose()?;
+pub(crate) fn load_exact_trust(
+    port: PortKind,
+    settings: &TlsSettings,
+    ca: &Path,
+) -> Result<ExactTrust, TlsError> {
+    let revoked =
+        settings.crl_file.as_ref().map(|crl| pem::read_crls(port.crl_setting(), crl)).transpose()?;
     let trusted = pem::read_trusted(&port.setting("trusted-ca-file"), ca)?;
     Ok(ExactTrust { trusted, revoked: revoked.unwrap_or_default() })
 }
 
 /// Converts a verifier builder error to a `TlsError` that names the file at fault.
-pub(crate) fn verifier_error(port: PortKind, settings: &TlsSettings, ca: &Path, error: &VerifierBuilderError) -> TlsError {
+pub(crate) fn verifier_error(
+    port: PortKind,
+    settings: &TlsSettings,
+    ca: &Path,
+    error: &VerifierBuilderError,
+) -> TlsError {
     match (error, &settings.crl_file) {
         (VerifierBuilderError::InvalidCrl(_), Some(crl)) => pem::unusable(port.crl_setting(), crl, error),
         _ => pem::unusable(&port.setting("trusted-ca-file"), ca, error),
@@ -207,7 +224,10 @@ pub(crate) fn verifier_error(port: PortKind, settings: &TlsSettings, ca: &Path, 
 pub(crate) fn allowed_names(port: PortKind, settings: &TlsSettings) -> Result<AllowedNames, TlsError> {
     let hostnames = settings.allowed_hostnames.iter().map(|name| {
         ServerName::try_from(name.clone()).map_err(|_| {
-            TlsError::Setup(format!("{}: {name:?} is not a valid host name", port.allowed_names_setting("hostname")))
+            TlsError::Setup(format!(
+                "{}: {name:?} is not a valid host name",
+                port.allowed_names_setting("hostname")
+            ))
         })
     });
     Ok(AllowedNames {

@@ -78,7 +78,8 @@ pub(crate) async fn check(certificate: &CertificateDer<'_>, from: IpAddr) -> Res
 /// Returns whether one of `names` resolves to `from`, or is a wildcard that matches the reverse lookup of
 /// `from`.
 async fn any_resolves_to(names: &[String], from: IpAddr) -> bool {
-    let (wildcards, plain): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.starts_with("*."));
+    let (wildcards, plain): (Vec<&String>, Vec<&String>) =
+        names.iter().partition(|name| name.starts_with("*."));
     for name in plain {
         // If this name does not resolve, another one may.
         let Ok(mut resolved) = tokio::net::lookup_host((name.as_str(), 0)).await else { continue };
@@ -112,7 +113,11 @@ mod tests {
     fn certificate(hosts: &[&str]) -> CertificateDer<'static> {
         let hosts = hosts.iter().map(|&host| host.to_owned()).collect::<Vec<_>>();
         let params = CertificateParams::new(hosts).expect("parameters");
-        params.self_signed(&KeyPair::generate().expect("a key can be generated")).expect("signed").der().clone()
+        params
+            .self_signed(&KeyPair::generate().expect("a key can be generated"))
+            .expect("signed")
+            .der()
+            .clone()
     }
 
     async fn check_hosts(hosts: &[&str], from: &str) -> Result<(), String> {
@@ -123,10 +128,22 @@ mod tests {
     #[tokio::test]
     async fn matching_addresses_and_names_pass_and_mismatches_are_reported() {
         assert_eq!(check_hosts(&["127.0.0.1"], "127.0.0.1").await, Ok(()));
-        assert_eq!(check_hosts(&["127.0.0.1"], "::ffff:127.0.0.1").await, Ok(()), "an IPv4-mapped address matches");
+        assert_eq!(
+            check_hosts(&["127.0.0.1"], "::ffff:127.0.0.1").await,
+            Ok(()),
+            "an IPv4-mapped address matches"
+        );
         assert_eq!(check_hosts(&["::1", "10.0.0.1"], "::1").await, Ok(()));
-        assert_eq!(check_hosts(&["10.0.0.1", "localhost"], "127.0.0.1").await, Ok(()), "the name resolves to the address");
-        assert_eq!(check_hosts(&[], "192.0.2.1").await, Ok(()), "a certificate without alternative names is valid for any address");
+        assert_eq!(
+            check_hosts(&["10.0.0.1", "localhost"], "127.0.0.1").await,
+            Ok(()),
+            "the name resolves to the address"
+        );
+        assert_eq!(
+            check_hosts(&[], "192.0.2.1").await,
+            Ok(()),
+            "a certificate without alternative names is valid for any address"
+        );
         assert_eq!(
             check_hosts(&["10.0.0.1", "no-such-host.invalid"], "127.0.0.1").await,
             Err("its certificate is valid for 10.0.0.1, no-such-host.invalid, but it connected from \

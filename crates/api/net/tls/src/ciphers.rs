@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rustls::SupportedCipherSuite;
 use rustls::crypto::CryptoProvider;
 
-use crate::{TlsSettings, TlsError, TlsVersion, provider};
+use crate::{TlsError, TlsSettings, TlsVersion, provider};
 
 /// Go's legacy names for the ChaCha20 suites lack the `_SHA256` suffix of the IANA names.
 const LEGACY_SUFFIX: &str = "CHACHA20_POLY1305";

@@ -14,11 +14,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::client::TlsStream;
 
 use crate::accept::{allowed_names, load_exact_trust, verifier_error};
-use crate::verifiers::{AllowedNames, ServerVerifier};
 use crate::exact_trust::ExactTrust;
 use crate::explain::HandshakeErrorContext;
 use crate::reload::Reloadable;
-use crate::{HandshakeError, TlsIdentity, PortKind, TlsSettings, TlsError, ciphers, pem, provider};
+use crate::verifiers::{AllowedNames, ServerVerifier};
+use crate::{HandshakeError, PortKind, TlsError, TlsIdentity, TlsSettings, ciphers, pem, provider};
 
 /// Performs the TLS handshake on outgoing connections.
 pub struct TlsConnector {
@@ -50,7 +50,11 @@ impl TlsConnector {
             files.extend(settings.crl_file.clone());
         }
         let names = HandshakeErrorContext {
-            ca_file: settings.trusted_ca_file.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
+            ca_file: settings
+                .trusted_ca_file
+                .as_ref()
+                .map(|path| path.display().to_string())
+                .unwrap_or_default(),
             own_certificate: client_identity.as_ref().map(TlsIdentity::display_name).unwrap_or_default(),
             client_auth_setting: port.client_cert_auth_setting(),
         };
@@ -120,9 +124,8 @@ fn client_config(
         .dangerous()
         .with_custom_certificate_verifier(server_verifier(port, settings)?);
     let mut config = match client_identity {
-        Some(identity) => {
-            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.load_for_handshake()?)))
-        }
+        Some(identity) => builder
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.load_for_handshake()?))),
         None => builder.with_no_client_auth(),
     };
     config.resumption = Resumption::disabled();
@@ -136,7 +139,10 @@ fn server_verifier(port: PortKind, settings: &TlsSettings) -> Result<Arc<dyn Ser
     }
     let setting = port.setting("trusted-ca-file");
     let Some(path) = &settings.trusted_ca_file else {
-        return Err(TlsError::MissingCa { required_by: "connecting to an https:// URL".to_owned(), missing: setting });
+        return Err(TlsError::MissingCa {
+            required_by: "connecting to an https:// URL".to_owned(),
+            missing: setting,
+        });
     };
     let roots = Arc::new(pem::read_root_store(&setting, path)?);
     let exact = load_exact_trust(port, settings, path)?;

@@ -69,7 +69,9 @@ impl ExactTrust {
         self.revoked.iter().any(|list| match x509_parser::parse_x509_crl(list) {
             Ok((_, list)) => {
                 list.issuer() == certificate.issuer()
-                    && list.iter_revoked_certificates().any(|entry| entry.user_certificate == certificate.serial)
+                    && list
+                        .iter_revoked_certificates()
+                        .any(|entry| entry.user_certificate == certificate.serial)
             }
             // rustls has already parsed this list. If it cannot be parsed here, fail closed.
             Err(_) => true,

@@ -6,8 +6,8 @@ use std::io;
 use rustls::{AlertDescription, CertificateError, Error};
 
 use crate::HandshakeError;
-use crate::verifiers::NameNotAllowed;
 use crate::exact_trust::UntrustedCaCertificate;
+use crate::verifiers::NameNotAllowed;
 
 /// The file and setting names that handshake error messages refer to.
 #[derive(Clone, Debug, Default)]
@@ -42,7 +42,9 @@ impl HandshakeErrorContext {
             }
             Error::AlertReceived(explain_alert) => self.explain_alert(*explain_alert),
             Error::InvalidMessage(_) => format!("it is not using TLS ({error})"),
-            Error::PeerIncompatible(_) => format!("it has no TLS version or cipher suite in common with us ({error})"),
+            Error::PeerIncompatible(_) => {
+                format!("it has no TLS version or cipher suite in common with us ({error})")
+            }
             _ => error.to_string(),
         }
     }
@@ -90,10 +92,14 @@ impl HandshakeErrorContext {
             | AlertDescription::UnsupportedCertificate
             | AlertDescription::DecryptError
             | AlertDescription::AccessDenied => {
-                format!("it rejected our certificate {own_certificate} ({explain_alert:?}); check that it \
-                     trusts our CA")
+                format!(
+                    "it rejected our certificate {own_certificate} ({explain_alert:?}); check that it \
+                     trusts our CA"
+                )
             }
-            AlertDescription::CertificateRevoked => format!("it rejected our certificate {own_certificate}: revoked"),
+            AlertDescription::CertificateRevoked => {
+                format!("it rejected our certificate {own_certificate}: revoked")
+            }
             AlertDescription::CertificateExpired => {
                 format!("it rejected our certificate {own_certificate}: expired, or a clock is wrong")
             }

@@ -15,17 +15,17 @@
 
 mod accept;
 mod address;
-mod verifiers;
 mod ciphers;
 mod connect;
 mod error;
 mod exact_trust;
 mod explain;
-mod self_signed;
 mod pem;
 mod reload;
+mod self_signed;
 mod settings;
 mod stream;
+mod verifiers;
 
 use std::sync::Arc;
 
@@ -35,9 +35,9 @@ pub use accept::{TlsAcceptor, common_names_in, common_names_of};
 pub use address::AddressError;
 pub use connect::{TlsConnector, insecure_verifier, verifier_accepting_trusted_ca_certs};
 pub use error::{HandshakeError, TlsError};
-pub use pem::{file_expiry, chain_expiry};
+pub use pem::{chain_expiry, file_expiry};
 pub use reload::RELOAD_CHECK_INTERVAL;
-pub use settings::{TlsIdentity, PortKind, TlsSettings, TlsVersion, TlsVersionRange};
+pub use settings::{PortKind, TlsIdentity, TlsSettings, TlsVersion, TlsVersionRange};
 pub use stream::MaybeTlsStream;
 /// The stream type that [`TlsAcceptor::accept`] returns.
 pub use tokio_rustls::server::TlsStream;

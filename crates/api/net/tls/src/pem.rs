@@ -37,7 +37,10 @@ fn read(setting: &str, path: &Path) -> Result<Vec<u8>, TlsError> {
 }
 
 /// Reads the certificates in a file, in file order.
-pub(crate) fn read_certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(crate) fn read_certificates(
+    setting: &str,
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let bytes = read(setting, path)?;
     let chain = CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>();
     let chain = chain.map_err(|error| unusable(setting, path, error))?;
@@ -119,12 +122,15 @@ pub(crate) fn read_certified_key(
     })
 }
 
-pub(crate) fn parse_self_signed(setting: &str, generated: &SelfSignedCertificate) -> Result<CertifiedKey, TlsError> {
+pub(crate) fn parse_self_signed(
+    setting: &str,
+    generated: &SelfSignedCertificate,
+) -> Result<CertifiedKey, TlsError> {
     let to_error = |reason: String| TlsError::GenerationFailed { setting: setting.to_owned(), reason };
     let certificate = CertificateDer::from_pem_slice(generated.cert_pem.as_bytes())
         .map_err(|error| to_error(error.to_string()))?;
-    let key =
-        PrivateKeyDer::from_pem_slice(generated.key_pem.as_bytes()).map_err(|error| to_error(error.to_string()))?;
+    let key = PrivateKeyDer::from_pem_slice(generated.key_pem.as_bytes())
+        .map_err(|error| to_error(error.to_string()))?;
     CertifiedKey::from_der(vec![certificate], key, &provider()).map_err(|error| to_error(error.to_string()))
 }
 

@@ -35,7 +35,11 @@ impl std::fmt::Debug for SelfSignedCertificate {
 
 /// Generates a client and server certificate for `hosts` (DNS names and IP addresses) that is valid for
 /// `years` years from now.
-pub(crate) fn generate(setting: &str, hosts: &[String], years: u32) -> Result<SelfSignedCertificate, TlsError> {
+pub(crate) fn generate(
+    setting: &str,
+    hosts: &[String],
+    years: u32,
+) -> Result<SelfSignedCertificate, TlsError> {
     let to_error = |error: rcgen::Error| TlsError::GenerationFailed {
         setting: setting.to_owned(),
         reason: format!("for {}: {error}", hosts.join(", ")),
@@ -72,8 +76,10 @@ pub(crate) fn load_or_generate(
             }
             Ok(_) => return Ok((cert, key)),
             Err(error) => {
-                let reason = format!("cannot parse the previously generated certificate ({error}); remove it to generate \
-                     a new one");
+                let reason = format!(
+                    "cannot parse the previously generated certificate ({error}); remove it to generate \
+                     a new one"
+                );
                 return Err(unusable(setting, &cert, reason));
             }
         }

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use rustls::SupportedProtocolVersion;
 use rustls::sign::CertifiedKey;
 
-use crate::self_signed::{self, SelfSignedCertificate};
 use crate::pem::{self, Validity};
+use crate::self_signed::{self, SelfSignedCertificate};
 use crate::{TlsError, accept, ciphers};
 
 /// The port that a set of TLS settings applies to. It determines the flag names in error messages.
@@ -198,7 +198,8 @@ impl TlsSettings {
             return Err(TlsError::InvalidVersionRange { min: min.to_string(), max: max.to_string() });
         }
         ciphers::provider_for(self)?;
-        let missing_ca = |required_by| TlsError::MissingCa { required_by, missing: port.setting("trusted-ca-file") };
+        let missing_ca =
+            |required_by| TlsError::MissingCa { required_by, missing: port.setting("trusted-ca-file") };
         if self.crl_file.is_some() {
             if !self.requires_client_certs() {
                 return Err(missing_ca(port.crl_setting().to_owned()));
@@ -239,7 +240,12 @@ impl TlsSettings {
     /// Returns the separate identity for outgoing connections, if one is configured.
     pub(crate) fn client_identity(&self, port: PortKind) -> Option<TlsIdentity> {
         let (cert, key) = (self.client_cert_file.clone()?, self.client_key_file.clone()?);
-        Some(TlsIdentity::from_files(port.setting("client-cert-file"), port.setting("client-key-file"), cert, key))
+        Some(TlsIdentity::from_files(
+            port.setting("client-cert-file"),
+            port.setting("client-key-file"),
+            cert,
+            key,
+        ))
     }
 
     /// Returns the port's certificate and key, or `None` if it has none.

@@ -16,7 +16,7 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::exact_trust::{ExactTrust, CertificateUsage};
+use crate::exact_trust::{CertificateUsage, ExactTrust};
 use crate::{pem, provider};
 
 /// The allowed common names and host names. A certificate must match one entry of each list that is not
@@ -34,7 +34,9 @@ pub(crate) struct NameNotAllowed(String);
 impl AllowedNames {
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         let reject = |reason: String| {
-            Err(Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(NameNotAllowed(reason))))))
+            Err(Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(NameNotAllowed(
+                reason,
+            ))))))
         };
         if !self.common_names.is_empty() {
             let names = pem::common_names(certificate);
@@ -117,7 +119,11 @@ pub(crate) struct ServerVerifier {
 }
 
 impl ServerVerifier {
-    pub fn new(inner: Option<Arc<WebPkiServerVerifier>>, exact: ExactTrust, allowed: AllowedNames) -> Arc<Self> {
+    pub fn new(
+        inner: Option<Arc<WebPkiServerVerifier>>,
+        exact: ExactTrust,
+        allowed: AllowedNames,
+    ) -> Arc<Self> {
         Arc::new(Self { inner, exact, allowed, algorithms: provider().signature_verification_algorithms })
     }
 }

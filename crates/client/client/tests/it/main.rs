@@ -13,8 +13,10 @@ use quorate_client::{
 /// Returns a client, a key prefix unique to the test, and the in-process member, which must live as long as
 /// the test.
 async fn cluster(test: &str) -> (Client, String, Option<Server>) {
-    let unique =
-        std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("the clock is after 1970").as_nanos();
+    let unique = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .expect("the clock is after 1970")
+        .as_nanos();
     let prefix = format!("{test}/{unique}/");
     if let Ok(endpoints) = std::env::var("QUORATE_TEST_ENDPOINTS") {
         return (Client::new(endpoints.split(',')).expect("endpoints"), prefix, None);
@@ -58,7 +60,8 @@ async fn keys_are_written_read_compared_and_deleted() {
 async fn watch_delivers_future_and_past_events() {
     let (client, prefix, _server) = cluster("watch").await;
     let key = format!("{prefix}k");
-    let before = client.put(&key, "1").await.expect("put").header.expect("the response has a header").revision;
+    let before =
+        client.put(&key, "1").await.expect("put").header.expect("the response has a header").revision;
     let mut live = client.watch(&key, WatchOptions::new().previous()).await.expect("the watch is created");
     client.put(&key, "2").await.expect("put");
     let response = live.next().await.expect("open").expect("a response arrives");
@@ -66,7 +69,8 @@ async fn watch_delivers_future_and_past_events() {
     assert_eq!(response.events[0].previous.as_ref().expect("previous").value, "1");
     client.delete(&key).await.expect("delete");
     assert_eq!(live.next().await.expect("open").expect("fine").events[0].kind, EventKind::Delete);
-    let mut past = client.watch(&key, WatchOptions::new().start_revision(before)).await.expect("the watch is created");
+    let mut past =
+        client.watch(&key, WatchOptions::new().start_revision(before)).await.expect("the watch is created");
     let mut events = Vec::new();
     while events.len() < 3 {
         events.extend(past.next().await.expect("open").expect("fine").events);
@@ -121,7 +125,8 @@ async fn observer_sees_every_leader_and_proclaimed_value() {
     });
     let first = client.campaign(&name, "first", 30).await.expect("elected");
     let revision = first.revision();
-    let leader = client.election_leader(&name).await.expect("a response arrives").expect("a leader is elected");
+    let leader =
+        client.election_leader(&name).await.expect("a response arrives").expect("a leader is elected");
     assert_eq!((&leader.key[..], &leader.value[..]), (first.key(), &b"first"[..]));
     let waiting = tokio::spawn({
         let (client, name) = (client.clone(), name.clone());

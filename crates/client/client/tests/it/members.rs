@@ -54,7 +54,8 @@ async fn assert_watch_survives(leader: bool) {
     let staying: Vec<String> = members.iter().map(endpoint).collect();
     // List the dying member first, so that the watch connects to it.
     let client = Client::new([vec![endpoint(&dying)], staying.clone()].concat()).expect("endpoints");
-    let mut watch = client.watch(Keys::prefix("k/"), WatchOptions::new()).await.expect("the watch is created");
+    let mut watch =
+        client.watch(Keys::prefix("k/"), WatchOptions::new()).await.expect("the watch is created");
     let writer = tokio::spawn(async move {
         let client = Client::builder(staying).request_timeout(TIMEOUT).build().expect("endpoints");
         let mut unknown = 0;
@@ -94,8 +95,11 @@ async fn assert_watch_survives(leader: bool) {
     death.expect("the member was killed").await.expect("the member stopped");
     // The watch is now served by another member.
     client.put("k/last", "x").await.expect("put");
-    let last =
-        tokio::time::timeout(TIMEOUT, watch.next()).await.expect("the wait does not time out").expect("open").expect("fine");
+    let last = tokio::time::timeout(TIMEOUT, watch.next())
+        .await
+        .expect("the wait does not time out")
+        .expect("open")
+        .expect("fine");
     assert_eq!(last.events[0].kv.key, "k/last");
 }
 
@@ -120,7 +124,8 @@ async fn a_lease_and_a_lock_under_it_outlive_the_member_that_renewed_them() {
     let lock = client.lock("l", 12).await.expect("free");
     kill(dying).await;
     for _ in 0..3 {
-        let renewed = tokio::time::timeout(TIMEOUT, alive.renewed()).await.expect("the wait does not time out");
+        let renewed =
+            tokio::time::timeout(TIMEOUT, alive.renewed()).await.expect("the wait does not time out");
         assert_eq!(renewed, Ok(12));
     }
     let still_ours = client.get(lock.key()).await.expect("get").expect("the lock's key exists");

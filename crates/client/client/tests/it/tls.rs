@@ -82,7 +82,8 @@ async fn a_client_with_a_certificate_is_served() {
     assert_eq!(response.events[0].kv.value, "v");
     assert_eq!(served.status(&served.endpoints()[0]).await.expect("status").leader, server.member_id().0);
     // An endpoint without a scheme uses TLS by default, and the in-process client uses none.
-    let bare = Client::builder([server.client_addrs()[0].to_string()]).tls(tls).build().expect("create a client");
+    let bare =
+        Client::builder([server.client_addrs()[0].to_string()]).tls(tls).build().expect("create a client");
     assert_eq!(bare.get("k").await.expect("get").expect("found").value, "v");
     assert_eq!(server.client().get("k").await.expect("get").expect("found").value, "v");
 }

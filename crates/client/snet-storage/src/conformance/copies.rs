@@ -77,7 +77,11 @@ pub async fn switch_migrates_data_while_in_use(storage: Subject) {
         "x",
         "the old storage is not modified"
     );
-    let back = switch.migrate(Arc::new(old.clone()), false).await.expect_err("the old storage still contains keys");
+    let back =
+        switch.migrate(Arc::new(old.clone()), false).await.expect_err("the old storage still contains keys");
     assert!(matches!(back, CopyError::TargetNotEmpty { .. }), "{back}");
-    assert_eq!(switch.get(b"//k0003").await.expect("get").expect("the key exists in the new storage").value, "x");
+    assert_eq!(
+        switch.get(b"//k0003").await.expect("get").expect("the key exists in the new storage").value,
+        "x"
+    );
 }

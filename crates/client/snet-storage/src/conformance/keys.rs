@@ -32,7 +32,10 @@ pub async fn keys_and_values_are_opaque_bytes(storage: Subject) {
 
 pub async fn an_empty_value_is_not_an_absent_key(storage: Subject) {
     assert!(storage.get(b"k").await.expect("get").is_none());
-    assert!(!storage.compare_and_swap(b"k", b"", b"x").await.expect("swap"), "a missing key has no value to compare");
+    assert!(
+        !storage.compare_and_swap(b"k", b"", b"x").await.expect("swap"),
+        "a missing key has no value to compare"
+    );
     assert!(!storage.compare_and_delete(b"k", b"").await.expect("delete"));
     assert!(!storage.delete(b"k").await.expect("delete"));
     let put = storage.put(b"k", b"").await.expect("put");
@@ -120,7 +123,8 @@ pub async fn limits_are_the_same_everywhere(storage: Subject) {
     assert!(matches!(error, StorageError::TooLarge { .. }), "{error}");
     assert!(matches!(storage.get(&huge).await, Err(StorageError::TooLarge { .. })));
     let many = |count| (0..count).map(|number| Write::put(format!("m/{number}"), "x")).collect::<Vec<_>>();
-    let error = storage.commit(Commit::new(vec![], many(129))).await.expect_err("129 writes exceed the limit");
+    let error =
+        storage.commit(Commit::new(vec![], many(129))).await.expect_err("129 writes exceed the limit");
     assert!(matches!(error, StorageError::TooManyKeys { keys: 129, max: 128 }), "{error}");
     let keys: Vec<_> = (0..129).map(|number| bytes(format!("m/{number}"))).collect();
     assert!(matches!(storage.read(&keys).await, Err(StorageError::TooManyKeys { .. })));
@@ -150,7 +154,10 @@ pub async fn a_key_is_deleted_with_its_lease(storage: Subject) {
     storage.revoke_lease(lease).await.expect("revoke");
     waiting.await.expect("the task does not panic").expect("the waiter is notified");
     assert!(storage.get(b"a").await.expect("get").is_none());
-    assert_eq!(storage.get(b"b").await.expect("get").expect("the overwritten key is detached from the lease").value, "kept");
+    assert_eq!(
+        storage.get(b"b").await.expect("get").expect("the overwritten key is detached from the lease").value,
+        "kept"
+    );
     assert!(storage.lease_seconds_left(lease).await.expect("left").is_none());
     storage.revoke_lease(lease).await.expect("revoking an ended lease succeeds");
     let error = storage.commit(under("a", lease)).await.expect_err("the lease does not exist");

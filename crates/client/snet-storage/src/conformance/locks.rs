@@ -42,7 +42,11 @@ pub async fn a_lock_has_one_holder_and_tokens_increase(storage: Subject) {
     let before = first.token().clone();
     assert!(first.unlock().await.expect("unlock"), "the lock was still held");
     let stale = commit_under(&storage, &before, "late").await;
-    assert_eq!(stale, Outcome::ConditionFailed { stale_token: true }, "the token is stale after an unlock too");
+    assert_eq!(
+        stale,
+        Outcome::ConditionFailed { stale_token: true },
+        "the token is stale after an unlock too"
+    );
     let second = locks(&storage, "two").try_lock(b"l").await.expect("the lock is free again");
     assert!(second.token().number() > before.number());
     assert!(second.unlock().await.expect("unlock"));
@@ -76,7 +80,10 @@ pub async fn a_crash_releases_the_lock_and_fences_its_commits(storage: Subject) 
     let token = crashed.token().clone();
     assert!(commit_under(&storage, &token, "before").await.is_committed());
     crashed.abandon();
-    let next = locks(&storage, "next").lock(b"l", TIMEOUT).await.expect("the lock is released when its lease expires");
+    let next = locks(&storage, "next")
+        .lock(b"l", TIMEOUT)
+        .await
+        .expect("the lock is released when its lease expires");
     assert!(next.token().number() > token.number());
     let stale = commit_under(&storage, &token, "too late").await;
     assert_eq!(stale, Outcome::ConditionFailed { stale_token: true });
@@ -124,7 +131,8 @@ pub async fn a_dropped_lock_is_freed(storage: Subject) {
 pub async fn nested_lock_names_are_independent(storage: Subject) {
     let below = locks(&storage, "below").try_lock(b"l/b").await.expect("free");
     storage.put(b"l/x", b"no lock").await.expect("put");
-    let above = locks(&storage, "above").try_lock(b"l").await.expect("a lock with a longer name does not conflict");
+    let above =
+        locks(&storage, "above").try_lock(b"l").await.expect("a lock with a longer name does not conflict");
     let names: Vec<_> =
         list_locks(&*storage, b"l").await.expect("list").into_iter().map(|state| state.name).collect();
     assert_eq!(names, [bytes("l"), bytes("l/b")]);
@@ -150,6 +158,10 @@ pub async fn waiters_are_served_in_their_order(storage: Subject) {
     }
     assert!(held.unlock().await.expect("unlock"));
     for (number, waiter) in waiters.into_iter().enumerate() {
-        assert_eq!(waiter.await.expect("the task does not panic"), number + 1, "waiters are served in arrival order");
+        assert_eq!(
+            waiter.await.expect("the task does not panic"),
+            number + 1,
+            "waiters are served in arrival order"
+        );
     }
 }

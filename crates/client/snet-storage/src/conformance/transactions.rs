@@ -24,7 +24,11 @@ pub async fn a_conflict_fails_the_transaction_and_refreshes_its_snapshot(storage
     let failed = storage.complete_transaction(&mut transaction, write()).await.expect("complete");
     assert_eq!(failed, Completed::ConditionFailed { stale_token: false }, "a lost update must not succeed");
     assert!(storage.get(b"b").await.expect("get").is_none());
-    assert_eq!(transaction.snapshot().get(b"a").expect("read").expect("the key exists").value, "2", "the snapshot is refreshed");
+    assert_eq!(
+        transaction.snapshot().get(b"a").expect("read").expect("the key exists").value,
+        "2",
+        "the snapshot is refreshed"
+    );
     let result = storage.complete_transaction(&mut transaction, write()).await.expect("complete");
     assert!(matches!(result, Completed::Committed { .. }));
     // Writing the same value still counts as a change.
@@ -99,7 +103,10 @@ pub async fn retries_see_the_latest_state_and_are_limited(storage: Subject) {
         .execute(&Plan::on(["k"]).retry(quick), |snapshot| {
             observed.push(number(snapshot.get(b"k")?));
             if observed.len() < 3 {
-                write_concurrently(&storage, 10 * i64::try_from(observed.len()).expect("the number is small"));
+                write_concurrently(
+                    &storage,
+                    10 * i64::try_from(observed.len()).expect("the number is small"),
+                );
             }
             Ok(Decision::Commit(vec![Write::put("k", "done")]))
         })
@@ -119,8 +126,14 @@ pub async fn retries_see_the_latest_state_and_are_limited(storage: Subject) {
         }
     };
     assert_eq!(always_conflicting(quick.attempts(4)).await, Outcome::RetriesExhausted { attempts: 4 });
-    assert_eq!(always_conflicting(quick.deadline(Duration::ZERO)).await, Outcome::RetriesExhausted { attempts: 1 });
-    assert_eq!(always_conflicting(RetryPolicy::once()).await, Outcome::ConditionFailed { stale_token: false });
+    assert_eq!(
+        always_conflicting(quick.deadline(Duration::ZERO)).await,
+        Outcome::RetriesExhausted { attempts: 1 }
+    );
+    assert_eq!(
+        always_conflicting(RetryPolicy::once()).await,
+        Outcome::ConditionFailed { stale_token: false }
+    );
     assert_eq!(storage.get(b"k").await.expect("get").expect("the key exists").value, "7");
 }
 
@@ -128,7 +141,8 @@ pub async fn a_snapshot_rejects_keys_it_did_not_read(storage: Subject) {
     storage.put(b"k", b"x").await.expect("put");
     let transaction = storage.start_transaction(&[bytes("other")]).await.expect("start");
     assert!(transaction.snapshot().get(b"other").expect("named").is_none());
-    let error = transaction.snapshot().get(b"k").expect_err("the key exists, but the transaction did not read it");
+    let error =
+        transaction.snapshot().get(b"k").expect_err("the key exists, but the transaction did not read it");
     assert!(error.to_string().contains("\"k\""), "{error}");
     assert!(transaction.snapshot().revision() > 0);
 }
@@ -232,7 +246,11 @@ pub async fn a_prefix_adds_and_strips_exactly_one_slash(storage: Subject) {
         storage.get_prefix(b"").await.expect("list").into_iter().map(|entry| entry.key).collect();
     assert_eq!(full, ["app//k", "app/k", "apple/k", "net/org//payment/storage/{ID: 42}"].map(bytes));
     let keys = |entries: Vec<crate::Entry>| entries.into_iter().map(|entry| entry.key).collect::<Vec<_>>();
-    assert_eq!(keys(slashed.get_prefix(b"").await.expect("list")), [bytes("k")], "the key is returned as it was written");
+    assert_eq!(
+        keys(slashed.get_prefix(b"").await.expect("list")),
+        [bytes("k")],
+        "the key is returned as it was written"
+    );
     assert_eq!(keys(plain.get_prefix(b"").await.expect("list")), ["/k", "k"].map(bytes));
     assert_eq!(keys(nested.get_prefix(b"{").await.expect("list")), [bytes("{ID: 42}")]);
     let page = plain.page(b"", Some(b"/k"), 10).await.expect("page");

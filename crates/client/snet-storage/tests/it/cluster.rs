@@ -14,7 +14,10 @@ async fn endpoint_changes_apply_to_all_clones() {
     let shared = storage.clone();
     shared.put(b"k", b"first").await.expect("put");
     storage.set_endpoints(["x:y"]).expect_err("an invalid endpoint is rejected");
-    assert_eq!(shared.get(b"k").await.expect("get").expect("the first member is still in use").value, "first");
+    assert_eq!(
+        shared.get(b"k").await.expect("get").expect("the first member is still in use").value,
+        "first"
+    );
     storage.set_endpoints([address(&second)]).expect("fine");
     assert!(shared.get(b"k").await.expect("get").is_none(), "the clone uses the second member");
     first.shutdown().await;

@@ -24,8 +24,10 @@ async fn member() -> Server {
 /// Returns a storage in the cluster under test, a namespace unique to the test, and the in-process member,
 /// which must live as long as the test.
 async fn cluster(test: &str) -> (Cluster, String, Option<Server>) {
-    let unique =
-        std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("the clock is after 1970").as_nanos();
+    let unique = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .expect("the clock is after 1970")
+        .as_nanos();
     let namespace = format!("{test}/{unique}");
     if let Ok(endpoints) = std::env::var("QUORATE_TEST_ENDPOINTS") {
         let client = Client::new(endpoints.split(',')).expect("endpoints");

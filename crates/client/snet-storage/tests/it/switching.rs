@@ -26,7 +26,11 @@ async fn switch_moves_from_memory_to_a_cluster_while_in_use() {
     let plan = Plan::on(["k1"]).fenced_by(lock.token());
     let outcome: Outcome<()> =
         handle.execute(&plan, |_| Ok(Decision::Commit(vec![Write::put("k1", "x")]))).await.expect("execute");
-    assert_eq!(outcome, Outcome::ConditionFailed { stale_token: true }, "the lock belongs to the old storage");
+    assert_eq!(
+        outcome,
+        Outcome::ConditionFailed { stale_token: true },
+        "the lock belongs to the old storage"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

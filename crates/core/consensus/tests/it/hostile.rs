@@ -51,8 +51,9 @@ fn entries() -> impl Strategy<Value = Vec<(u8, u64, Vec<u8>)>> {
         }),
         1 => Just((2u8, vec![9, 9])),
     ];
-    proptest::collection::vec((0..2u64, data), 0..5)
-        .prop_map(|entries| entries.into_iter().map(|(term_delta, (kind, data))| (kind, term_delta, data)).collect())
+    proptest::collection::vec((0..2u64, data), 0..5).prop_map(|entries| {
+        entries.into_iter().map(|(term_delta, (kind, data))| (kind, term_delta, data)).collect()
+    })
 }
 
 fn change() -> impl Strategy<Value = MembershipChange> {

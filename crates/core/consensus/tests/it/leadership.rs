@@ -43,7 +43,10 @@ fn one_change_at_a_time_and_a_rejected_one_changes_nothing() {
     assert!(matches!(second, Err(ProposeError::MembershipPending { .. })), "{second:?}");
     network.run();
     assert_eq!(network.member(2).consensus.membership(), members(&[1, 2, 3], &[]));
-    assert!(network.consensus(1).propose_membership(add, Bytes::new()).is_ok(), "the next change is accepted");
+    assert!(
+        network.consensus(1).propose_membership(add, Bytes::new()).is_ok(),
+        "the next change is accepted"
+    );
 }
 
 #[test]
@@ -71,7 +74,11 @@ fn reads_are_rejected_until_first_commit_of_term() {
     network.propose(1, "a");
     network.run();
     assert_eq!(network.consensus(1).read_index(1), ReadOutcome::Started);
-    assert_eq!(network.consensus(2).read_index(1), ReadOutcome::Started, "another member may use the same number");
+    assert_eq!(
+        network.consensus(2).read_index(1),
+        ReadOutcome::Started,
+        "another member may use the same number"
+    );
     network.run();
     assert_eq!(network.member(1).reads, [(1, LogIndex(3))]);
     assert_eq!(network.member(2).reads, [(1, LogIndex(3))]);
@@ -99,7 +106,10 @@ fn sole_voter_holds_messages_until_its_vote_is_durable() {
     leader.persisted(ready.number);
     while leader.ready().is_some() {}
     leader.propose(Bytes::from_static(b"x")).unwrap();
-    assert!(leader.ready().unwrap().persisted_messages.is_empty(), "messages are sent immediately once the term is durable");
+    assert!(
+        leader.ready().unwrap().persisted_messages.is_empty(),
+        "messages are sent immediately once the term is durable"
+    );
 }
 
 #[test]

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorate_consensus::{
-    Config, Consensus, Entry, EntryKind, HardState, Membership, MembershipEntry, Message, Ready, RestoredState,
-    Role, SnapshotPoint,
+    Config, Consensus, Entry, EntryKind, HardState, Membership, MembershipEntry, Message, Ready,
+    RestoredState, Role, SnapshotPoint,
 };
 use quorate_ids::{LogIndex, MemberId, Term};
 
@@ -194,7 +194,11 @@ impl TestCluster {
     fn apply(&mut self, member_id: MemberId, entry: &Entry) {
         let applied_entry = (entry.term, entry.kind, entry.data.clone());
         let agreed = self.agreed.entry(entry.index).or_insert_with(|| applied_entry.clone());
-        assert_eq!(*agreed, applied_entry, "member {member_id} applied a different entry at index {}", entry.index);
+        assert_eq!(
+            *agreed, applied_entry,
+            "member {member_id} applied a different entry at index {}",
+            entry.index
+        );
         let member = self.members.get_mut(&member_id).unwrap();
         assert_eq!(entry.index, member.applied.next(), "member {member_id} skipped an entry");
         if entry.kind == EntryKind::Membership {

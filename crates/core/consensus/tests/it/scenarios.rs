@@ -67,13 +67,21 @@ fn earlier_term_entry_commits_only_with_current_term_entry() {
         let status = network.member(1).consensus.status();
         let replicas = status.progress.values().filter(|follower| follower.matched == LogIndex(3)).count();
         old_on_a_majority += usize::from(replicas > 0 && status.commit == LogIndex(2));
-        assert_ne!(status.commit, LogIndex(3), "an entry of an earlier term was committed by counting replicas");
+        assert_ne!(
+            status.commit,
+            LogIndex(3),
+            "an entry of an earlier term was committed by counting replicas"
+        );
         if !step(&mut network) {
             break;
         }
     }
     assert!(old_on_a_majority > 0, "the old entry must have been on a majority while uncommitted");
-    assert_eq!(network.member(1).consensus.status().commit, LogIndex(4), "committing the new leader's entry commits both");
+    assert_eq!(
+        network.member(1).consensus.status().commit,
+        LogIndex(4),
+        "committing the new leader's entry commits both"
+    );
     network.ticks(2);
     for member in network.members.values() {
         assert_eq!(member.commands, ["old"]);
@@ -102,7 +110,11 @@ fn uncommitted_tail_is_overwritten_by_new_leader() {
     assert_eq!(network.member(1).commands, ["a", "b"]);
     network.restart(1);
     network.ticks(5);
-    assert_eq!(network.member(1).commands, ["a", "b"], "the overwritten entries do not reappear after a restart");
+    assert_eq!(
+        network.member(1).commands,
+        ["a", "b"],
+        "the overwritten entries do not reappear after a restart"
+    );
 }
 
 #[test]
@@ -254,7 +266,8 @@ fn leader_rejects_proposals_at_uncommitted_limit() {
 
 #[test]
 fn full_log_rejects_proposals_until_compacted() {
-    let configure = |config: &mut Config| (config.uncommitted_bytes_max, config.log_bytes_max) = (4 * MIB, 4 * MIB);
+    let configure =
+        |config: &mut Config| (config.uncommitted_bytes_max, config.log_bytes_max) = (4 * MIB, 4 * MIB);
     let mut network = bootstrap_with(&[1], configure);
     network.elect(1);
     let mebibyte = Bytes::from(vec![7; MIB]);
@@ -298,7 +311,11 @@ fn unrequested_votes_do_not_elect_leader() {
     let status = network.member(1).consensus.status();
     assert_eq!((status.role, status.term.0), (Role::Candidate, 2));
     let early = network.consensus(1).step(granted(4, 3, 2));
-    assert_eq!(early, Err(StepError::CannotCampaign), "the candidate's vote is not durable, so it has sent no vote requests");
+    assert_eq!(
+        early,
+        Err(StepError::CannotCampaign),
+        "the candidate's vote is not durable, so it has sent no vote requests"
+    );
     network.run();
     assert_eq!(network.member(1).consensus.status().role, Role::Candidate);
     network.member_mut(1).stalled = false;

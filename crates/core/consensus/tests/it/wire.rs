@@ -216,8 +216,14 @@ fn invalid_messages_are_rejected_with_specific_errors() {
     assert!(matches!(decode_error(header(10, 2, 2, 1)), DecodeError::Members { .. }));
     assert!(matches!(decode_error(header(13, 1, 2, 1)), DecodeError::Kind { kind: 13 }));
     assert!(matches!(decode_error(vec![2, 10]), DecodeError::Version { version: 2 }));
-    assert!(matches!(decode_error(append(1, 2, 5, (3, 4), 0, &[(1, 5, b"")])), DecodeError::EntryLength { .. }));
-    assert!(matches!(decode_error(append(1, 2, 5, (3, 4), 0, &[(0, 5, b"x")])), DecodeError::EntryLength { .. }));
+    assert!(matches!(
+        decode_error(append(1, 2, 5, (3, 4), 0, &[(1, 5, b"")])),
+        DecodeError::EntryLength { .. }
+    ));
+    assert!(matches!(
+        decode_error(append(1, 2, 5, (3, 4), 0, &[(0, 5, b"x")])),
+        DecodeError::EntryLength { .. }
+    ));
     assert!(matches!(
         decode_error(append(1, 2, 5, (3, 4), 0, &[(3, 5, b"x")])),
         DecodeError::EntryKind { kind: 3 }

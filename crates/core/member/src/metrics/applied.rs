@@ -51,12 +51,18 @@ impl ApplyMetrics {
             ranges: counter("etcd_mvcc_range_total", "The number of ranges that this member read."),
             txns: counter("etcd_mvcc_txn_total", "The number of transactions with more than one operation."),
             leases_granted: counter("etcd_debugging_lease_granted_total", "The number of granted leases."),
-            leases_revoked: counter("etcd_debugging_lease_revoked_total", "The number of leases that were revoked or expired."),
+            leases_revoked: counter(
+                "etcd_debugging_lease_revoked_total",
+                "The number of leases that were revoked or expired.",
+            ),
             leases_renewed: counter(
                 "etcd_debugging_lease_renewed_total",
                 "The number of leases that this member renewed as leader.",
             ),
-            leases_expired: counter("etcd_debugging_server_lease_expired_total", "The number of expired leases."),
+            leases_expired: counter(
+                "etcd_debugging_server_lease_expired_total",
+                "The number of expired leases.",
+            ),
             lease_seconds: histogram(
                 "etcd_debugging_lease_ttl_total",
                 "The TTLs of leases, in seconds.",

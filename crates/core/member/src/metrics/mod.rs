@@ -108,7 +108,10 @@ impl Metrics {
                 "quorate_store_records_repaired_total",
                 "The number of corrupt records that were replaced with a peer's copy.",
             ),
-            records_lost: counter("quorate_store_records_lost_total", "The number of corrupt records of which no peer had a copy."),
+            records_lost: counter(
+                "quorate_store_records_lost_total",
+                "The number of corrupt records of which no peer had a copy.",
+            ),
             corrupt_files: counter(
                 "quorate_store_corrupt_files_total",
                 "The number of corrupt store files that were detected while preparing to send a snapshot \
@@ -134,7 +137,10 @@ impl Metrics {
                 "The duration of a log write. It equals the fsync duration, because one call both writes \
                  and syncs.",
             ),
-            wal_written_bytes: gauge("etcd_disk_wal_write_bytes_total", "The total size in bytes of the records written to the log."),
+            wal_written_bytes: gauge(
+                "etcd_disk_wal_write_bytes_total",
+                "The total size in bytes of the records written to the log.",
+            ),
             applied: applied::ApplyMetrics::new(&registry),
             peers: peers::PeerMetrics::new(&registry),
             snapshots_sent: peers::SnapshotMetrics::new(&registry, "send", "To"),

@@ -19,7 +19,10 @@ impl SnapshotMetrics {
     pub fn new(registry: &Registry, verb: &str, label: &str) -> Self {
         const BUCKETS: (f64, usize) = (0.1, 10);
         let opts = |suffix: &str, help: &str| {
-            Opts::new(format!("etcd_network_snapshot_{verb}_{suffix}"), format!("Snapshot {verb} operations that {help}."))
+            Opts::new(
+                format!("etcd_network_snapshot_{verb}_{suffix}"),
+                format!("Snapshot {verb} operations that {help}."),
+            )
         };
         let counter = |suffix, help| register(registry, IntCounterVec::new(opts(suffix, help), &[label]));
         let in_flight = IntGaugeVec::new(opts("inflights_total", "are in progress"), &[label]);
@@ -75,7 +78,11 @@ impl PeerMetrics {
             register(registry, IntGaugeVec::new(Opts::new(name, help), &["Local", "Remote"]))
         };
         Self {
-            sent_bytes: bytes("etcd_network_peer_sent_bytes_total", "The number of bytes sent to a peer.", "To"),
+            sent_bytes: bytes(
+                "etcd_network_peer_sent_bytes_total",
+                "The number of bytes sent to a peer.",
+                "To",
+            ),
             received_bytes: bytes(
                 "etcd_network_peer_received_bytes_total",
                 "The number of bytes received from a peer.",
@@ -98,8 +105,14 @@ impl PeerMetrics {
                 doubling_buckets(0.0001, 16),
                 &["To"],
             ),
-            known: gauge("etcd_network_known_peers", "Whether a peer is a member (1) or has been removed (0)."),
-            active: gauge("etcd_network_active_peers", "Whether this member is connected to a peer (1) or not (0)."),
+            known: gauge(
+                "etcd_network_known_peers",
+                "Whether a peer is a member (1) or has been removed (0).",
+            ),
+            active: gauge(
+                "etcd_network_active_peers",
+                "Whether this member is connected to a peer (1) or not (0).",
+            ),
             disconnected: counter(
                 "etcd_network_disconnected_peers_total",
                 "The number of lost connections to a peer.",
@@ -112,7 +125,10 @@ impl PeerMetrics {
             ),
             received_frames: register(
                 registry,
-                IntCounter::new("quorate_peer_received_frames_total", "The number of frames received from all peers."),
+                IntCounter::new(
+                    "quorate_peer_received_frames_total",
+                    "The number of frames received from all peers.",
+                ),
             ),
         }
     }

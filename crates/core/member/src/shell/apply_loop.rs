@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_replica::pipeline::{ApplyInput, ApplyStage, CurrentTime, StageOutput};
 
 use super::slow_apply::SlowApplyDetector;
-use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, ThreadContext, IDLE_INTERVAL};
+use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, IDLE_INTERVAL, ThreadContext};
 
 /// The time after which an inline iteration starts no new work, because its thread also has sockets to serve.
 const INLINE_TIME_MAX: Duration = Duration::from_micros(500);
@@ -105,7 +105,10 @@ impl ApplyLoop {
         let was_idle = !stage.has_work();
         let outputs = work(stage, links.clock.now());
         let ended = Instant::now();
-        if slow.record_iteration((started, ended), (before, stage.applied_index()), stage.is_applying()).is_some() {
+        if slow
+            .record_iteration((started, ended), (before, stage.applied_index()), stage.is_applying())
+            .is_some()
+        {
             links.shared.metrics.applies_slow.inc();
         }
         if !was_idle {

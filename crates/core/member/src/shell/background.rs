@@ -10,11 +10,11 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate_replica::pipeline::{CheckpointInput, CheckpointStage, StageInput, LogInput, StageOutput};
+use quorate_replica::pipeline::{CheckpointInput, CheckpointStage, LogInput, StageInput, StageOutput};
 use quorate_store::WritePacer;
 
 use super::pressure::MemtablePressure;
-use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, ThreadContext, SPACE_RETRY_PAUSE};
+use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, SPACE_RETRY_PAUSE, ThreadContext};
 
 /// The interval between checks for background work while there are no writes.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -95,7 +95,11 @@ impl UrgentWriter {
 
     /// Writes a checkpoint on the urgent thread. Returns `None` if that thread panicked, which fails the
     /// member.
-    fn write(&self, stage: CheckpointStage, memtable: Option<CheckpointInput>) -> Option<CheckpointJobResult> {
+    fn write(
+        &self,
+        stage: CheckpointStage,
+        memtable: Option<CheckpointInput>,
+    ) -> Option<CheckpointJobResult> {
         self.jobs.as_ref()?.send((stage, memtable)).ok()?;
         self.results.recv().ok()
     }
@@ -111,7 +115,11 @@ impl Drop for UrgentWriter {
 }
 
 /// Writes a memtable, or retries the one that failed for lack of space.
-fn write(stage: &mut CheckpointStage, memtable: Option<CheckpointInput>, pacer: &mut RateLimitedPacer) -> Vec<StageOutput> {
+fn write(
+    stage: &mut CheckpointStage,
+    memtable: Option<CheckpointInput>,
+    pacer: &mut RateLimitedPacer,
+) -> Vec<StageOutput> {
     let mut outputs = Vec::new();
     match memtable {
         Some(memtable) => stage.step(memtable, pacer, &mut outputs),

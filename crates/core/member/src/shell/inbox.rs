@@ -58,8 +58,13 @@ impl<T> Drop for CloseGuard<'_, T> {
 impl<T> Inbox<T> {
     #[must_use]
     pub fn new(capacity: usize) -> Self {
-        let queue =
-            InboxState { items: VecDeque::new(), has_urgent: false, woken: false, asleep: false, closed: false };
+        let queue = InboxState {
+            items: VecDeque::new(),
+            has_urgent: false,
+            woken: false,
+            asleep: false,
+            closed: false,
+        };
         Self { queue: Mutex::new(queue), arrived: Condvar::new(), timer: None, capacity }
     }
 

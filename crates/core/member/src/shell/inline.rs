@@ -173,7 +173,9 @@ mod tests {
                 scope.spawn(|| {
                     let (ack, acked) = mpsc::channel();
                     for _ in 0..INPUTS {
-                        inbox.push_without_wake(ack.clone()).expect("the queue has capacity for one input per feeder");
+                        inbox
+                            .push_without_wake(ack.clone())
+                            .expect("the queue has capacity for one input per feeder");
                         slot.run_inline(&inbox, iteration);
                         acked.recv_timeout(LONG / 10).expect("some thread processes the input");
                     }

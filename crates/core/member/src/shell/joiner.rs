@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use quorate_ids::{Incarnation, Monotonic};
 use quorate_replica::MemberIdentity;
 use quorate_replica::joining::{
-    JoinAttempt, JoinAction, JoiningMember, JoinAttemptError, MembershipOffer, JoinRequest, JoinResponse, MemberListReport, select_trusted_report,
+    JoinAction, JoinAttempt, JoinAttemptError, JoinRequest, JoinResponse, JoiningMember, MemberListReport,
+    MembershipOffer, select_trusted_report,
 };
 use quorate_replica::membership::MemberList;
 use tokio::task::JoinSet;
@@ -55,14 +56,19 @@ pub fn request_join(
     block_on_new_thread(try_peers(config, join, joining_member))?
 }
 
-async fn try_peers(config: &Config, join: &JoinConfig, joining_member: JoiningMember) -> Result<MembershipOffer, StartError> {
+async fn try_peers(
+    config: &Config,
+    join: &JoinConfig,
+    joining_member: JoiningMember,
+) -> Result<MembershipOffer, StartError> {
     let started = Instant::now();
     let monotonic = |duration: Duration| Monotonic(super::nanos(duration));
     let (mut attempt, mut action) = JoinAttempt::begin(joining_member, &join.peers, monotonic(join.timeout));
     loop {
         action = match action {
             JoinAction::Send { url, request } => {
-                let response = transport::send_request(&url, config.peer_tls.connector.as_deref(), &request).await;
+                let response =
+                    transport::send_request(&url, config.peer_tls.connector.as_deref(), &request).await;
                 attempt.on_response(response.map_err(|error| error.to_string()), monotonic(started.elapsed()))
             }
             JoinAction::Pause { nanos } => {
@@ -71,7 +77,9 @@ async fn try_peers(config: &Config, join: &JoinConfig, joining_member: JoiningMe
             }
             JoinAction::Done(outcome) => {
                 return outcome.map_err(|failure| match failure {
-                    JoinAttemptError::Rejected { url, rejection } => StartError::JoinRejected { url, rejection },
+                    JoinAttemptError::Rejected { url, rejection } => {
+                        StartError::JoinRejected { url, rejection }
+                    }
                     JoinAttemptError::NoPeers { last_error } => StartError::NoPeers { last_error },
                 });
             }
@@ -80,7 +88,11 @@ async fn try_peers(config: &Config, join: &JoinConfig, joining_member: JoiningMe
 }
 
 /// Returns true if a peer promptly reports that member `me` was removed from its cluster.
-pub fn peers_report_removal(config: &Config, join: &JoinConfig, me: MemberIdentity) -> Result<bool, StartError> {
+pub fn peers_report_removal(
+    config: &Config,
+    join: &JoinConfig,
+    me: MemberIdentity,
+) -> Result<bool, StartError> {
     let own_urls = &config.advertise_peer_urls;
     block_on_new_thread(async {
         for url in join.peers.iter().filter(|url| !own_urls.contains(url)) {
@@ -97,7 +109,10 @@ pub fn peers_report_removal(config: &Config, join: &JoinConfig, me: MemberIdenti
 
 /// Requests the member list from all addresses in `members` and in the initial cluster, and returns the
 /// responses that arrive in time.
-pub fn fetch_member_lists(config: &Config, members: &MemberList) -> Result<Vec<MemberListReport>, StartError> {
+pub fn fetch_member_lists(
+    config: &Config,
+    members: &MemberList,
+) -> Result<Vec<MemberListReport>, StartError> {
     let listed = members.iter().flat_map(|member| &member.peer_urls);
     let urls: BTreeSet<_> = listed.chain(config.initial_cluster.iter().map(|(_, url)| url)).collect();
     let fetch = |url: &String| {
@@ -127,14 +142,17 @@ async fn poll_for_identity(config: &Config, incarnation: Incarnation) -> Result<
     while Instant::now() < deadline {
         let mut reports = Vec::new();
         for url in &peers {
-            let pending = transport::send_request(url, config.peer_tls.connector.as_deref(), &JoinRequest::Members);
+            let pending =
+                transport::send_request(url, config.peer_tls.connector.as_deref(), &JoinRequest::Members);
             match pending.await {
                 Ok(JoinResponse::Members(report)) => reports.push(report),
                 Ok(_) => last_error = format!("{url}: unexpected response"),
                 Err(error) => last_error = format!("{url}: {error}"),
             }
-            if let Some(MemberListReport { cluster, members, .. }) = select_trusted_report(&reports, own_urls) {
-                let me = members.iter().find(|member| member.peer_urls.iter().any(|url| own_urls.contains(url)));
+            if let Some(MemberListReport { cluster, members, .. }) = select_trusted_report(&reports, own_urls)
+            {
+                let me =
+                    members.iter().find(|member| member.peer_urls.iter().any(|url| own_urls.contains(url)));
                 match me {
                     Some(me) if me.incarnation != Incarnation::ZERO => {
                         return Err(StartError::Wiped { member: me.id });
@@ -154,7 +172,9 @@ async fn poll_for_identity(config: &Config, incarnation: Incarnation) -> Result<
             }
         }
         // The configuration need not list all members, because the listed ones know the others.
-        for url in reports.iter().flat_map(|report| report.members.iter()).flat_map(|member| &member.peer_urls) {
+        for url in
+            reports.iter().flat_map(|report| report.members.iter()).flat_map(|member| &member.peer_urls)
+        {
             if !own_urls.contains(url) && !peers.contains(url) {
                 peers.push(url.clone());
             }

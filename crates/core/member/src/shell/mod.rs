@@ -15,20 +15,19 @@
 //! inline on the thread that feeds them (`inline`). All threads log to the same subscriber as the thread that
 //! started the member.
 
-mod wake_timer;
 mod apply_loop;
 mod background;
-mod routing;
 mod data_format;
 mod dir_lock;
-mod inline;
 mod inbox;
+mod inline;
 mod joiner;
 mod logging;
 mod peer_http;
 mod pool;
 mod pressure;
 mod reachability;
+mod routing;
 mod running;
 mod seeding;
 mod slow_apply;
@@ -38,12 +37,13 @@ mod threads;
 mod timed_disk;
 mod transport;
 mod urls;
+mod wake_timer;
 
 pub use data_format::check_data_format;
 pub use dir_lock::LOCK_FILE;
+pub(crate) use inbox::{Inbox, InboxFull};
 pub use inline::enable_inline_stages;
 pub(crate) use inline::{LogQueue, runs_stages_inline};
-pub(crate) use inbox::{InboxFull, Inbox};
 pub use logging::with_current_subscriber;
 pub use peer_http::{HttpConnection, PeerHttp};
 pub(crate) use pool::BlockingPool;

@@ -51,7 +51,10 @@ pub fn starts_http_request(bytes: &[u8]) -> bool {
 }
 
 /// Reads enough bytes to determine whether the connection uses HTTP/1. The bytes stay in `buffer`.
-pub async fn detect_http(stream: &mut MaybeTlsStream<Socket>, buffer: &mut BytesMut) -> Result<bool, LinkError> {
+pub async fn detect_http(
+    stream: &mut MaybeTlsStream<Socket>,
+    buffer: &mut BytesMut,
+) -> Result<bool, LinkError> {
     while buffer.len() < SNIFF_BYTES {
         if stream.read_buf(buffer).await? == 0 {
             return Err(LinkError::Closed);

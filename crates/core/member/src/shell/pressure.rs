@@ -52,7 +52,10 @@ mod tests {
         assert!(!pressure.is_urgent(32 * MIB, Monotonic(0)), "both memtables are empty");
         assert!(!pressure.is_urgent(16 * MIB, Monotonic(1)), "a checkpoint has just started");
         assert!(!pressure.is_urgent(12 * MIB, Monotonic(2)));
-        assert!(pressure.is_urgent(12 * MIB - 1, Monotonic(3)), "halfway to the point where writes are rejected");
+        assert!(
+            pressure.is_urgent(12 * MIB - 1, Monotonic(3)),
+            "halfway to the point where writes are rejected"
+        );
         assert!(
             pressure.is_urgent(32 * MIB, Monotonic(4)),
             "the checkpoint is durable, but the next one may be urgent too"

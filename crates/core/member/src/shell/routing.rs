@@ -6,8 +6,10 @@ use quorate_ids::LogIndex;
 use quorate_models::QueryResult;
 use quorate_replica::joining::MembershipOffer;
 use quorate_replica::opening::{record_merge, respond_to_offer};
-use quorate_replica::pipeline::{ApplyInput, Effect, StageInput, LogInput, RepairOutcome, StageOutput, TransferInput};
-use quorate_replica::{AppliedResult, RequestError, ReplicaStatus};
+use quorate_replica::pipeline::{
+    ApplyInput, Effect, LogInput, RepairOutcome, StageInput, StageOutput, TransferInput,
+};
+use quorate_replica::{AppliedResult, ReplicaStatus, RequestError};
 use quorate_store::BodyLocation;
 
 use super::StopReason;
@@ -99,7 +101,9 @@ impl ThreadContext {
             }
             Effect::RespondRead { seq, outcome } => completed.reads.push((seq, outcome)),
             Effect::RespondQuery { seq, outcome } => completed.queries.push((seq, outcome)),
-            Effect::RespondLog { seq, view } => shared.complete_requests(|pending| &mut pending.logs, vec![(seq, Ok(view))]),
+            Effect::RespondLog { seq, view } => {
+                shared.complete_requests(|pending| &mut pending.logs, vec![(seq, Ok(view))])
+            }
             Effect::RespondStatistics { seq, statistics } => {
                 shared.complete_requests(|pending| &mut pending.statistics, vec![(seq, Ok(statistics))]);
             }
@@ -113,7 +117,9 @@ impl ThreadContext {
             }
             Effect::MembersDurable(list) => self.transport.record_members(list),
             Effect::RequestMembers(members) => self.transport.request_member_lists(members),
-            Effect::ProvisionalPeers(provisional_peers) => self.transport.set_provisional_peers(provisional_peers),
+            Effect::ProvisionalPeers(provisional_peers) => {
+                self.transport.set_provisional_peers(provisional_peers)
+            }
             Effect::JoinResponse { request_id, response: reply } => self.transport.respond(request_id, reply),
             Effect::SendOffer { urls, offer } => self.transport.invite(urls, offer),
             Effect::Event(event) => {
@@ -157,7 +163,9 @@ impl ThreadContext {
             let _ = self.stopped.send(Some(StopReason::Failed { reason }));
         }
         *current = status;
-        shared.is_leader.send_if_modified(|is_leader| std::mem::replace(is_leader, current.is_leader) != current.is_leader);
+        shared.is_leader.send_if_modified(|is_leader| {
+            std::mem::replace(is_leader, current.is_leader) != current.is_leader
+        });
     }
 
     fn report_repair(&self, location: BodyLocation, outcome: RepairOutcome) {
@@ -168,7 +176,11 @@ impl ThreadContext {
                 self.shared.metrics.records_repaired.inc();
             }
             RepairOutcome::Lost => {
-                tracing::error!(segment, offset, "a corrupt record is lost because no other member has a copy");
+                tracing::error!(
+                    segment,
+                    offset,
+                    "a corrupt record is lost because no other member has a copy"
+                );
                 self.shared.metrics.records_lost.inc();
             }
             RepairOutcome::Busy => {}
@@ -187,9 +199,7 @@ impl ThreadContext {
                 let _ = self.stopped.send(Some(StopReason::Merged));
             }
             // The move may be durable despite the error. Only a restart can determine that.
-            Err(error) => {
-                self.fail(format!("cannot persist the move to cluster {}: {error}", offer.cluster))
-            }
+            Err(error) => self.fail(format!("cannot persist the move to cluster {}: {error}", offer.cluster)),
         }
     }
 }

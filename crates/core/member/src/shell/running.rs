@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use quorate_replica::pipeline::LogInput;
 use tokio::sync::watch;
 
-use super::start::{StartResources, StartError};
+use super::start::{StartError, StartResources};
 use super::threads::ThreadContext;
 use crate::handle::MemberHandle;
 use crate::socket::ListenAddress;

@@ -57,7 +57,8 @@ pub fn bootstrap_from_commands<E: From<BootstrapError>>(
     let bootstrap_spec = initial_members.bootstrap_spec();
     let mut command_error = None;
     // An error from the command iterator is returned unchanged.
-    let mut commands = commands.map_while(|command| command.map_err(|error| command_error = Some(error)).ok());
+    let mut commands =
+        commands.map_while(|command| command.map_err(|error| command_error = Some(error)).ok());
     let seeded = seed(&disks.wal, &disks.data, &open_config(config), &bootstrap_spec, &mut commands);
     match command_error {
         Some(error) => Err(error),
@@ -66,7 +67,11 @@ pub fn bootstrap_from_commands<E: From<BootstrapError>>(
 }
 
 /// Like [`bootstrap_from_commands`], but the starting state is the contents of a backup.
-pub fn bootstrap_from_backup(config: &Config, initial_members: InitialMembers, backup: Backup) -> Result<(), BootstrapError> {
+pub fn bootstrap_from_backup(
+    config: &Config,
+    initial_members: InitialMembers,
+    backup: Backup,
+) -> Result<(), BootstrapError> {
     let disks = empty_disks(config)?;
     Ok(seed_from(&disks.wal, &disks.data, &open_config(config), &initial_members.bootstrap_spec(), backup)?)
 }
@@ -87,7 +92,10 @@ mod tests {
 
     /// Returns `count` puts, large enough to need several checkpoints. With `refused`, the model rejects
     /// them.
-    fn commands(count: u32, rejected: bool) -> impl Iterator<Item = Result<(ModelId, Bytes), BootstrapError>> {
+    fn commands(
+        count: u32,
+        rejected: bool,
+    ) -> impl Iterator<Item = Result<(ModelId, Bytes), BootstrapError>> {
         let put = move |number: u32| {
             keys::Op::Put(keys::Put {
                 key: number.to_be_bytes().to_vec().into(),
@@ -121,11 +129,12 @@ mod tests {
     fn initial_members_with_the_same_input_start_in_the_same_state() {
         let states = [1, 2, 3].map(|me| {
             let config = config();
-            bootstrap_from_commands(&config, initial_members(me), &mut commands(300, false)).expect("the bootstrap succeeds");
+            bootstrap_from_commands(&config, initial_members(me), &mut commands(300, false))
+                .expect("the bootstrap succeeds");
             let disks = disks(&config).expect("in-memory disks open");
             let (feeds, now) = (ChangeFeeds::new(1 << 20), CurrentTime::default());
-            let stages =
-                open(&disks.wal, &disks.data, open_config(&config), None, feeds, now).expect("the member opens");
+            let stages = open(&disks.wal, &disks.data, open_config(&config), None, feeds, now)
+                .expect("the member opens");
             assert_eq!(stages.identity.member, MemberId(me));
             let hashes: Vec<u128> = table_hashes(&stages.store.read(), |_| true).collect();
             let apply = &stages.apply;

@@ -67,6 +67,9 @@ mod tests {
         // No command was in progress in between.
         assert_eq!(slow.record_iteration((at(900), at(910)), indexes(3, 3), false), None);
         assert_eq!(slow.record_iteration((at(2000), at(2010)), indexes(3, 4), false), None);
-        assert_eq!(SlowApplyDetector::new(None).record_iteration((at(0), at(9999)), indexes(1, 2), false), None);
+        assert_eq!(
+            SlowApplyDetector::new(None).record_iteration((at(0), at(9999)), indexes(1, 2), false),
+            None
+        );
     }
 }

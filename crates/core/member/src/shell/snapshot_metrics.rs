@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use quorate_ids::MemberId;
-use quorate_replica::pipeline::{StageInput, LogInput, StageOutput, TransferInput, TransferStage};
+use quorate_replica::pipeline::{LogInput, StageInput, StageOutput, TransferInput, TransferStage};
 
 use crate::metrics::Metrics;
 
@@ -61,8 +61,11 @@ fn diff_transfers(
 ) -> (Vec<MemberId>, Vec<(MemberId, Instant)>) {
     let active: BTreeSet<MemberId> = active.collect();
     let is_gone = |peer: &MemberId| !active.contains(peer);
-    let ended: Vec<_> =
-        known.iter().filter(|(peer, _)| is_gone(peer)).map(|(peer, started_at)| (*peer, *started_at)).collect();
+    let ended: Vec<_> = known
+        .iter()
+        .filter(|(peer, _)| is_gone(peer))
+        .map(|(peer, started_at)| (*peer, *started_at))
+        .collect();
     known.retain(|peer, _| !is_gone(peer));
     let started: Vec<_> = active.into_iter().filter(|peer| !known.contains_key(peer)).collect();
     known.extend(started.iter().map(|peer| (*peer, now)));

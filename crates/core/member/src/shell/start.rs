@@ -14,18 +14,18 @@ use quorate_replica::event::{MemberEvent, PeerInfo};
 use quorate_replica::joining::{JoinRejection, is_expected_by_a_majority};
 use quorate_replica::membership::{Member, MemberList, cluster_id, member_id};
 use quorate_replica::opening::{
-    BootstrapSpec, OpenConfig, OpenError, ReplicaStages, complete_move, record_merge, open, pending_move,
+    BootstrapSpec, OpenConfig, OpenError, ReplicaStages, complete_move, open, pending_move, record_merge,
 };
-use quorate_replica::pipeline::{CheckpointThresholds, INBOX_MAX, LogInput, LogLoopConfig};
 use quorate_replica::peering::{PeerRegistry, lost_log};
+use quorate_replica::pipeline::{CheckpointThresholds, INBOX_MAX, LogInput, LogLoopConfig};
 use quorate_replica::{MemberIdentity, ReplicaStatus};
 use quorate_wal::Wal;
 use tokio::sync::watch;
 
 use super::data_format::check_data_format;
 use super::dir_lock::lock_dir;
-use super::inline::{LogQueue, StageSlot};
 use super::inbox::Inbox;
+use super::inline::{LogQueue, StageSlot};
 use super::pool::BlockingPool;
 use super::pressure::MemtablePressure;
 use super::running::RunningMember;
@@ -123,7 +123,9 @@ pub fn start(mut config: Config) -> Result<RunningMember, StartError> {
         check_majority_is_lost(&config, &disks)?;
     }
     if config.discard_data {
-        tracing::warn!("discarding this member's log and store as requested; it will start as a new incarnation");
+        tracing::warn!(
+            "discarding this member's log and store as requested; it will start as a new incarnation"
+        );
         discard_data(&config, &disks)?;
     }
     if let Some(join) = &config.join {
@@ -151,7 +153,8 @@ pub fn start_with(resources: StartResources) -> Result<RunningMember, StartError
     check_owner(config, &stages)?;
     report_initial_configuration(config, existed, &stages);
     log_tail_recovery(&stages);
-    let registry = PeerRegistry::open(disk.clone()).map_err(StartError::io("cannot open the peer registry"))?;
+    let registry =
+        PeerRegistry::open(disk.clone()).map_err(StartError::io("cannot open the peer registry"))?;
     run(resources, stages, registry, feeds, clock, metrics)
 }
 
@@ -184,7 +187,10 @@ fn join_by_request(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<
 }
 
 /// Returns the identity stored in the data directory and the member list of its last checkpoint.
-fn read_identity_and_members(config: &Config, disks: &Disks) -> Result<(MemberIdentity, MemberList), StartError> {
+fn read_identity_and_members(
+    config: &Config,
+    disks: &Disks,
+) -> Result<(MemberIdentity, MemberList), StartError> {
     let (feeds, now) = (ChangeFeeds::new(config.feed_bytes_max), Clock::start().now());
     let without_force = OpenConfig { force_new_cluster: false, ..open_config(config) };
     let stages = open(&disks.wal, &disks.data, without_force, None, feeds, now)?;
@@ -225,13 +231,14 @@ pub(super) fn disks(config: &Config) -> Result<Disks, StartError> {
     let open_disk = |path: &PathBuf| -> Result<Arc<dyn Disk>, StartError> {
         let disk = RealDisk::new(path)
             .map(|disk| if config.unsafe_no_sync { disk.without_sync() } else { disk })
-            .map_err(|source| StartError::Io { context: format!("cannot open the directory {}", path.display()), source })?;
+            .map_err(|source| StartError::Io {
+                context: format!("cannot open the directory {}", path.display()),
+                source,
+            })?;
         Ok(Arc::new(disk))
     };
     if config.unsafe_no_sync {
-        tracing::warn!(
-            "fsync is disabled; a host crash will lose acknowledged writes and may lose all data"
-        );
+        tracing::warn!("fsync is disabled; a host crash will lose acknowledged writes and may lose all data");
     }
     let disk = open_disk(data_dir)?;
     let lock = lock_dir(data_dir)?;
@@ -327,7 +334,10 @@ fn discard_data(config: &Config, disks: &Disks) -> Result<(), StartError> {
     complete_move(disks.data.as_ref()).map_err(OpenError::MergeRecord)?;
     lost_log::clear(disks.data.as_ref()).map_err(OpenError::LostLogFile)?;
     let Some(data_dir) = &config.data_dir else { return Ok(()) };
-    let failed = |source| StartError::Io { context: format!("cannot discard the data in {}", data_dir.display()), source };
+    let failed = |source| StartError::Io {
+        context: format!("cannot discard the data in {}", data_dir.display()),
+        source,
+    };
     for entry in std::fs::read_dir(data_dir).map_err(failed)? {
         let entry = entry.map_err(failed)?;
         let is_store = entry.file_name().to_str().is_some_and(|name| name.starts_with("store-"));
@@ -376,7 +386,8 @@ fn bootstrap_config(config: &Config, disks: &Disks) -> Result<Option<BootstrapSp
         if !exists {
             // Persist the offer before creating anything, so that the join resumes after a crash.
             let offer = joiner::discover_identity(config, Incarnation(random_u64()))?;
-            record_merge(disks.data.as_ref(), &offer).map_err(StartError::io("cannot record the cluster to join"))?;
+            record_merge(disks.data.as_ref(), &offer)
+                .map_err(StartError::io("cannot record the cluster to join"))?;
         }
         return Ok(None);
     }
@@ -407,11 +418,13 @@ fn bootstrap_config(config: &Config, disks: &Disks) -> Result<Option<BootstrapSp
 /// Rejects a data directory that belongs to another member, of this or of another cluster.
 fn check_owner(config: &Config, stages: &ReplicaStages) -> Result<(), StartError> {
     let Some(owner) = stages.members.get(stages.identity.member) else { return Ok(()) };
-    let is_name_taken = stages.members.iter().any(|member| member.id != owner.id && member.name == config.name);
+    let is_name_taken =
+        stages.members.iter().any(|member| member.id != owner.id && member.name == config.name);
     let shares_url = owner.peer_urls.iter().any(|url| config.advertise_peer_urls.contains(url));
     // If only the member's addresses changed, it keeps its name, and so do the other members.
     let is_known_name = |name: &String| stages.members.iter().any(|member| member.name == *name);
-    let has_new_addresses = owner.name == config.name && config.initial_cluster.iter().all(|(name, _)| is_known_name(name));
+    let has_new_addresses =
+        owner.name == config.name && config.initial_cluster.iter().all(|(name, _)| is_known_name(name));
     if !is_name_taken && (shares_url || has_new_addresses) {
         return Ok(());
     }
@@ -434,7 +447,8 @@ fn run(
     metrics: Arc<Metrics>,
 ) -> Result<RunningMember, StartError> {
     let config = &resources.config;
-    let listeners: std::io::Result<Vec<_>> = resources.listeners.iter().map(transport::PeerListener::try_clone).collect();
+    let listeners: std::io::Result<Vec<_>> =
+        resources.listeners.iter().map(transport::PeerListener::try_clone).collect();
     let listeners = listeners.map_err(StartError::io("cannot duplicate the peer listener"))?;
     let peer_addresses = listeners.iter().map(|listener| listener.address.clone()).collect();
     let log = Arc::new(LogQueue::new().map_err(StartError::io("cannot create the log loop's timer"))?);

@@ -92,8 +92,8 @@ fn member(wal_disk: Arc<dyn Disk>, disk: Arc<dyn Disk>) -> RunningMember {
     let mut config = Config::new("alone");
     config.heartbeat_interval = Duration::from_millis(10);
     config.election_timeout = Duration::from_millis(100);
-    let listeners =
-        transport::bind(&[ListenAddress::Tcp(([127, 0, 0, 1], 0).into())], &config.peer_tls).expect("a free port is available");
+    let listeners = transport::bind(&[ListenAddress::Tcp(([127, 0, 0, 1], 0).into())], &config.peer_tls)
+        .expect("a free port is available");
     config.advertise_peer_urls = listeners.iter().map(transport::PeerListener::url).collect();
     config.initial_cluster = vec![(config.name.clone(), config.advertise_peer_urls[0].clone())];
     start_with(StartResources { config, listeners, disks: Disks { wal: wal_disk, data: disk, _lock: None } })
@@ -123,10 +123,15 @@ async fn panic_in_one_stage_fails_only_its_own_member() {
         let result = if is_log { write(&handle).await } else { handle.checkpoint().await.map(drop) };
         assert!(result.is_err(), "{thread}: the request succeeded despite the panic");
         let mut stopped = running.stopped();
-        let stop_reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some)).await.expect("the member stops before the timeout");
+        let stop_reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some))
+            .await
+            .expect("the member stops before the timeout");
         let stop_reason = stop_reason.expect("the member reports why it stopped").clone();
         let expected = format!("the thread {thread} panicked");
-        assert!(matches!(&stop_reason, Some(StopReason::Failed { reason }) if reason.contains(&expected)), "{stop_reason:?}");
+        assert!(
+            matches!(&stop_reason, Some(StopReason::Failed { reason }) if reason.contains(&expected)),
+            "{stop_reason:?}"
+        );
         let error = write(&handle).await.expect_err("a failed member rejects writes");
         assert!(matches!(error, RequestError::Stopped { .. }), "{thread}: {error}");
         running.stop();

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use quorate_disk::Disk;
 use quorate_ids::{Monotonic, WallTime};
 use quorate_replica::pipeline::{
-    ApplyInput, CheckpointInput, LogBatch, LogInput, LogLoop, LogWriter, CurrentTime, TransferStage,
+    ApplyInput, CheckpointInput, CurrentTime, LogBatch, LogInput, LogLoop, LogWriter, TransferStage,
 };
 
 use super::apply_loop::ApplyLoop;
 use super::background::{RateLimitedPacer, lower_thread_priority};
-use super::inline::StageSlot;
 use super::inbox::Inbox;
+use super::inline::StageSlot;
 use super::logging::with_current_subscriber;
 use super::pressure::MemtablePressure;
 use super::snapshot_metrics::SnapshotTracker;
@@ -224,7 +224,10 @@ pub fn run_transfers(context: &Arc<ThreadContext>, mut stage: TransferStage) {
     let mut inputs = Vec::new();
     let mut watch = SnapshotTracker::default();
     while !context.is_stopping() {
-        context.shared.transfer.take(&mut inputs, if stage.is_idle() { IDLE_INTERVAL } else { TRANSFER_TICK });
+        context
+            .shared
+            .transfer
+            .take(&mut inputs, if stage.is_idle() { IDLE_INTERVAL } else { TRANSFER_TICK });
         let mut outputs = stage.tick(context.clock.now());
         for input in inputs.drain(..) {
             watch.observe_input(&input);

@@ -50,7 +50,10 @@ mod tests {
         assert_eq!(PeerAddress::parse("http://127.0.0.1:2380"), tcp("127.0.0.1:2380"));
         assert_eq!(PeerAddress::parse("http://[::1]:2380/"), tcp("[::1]:2380"));
         assert_eq!(PeerAddress::parse("unix:///run/a.sock"), Some(PeerAddress::Unix("/run/a.sock".into())));
-        assert_eq!(PeerAddress::parse("unixs://localhost:2380"), Some(PeerAddress::Unix("localhost:2380".into())));
+        assert_eq!(
+            PeerAddress::parse("unixs://localhost:2380"),
+            Some(PeerAddress::Unix("localhost:2380".into()))
+        );
         let invalid =
             ["127.0.0.1:2380", "http://host", "http://:2380", "http://a:b", "http://a:1/path", "unix://", ""];
         for invalid in invalid {

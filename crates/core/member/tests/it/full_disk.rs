@@ -115,7 +115,9 @@ fn one_full_member_does_not_block_writes_and_catches_up_later() {
     let ports = [("a", free_port()), ("b", free_port()), ("c", free_port())];
     let disks = ports.map(|_| MemoryDisk::new());
     disks[0].set_capacity(DISK_BYTES);
-    let start = |index: usize| start(on_memory_disk(&disks[index], config(ports[index].0, &ports, None))).expect("started");
+    let start = |index: usize| {
+        start(on_memory_disk(&disks[index], config(ports[index].0, &ports, None))).expect("started")
+    };
     let members = [0, 1, 2].map(start);
     run(async {
         let [full, other, third] = [0, 1, 2].map(|index| members[index].handle());

@@ -5,8 +5,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate_interop::free_port;
-use quorate_member::{Config, MemberHandle, JoinConfig, ListenAddress, RunningMember, StartError, StopReason, start};
-use quorate_replica::joining::{MergeRejection, JoinPolicy, JoinError, JoinRejection, JoiningMember};
+use quorate_member::{
+    Config, JoinConfig, ListenAddress, MemberHandle, RunningMember, StartError, StopReason, start,
+};
+use quorate_replica::joining::{JoinError, JoinPolicy, JoinRejection, JoiningMember, MergeRejection};
 use quorate_replica::{Member, MembershipRejection, MembershipRequest, RequestError};
 
 use crate::membership::change_with_retry;
@@ -37,7 +39,11 @@ pub fn join_config(name: &str, port: u16, peer: u16, dir: Option<&Path>) -> Conf
 }
 
 /// Waits until the member list satisfies `condition`.
-pub async fn wait_for_members(handle: &MemberHandle, description: &str, condition: impl Fn(&[Member]) -> bool) {
+pub async fn wait_for_members(
+    handle: &MemberHandle,
+    description: &str,
+    condition: impl Fn(&[Member]) -> bool,
+) {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let members = handle.members();
@@ -66,7 +72,9 @@ async fn write_first_key(handle: &MemberHandle) {
 /// Waits until a member has abandoned its cluster, and resumes it in the cluster that it merged into.
 async fn resume_after_merge(member: RunningMember) -> RunningMember {
     let mut stopped = member.stopped();
-    let reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some)).await.expect("the member stops in time");
+    let reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some))
+        .await
+        .expect("the member stops in time");
     assert_eq!(*reason.expect("the member reports why it stopped"), Some(StopReason::Merged));
     member.resume().expect("the member resumes")
 }
@@ -164,7 +172,8 @@ fn invalid_merges_are_rejected_with_a_reason() {
         assert_eq!(handle.merge("n1", &url(a), true).await, Err(JoinRejection::SelfJoin.into()));
         let wrong = JoinRejection::WrongName { expected: "n9".to_owned(), found: "n2".to_owned() };
         assert_eq!(handle.merge("n9", &url(b), true).await, Err(wrong.into()));
-        let unreachable = handle.merge("n2", &url(free_port()), true).await.expect_err("nothing listens on that port");
+        let unreachable =
+            handle.merge("n2", &url(free_port()), true).await.expect_err("nothing listens on that port");
         assert!(matches!(unreachable, JoinError::Unreachable { .. }), "{unreachable}");
         let nameless = JoiningMember {
             name: String::new(),
@@ -238,7 +247,12 @@ fn removed_member_rejoins_with_a_new_id_if_configured() {
         first.handle().remove_named("n2").await.expect("removed");
         let mut stopped = second.stopped();
         let reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some)).await;
-        assert_eq!(*reason.expect("the member learns of its removal in time").expect("the member reports why it stopped"), Some(StopReason::Removed));
+        assert_eq!(
+            *reason
+                .expect("the member learns of its removal in time")
+                .expect("the member reports why it stopped"),
+            Some(StopReason::Removed)
+        );
         second.stop();
         let mut again = join_config("n2", b, a, Some(dir.path()));
         again.join = Some(JoinConfig { rejoin_if_removed: true, ..JoinConfig::new([url(a)]) });

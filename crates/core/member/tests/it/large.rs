@@ -117,10 +117,14 @@ fn final_command_of_largest_upload_can_itself_be_chunked() {
     run(async {
         let handle = member.handle();
         write_with_retry(&handle, "k", "v").await;
-        let mut permit =
-            handle.acquire_chunk_permit(quorate_models::staged::COMMAND_BYTES_MAX).await.expect("a permit is granted");
+        let mut permit = handle
+            .acquire_chunk_permit(quorate_models::staged::COMMAND_BYTES_MAX)
+            .await
+            .expect("a permit is granted");
         permit.release();
-        write(&handle, "k", &value(ENTRY_BYTES_MAX)).await.expect("the write does not wait for the permit that its upload holds");
+        write(&handle, "k", &value(ENTRY_BYTES_MAX))
+            .await
+            .expect("the write does not wait for the permit that its upload holds");
         permit.finish();
     });
     member.stop();

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_interop::free_port;
-use quorate_member::{Config, MemberHandle, ListenAddress, RunningMember, start};
-use quorate_models::keys::{self, Command, Keys, LeaseStatus, LeaseQuery, Put, RangeQuery, KeysResult};
+use quorate_member::{Config, ListenAddress, MemberHandle, RunningMember, start};
+use quorate_models::keys::{self, Command, Keys, KeysResult, LeaseQuery, LeaseStatus, Put, RangeQuery};
 use quorate_replica::RequestError;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -74,13 +74,16 @@ async fn read(handle: &MemberHandle, key: &str) -> Option<String> {
 }
 
 fn run<T>(work: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("the runtime can be built").block_on(work)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("the runtime can be built")
+        .block_on(work)
 }
 
 fn start_three(dir: Option<&Path>) -> (Vec<(&'static str, u16)>, Vec<RunningMember>) {
     let ports = vec![("a", free_port()), ("b", free_port()), ("c", free_port())];
-    let members =
-        ports.iter().map(|(name, _)| start(config(name, &ports, dir)).expect("started")).collect();
+    let members = ports.iter().map(|(name, _)| start(config(name, &ports, dir)).expect("started")).collect();
     (ports, members)
 }
 
@@ -187,7 +190,10 @@ fn followers_keep_all_data_after_the_leader_stops() {
         for i in 0..50 {
             write_with_retry(&members[i % 3].handle(), &format!("k{i}"), "v").await;
         }
-        let leader = members.iter().position(|member| member.handle().status().is_leader).expect("a leader was elected");
+        let leader = members
+            .iter()
+            .position(|member| member.handle().status().is_leader)
+            .expect("a leader was elected");
         members.remove(leader).stop();
         for member in &members {
             write_with_retry(&member.handle(), "after", "v").await;

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_interop::free_port;
-use quorate_member::{Config, MemberHandle, InitialState, RunningMember, StartError, StopReason, start};
-use quorate_replica::frame::{Frame, Hello, Priority, PROTOCOL_VERSION};
-use quorate_replica::{MemberIdentity, Member, MembershipRejection, MembershipRequest, RequestError};
+use quorate_member::{Config, InitialState, MemberHandle, RunningMember, StartError, StopReason, start};
+use quorate_replica::frame::{Frame, Hello, PROTOCOL_VERSION, Priority};
+use quorate_replica::{Member, MemberIdentity, MembershipRejection, MembershipRequest, RequestError};
 
 use crate::joining::{bootstrap_config, url};
 use crate::{TIMEOUT, put, read, run, write, write_with_retry};
@@ -83,7 +83,8 @@ fn one_member_becomes_five_and_one_again_under_load() {
             let port = free_port();
             change_with_retry(&handle, add(id, port, true)).await;
             let config = added_member_config(name, port, &ports);
-            let member = tokio::task::spawn_blocking(|| start(config)).await.expect("the task does not panic");
+            let member =
+                tokio::task::spawn_blocking(|| start(config)).await.expect("the task does not panic");
             members.push((id, member.expect("started")));
             ports.push((name, port));
             change_with_retry(&handle, MembershipRequest::Promote { id: quorate_ids::MemberId(id) }).await;
@@ -95,7 +96,12 @@ fn one_member_becomes_five_and_one_again_under_load() {
             change_with_retry(&handle, MembershipRequest::Remove { id: quorate_ids::MemberId(id) }).await;
             let mut stopped = member.stopped();
             let reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some)).await;
-            assert_eq!(*reason.expect("the member learns of its removal in time").expect("the member reports why it stopped"), Some(StopReason::Removed));
+            assert_eq!(
+                *reason
+                    .expect("the member learns of its removal in time")
+                    .expect("the member reports why it stopped"),
+                Some(StopReason::Removed)
+            );
             tokio::task::spawn_blocking(|| member.stop()).await.expect("stopped");
         }
         assert_eq!(handle.members().len(), 1);
@@ -115,7 +121,10 @@ fn leader_is_removed_and_replaced() {
     let (ports, mut members) = crate::start_three(None);
     run(async {
         write_with_retry(&members[0].handle(), "k", "v").await;
-        let leader_index = members.iter().position(|member| member.handle().status().is_leader).expect("a leader was elected");
+        let leader_index = members
+            .iter()
+            .position(|member| member.handle().status().is_leader)
+            .expect("a leader was elected");
         let leader = members.remove(leader_index);
         let rest: Vec<(&str, u16)> =
             ports.iter().enumerate().filter(|(i, _)| *i != leader_index).map(|(_, port)| *port).collect();
@@ -123,8 +132,14 @@ fn leader_is_removed_and_replaced() {
         change_with_retry(&members[0].handle(), MembershipRequest::Remove { id }).await;
         let mut stopped = leader.stopped();
         let reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some)).await;
-        assert_eq!(*reason.expect("the member learns of its removal in time").expect("the member reports why it stopped"), Some(StopReason::Removed));
-        let error = write(&leader.handle(), "k", "late").await.expect_err("a removed member does not serve requests");
+        assert_eq!(
+            *reason
+                .expect("the member learns of its removal in time")
+                .expect("the member reports why it stopped"),
+            Some(StopReason::Removed)
+        );
+        let error =
+            write(&leader.handle(), "k", "late").await.expect_err("a removed member does not serve requests");
         assert!(matches!(error, RequestError::Stopped { .. }), "{error}");
         leader.stop();
         write_with_retry(&members[1].handle(), "after", "v").await;
@@ -142,7 +157,12 @@ fn leader_is_removed_and_replaced() {
 async fn wait_until_removed(member: &RunningMember) {
     let mut stopped = member.stopped();
     let reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some)).await;
-    assert_eq!(*reason.expect("the member learns of its removal in time").expect("the member reports why it stopped"), Some(StopReason::Removed));
+    assert_eq!(
+        *reason
+            .expect("the member learns of its removal in time")
+            .expect("the member reports why it stopped"),
+        Some(StopReason::Removed)
+    );
 }
 
 #[test]
@@ -201,7 +221,8 @@ fn impostors_and_wiped_members_are_rejected_with_a_reason() {
         }
     });
     let (me, peer) = (members[0].handle().identity(), members[1].handle().identity());
-    let rejection_reason = |identity: MemberIdentity| match hello(ports[0].1, PROTOCOL_VERSION, identity, me) {
+    let rejection_reason = |identity: MemberIdentity| match hello(ports[0].1, PROTOCOL_VERSION, identity, me)
+    {
         Frame::Rejected { reason } => reason,
         other => panic!("the hello of {identity:?} got the response {other:?}"),
     };
@@ -244,7 +265,9 @@ fn a_wiped_member_serves_again_once_it_was_removed_and_added() {
         // The member was in memory, so it restarts empty under its old ID.
         let wiped = start(crate::config("c", &ports, None)).expect("started");
         assert_eq!(wiped.handle().identity().member, id);
-        let error = write(&wiped.handle(), "k", "forgotten").await.expect_err("the other members know its previous incarnation");
+        let error = write(&wiped.handle(), "k", "forgotten")
+            .await
+            .expect_err("the other members know its previous incarnation");
         assert!(error.to_string().contains("this member lost its data directory"), "{error}");
         drop(wiped);
         change_with_retry(&members[0].handle(), MembershipRequest::Remove { id }).await;
@@ -314,7 +337,10 @@ fn invalid_membership_changes_are_rejected_with_a_reason() {
         change_with_retry(&handle, add(5, 1, true)).await;
         for (request, expected) in [
             (MembershipRequest::Promote { id: me }, MembershipRejection::NotLearner),
-            (MembershipRequest::Promote { id: quorate_ids::MemberId(5) }, MembershipRejection::LearnerNotReady),
+            (
+                MembershipRequest::Promote { id: quorate_ids::MemberId(5) },
+                MembershipRejection::LearnerNotReady,
+            ),
             (MembershipRequest::Promote { id: unknown }, MembershipRejection::NotFound),
             (add(6, 2, true), MembershipRejection::TooManyLearners),
             (add(5, 2, false), MembershipRejection::IdExists),
@@ -397,7 +423,8 @@ fn restarted_member_accepts_a_leader_that_joined_while_it_was_down() {
         let strict_membership = false;
         quorate_member::Config { strict_membership, ..crate::config(name, &ports, Some(dir.path())) }
     };
-    let mut members: Vec<RunningMember> = ["a", "b", "c"].map(|name| start(config(name)).expect("started")).into();
+    let mut members: Vec<RunningMember> =
+        ["a", "b", "c"].map(|name| start(config(name)).expect("started")).into();
     run(async {
         write_with_retry(&members[0].handle(), "k", "v").await;
         wait_for_incarnations(&members.iter().collect::<Vec<_>>()).await;
@@ -408,7 +435,8 @@ fn restarted_member_accepts_a_leader_that_joined_while_it_was_down() {
         let port = free_port();
         change_with_retry(&members[0].handle(), add(77, port, true)).await;
         let new = start(added_member_config("d", port, &ports[..2])).expect("started");
-        change_with_retry(&members[0].handle(), MembershipRequest::Promote { id: quorate_ids::MemberId(77) }).await;
+        change_with_retry(&members[0].handle(), MembershipRequest::Promote { id: quorate_ids::MemberId(77) })
+            .await;
         write_with_retry(&new.handle(), "meanwhile", "v").await;
         let deadline = Instant::now() + TIMEOUT;
         while !new.handle().status().is_leader {

@@ -13,7 +13,7 @@ use quorate_models::keys;
 use quorate_models::tree::{self, AuthChange, auth_state};
 use quorate_replica::MembershipRejection;
 use quorate_replica::frame::{FRAME_BYTES_MAX, Frame};
-use quorate_replica::joining::{MergeRejection, JoinPolicy, JoinRejection, JoinRequest, JoinResponse};
+use quorate_replica::joining::{JoinPolicy, JoinRejection, JoinRequest, JoinResponse, MergeRejection};
 
 use crate::joining::{bootstrap_config, join_config, url};
 use crate::{TIMEOUT, run, write_with_retry};
@@ -33,7 +33,8 @@ fn is_join_rejected(name: &str, peer: u16) -> bool {
 #[test]
 fn closed_cluster_rejects_join_requests_and_merges() {
     let (a, b) = (free_port(), free_port());
-    let closed = |name, port| Config { join_policy: JoinPolicy::AddedOnly, ..bootstrap_config(name, port, None) };
+    let closed =
+        |name, port| Config { join_policy: JoinPolicy::AddedOnly, ..bootstrap_config(name, port, None) };
     let host = start(closed("a", a)).expect("started");
     let other = start(bootstrap_config("c", free_port(), None)).expect("started");
     let fresh = start(closed("b", b)).expect("started");
@@ -116,7 +117,9 @@ fn unauthenticated_connections_are_limited_and_do_not_block_others() {
     requester.write_all(&Frame::JoinRequest(JoinRequest::Identify.encode()).encode()).expect("sent");
     let mut response = Vec::new();
     requester.read_to_end(&mut response).expect("the response can be read");
-    let Ok(Frame::JoinResponse(reply)) = Frame::decode(response.into()) else { panic!("the response is not a join response") };
+    let Ok(Frame::JoinResponse(reply)) = Frame::decode(response.into()) else {
+        panic!("the response is not a join response")
+    };
     assert!(matches!(JoinResponse::decode(&reply), Ok(JoinResponse::Identity(_))));
     assert!(is_closed(&mut silent[0]), "the oldest connection was evicted");
     silent[299].set_read_timeout(Some(Duration::from_millis(1))).expect("the timeout can be set");

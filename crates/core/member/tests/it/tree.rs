@@ -2,7 +2,7 @@
 //! nodes.
 
 use quorate_ids::TreeIndex;
-use quorate_models::tree::{self, TreeAction, Command, GetQuery, Value, NodeWrite};
+use quorate_models::tree::{self, Command, GetQuery, NodeWrite, TreeAction, Value};
 
 use super::*;
 
@@ -68,7 +68,15 @@ fn node_expires_on_every_member_and_produces_an_event() {
         for member in &members {
             let event = wait_for(&member.handle(), "/short", set.next()).await;
             assert_eq!((event.action, event.index), (TreeAction::Expire, set.next()));
-            assert!(event.wall_time.0 >= event.previous.expect("the event has the previous node").expiration.expect("the node had a TTL").0);
+            assert!(
+                event.wall_time.0
+                    >= event
+                        .previous
+                        .expect("the event has the previous node")
+                        .expiration
+                        .expect("the node had a TTL")
+                        .0
+            );
         }
     });
     members.into_iter().for_each(RunningMember::stop);
@@ -93,7 +101,12 @@ fn a_restart_keeps_the_tree_its_index_and_its_history() {
         handle.read_index().await.expect("the read index request succeeds");
         let path = tree::Path::clean(b"/dir").expect("the path is valid");
         let reply = tree::get(handle.store(), &GetQuery { path, recursive: false, bytes_max: 1 << 20 });
-        let names: Vec<_> = reply.expect("the directory exists").descendants.iter().map(|node| node.path.to_string()).collect();
+        let names: Vec<_> = reply
+            .expect("the directory exists")
+            .descendants
+            .iter()
+            .map(|node| node.path.to_string())
+            .collect();
         assert_eq!(names, ["/dir/one", "/dir/three", "/dir/two"]);
         let first = tree::event(&handle.store().read(), TreeIndex(1)).expect("the history is retained");
         let first = tree::load_event(handle.store(), &first).expect("the value can be loaded");

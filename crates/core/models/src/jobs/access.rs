@@ -5,8 +5,8 @@
 use quorate_store::Tables;
 
 use super::ids::{Identity, ObjectNumber};
-use super::objects::{StoredObject, find, get};
 use super::object_rows::{Colony, Executor, ExecutorState, User};
+use super::objects::{StoredObject, find, get};
 use super::query::meta;
 use super::rows::Name;
 use super::tables::JOBS_IDENTITIES;
@@ -58,7 +58,11 @@ pub(super) fn colony(tables: &Tables, name: &Name) -> Result<StoredObject<Colony
     stored.ok_or_else(|| AccessDenied::NoColony(name.clone()))
 }
 
-pub fn check_colony_owner(tables: &Tables, name: &Name, identity: Identity) -> Result<StoredObject<Colony>, AccessDenied> {
+pub fn check_colony_owner(
+    tables: &Tables,
+    name: &Name,
+    identity: Identity,
+) -> Result<StoredObject<Colony>, AccessDenied> {
     let stored = colony(tables, name)?;
     if stored.value.id == identity { Ok(stored) } else { Err(AccessDenied::NotColonyOwner) }
 }

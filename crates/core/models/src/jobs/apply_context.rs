@@ -9,13 +9,13 @@ use quorate_store::{BodyLocation, Tables};
 use super::access::{self, AccessDenied, ColonyMember};
 use super::feed::JobsEvent;
 use super::ids::{Identity, ObjectNumber};
-use super::objects::{self, StoredObject, ObjectKind};
 use super::object_rows::Colony;
+use super::objects::{self, ObjectKind, StoredObject};
 use super::process::Process;
-use super::query::{JobsMeta, meta, get_process};
+use super::query::{JobsMeta, get_process, meta};
 use super::result::{JobsRejection, JobsResult};
 use super::rows;
-use crate::{ApplyCursor, SLICE_RECORDS_MAX, EntryTimestamps};
+use crate::{ApplyCursor, EntryTimestamps, SLICE_RECORDS_MAX};
 
 /// One more record than a slice can remove. Listing this many guarantees that the slice ends early if any
 /// remain, and the next slice lists the rest.
@@ -84,7 +84,10 @@ impl<'a> ApplyContext<'a> {
 
     /// Runs a removal without ending the slice partway through. Use it only for data that must not be left
     /// half removed, and no more than one command can create.
-    pub fn atomically(&mut self, remove: impl FnOnce(&mut Self) -> Result<(), ActionStop>) -> Result<(), ActionStop> {
+    pub fn atomically(
+        &mut self,
+        remove: impl FnOnce(&mut Self) -> Result<(), ActionStop>,
+    ) -> Result<(), ActionStop> {
         let budget = std::mem::replace(&mut self.budget, usize::MAX);
         let removed = remove(self);
         self.budget = budget.saturating_sub(usize::MAX - self.budget);
@@ -108,7 +111,10 @@ impl<'a> ApplyContext<'a> {
     }
 
     /// Returns the bodies at these locations, or requests those that must be loaded first.
-    pub fn bodies(&self, locations: impl IntoIterator<Item = BodyLocation>) -> Result<Vec<Bytes>, ActionStop> {
+    pub fn bodies(
+        &self,
+        locations: impl IntoIterator<Item = BodyLocation>,
+    ) -> Result<Vec<Bytes>, ActionStop> {
         let (mut bodies, mut needed) = (Vec::new(), Vec::new());
         for location in locations {
             match rows::body(self.tables, self.cursor, location) {

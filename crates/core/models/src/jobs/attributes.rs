@@ -6,12 +6,12 @@ use quorate_store::Tables;
 use sha3::{Digest as _, Sha3_256};
 
 use super::aliases::id_of;
+use super::apply_context::{ActionResult, ActionStop, ApplyContext};
 use super::ids::{ObjectId, ObjectNumber};
+use super::lifecycle;
 use super::result::JobsResult;
 use super::rows::{self, Name};
 use super::tables::{JOBS_ATTRIBUTE_IDS, JOBS_ATTRIBUTES};
-use super::apply_context::{ApplyContext, ActionResult, ActionStop};
-use super::lifecycle;
 
 /// Computes an attribute's ID from its process ID, key and kind, in the same way as clients do.
 #[must_use]
@@ -58,7 +58,10 @@ fn id_of_attribute(context: &ApplyContext<'_>, key: &[u8]) -> ObjectId {
     )
 }
 
-pub(super) fn remove_attributes(context: &mut ApplyContext<'_>, process: ObjectNumber) -> Result<(), ActionStop> {
+pub(super) fn remove_attributes(
+    context: &mut ApplyContext<'_>,
+    process: ObjectNumber,
+) -> Result<(), ActionStop> {
     while let Some(key) = rows::keys_with_prefix(context.tables, JOBS_ATTRIBUTES, &process.key(), 1).pop() {
         context.charge_record()?;
         let id = id_of_attribute(context, &key);

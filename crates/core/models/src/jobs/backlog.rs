@@ -12,12 +12,12 @@ use std::ops::ControlFlow;
 use quorate_store::Tables;
 use serde::{Deserialize, Serialize};
 
+use super::apply_context::{ActionResult, ApplyContext};
 use super::ids::ObjectNumber;
 use super::policy::policy;
 use super::result::JobsResult;
 use super::rows;
 use super::tables::{JOBS_BACKLOG, JOBS_SINGLETONS};
-use super::apply_context::{ApplyContext, ActionResult};
 
 const KEY: &[u8] = b"position";
 

@@ -9,20 +9,23 @@ use std::ops::ControlFlow;
 use quorate_store::Tables;
 
 use super::access::{self, AccessDenied};
+use super::apply_context::{ActionResult, ApplyContext};
 use super::command::{JobSpec, JsonDocument, NewBlueprint};
 use super::ids::ObjectNumber;
+use super::lifecycle::{self, Initiator, ProcessOrigin};
+use super::object_rows::{Blueprint, BlueprintChange, BlueprintDefinition, Colony, Cron, Location};
 use super::objects::{self, StoredObject};
-use super::object_rows::{Blueprint, BlueprintChange, Colony, Cron, BlueprintDefinition, Location};
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::tables::JOBS_OBJECTS;
-use super::apply_context::{ApplyContext, ActionResult};
-use super::lifecycle::{self, Initiator, ProcessOrigin};
-use super::{crons, colonies, numbering};
+use super::{colonies, crons, numbering};
 
 /// Checks that the sender may manage blueprints, which members and the owner may. The owner's processes are
 /// started in the colony's name.
-fn authorize_blueprint_change(context: &ApplyContext<'_>, colony: &Name) -> Result<(StoredObject<Colony>, Initiator), AccessDenied> {
+fn authorize_blueprint_change(
+    context: &ApplyContext<'_>,
+    colony: &Name,
+) -> Result<(StoredObject<Colony>, Initiator), AccessDenied> {
     let stored = access::colony(context.tables, colony)?;
     let name = match access::member_of(context.tables, &stored, context.sender, true) {
         Ok(member) => member.name().clone(),
@@ -46,7 +49,8 @@ pub(super) fn add_definition(
 pub(super) fn remove_definition(context: &mut ApplyContext<'_>, colony: &Name, name: &Name) -> ActionResult {
     let colony = access::check_colony_owner(context.tables, colony, context.sender)?.number;
     let definition = colonies::find_by_name::<BlueprintDefinition>(context.tables, colony, name)?;
-    let remaining = count_blueprints(context.tables, colony, |blueprint| blueprint.kind == definition.value.kind);
+    let remaining =
+        count_blueprints(context.tables, colony, |blueprint| blueprint.kind == definition.value.kind);
     if remaining > 0 {
         return Err(JobsRejection::InUse(remaining).into());
     }
@@ -74,7 +78,8 @@ pub(super) fn add_blueprint(context: &mut ApplyContext<'_>, new: &NewBlueprint) 
     };
     let location = &blueprint.location;
     let number = colonies::add_object(context, &blueprint, new.document.0.as_bytes())?;
-    if !location.is_empty() && colonies::find_by_name::<Location>(context.tables, colony.number, location).is_err()
+    if !location.is_empty()
+        && colonies::find_by_name::<Location>(context.tables, colony.number, location).is_err()
     {
         let location = Location { colony: colony.number, name: location.clone() };
         colonies::add_object(context, &location, b"{}")?;
@@ -173,7 +178,8 @@ pub(super) fn remove_blueprint(
     let (colony, initiator) = authorize_blueprint_change(context, colony)?;
     let blueprint = colonies::find_by_name::<Blueprint>(context.tables, colony.number, name)?;
     objects::remove(context.tables, &blueprint);
-    let is_match = |other: &Blueprint| other.kind == blueprint.value.kind && other.location == blueprint.value.location;
+    let is_match =
+        |other: &Blueprint| other.kind == blueprint.value.kind && other.location == blueprint.value.location;
     if count_blueprints(context.tables, colony.number, is_match) == 0 {
         let name = reconcile_cron_name(&blueprint.value.kind, &blueprint.value.location);
         for cron in name.map(|name| crons_named(context.tables, colony.number, &name)).unwrap_or_default() {

@@ -6,13 +6,13 @@ use quorate_store::{BodyLocation, Tables};
 use serde::{Deserialize, Serialize};
 
 use super::access::ColonyMember;
+use super::apply_context::{ActionResult, ApplyContext};
 use super::feed::{JobsEvent, JobsEventKind};
 use super::ids::{Identity, ObjectNumber};
 use super::process::ProcessBody;
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::tables::{JOBS_CHANNELS, JOBS_PROCESSES};
-use super::apply_context::{ApplyContext, ActionResult};
 
 /// The maximum number of entries in one channel.
 pub const CHANNEL_ENTRIES_MAX: u64 = 10_000;
@@ -77,7 +77,8 @@ pub(super) fn append_to_channel(
     let location = context.tables.get(JOBS_PROCESSES, &number.key()).and_then(|entry| entry.body);
     let body = context.bodies(location)?;
     let submitted: ProcessBody = rows::decode(body.first().expect("a process has a body"));
-    let is_assigned_executor = matches!(&member, ColonyMember::Executor(executor) if process.executor == Some(executor.number));
+    let is_assigned_executor =
+        matches!(&member, ColonyMember::Executor(executor) if process.executor == Some(executor.number));
     if !is_assigned_executor && submitted.initiator != context.sender {
         return Err(JobsRejection::NotOwner.into());
     }
@@ -89,7 +90,13 @@ pub(super) fn append_to_channel(
     if entry_count >= CHANNEL_ENTRIES_MAX {
         return Err(JobsRejection::ChannelFull.into());
     }
-    let entry = ChannelEntry { sender: context.sender, sequence, in_reply_to, time_ns: context.now(), kind: kind.clone() };
+    let entry = ChannelEntry {
+        sender: context.sender,
+        sequence,
+        in_reply_to,
+        time_ns: context.now(),
+        kind: kind.clone(),
+    };
     let key = [&prefix[..], &entry_count.to_be_bytes()].concat();
     rows::put_with_body(context.tables, JOBS_CHANNELS, &key, &rows::encode(&entry), payload);
     let change = JobsEventKind::ChannelAppended { process: number };

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::command::{JobsAction, Command, GRAPH_PROCESSES_MAX, JobSpec};
+use super::command::{Command, GRAPH_PROCESSES_MAX, JobSpec, JobsAction};
 use super::import::ImportedObject;
 
 /// All commands of this model have one kind. A new action needs a new kind, so that it can have its own
@@ -13,9 +13,7 @@ const VERSION: u8 = 1;
 /// The reason why bytes cannot be decoded as a command of this model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    #[error(
-        "a jobs command has kind {kind}, version {version}, which this binary does not support"
-    )]
+    #[error("a jobs command has kind {kind}, version {version}, which this binary does not support")]
     Unknown { kind: u8, version: u8 },
     #[error("a jobs command is malformed")]
     Malformed,
@@ -49,7 +47,9 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
         JobsAction::AddBlueprint(new) | JobsAction::UpdateBlueprint(new) => {
             new.cron.as_ref().map_or(&[][..], |cron| &cron.workflow.jobs)
         }
-        JobsAction::Import(batch) if !batch.items.iter().flatten().all(|item| has_valid_graph(&item.object)) => {
+        JobsAction::Import(batch)
+            if !batch.items.iter().flatten().all(|item| has_valid_graph(&item.object)) =>
+        {
             return Err(DecodeError::InvalidGraph);
         }
         _ => &[],
@@ -59,7 +59,9 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
 
 fn has_valid_graph(object: &ImportedObject) -> bool {
     match object {
-        ImportedObject::Cron { workflow: starts, .. } | ImportedObject::Generator(_, starts) => is_valid_graph(&starts.jobs),
+        ImportedObject::Cron { workflow: starts, .. } | ImportedObject::Generator(_, starts) => {
+            is_valid_graph(&starts.jobs)
+        }
         // No size limit here: children added while the workflow ran may have made it larger than a new
         // workflow may be.
         ImportedObject::Graph { members, .. } => members
@@ -99,6 +101,9 @@ mod tests {
     fn workflow_with_out_of_range_parent_is_rejected() {
         let job = JobSpec { parents: vec![1], ..JobSpec::default() };
         let action = JobsAction::SubmitGraph { colony: Default::default(), jobs: vec![job] };
-        assert_eq!(decode(&encode(&Command { sender: Identity::default(), action })), Err(DecodeError::InvalidGraph));
+        assert_eq!(
+            decode(&encode(&Command { sender: Identity::default(), action })),
+            Err(DecodeError::InvalidGraph)
+        );
     }
 }

@@ -3,15 +3,15 @@
 use quorate_store::Tables;
 
 use super::access::{self, ColonyMember};
+use super::apply_context::{ActionResult, ActionStop, ApplyContext};
 use super::command::JsonDocument;
 use super::ids::{Identity, ObjectNumber};
 use super::numbering;
-use super::objects::{self, StoredObject, NamedObject, ObjectKind};
 use super::object_rows::{Colony, Executor, Function, Location, User};
+use super::objects::{self, NamedObject, ObjectKind, StoredObject};
 use super::result::{JobsRejection, JobsResult};
 use super::rows::Name;
 use super::tables::JOBS_IDENTITIES;
-use super::apply_context::{ApplyContext, ActionResult, ActionStop};
 
 /// Creates an object, unless its colony already has one with the same key.
 pub(super) fn add_object<O: NamedObject>(
@@ -28,7 +28,11 @@ pub(super) fn add_object<O: NamedObject>(
     Ok(number)
 }
 
-pub(super) fn find_by_name<O: NamedObject>(tables: &Tables, colony: ObjectNumber, name: &Name) -> Result<StoredObject<O>, ActionStop> {
+pub(super) fn find_by_name<O: NamedObject>(
+    tables: &Tables,
+    colony: ObjectNumber,
+    name: &Name,
+) -> Result<StoredObject<O>, ActionStop> {
     objects::find(tables, colony, &Name::keys(&[name])).ok_or_else(|| ActionStop::not_found(O::KIND))
 }
 
@@ -52,7 +56,12 @@ pub(super) fn change_colony(
 
 /// Registers `id` as the identity of the colony member `number`. An identity belongs to at most one member of
 /// a colony.
-pub(super) fn register_identity(tables: &mut Tables, id: Identity, colony: ObjectNumber, number: ObjectNumber) {
+pub(super) fn register_identity(
+    tables: &mut Tables,
+    id: Identity,
+    colony: ObjectNumber,
+    number: ObjectNumber,
+) {
     tables.put(JOBS_IDENTITIES, &access::identity_key(id, colony), &number.key(), None);
 }
 
@@ -60,7 +69,12 @@ pub(super) fn is_member(tables: &Tables, id: Identity, colony: ObjectNumber) -> 
     tables.get(JOBS_IDENTITIES, &access::identity_key(id, colony)).is_some()
 }
 
-pub(super) fn add_user(context: &mut ApplyContext<'_>, colony: &Name, user: &User, document: &JsonDocument) -> ActionResult {
+pub(super) fn add_user(
+    context: &mut ApplyContext<'_>,
+    colony: &Name,
+    user: &User,
+    document: &JsonDocument,
+) -> ActionResult {
     let colony = access::check_colony_owner(context.tables, colony, context.sender)?.number;
     if is_member(context.tables, user.id, colony) {
         return Err(JobsRejection::Exists(ObjectKind::User).into());
@@ -81,7 +95,8 @@ pub(super) fn remove_user(context: &mut ApplyContext<'_>, colony: &Name, name: &
 pub(super) fn change_member(context: &mut ApplyContext<'_>, colony: &Name, to: Identity) -> ActionResult {
     let (colony, member) = access::member(context.tables, colony, context.sender, false)?;
     if to != context.sender && is_member(context.tables, to, colony.number) {
-        let kind = if matches!(member, ColonyMember::User(_)) { ObjectKind::User } else { ObjectKind::Executor };
+        let kind =
+            if matches!(member, ColonyMember::User(_)) { ObjectKind::User } else { ObjectKind::Executor };
         return Err(JobsRejection::Exists(kind).into());
     }
     context.tables.remove(JOBS_IDENTITIES, &access::identity_key(context.sender, colony.number));

@@ -5,11 +5,11 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{Identity, ObjectNumber, Salt};
 use super::import::ImportBatch;
-use super::queues::{Resources, Placement};
 use super::nonces::Nonce;
 use super::object_rows::{Blueprint, BlueprintDefinition, Executor, File, Function, Location, User};
 use super::policy::JobsPolicy;
 use super::process::{ProcessLimits, ProcessState};
+use super::queues::{Placement, Resources};
 use super::rows::{self, Name};
 use super::schedule::Schedule;
 

@@ -6,18 +6,18 @@
 
 use quorate_store::Tables;
 
+use super::apply_context::{ActionResult, ActionStop, ApplyContext};
 use super::command::{NewCron, ProcessOutcome, WorkflowTemplate};
 use super::ids::ObjectNumber;
 use super::indexes::{self, DeadlineClock, DeadlineKind};
-use super::objects::{self, StoredObject, ObjectKind};
+use super::lifecycle::{self, Initiator};
 use super::object_rows::Cron;
+use super::objects::{self, ObjectKind, StoredObject};
 use super::query::{edges, get_graph};
 use super::result::JobsResult;
 use super::rows::{self, Name};
 use super::tables::JOBS_OUTCOMES;
-use super::apply_context::{ApplyContext, ActionResult, ActionStop};
-use super::lifecycle::{self, Initiator};
-use super::workflows::{self, WorkflowInput, EdgeKind};
+use super::workflows::{self, EdgeKind, WorkflowInput};
 use super::{access, numbering};
 use crate::mutants::planted;
 
@@ -68,7 +68,14 @@ pub(super) fn create_cron(
 }
 
 fn reschedule(tables: &mut Tables, before: &StoredObject<Cron>, after: Cron) {
-    indexes::set_deadline(tables, DeadlineClock::Wall, DeadlineKind::Cron, before.number, before.value.next_run, after.next_run);
+    indexes::set_deadline(
+        tables,
+        DeadlineClock::Wall,
+        DeadlineKind::Cron,
+        before.number,
+        before.value.next_run,
+        after.next_run,
+    );
     objects::update(tables, before.number, &after);
 }
 
@@ -84,7 +91,14 @@ pub(super) fn remove_cron(context: &mut ApplyContext<'_>, number: ObjectNumber) 
 }
 
 pub(super) fn drop_cron(tables: &mut Tables, cron: &StoredObject<Cron>) {
-    indexes::set_deadline(tables, DeadlineClock::Wall, DeadlineKind::Cron, cron.number, cron.value.next_run, 0);
+    indexes::set_deadline(
+        tables,
+        DeadlineClock::Wall,
+        DeadlineKind::Cron,
+        cron.number,
+        cron.value.next_run,
+        0,
+    );
     objects::remove(tables, cron);
 }
 
@@ -98,7 +112,12 @@ pub(super) fn run_cron(context: &mut ApplyContext<'_>, number: ObjectNumber) -> 
 }
 
 /// Starts a cron that the leader considers due.
-pub(super) fn fire_cron(context: &mut ApplyContext<'_>, number: ObjectNumber, planned: u64, next: u64) -> ActionResult {
+pub(super) fn fire_cron(
+    context: &mut ApplyContext<'_>,
+    number: ObjectNumber,
+    planned: u64,
+    next: u64,
+) -> ActionResult {
     let Some(cron) = objects::get::<Cron>(context.tables, number) else { return Ok(JobsResult::Done) };
     if cron.value.next_run != planned {
         return Ok(JobsResult::Done);
@@ -121,17 +140,26 @@ pub(super) fn fire_cron(context: &mut ApplyContext<'_>, number: ObjectNumber, pl
     Ok(JobsResult::Done)
 }
 
-fn start_cron(context: &mut ApplyContext<'_>, cron: &StoredObject<Cron>, next: u64) -> Result<(), ActionStop> {
+fn start_cron(
+    context: &mut ApplyContext<'_>,
+    cron: &StoredObject<Cron>,
+    next: u64,
+) -> Result<(), ActionStop> {
     let leaves = cron.value.previous.map(|graph| self::leaves(context.tables, graph)).unwrap_or_default();
     let outcomes = leaves.iter().filter_map(|leaf| context.tables.get(JOBS_OUTCOMES, &leaf.key())?.body);
     let template = WorkflowTemplate::decode(context.bodies(cron.body)?.first().expect("a cron has a body"));
-    let outcomes = context.bodies(rows::take_within_bytes(outcomes, rows::COPIED_BYTES_MAX / template.root_count() as u64))?;
+    let outcomes = context
+        .bodies(rows::take_within_bytes(outcomes, rows::COPIED_BYTES_MAX / template.root_count() as u64))?;
     let outputs: Vec<String> = outcomes.iter().filter_map(|body| output_of(body)).collect();
     let input = concat_json_arrays(outputs.iter().map(String::as_str));
     let initiator = Initiator { id: cron.value.creator, name: cron.value.creator_name.clone() };
     let input_spec = WorkflowInput { cron: Some(cron.number), input: &input, ..WorkflowInput::default() };
     let graph = workflows::start_graph(context, cron.value.colony, &template.jobs, &initiator, &input_spec);
-    reschedule(context.tables, cron, Cron { next_run: next, last_run: context.now(), previous: Some(graph), ..cron.value.clone() });
+    reschedule(
+        context.tables,
+        cron,
+        Cron { next_run: next, last_run: context.now(), previous: Some(graph), ..cron.value.clone() },
+    );
     Ok(())
 }
 

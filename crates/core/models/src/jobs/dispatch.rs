@@ -1,14 +1,14 @@
 //! The entry point for applying a command: it passes each action to the module that implements it.
 
-use super::command::{JobsAction, Command};
+use super::apply_context::{ActionResult, ApplyContext};
+use super::command::{Command, JobsAction};
 use super::ids::Salt;
 use super::query::JobsMeta;
 use super::result::{JobsRejection, JobsResult};
 use super::tables::JOBS_META;
-use super::apply_context::{ApplyContext, ActionResult};
 use super::{
-    access, attributes, backlog, blueprints, channels, crons, colonies, executors, files, generators,
-    import, leases, logs, nonces, policy, removal, rows, space, lifecycle, workflows,
+    access, attributes, backlog, blueprints, channels, colonies, crons, executors, files, generators, import,
+    leases, lifecycle, logs, nonces, policy, removal, rows, space, workflows,
 };
 
 pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command) -> ActionResult {
@@ -123,6 +123,7 @@ fn found(context: &mut ApplyContext<'_>, salt: Salt) -> ActionResult {
         let is_owner = [context.meta.initial_server, context.meta.server].contains(&context.sender);
         return if is_owner { Ok(JobsResult::Done) } else { Err(JobsRejection::AnotherOwner.into()) };
     }
-    context.meta = JobsMeta { initial_server: context.sender, server: context.sender, salt, ..JobsMeta::default() };
+    context.meta =
+        JobsMeta { initial_server: context.sender, server: context.sender, salt, ..JobsMeta::default() };
     Ok(JobsResult::Done)
 }

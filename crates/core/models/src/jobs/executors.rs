@@ -3,17 +3,17 @@
 use quorate_store::Tables;
 
 use super::access::{self, ColonyMember};
+use super::apply_context::{ActionResult, ActionStop, ApplyContext};
 use super::command::JsonDocument;
 use super::ids::ObjectNumber;
 use super::indexes::{ListKind, list_prefix};
-use super::objects::{self, StoredObject, ObjectKind};
 use super::object_rows::{Executor, ExecutorState};
+use super::objects::{self, ObjectKind, StoredObject};
 use super::process::ProcessState;
 use super::query::get_process;
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::tables::{JOBS_LISTS, JOBS_OBJECTS};
-use super::apply_context::{ApplyContext, ActionResult, ActionStop};
 use super::{colonies, lifecycle};
 
 pub(super) fn add_executor(

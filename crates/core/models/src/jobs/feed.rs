@@ -16,7 +16,13 @@ pub struct JobsEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobsEventKind {
     /// A process changed its state or became ready for assignment.
-    ProcessChanged { process: ObjectNumber, executor_type: Name, location: Name, state: ProcessState, is_ready: bool },
+    ProcessChanged {
+        process: ObjectNumber,
+        executor_type: Name,
+        location: Name,
+        state: ProcessState,
+        is_ready: bool,
+    },
     /// The colony resumed assigning work.
     Resumed,
     /// A message was appended to a channel of a process.

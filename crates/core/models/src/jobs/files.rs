@@ -5,13 +5,13 @@ use std::ops::ControlFlow;
 
 use quorate_store::Tables;
 
+use super::apply_context::{ActionResult, ActionStop, ApplyContext, SLICE_OVERFLOW_COUNT};
 use super::command::JsonDocument;
 use super::ids::ObjectNumber;
-use super::objects::{self, StoredObject, NamedObject as _, ObjectKind};
 use super::object_rows::{File, Snapshot};
+use super::objects::{self, NamedObject as _, ObjectKind, StoredObject};
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
-use super::apply_context::{ApplyContext, SLICE_OVERFLOW_COUNT, ActionResult, ActionStop};
 use super::{access, colonies, numbering};
 
 /// Returns the latest revision of each file with this label, sorted by name.
@@ -36,7 +36,12 @@ pub fn labels(tables: &Tables, colony: ObjectNumber) -> BTreeMap<Name, usize> {
     labels
 }
 
-pub(super) fn add_file(context: &mut ApplyContext<'_>, colony: &Name, file: &File, document: &JsonDocument) -> ActionResult {
+pub(super) fn add_file(
+    context: &mut ApplyContext<'_>,
+    colony: &Name,
+    file: &File,
+    document: &JsonDocument,
+) -> ActionResult {
     let (colony, _) = access::member(context.tables, colony, context.sender, true)?;
     let file = File { colony: colony.number, added: context.now(), ..file.clone() };
     let number = numbering::next_number(context);
@@ -45,19 +50,29 @@ pub(super) fn add_file(context: &mut ApplyContext<'_>, colony: &Name, file: &Fil
 }
 
 pub(super) fn remove_file(context: &mut ApplyContext<'_>, number: ObjectNumber) -> ActionResult {
-    let file: StoredObject<File> = objects::get(context.tables, number).ok_or_else(|| ActionStop::not_found(ObjectKind::File))?;
+    let file: StoredObject<File> =
+        objects::get(context.tables, number).ok_or_else(|| ActionStop::not_found(ObjectKind::File))?;
     context.member_of(file.value.colony)?;
     objects::remove(context.tables, &file);
     Ok(JobsResult::Done)
 }
 
 /// Removes all revisions of a file.
-pub(super) fn remove_files(context: &mut ApplyContext<'_>, colony: &Name, label: &Name, name: &Name) -> ActionResult {
+pub(super) fn remove_files(
+    context: &mut ApplyContext<'_>,
+    colony: &Name,
+    label: &Name,
+    name: &Name,
+) -> ActionResult {
     let (colony, _) = access::member(context.tables, colony, context.sender, true)?;
     let mut revisions = Vec::new();
     objects::list::<File>(context.tables, colony.number, &Name::keys(&[label, name]), |file| {
         revisions.push(file);
-        if revisions.len() < SLICE_OVERFLOW_COUNT { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if revisions.len() < SLICE_OVERFLOW_COUNT {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
     });
     for file in revisions {
         context.charge_record()?;
@@ -67,7 +82,12 @@ pub(super) fn remove_files(context: &mut ApplyContext<'_>, colony: &Name, label:
 }
 
 /// Records which files the label and its sublabels currently contain.
-pub(super) fn add_snapshot(context: &mut ApplyContext<'_>, colony: &Name, label: &Name, name: &Name) -> ActionResult {
+pub(super) fn add_snapshot(
+    context: &mut ApplyContext<'_>,
+    colony: &Name,
+    label: &Name,
+    name: &Name,
+) -> ActionResult {
     let (colony, _) = access::member(context.tables, colony, context.sender, true)?;
     let snapshot =
         Snapshot { colony: colony.number, label: label.clone(), name: name.clone(), added: context.now() };
@@ -76,7 +96,8 @@ pub(super) fn add_snapshot(context: &mut ApplyContext<'_>, colony: &Name, label:
     }
     let root = label.as_str().trim_end_matches('/');
     let is_below = |candidate: &Name| {
-        candidate.as_str() == root || candidate.as_str().strip_prefix(root).is_some_and(|rest| rest.starts_with('/'))
+        candidate.as_str() == root
+            || candidate.as_str().strip_prefix(root).is_some_and(|rest| rest.starts_with('/'))
     };
     let labels = labels(context.tables, colony.number);
     let numbers: Vec<ObjectNumber> = labels
@@ -98,7 +119,9 @@ pub(super) fn remove_snapshot(context: &mut ApplyContext<'_>, number: ObjectNumb
 
 pub(super) fn remove_snapshots(context: &mut ApplyContext<'_>, colony: &Name) -> ActionResult {
     let (colony, _) = access::member(context.tables, colony, context.sender, true)?;
-    for number in objects::first_numbers(context.tables, ObjectKind::Snapshot, colony.number, SLICE_OVERFLOW_COUNT) {
+    for number in
+        objects::first_numbers(context.tables, ObjectKind::Snapshot, colony.number, SLICE_OVERFLOW_COUNT)
+    {
         context.charge_record()?;
         if let Some(snapshot) = objects::get::<Snapshot>(context.tables, number) {
             objects::remove(context.tables, &snapshot);

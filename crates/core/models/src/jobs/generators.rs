@@ -2,16 +2,16 @@
 
 use quorate_store::Tables;
 
+use super::apply_context::{ActionResult, ActionStop, ApplyContext};
 use super::command::{NewGenerator, WorkflowTemplate};
 use super::ids::ObjectNumber;
 use super::indexes::{self, DeadlineClock, DeadlineKind};
-use super::objects::{self, StoredObject, ObjectKind};
+use super::lifecycle::{self, Initiator};
 use super::object_rows::Generator;
+use super::objects::{self, ObjectKind, StoredObject};
 use super::process::deadline;
 use super::result::JobsResult;
 use super::tables::JOBS_PACKED;
-use super::apply_context::{ApplyContext, ActionResult, ActionStop};
-use super::lifecycle::{self, Initiator};
 use super::workflows::{self, WorkflowInput};
 use super::{access, numbering, rows};
 
@@ -101,7 +101,8 @@ fn load_packed(
 ) -> Result<(WorkflowTemplate, Vec<String>), ActionStop> {
     let keys = rows::keys_with_prefix(context.tables, JOBS_PACKED, &generator.number.key(), usize::MAX);
     let locations = keys.iter().filter_map(|key| context.tables.get(JOBS_PACKED, key)?.body);
-    let template = WorkflowTemplate::decode(context.bodies(generator.body)?.first().expect("a generator has a body"));
+    let template =
+        WorkflowTemplate::decode(context.bodies(generator.body)?.first().expect("a generator has a body"));
     // The API does not let clients pack this much, but imported data may exceed the limit.
     let bytes_max = rows::COPIED_BYTES_MAX / template.root_count() as u64;
     let arguments = context.bodies(rows::take_within_bytes(locations, bytes_max))?;
@@ -120,8 +121,13 @@ fn start_generator(
     let input_spec = WorkflowInput { arguments: &arguments, ..WorkflowInput::default() };
     workflows::start_graph(context, generator.value.colony, &template.jobs, &initiator, &input_spec);
     remove_packed(context.tables, generator.number);
-    let after =
-        Generator { packed: 0, first_pack: 0, last_run: context.now(), deadline: 0, ..generator.value.clone() };
+    let after = Generator {
+        packed: 0,
+        first_pack: 0,
+        last_run: context.now(),
+        deadline: 0,
+        ..generator.value.clone()
+    };
     set_generator(context.tables, generator, after);
 }
 
@@ -133,7 +139,9 @@ fn remove_packed(tables: &mut Tables, generator: ObjectNumber) {
 
 /// Starts a generator whose timeout has passed according to the leader.
 pub(super) fn flush_generator(context: &mut ApplyContext<'_>, number: ObjectNumber) -> ActionResult {
-    let Some(generator) = objects::get::<Generator>(context.tables, number) else { return Ok(JobsResult::Done) };
+    let Some(generator) = objects::get::<Generator>(context.tables, number) else {
+        return Ok(JobsResult::Done);
+    };
     let is_due = (1..=context.timestamps.cluster_time.0).contains(&generator.value.deadline);
     if is_due && generator.value.packed > 0 {
         let (template, arguments) = load_packed(context, &generator)?;
@@ -151,6 +159,13 @@ pub(super) fn remove_generator(context: &mut ApplyContext<'_>, number: ObjectNum
 
 pub(super) fn drop_generator(tables: &mut Tables, generator: &StoredObject<Generator>) {
     remove_packed(tables, generator.number);
-    indexes::set_deadline(tables, DeadlineClock::Cluster, DeadlineKind::Generator, generator.number, generator.value.deadline, 0);
+    indexes::set_deadline(
+        tables,
+        DeadlineClock::Cluster,
+        DeadlineKind::Generator,
+        generator.number,
+        generator.value.deadline,
+        0,
+    );
     objects::remove(tables, generator);
 }

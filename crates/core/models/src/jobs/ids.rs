@@ -27,7 +27,9 @@ impl ObjectNumber {
 
     /// Decodes the number from the first eight bytes of a key.
     pub(super) fn from_key(key: &[u8]) -> Self {
-        Self(u64::from_be_bytes(key[..NUMBER_BYTES].try_into().expect("the key starts with an 8-byte number")))
+        Self(u64::from_be_bytes(
+            key[..NUMBER_BYTES].try_into().expect("the key starts with an 8-byte number"),
+        ))
     }
 }
 

@@ -9,23 +9,23 @@ use quorate_store::Tables;
 use serde::{Deserialize, Serialize};
 
 use super::aliases::{self, number_by_alias};
+use super::apply_context::{ActionResult, ApplyContext};
 use super::command::{JobSpec, JsonDocument, ProcessOutcome, WorkflowTemplate};
-use super::graph::{ProcessGraph, GraphBody};
-use super::ids::{ObjectId, Identity, ObjectNumber};
+use super::graph::{GraphBody, ProcessGraph};
+use super::ids::{Identity, ObjectId, ObjectNumber};
 use super::indexes::{self, DeadlineClock, DeadlineKind};
-use super::objects::{self, NamedObject, ObjectKind};
+use super::lifecycle::{self, Initiator, ProcessOrigin};
 use super::object_rows::{
-    Blueprint, BlueprintChange, Colony, Cron, BlueprintDefinition, Executor, ExecutorState, File, Function, Generator,
-    Location, Snapshot, User,
+    Blueprint, BlueprintChange, BlueprintDefinition, Colony, Cron, Executor, ExecutorState, File, Function,
+    Generator, Location, Snapshot, User,
 };
+use super::objects::{self, NamedObject, ObjectKind};
 use super::process::{Process, ProcessState, deadline, priority_time};
 use super::query::{get_graph, get_process};
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::space::{self, SpaceChange};
 use super::tables::JOBS_SINGLETONS;
-use super::apply_context::{ApplyContext, ActionResult};
-use super::lifecycle::{self, Initiator, ProcessOrigin};
 use super::{access, attributes, colonies, generators, logs, numbering, workflows};
 
 const KEY: &[u8] = b"import";
@@ -147,7 +147,8 @@ pub(super) fn import(context: &mut ApplyContext<'_>, batch: &ImportBatch) -> Act
         _ => return Err(JobsRejection::OutOfSequence.into()),
     };
     let is_existing_colony = |item: &ImportItem| {
-        matches!(item.object, ImportedObject::Colony { .. }) && access::colony(context.tables, &item.colony).is_ok()
+        matches!(item.object, ImportedObject::Colony { .. })
+            && access::colony(context.tables, &item.colony).is_ok()
     };
     if batch.items.iter().flatten().any(is_existing_colony) {
         return Err(JobsRejection::Exists(ObjectKind::Colony).into());
@@ -169,13 +170,23 @@ fn import_item(context: &mut ApplyContext<'_>, ImportItem { colony, id, object }
             colonies::add_object(context, &Colony { name: name.clone(), id: owner, paused: false }, b"")
                 .ok()?
         }
-        ImportedObject::User(row, json) => import_member(context, row.id, &User { colony: colony?, ..row }, &json)?,
+        ImportedObject::User(row, json) => {
+            import_member(context, row.id, &User { colony: colony?, ..row }, &json)?
+        }
         ImportedObject::Executor(row, json) => import_executor(context, colony?, row, &json)?,
-        ImportedObject::Location(row, json) => import_object(context, &Location { colony: colony?, ..row }, &json)?,
-        ImportedObject::Function(row, json) => import_object(context, &Function { colony: colony?, ..row }, &json)?,
+        ImportedObject::Location(row, json) => {
+            import_object(context, &Location { colony: colony?, ..row }, &json)?
+        }
+        ImportedObject::Function(row, json) => {
+            import_object(context, &Function { colony: colony?, ..row }, &json)?
+        }
         ImportedObject::File(row, json) => import_object(context, &File { colony: colony?, ..row }, &json)?,
-        ImportedObject::Definition(row, json) => import_object(context, &BlueprintDefinition { colony: colony?, ..row }, &json)?,
-        ImportedObject::Blueprint(row, json) => import_object(context, &Blueprint { colony: colony?, ..row }, &json)?,
+        ImportedObject::Definition(row, json) => {
+            import_object(context, &BlueprintDefinition { colony: colony?, ..row }, &json)?
+        }
+        ImportedObject::Blueprint(row, json) => {
+            import_object(context, &Blueprint { colony: colony?, ..row }, &json)?
+        }
         ImportedObject::Snapshot { row, files } => {
             let files: Vec<ObjectNumber> =
                 files.into_iter().filter_map(|file| number_by_alias(context.tables, file)).collect();
@@ -189,7 +200,14 @@ fn import_item(context: &mut ApplyContext<'_>, ImportItem { colony, id, object }
             let previous = previous.and_then(|graph| number_by_alias(context.tables, graph));
             let cron = Cron { colony: colony?, previous, ..row };
             let number = colonies::add_object(context, &cron, &rows::encode(&workflow)).ok()?;
-            indexes::set_deadline(context.tables, DeadlineClock::Wall, DeadlineKind::Cron, number, 0, cron.next_run);
+            indexes::set_deadline(
+                context.tables,
+                DeadlineClock::Wall,
+                DeadlineKind::Cron,
+                number,
+                0,
+                cron.next_run,
+            );
             number
         }
         ImportedObject::Generator(row, workflow) => {
@@ -201,8 +219,12 @@ fn import_item(context: &mut ApplyContext<'_>, ImportItem { colony, id, object }
             generators::add_argument(context, &generator, &argument);
             return Some(());
         }
-        ImportedObject::Process(imported) => import_process(context, colony?, *id, &imported, &ProcessOrigin::default()),
-        ImportedObject::Graph { initiator, times, members } => import_graph(context, colony?, &initiator, times, &members)?,
+        ImportedObject::Process(imported) => {
+            import_process(context, colony?, *id, &imported, &ProcessOrigin::default())
+        }
+        ImportedObject::Graph { initiator, times, members } => {
+            import_graph(context, colony?, &initiator, times, &members)?
+        }
         ImportedObject::Log { process, executor, time_ns, message } => {
             let colony = colony?;
             let exists = |number: &ObjectNumber| {
@@ -221,7 +243,11 @@ fn import_item(context: &mut ApplyContext<'_>, ImportItem { colony, id, object }
     Some(())
 }
 
-fn import_object(context: &mut ApplyContext<'_>, row: &impl NamedObject, document: &JsonDocument) -> Option<ObjectNumber> {
+fn import_object(
+    context: &mut ApplyContext<'_>,
+    row: &impl NamedObject,
+    document: &JsonDocument,
+) -> Option<ObjectNumber> {
     colonies::add_object(context, row, document.0.as_bytes()).ok()
 }
 
@@ -264,7 +290,11 @@ fn import_process(
 ) -> ObjectNumber {
     let executor = colonies::find_by_name::<Executor>(context.tables, colony, &imported.executor).ok();
     let exists = executor.as_ref().is_some_and(|stored| stored.value.state != ExecutorState::Unregistered);
-    let state = if imported.state == ProcessState::Running && !exists { ProcessState::Waiting } else { imported.state };
+    let state = if imported.state == ProcessState::Running && !exists {
+        ProcessState::Waiting
+    } else {
+        imported.state
+    };
     let initiator = Initiator { id: imported.initiator, name: imported.initiator_name.clone() };
     let ProcessTimes { submitted, started, ended } = imported.times;
     let now = context.timestamps.cluster_time.0;
@@ -276,7 +306,9 @@ fn import_process(
         let running = Process { queued: submitted, started, executor, ..waiting.clone() };
         match state {
             ProcessState::Waiting => waiting,
-            ProcessState::Running => Process { deadline: deadline(now, imported.job.limits.run_secs), ..running },
+            ProcessState::Running => {
+                Process { deadline: deadline(now, imported.job.limits.run_secs), ..running }
+            }
             _ => Process { ended, deadline: 0, placement: None, ..running },
         }
     });
@@ -302,8 +334,11 @@ fn import_graph(
     if members.is_empty() {
         return None;
     }
-    let graph =
-        workflows::add_graph(context, &ProcessGraph { colony, submitted: times.submitted, ..ProcessGraph::default() }, initiator);
+    let graph = workflows::add_graph(
+        context,
+        &ProcessGraph { colony, submitted: times.submitted, ..ProcessGraph::default() },
+        initiator,
+    );
     let mut numbers = Vec::with_capacity(members.len());
     for (id, imported) in members {
         let is_open = |parent: &u32| members[*parent as usize].1.state != ProcessState::Successful;
@@ -317,7 +352,12 @@ fn import_graph(
         );
         numbers.push(number);
     }
-    workflows::connect_all(context.tables, graph, members.iter().map(|(_, imported)| &imported.job), &numbers);
+    workflows::connect_all(
+        context.tables,
+        graph,
+        members.iter().map(|(_, imported)| &imported.job),
+        &numbers,
+    );
     let before = get_graph(context.tables, graph)?;
     let ended = if before.is_finished() { times.ended } else { 0 };
     indexes::update_graph(

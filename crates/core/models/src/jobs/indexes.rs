@@ -5,15 +5,15 @@
 
 use quorate_store::Tables;
 
+use super::apply_context::ApplyContext;
 use super::backlog::{self, HistoryItem};
 use super::feed::{JobsEvent, JobsEventKind};
 use super::graph::ProcessGraph;
 use super::ids::ObjectNumber;
-use super::queues::{self, sortable_bytes};
 use super::object_rows::Executor;
 use super::process::{Process, ProcessState};
+use super::queues::{self, sortable_bytes};
 use super::tables::{JOBS_DEADLINES, JOBS_GRAPHS, JOBS_LISTS, JOBS_PROCESSES};
-use super::apply_context::ApplyContext;
 use super::{aliases, attempts, crons, objects, rows};
 
 /// The kind of object in a list.
@@ -32,7 +32,13 @@ pub(super) fn list_prefix(kind: ListKind, colony: ObjectNumber, state: ProcessSt
 }
 
 /// Returns the key of a list entry. `sort_key` is the sort key: a time in nanoseconds, or a priority time.
-fn list_key(kind: ListKind, colony: ObjectNumber, state: ProcessState, sort_key: i64, number: ObjectNumber) -> Vec<u8> {
+fn list_key(
+    kind: ListKind,
+    colony: ObjectNumber,
+    state: ProcessState,
+    sort_key: i64,
+    number: ObjectNumber,
+) -> Vec<u8> {
     let mut key = list_prefix(kind, colony, state);
     key.extend_from_slice(&sortable_bytes(sort_key));
     key.extend_from_slice(&number.key());
@@ -73,7 +79,12 @@ impl DeadlineKind {
 pub(super) const DEADLINE_BYTES: usize = 18;
 
 /// Returns the key of a deadline. A time of 0 means no deadline.
-pub(super) fn deadline_key(clock: DeadlineClock, time: u64, kind: DeadlineKind, number: ObjectNumber) -> [u8; DEADLINE_BYTES] {
+pub(super) fn deadline_key(
+    clock: DeadlineClock,
+    time: u64,
+    kind: DeadlineKind,
+    number: ObjectNumber,
+) -> [u8; DEADLINE_BYTES] {
     let mut key = [0; DEADLINE_BYTES];
     key[0] = clock as u8;
     key[1..9].copy_from_slice(&time.to_be_bytes());
@@ -134,7 +145,14 @@ pub(super) fn update_process(
         queues::enqueue(context.tables, number, after);
     }
     let deadline = |process: Option<&Process>| process.map_or(0, |process| process.deadline);
-    set_deadline(context.tables, DeadlineClock::Cluster, DeadlineKind::Process, number, deadline(before), deadline(after));
+    set_deadline(
+        context.tables,
+        DeadlineClock::Cluster,
+        DeadlineKind::Process,
+        number,
+        deadline(before),
+        deadline(after),
+    );
     update_executor_load(context.tables, before, after);
     match after {
         Some(after) => {

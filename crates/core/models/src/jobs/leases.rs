@@ -5,16 +5,16 @@
 
 use quorate_store::Tables;
 
+use super::apply_context::{ActionResult, ApplyContext};
 use super::ids::{Identity, ObjectNumber};
 use super::indexes::{self, DeadlineClock, DeadlineKind};
-use super::objects::{self, StoredObject};
 use super::object_rows::Executor;
+use super::objects::{self, StoredObject};
 use super::policy::{JobsPolicy, policy};
 use super::process::NANOS_PER_SECOND;
 use super::result::JobsResult;
 use super::tables::{JOBS_IDENTITIES, JOBS_LEASES};
-use super::apply_context::{ApplyContext, ActionResult};
-use super::{executors, rows, lifecycle};
+use super::{executors, lifecycle, rows};
 
 impl JobsPolicy {
     /// Returns the minimum interval between lease renewals. Leases are extended by this amount to compensate.
@@ -37,7 +37,11 @@ pub fn busy_executors(tables: &Tables, identity: Identity) -> Vec<StoredObject<E
 
 pub(super) fn renew_leases(context: &mut ApplyContext<'_>) -> ActionResult {
     for executor in busy_executors(context.tables, context.sender) {
-        objects::update(context.tables, executor.number, &Executor { last_seen: context.now(), ..executor.value });
+        objects::update(
+            context.tables,
+            executor.number,
+            &Executor { last_seen: context.now(), ..executor.value },
+        );
         extend_lease(context, executor.number);
     }
     Ok(JobsResult::Done)
@@ -65,7 +69,13 @@ fn drop_lease(tables: &mut Tables, executor: ObjectNumber) {
 pub(super) fn expire_lease(context: &mut ApplyContext<'_>, executor: ObjectNumber) {
     drop_lease(context.tables, executor);
     let executor = objects::get(context.tables, executor).filter(|_| policy(context.tables).lease_secs > 0);
-    for process in executor.map(|executor| executors::processes_run_by(context.tables, &executor)).unwrap_or_default() {
-        lifecycle::time_out(context, process, "The executor's lease expired because it stopped contacting the server");
+    for process in
+        executor.map(|executor| executors::processes_run_by(context.tables, &executor)).unwrap_or_default()
+    {
+        lifecycle::time_out(
+            context,
+            process,
+            "The executor's lease expired because it stopped contacting the server",
+        );
     }
 }

@@ -3,20 +3,22 @@
 use quorate_store::Tables;
 
 use super::access::{self, ColonyMember};
+use super::apply_context::{ActionResult, ActionStop, ApplyContext};
 use super::backlog::{self, HistoryItem};
-use super::command::{AssignAttempt, JobSpec, ProcessOutcome, JobsSettings};
+use super::command::{AssignAttempt, JobSpec, JobsSettings, ProcessOutcome};
 use super::feed::{JobsEvent, JobsEventKind};
 use super::ids::{Identity, ObjectNumber};
 use super::indexes::{self, DeadlineClock, DeadlineKind, parse_deadline};
-use super::queues::{self, Resources};
 use super::object_rows::{Executor, ExecutorState, Function};
-use super::process::{NANOS_PER_SECOND, Process, ProcessState, ProcessBody, ProcessTags, deadline, priority_time};
+use super::process::{
+    NANOS_PER_SECOND, Process, ProcessBody, ProcessState, ProcessTags, deadline, priority_time,
+};
 use super::query::{count_processes, get_process};
+use super::queues::{self, Resources};
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::space::{self, SpaceChange};
 use super::tables::{JOBS_DEADLINES, JOBS_OUTCOMES, JOBS_PROCESSES};
-use super::apply_context::{ApplyContext, ActionResult, ActionStop};
 use super::{
     attempts, channels, colonies, executors, leases, numbering, objects, policy, removal, workflows,
 };
@@ -53,10 +55,15 @@ pub(super) fn submit(context: &mut ApplyContext<'_>, colony: &Name, job: &JobSpe
 
 /// Rejects the command if `additional` additional processes would exceed the colony's limit of open
 /// processes.
-pub(super) fn check_capacity(context: &ApplyContext<'_>, colony: ObjectNumber, additional: usize) -> Result<(), JobsRejection> {
+pub(super) fn check_capacity(
+    context: &ApplyContext<'_>,
+    colony: ObjectNumber,
+    additional: usize,
+) -> Result<(), JobsRejection> {
     let open_max = context.meta.settings.open_max;
     let open = || {
-        count_processes(context.tables, colony, ProcessState::Waiting) + count_processes(context.tables, colony, ProcessState::Running)
+        count_processes(context.tables, colony, ProcessState::Waiting)
+            + count_processes(context.tables, colony, ProcessState::Running)
     };
     let is_full = open_max > 0 && open() + additional as u64 > u64::from(open_max);
     if is_full { Err(JobsRejection::ColonyFull(open_max)) } else { Ok(()) }
@@ -115,7 +122,12 @@ pub(super) fn create_as(
     number
 }
 
-pub(super) fn assign(context: &mut ApplyContext<'_>, colony: &Name, attempt: AssignAttempt, offer: Resources) -> ActionResult {
+pub(super) fn assign(
+    context: &mut ApplyContext<'_>,
+    colony: &Name,
+    attempt: AssignAttempt,
+    offer: Resources,
+) -> ActionResult {
     let (colony, member) = access::member(context.tables, colony, context.sender, true)?;
     let ColonyMember::Executor(executor) = member else { return Err(JobsRejection::NotAnExecutor.into()) };
     if let Some(process) = attempts::assigned_by(context.tables, &executor, attempt)
@@ -123,7 +135,8 @@ pub(super) fn assign(context: &mut ApplyContext<'_>, colony: &Name, attempt: Ass
     {
         return Ok(JobsResult::Assigned(process));
     }
-    let first = queues::first_assignable(context.tables, &executor.value, offer).filter(|_| !colony.value.paused);
+    let first =
+        queues::first_assignable(context.tables, &executor.value, offer).filter(|_| !colony.value.paused);
     if let Some(number) = first {
         start(context, number, executor.number);
         attempts::record_attempt(context.tables, executor.number, attempt, number);
@@ -131,7 +144,11 @@ pub(super) fn assign(context: &mut ApplyContext<'_>, colony: &Name, attempt: Ass
     // Reread the executor, because starting the process changed its running count.
     let executor: objects::StoredObject<Executor> =
         objects::get(context.tables, executor.number).expect("the executor was just looked up");
-    objects::update(context.tables, executor.number, &Executor { last_seen: context.now(), ..executor.value });
+    objects::update(
+        context.tables,
+        executor.number,
+        &Executor { last_seen: context.now(), ..executor.value },
+    );
     leases::extend_lease(context, executor.number);
     Ok(match first {
         Some(process) => JobsResult::Assigned(process),
@@ -176,7 +193,11 @@ fn requeue(context: &mut ApplyContext<'_>, number: ObjectNumber, before: &Proces
     indexes::update_process(context, number, Some(before), Some(&waiting));
 }
 
-pub(super) fn unassign(context: &mut ApplyContext<'_>, process: ObjectNumber, attempt: AssignAttempt) -> ActionResult {
+pub(super) fn unassign(
+    context: &mut ApplyContext<'_>,
+    process: ObjectNumber,
+    attempt: AssignAttempt,
+) -> ActionResult {
     let (before, member) = context.process_and_member(process)?;
     let ColonyMember::Executor(executor) = member else { return Err(JobsRejection::NotAnExecutor.into()) };
     if attempts::assigned_by(context.tables, &executor, attempt) == Some(process) {
@@ -196,7 +217,10 @@ fn own_process(context: &ApplyContext<'_>, number: ObjectNumber) -> Result<Proce
 }
 
 /// Returns the process if the sender is running it.
-pub(super) fn running_process(context: &ApplyContext<'_>, number: ObjectNumber) -> Result<Process, ActionStop> {
+pub(super) fn running_process(
+    context: &ApplyContext<'_>,
+    number: ObjectNumber,
+) -> Result<Process, ActionStop> {
     let process = own_process(context, number)?;
     if process.state == ProcessState::Running { Ok(process) } else { Err(JobsRejection::NotRunning.into()) }
 }
@@ -216,7 +240,11 @@ pub(super) fn put_outcome(tables: &mut Tables, number: ObjectNumber, outcome: &P
     }
 }
 
-pub(super) fn close(context: &mut ApplyContext<'_>, number: ObjectNumber, outcome: &ProcessOutcome) -> ActionResult {
+pub(super) fn close(
+    context: &mut ApplyContext<'_>,
+    number: ObjectNumber,
+    outcome: &ProcessOutcome,
+) -> ActionResult {
     let before = own_process(context, number)?;
     match (before.state, outcome) {
         (ProcessState::Running, _) => {}
@@ -244,7 +272,12 @@ fn finish(context: &mut ApplyContext<'_>, number: ObjectNumber, before: &Process
 }
 
 /// Moves a process to the given final state.
-pub(super) fn end(context: &mut ApplyContext<'_>, number: ObjectNumber, before: &Process, state: ProcessState) {
+pub(super) fn end(
+    context: &mut ApplyContext<'_>,
+    number: ObjectNumber,
+    before: &Process,
+    state: ProcessState,
+) {
     let ended = Process { state, ended: context.now(), deadline: 0, placement: None, ..before.clone() };
     if !(planted!(LeaveOutOfHistory) && state == ProcessState::Failed) {
         backlog::add_to_backlog(context, HistoryItem::Process(number));
@@ -295,7 +328,9 @@ pub(super) fn configure(context: &mut ApplyContext<'_>, settings: JobsSettings) 
 /// Expires everything whose deadline has passed at this entry's cluster time.
 pub(super) fn expire(context: &mut ApplyContext<'_>) -> ActionResult {
     for _ in 0..EXPIRED_PER_COMMAND_MAX {
-        let Some((time, kind, number)) = first_deadline(context.tables, DeadlineClock::Cluster) else { break };
+        let Some((time, kind, number)) = first_deadline(context.tables, DeadlineClock::Cluster) else {
+            break;
+        };
         if time > context.timestamps.cluster_time.0 {
             break;
         }
@@ -328,7 +363,9 @@ pub(super) fn time_out(context: &mut ApplyContext<'_>, number: ObjectNumber, rea
     let failure = |message: &str| ProcessOutcome::Failure { errors: format!("[\"{message}\"]") };
     let may_retry = u32::try_from(before.limits.retries).map_or(true, |retries| before.retries < retries);
     match before.state {
-        ProcessState::Running if may_retry => requeue(context, number, &before, before.retries.saturating_add(1)),
+        ProcessState::Running if may_retry => {
+            requeue(context, number, &before, before.retries.saturating_add(1))
+        }
         ProcessState::Running => finish(context, number, &before, &failure(reason)),
         _ => finish(context, number, &before, &failure("Maximum waiting time limit exceeded")),
     }

@@ -8,6 +8,7 @@ use quorate_store::{BodyLocation, RecordOwners, Tables};
 use serde::{Deserialize, Serialize};
 
 use super::access::{self, ColonyMember};
+use super::apply_context::{ActionResult, ActionStop, ApplyContext};
 use super::backlog::{self, HistoryItem};
 use super::ids::ObjectNumber;
 use super::object_rows::Executor;
@@ -16,7 +17,6 @@ use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::space::{self, SpaceChange};
 use super::tables::JOBS_LOGS;
-use super::apply_context::{ApplyContext, ActionResult, ActionStop};
 use super::{colonies, lifecycle};
 
 const BY_PROCESS: u8 = 0;
@@ -164,13 +164,18 @@ pub(super) fn add_executor_log(
 
 /// Removes a colony's oldest log messages: those older than `limit`, and those in excess of the maximum
 /// count.
-pub(super) fn sweep_logs(context: &mut ApplyContext<'_>, colony: ObjectNumber, limit: u64) -> Result<(), ActionStop> {
+pub(super) fn sweep_logs(
+    context: &mut ApplyContext<'_>,
+    colony: ObjectNumber,
+    limit: u64,
+) -> Result<(), ActionStop> {
     let logs_max = u64::from(policy(context.tables).logs_max);
     if logs_max == 0 {
         return Ok(());
     }
     let (colony_prefix, unwritten) = (prefix(BY_COLONY, colony), backlog::unwritten_since(context.tables));
-    let mut count = context.tables.count(JOBS_LOGS, &colony_prefix, rows::prefix_end(&colony_prefix).as_deref());
+    let mut count =
+        context.tables.count(JOBS_LOGS, &colony_prefix, rows::prefix_end(&colony_prefix).as_deref());
     remove_oldest_logs(context, colony, |_, time_ns| {
         count -= 1;
         time_ns < unwritten && (time_ns < limit || count >= logs_max)
@@ -190,7 +195,9 @@ pub(super) fn remove_oldest_logs(
             break;
         }
         context.charge_record()?;
-        let row: LogRow = rows::decode(context.tables.get(JOBS_LOGS, &oldest).expect("the key was just returned by a scan").row);
+        let row: LogRow = rows::decode(
+            context.tables.get(JOBS_LOGS, &oldest).expect("the key was just returned by a scan").row,
+        );
         if row.process.0 != 0 {
             context.tables.remove(JOBS_LOGS, &[&prefix(BY_PROCESS, row.process), time_and_sequence].concat());
         }
@@ -219,6 +226,9 @@ pub(super) fn remove_process_logs(
 
 /// Removes the remaining logs of a colony. These are executor logs, since process logs were removed with
 /// their processes.
-pub(super) fn remove_colony_logs(context: &mut ApplyContext<'_>, colony: ObjectNumber) -> Result<(), ActionStop> {
+pub(super) fn remove_colony_logs(
+    context: &mut ApplyContext<'_>,
+    colony: ObjectNumber,
+) -> Result<(), ActionStop> {
     remove_oldest_logs(context, colony, |_, _| true)
 }

@@ -17,15 +17,16 @@
 
 mod access;
 mod aliases;
+mod apply_context;
 mod attempts;
 mod attributes;
 mod backlog;
 mod blueprints;
 mod channels;
 mod codec;
+mod colonies;
 mod command;
 mod crons;
-mod colonies;
 mod dispatch;
 mod executors;
 mod feed;
@@ -35,17 +36,18 @@ mod graph;
 mod ids;
 pub mod import;
 mod indexes;
-mod queues;
 mod leases;
+mod lifecycle;
 mod logs;
 mod model;
 mod nonces;
 mod numbering;
-mod objects;
 mod object_rows;
+mod objects;
 mod policy;
 mod process;
 mod query;
+mod queues;
 mod removal;
 mod result;
 mod rows;
@@ -53,43 +55,41 @@ mod schedule;
 mod space;
 pub mod tables;
 mod timer;
-mod apply_context;
-mod lifecycle;
 mod workflows;
 
-pub use access::{AccessDenied, ColonyMember, check_colony_owner, member, check_server_owner};
+pub use access::{AccessDenied, ColonyMember, check_colony_owner, check_server_owner, member};
 pub use aliases::{id_of, number_by_alias};
 pub use attributes::{attribute_id, process_of_attribute};
-pub use backlog::{HistoryItem, BacklogEntry, backlog, last_position, written_position};
+pub use backlog::{BacklogEntry, HistoryItem, backlog, last_position, written_position};
 pub use blueprints::reconcile_cron_name;
 pub use channels::{CHANNEL_ENTRIES_MAX, CHANNEL_PAYLOAD_BYTES_MAX, ChannelEntry, entries};
 pub use codec::{DecodeError, decode, encode};
 pub use command::{
-    JobsAction, AssignAttempt, NewChild, Command, GRAPH_PROCESSES_MAX, JobSpec, JsonDocument, NewBlueprint, NewCron, NewGenerator,
-    ProcessOutcome, WorkflowTemplate, JobsSettings, Selection,
+    AssignAttempt, Command, GRAPH_PROCESSES_MAX, JobSpec, JobsAction, JobsSettings, JsonDocument,
+    NewBlueprint, NewChild, NewCron, NewGenerator, ProcessOutcome, Selection, WorkflowTemplate,
 };
 pub use crons::concat_json_arrays;
-pub use feed::{JobsEvent, Feed, JobsEventKind};
+pub use feed::{Feed, JobsEvent, JobsEventKind};
 pub use files::{files, labels};
-pub use graph::{ProcessGraph, GraphBody};
-pub use ids::{ObjectId, Identity, ObjectNumber, Salt};
-pub use queues::{Resources, Placement, has_work, targets};
+pub use graph::{GraphBody, ProcessGraph};
+pub use ids::{Identity, ObjectId, ObjectNumber, Salt};
 pub use leases::busy_executors;
 pub use logs::{LogMessage, LogQuery, LogSource, log, logs};
 pub use model::Jobs;
 pub use nonces::{Nonce, is_known_identity};
 pub use numbering::number_at;
-pub use objects::{StoredObject, NamedObject, ObjectKind, find, get, list, count_objects};
 pub use object_rows::{
-    Blueprint, BlueprintChange, Colony, Cron, BlueprintDefinition, Executor, ExecutorState, File, Function, Generator,
-    Location, Snapshot, DurationStats, User,
+    Blueprint, BlueprintChange, BlueprintDefinition, Colony, Cron, DurationStats, Executor, ExecutorState,
+    File, Function, Generator, Location, Snapshot, User,
 };
+pub use objects::{NamedObject, ObjectKind, StoredObject, count_objects, find, get, list};
 pub use policy::{JobsPolicy, policy};
-pub use process::{ProcessLimits, Process, ProcessState, ProcessBody, ProcessTags};
+pub use process::{Process, ProcessBody, ProcessLimits, ProcessState, ProcessTags};
 pub use query::{
-    ColonyCounts, ListFilter, JobsMeta, attributes, counts, graph_and_body, get_graph, visit_graphs, members_of_graph, meta,
-    outcome, parents_and_children, process_and_body, get_process, visit_processes,
+    ColonyCounts, JobsMeta, ListFilter, attributes, counts, get_graph, get_process, graph_and_body,
+    members_of_graph, meta, outcome, parents_and_children, process_and_body, visit_graphs, visit_processes,
 };
+pub use queues::{Placement, Resources, has_work, targets};
 pub use result::{JobsRejection, JobsResult};
 pub use rows::{NAME_BYTES_MAX, Name, NameError};
 pub use schedule::{Schedule, ScheduleError};

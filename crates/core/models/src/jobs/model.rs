@@ -6,16 +6,18 @@ use bytes::Bytes;
 use quorate_ids::{ClusterTime, WallTime};
 use quorate_store::Tables;
 
+use super::apply_context::{ActionStop, ApplyContext};
 use super::codec::{KIND_BASE, decode};
-use super::feed::{JobsEvent, Feed};
+use super::feed::{Feed, JobsEvent};
 use super::indexes::{DeadlineClock, parse_deadline};
-use super::objects;
 use super::object_rows::Cron;
+use super::objects;
 use super::tables::JOBS_DEADLINES;
-use super::timer::{NextDeadline, NextCron, JobsTimer};
-use super::apply_context::{ApplyContext, ActionStop};
+use super::timer::{JobsTimer, NextCron, NextDeadline};
 use super::{Command, DecodeError, JobsResult, dispatch, rows, tables};
-use crate::{ApplyCursor, CommandKind, FeatureVersion, Model, ModelId, EntryTimestamps, ApplyStep, TableSpec};
+use crate::{
+    ApplyCursor, ApplyStep, CommandKind, EntryTimestamps, FeatureVersion, Model, ModelId, TableSpec,
+};
 
 /// The jobs model. It caches the earliest deadlines and collects the events of the command being applied.
 #[derive(Debug, Default)]
@@ -39,8 +41,11 @@ impl Jobs {
             let keys = rows::keys_with_prefix(tables, JOBS_DEADLINES, &[clock as u8], 1);
             keys.first().and_then(|key| parse_deadline(key))
         };
-        self.next_deadline =
-            earliest(DeadlineClock::Cluster).map(|(time, kind, number)| NextDeadline { at: ClusterTime(time), kind, number });
+        self.next_deadline = earliest(DeadlineClock::Cluster).map(|(time, kind, number)| NextDeadline {
+            at: ClusterTime(time),
+            kind,
+            number,
+        });
         let cron = earliest(DeadlineClock::Wall);
         let cached = self.next_cron.as_ref().map(|cron| (cron.planned.0, cron.number));
         if cron.map(|(planned, _, number)| (planned, number)) != cached {
@@ -55,8 +60,13 @@ impl Jobs {
 impl Model for Jobs {
     const ID: ModelId = ModelId::JOBS;
     const TABLES: &'static [TableSpec] = tables::TABLES;
-    const COMMAND_KINDS: &'static [CommandKind] =
-        &[CommandKind { model: Self::ID, first: KIND_BASE, last: KIND_BASE, version: 1, since: FeatureVersion::BASE }];
+    const COMMAND_KINDS: &'static [CommandKind] = &[CommandKind {
+        model: Self::ID,
+        first: KIND_BASE,
+        last: KIND_BASE,
+        version: 1,
+        since: FeatureVersion::BASE,
+    }];
     /// Boxed, so that it does not enlarge the enum that holds the commands of all models.
     type Command = Box<Command>;
     type CommandResult = JobsResult;

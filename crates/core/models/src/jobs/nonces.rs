@@ -9,12 +9,12 @@ use std::ops::ControlFlow;
 use quorate_store::Tables;
 use serde::{Deserialize, Serialize};
 
+use super::apply_context::ActionResult;
 use super::command::AssignAttempt;
 use super::ids::{Identity, ObjectNumber};
 use super::object_rows::Colony;
 use super::result::{JobsRejection, JobsResult};
 use super::tables::{JOBS_IDENTITIES, JOBS_NONCES};
-use super::apply_context::ActionResult;
 use super::{access, objects, rows};
 
 /// The maximum number of expired nonces removed each time a new one is added.

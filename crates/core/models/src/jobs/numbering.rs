@@ -8,8 +8,8 @@
 
 use quorate_ids::WallTime;
 
-use super::ids::ObjectNumber;
 use super::apply_context::ApplyContext;
+use super::ids::ObjectNumber;
 
 /// Allows about 61,000 objects per second. At a higher rate the numbers run ahead of the clock until it
 /// catches up.

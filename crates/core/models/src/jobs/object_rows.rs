@@ -214,14 +214,15 @@ objects! {
 mod tests {
     use quorate_store::ROW_BYTES_MAX;
 
-    use super::super::process::{ProcessLimits, Process, ProcessTags};
+    use super::super::process::{Process, ProcessLimits, ProcessTags};
     use super::*;
     use crate::jobs::{NAME_BYTES_MAX, Placement};
 
     /// An oversized row would crash every member, and again after each restart.
     #[test]
     fn largest_possible_rows_fit_the_row_limit() {
-        let name = || Name::try_from("n".repeat(NAME_BYTES_MAX)).expect("the name has exactly the maximum length");
+        let name =
+            || Name::try_from("n".repeat(NAME_BYTES_MAX)).expect("the name has exactly the maximum length");
         let (colony, identity, largest) = (ObjectNumber(u64::MAX), Identity([u8::MAX; 32]), u64::MAX);
         let executor = Executor {
             colony,

@@ -158,7 +158,12 @@ pub(super) fn remove<O: NamedObject>(tables: &mut Tables, stored: &StoredObject<
 }
 
 /// Returns the numbers of up to `max` objects of one kind.
-pub(super) fn first_numbers(tables: &Tables, kind: ObjectKind, colony: ObjectNumber, max: usize) -> Vec<ObjectNumber> {
+pub(super) fn first_numbers(
+    tables: &Tables,
+    kind: ObjectKind,
+    colony: ObjectNumber,
+    max: usize,
+) -> Vec<ObjectNumber> {
     let prefix = name_prefix(kind, colony);
     let keys = rows::keys_with_prefix(tables, JOBS_NAMES, &prefix, max);
     let number = |key: &Vec<u8>| tables.get(JOBS_NAMES, key).map(|entry| ObjectNumber::from_key(entry.row));

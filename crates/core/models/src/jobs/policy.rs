@@ -3,9 +3,9 @@
 use quorate_store::Tables;
 use serde::{Deserialize, Serialize};
 
+use super::apply_context::{ActionResult, ApplyContext};
 use super::result::JobsResult;
 use super::tables::{JOBS_BACKLOG, JOBS_SINGLETONS};
-use super::apply_context::{ApplyContext, ActionResult};
 use super::{removal, rows};
 
 const KEY: &[u8] = b"policy";

@@ -9,8 +9,8 @@ use super::command::JobsSettings;
 use super::graph::ProcessGraph;
 use super::ids::{Identity, ObjectNumber, Salt};
 use super::indexes::{ListKind, list_prefix};
-use super::queues::sortable_bytes;
 use super::process::{Process, ProcessState, ProcessTags};
+use super::queues::sortable_bytes;
 use super::rows;
 use super::tables::{
     JOBS_ATTRIBUTES, JOBS_EDGES, JOBS_GRAPHS, JOBS_LISTS, JOBS_META, JOBS_OUTCOMES, JOBS_PROCESSES,
@@ -89,7 +89,10 @@ pub(super) fn edges(tables: &Tables, from: ObjectNumber, role: EdgeKind) -> Vec<
 }
 
 #[must_use]
-pub fn parents_and_children(tables: &Tables, process: ObjectNumber) -> (Vec<ObjectNumber>, Vec<ObjectNumber>) {
+pub fn parents_and_children(
+    tables: &Tables,
+    process: ObjectNumber,
+) -> (Vec<ObjectNumber>, Vec<ObjectNumber>) {
     (edges(tables, process, EdgeKind::Parent), edges(tables, process, EdgeKind::Child))
 }
 
@@ -135,12 +138,20 @@ impl ListFilter {
 
 /// Visits processes in listing order: waiting ones by priority, running ones by start time, and closed ones
 /// newest first.
-pub fn visit_processes(tables: &Tables, filter: &ListFilter, mut visit: impl FnMut(ObjectNumber) -> ControlFlow<()>) {
+pub fn visit_processes(
+    tables: &Tables,
+    filter: &ListFilter,
+    mut visit: impl FnMut(ObjectNumber) -> ControlFlow<()>,
+) {
     scan(tables, ListKind::Process, filter, filter.state.is_closed(), &mut visit);
 }
 
 /// Visits workflows, newest first.
-pub fn visit_graphs(tables: &Tables, filter: &ListFilter, mut visit: impl FnMut(ObjectNumber) -> ControlFlow<()>) {
+pub fn visit_graphs(
+    tables: &Tables,
+    filter: &ListFilter,
+    mut visit: impl FnMut(ObjectNumber) -> ControlFlow<()>,
+) {
     scan(tables, ListKind::Graph, filter, true, &mut visit);
 }
 
@@ -159,7 +170,11 @@ fn scan(
     let end = rows::prefix_end(&prefix);
     let mut each = |key: &[u8], entry: quorate_store::RowRef<'_>| {
         let is_match = filter.tag_of.is_none_or(|tag| tag(&rows::decode(entry.row)) == filter.tag);
-        if is_match { visit(ObjectNumber::from_key(&key[key.len() - 8..])) } else { ControlFlow::Continue(()) }
+        if is_match {
+            visit(ObjectNumber::from_key(&key[key.len() - 8..]))
+        } else {
+            ControlFlow::Continue(())
+        }
     };
     if newest_first {
         tables.scan_reverse(JOBS_LISTS, &from, end.as_deref(), &mut each);

@@ -105,7 +105,11 @@ pub(super) fn dequeue(tables: &mut Tables, number: ObjectNumber, process: &Proce
 }
 
 /// Returns the first queued process that the executor may run with the resources in `offer`.
-pub(super) fn first_assignable(tables: &Tables, executor: &Executor, offer: Resources) -> Option<ObjectNumber> {
+pub(super) fn first_assignable(
+    tables: &Tables,
+    executor: &Executor,
+    offer: Resources,
+) -> Option<ObjectNumber> {
     let anywhere = Name::default();
     let locations =
         if executor.location.is_empty() { vec![&anywhere] } else { vec![&anywhere, &executor.location] };
@@ -114,8 +118,9 @@ pub(super) fn first_assignable(tables: &Tables, executor: &Executor, offer: Reso
         for name in [&anywhere, &executor.name] {
             let prefix = queue_prefix(executor.colony, &executor.kind, location, name);
             tables.scan(JOBS_QUEUES, &prefix, rows::prefix_end(&prefix).as_deref(), &mut |key, entry| {
-                let position: [u8; POSITION_BYTES] =
-                    key[prefix.len()..].try_into().expect("a queue key ends with the priority time and the process number");
+                let position: [u8; POSITION_BYTES] = key[prefix.len()..]
+                    .try_into()
+                    .expect("a queue key ends with the priority time and the process number");
                 if best.is_some_and(|best| best <= position) {
                     return ControlFlow::Break(());
                 }

@@ -9,23 +9,23 @@ use std::ops::ControlFlow;
 
 use quorate_store::TableId;
 
+use super::apply_context::{ActionResult, ActionStop, ApplyContext, SLICE_OVERFLOW_COUNT};
 use super::command::{JobsSettings, Selection};
 use super::ids::ObjectNumber;
 use super::indexes::{self, DeadlineClock, DeadlineKind, ListKind, list_prefix};
-use super::objects::{self, ObjectKind};
 use super::object_rows::{
-    Blueprint, BlueprintChange, Colony, Cron, BlueprintDefinition, Executor, ExecutorState, File, Function, Generator,
-    Location, Snapshot, User,
+    Blueprint, BlueprintChange, BlueprintDefinition, Colony, Cron, Executor, ExecutorState, File, Function,
+    Generator, Location, Snapshot, User,
 };
+use super::objects::{self, ObjectKind};
 use super::process::{NANOS_PER_SECOND, Process, ProcessState};
-use super::query::{edges, get_graph, count_processes, get_process};
+use super::query::{count_processes, edges, get_graph, get_process};
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::space::{self, SpaceChange};
 use super::tables::{JOBS_EDGES, JOBS_IDENTITIES, JOBS_LISTS, JOBS_OUTCOMES, JOBS_TARGETS};
-use super::apply_context::{ApplyContext, SLICE_OVERFLOW_COUNT, ActionResult, ActionStop};
 use super::workflows::EdgeKind;
-use super::{access, attributes, backlog, crons, generators, logs, policy, lifecycle};
+use super::{access, attributes, backlog, crons, generators, lifecycle, logs, policy};
 
 /// The interval between sweeps. The shorter one below applies when a sweep could not finish its work.
 const SWEEP_INTERVAL_NANOS: u64 = 60 * NANOS_PER_SECOND;
@@ -67,7 +67,11 @@ pub(super) fn delete_process(
 }
 
 /// Removes the logs, attributes and channel entries of a process. Their number is unbounded.
-fn delete_attachments(context: &mut ApplyContext<'_>, number: ObjectNumber, process: &Process) -> Result<(), ActionStop> {
+fn delete_attachments(
+    context: &mut ApplyContext<'_>,
+    number: ObjectNumber,
+    process: &Process,
+) -> Result<(), ActionStop> {
     logs::remove_process_logs(context, number, process.colony)?;
     space::account_process(context.tables, number, SpaceChange::Subtract);
     let removed = attributes::remove_attributes(context, number);
@@ -79,12 +83,14 @@ fn delete_attachments(context: &mut ApplyContext<'_>, number: ObjectNumber, proc
 
 pub(super) fn delete_graph(context: &mut ApplyContext<'_>, number: ObjectNumber) -> Result<(), ActionStop> {
     let members = edges(context.tables, number, EdgeKind::Member);
-    let each = |context: &mut ApplyContext<'_>,
-                delete: fn(&mut ApplyContext<'_>, ObjectNumber, &Process) -> Result<(), ActionStop>| {
-        members.iter().try_for_each(|&member| {
-            get_process(context.tables, member).map_or(Ok(()), |process| delete(context, member, &process))
-        })
-    };
+    let each =
+        |context: &mut ApplyContext<'_>,
+         delete: fn(&mut ApplyContext<'_>, ObjectNumber, &Process) -> Result<(), ActionStop>| {
+            members.iter().try_for_each(|&member| {
+                get_process(context.tables, member)
+                    .map_or(Ok(()), |process| delete(context, member, &process))
+            })
+        };
     context.charge_record()?;
     each(context, delete_attachments)?;
     // This must be atomic: a workflow that lost some of its processes would change state, and the next slice
@@ -142,7 +148,9 @@ pub(super) fn remove_processes(context: &mut ApplyContext<'_>, selection: &Selec
             (access::check_colony_owner(context.tables, colony, context.sender)?.number, *state)
         }
     };
-    for state in ProcessState::ALL.into_iter().filter(|candidate| state.is_none_or(|state| state == *candidate)) {
+    for state in
+        ProcessState::ALL.into_iter().filter(|candidate| state.is_none_or(|state| state == *candidate))
+    {
         for_each_listed(context, (ListKind::Process, colony, state), |context, number| {
             let Some(process) = get_process(context.tables, number) else {
                 return Ok(ControlFlow::Continue(()));
@@ -171,13 +179,19 @@ pub(super) fn remove_graphs(context: &mut ApplyContext<'_>, selection: &Selectio
             (access::check_colony_owner(context.tables, colony, context.sender)?.number, *state)
         }
     };
-    for state in ProcessState::ALL.into_iter().filter(|candidate| state.is_none_or(|state| state == *candidate)) {
+    for state in
+        ProcessState::ALL.into_iter().filter(|candidate| state.is_none_or(|state| state == *candidate))
+    {
         delete_graphs(context, colony, state)?;
     }
     Ok(JobsResult::Done)
 }
 
-fn delete_graphs(context: &mut ApplyContext<'_>, colony: ObjectNumber, state: ProcessState) -> Result<(), ActionStop> {
+fn delete_graphs(
+    context: &mut ApplyContext<'_>,
+    colony: ObjectNumber,
+    state: ProcessState,
+) -> Result<(), ActionStop> {
     for_each_listed(context, (ListKind::Graph, colony, state), |context, number| {
         delete_graph(context, number)?;
         Ok(ControlFlow::Continue(()))
@@ -186,7 +200,8 @@ fn delete_graphs(context: &mut ApplyContext<'_>, colony: ObjectNumber, state: Pr
 
 pub(super) fn remove_colony(context: &mut ApplyContext<'_>, name: &Name) -> ActionResult {
     access::check_server_owner(context.tables, context.sender)?;
-    let colony = access::colony(context.tables, name).map_err(|_| ActionStop::not_found(ObjectKind::Colony))?;
+    let colony =
+        access::colony(context.tables, name).map_err(|_| ActionStop::not_found(ObjectKind::Colony))?;
     for state in ProcessState::ALL {
         delete_graphs(context, colony.number, state)?;
         for_each_listed(context, (ListKind::Process, colony.number, state), |context, number| {
@@ -226,7 +241,9 @@ fn delete_object(context: &mut ApplyContext<'_>, kind: ObjectKind, number: Objec
         }
         ObjectKind::User => {
             if let Some(user) = objects::get::<User>(context.tables, number) {
-                context.tables.remove(JOBS_IDENTITIES, &access::identity_key(user.value.id, user.value.colony));
+                context
+                    .tables
+                    .remove(JOBS_IDENTITIES, &access::identity_key(user.value.id, user.value.colony));
             }
             drop_plain::<User>(context, number);
         }
@@ -256,7 +273,14 @@ pub(super) fn schedule_sweep(context: &mut ApplyContext<'_>) {
 
 pub(super) fn schedule_sweep_in(context: &mut ApplyContext<'_>, nanos: u64) {
     let at = context.timestamps.cluster_time.0.saturating_add(nanos);
-    indexes::set_deadline(context.tables, DeadlineClock::Cluster, DeadlineKind::Sweep, ObjectNumber(0), 0, at);
+    indexes::set_deadline(
+        context.tables,
+        DeadlineClock::Cluster,
+        DeadlineKind::Sweep,
+        ObjectNumber(0),
+        0,
+        at,
+    );
 }
 
 /// Unregisters stale executors and removes objects that are past their retention.
@@ -307,7 +331,8 @@ fn sweep_closed(context: &mut ApplyContext<'_>, colony: ObjectNumber) -> Result<
             let Some(process) = get_process(context.tables, number) else {
                 return Ok(ControlFlow::Continue(()));
             };
-            let is_surplus = closed_max > 0 && count_processes(context.tables, colony, state) > u64::from(closed_max);
+            let is_surplus =
+                closed_max > 0 && count_processes(context.tables, colony, state) > u64::from(closed_max);
             if process.ended >= unwritten || (process.ended >= limit && !is_surplus) {
                 return Ok(ControlFlow::Break(()));
             }

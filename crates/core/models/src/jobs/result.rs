@@ -60,8 +60,10 @@ pub enum JobsRejection {
     ChannelFull,
     #[error("{0} blueprints of this kind still exist")]
     InUse(u64),
-    #[error("the batch does not continue from the current import position; check whether another import is \
-         running")]
+    #[error(
+        "the batch does not continue from the current import position; check whether another import is \
+         running"
+    )]
     OutOfSequence,
     #[error("The message is replayed: its nonce was used before")]
     Replayed,

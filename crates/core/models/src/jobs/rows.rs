@@ -4,7 +4,7 @@
 //! declaration order, numbers as varints.
 
 use bytes::Bytes;
-use quorate_store::{ResidentBody, BodyLocation, TableId, Tables};
+use quorate_store::{BodyLocation, ResidentBody, TableId, Tables};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -109,7 +109,11 @@ pub(super) fn read_singleton<T: DeserializeOwned + Default>(tables: &Tables, key
 }
 
 /// Returns a body if it is cached or was loaded for this command. Otherwise returns the location to load.
-pub(super) fn body(tables: &Tables, cursor: &ApplyCursor, location: BodyLocation) -> Result<Bytes, BodyLocation> {
+pub(super) fn body(
+    tables: &Tables,
+    cursor: &ApplyCursor,
+    location: BodyLocation,
+) -> Result<Bytes, BodyLocation> {
     match tables.body(location) {
         ResidentBody::Ready(bytes) => Ok(bytes),
         ResidentBody::Cold => cursor.loaded.get(&location).cloned().ok_or(location),

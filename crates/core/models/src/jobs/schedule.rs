@@ -126,7 +126,8 @@ mod tests {
             ..Schedule::default()
         };
         let after: Timestamp = after.parse().expect("the timestamp is valid");
-        let next = schedule.next_after(WallTime(u64::try_from(after.as_nanosecond()).expect("after 1970")))?;
+        let next =
+            schedule.next_after(WallTime(u64::try_from(after.as_nanosecond()).expect("after 1970")))?;
         Ok(Timestamp::from_nanosecond(i128::from(next.0)).expect("the timestamp is valid").to_string())
     }
 

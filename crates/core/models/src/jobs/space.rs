@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 use quorate_store::{BodyLocation, TableId, Tables};
 use serde::{Deserialize, Serialize};
 
+use super::apply_context::{ActionResult, ActionStop, ApplyContext};
 use super::ids::ObjectNumber;
 use super::indexes::ListKind;
 use super::logs::{self, BY_COLONY};
@@ -20,7 +21,6 @@ use super::query::{get_graph, get_process};
 use super::removal::{self, SWEEP_CONTINUE_NANOS};
 use super::result::JobsResult;
 use super::tables::{JOBS_ATTRIBUTES, JOBS_LOGS, JOBS_OUTCOMES, JOBS_PROCESSES, JOBS_SPACE};
-use super::apply_context::{ApplyContext, ActionResult, ActionStop};
 use super::{backlog, policy, rows};
 use crate::SLICE_RECORDS_MAX;
 
@@ -124,14 +124,24 @@ pub(super) fn account_process(tables: &mut Tables, number: ObjectNumber, change:
         && let Some(process) = get_process(tables, number).filter(|process| process.state.is_closed())
     {
         let parts = [JOBS_PROCESSES, JOBS_OUTCOMES, JOBS_ATTRIBUTES];
-        adjust_total(tables, process.colony, parts.iter().map(|table| accounted_bytes(tables, *table, &key)).sum(), change);
+        adjust_total(
+            tables,
+            process.colony,
+            parts.iter().map(|table| accounted_bytes(tables, *table, &key)).sum(),
+            change,
+        );
     }
 }
 
 /// Adds or subtracts the size of a log message, given its by-colony key.
 pub(super) fn account_log(tables: &mut Tables, key: &[u8], change: SpaceChange) {
     if *key < meter(tables).logs_before[..] {
-        adjust_total(tables, ObjectNumber::from_key(&key[1..]), accounted_bytes(tables, JOBS_LOGS, key), change);
+        adjust_total(
+            tables,
+            ObjectNumber::from_key(&key[1..]),
+            accounted_bytes(tables, JOBS_LOGS, key),
+            change,
+        );
     }
 }
 
@@ -192,7 +202,8 @@ fn oldest_closed(
     for state in ProcessState::ALL.into_iter().filter(|state| state.is_closed()) {
         let enough = oldest.len() + SLICE_RECORDS_MAX;
         removal::for_each_listed(context, (ListKind::Process, colony, state), |context, number| {
-            let Process { ended, graph, .. } = get_process(context.tables, number).expect("a listed process exists");
+            let Process { ended, graph, .. } =
+                get_process(context.tables, number).expect("a listed process exists");
             if ended >= before || oldest.len() > enough {
                 return Ok(ControlFlow::Break(()));
             }

@@ -9,7 +9,7 @@ use quorate_store::Store;
 
 use super::Jobs;
 use super::codec::encode;
-use super::command::{JobsAction, Command};
+use super::command::{Command, JobsAction};
 use super::ids::{Identity, ObjectNumber};
 use super::indexes::DeadlineKind;
 use super::result::JobsResult;
@@ -76,7 +76,8 @@ impl LeaderState<Jobs> for JobsTimer {
         _: &mut Vec<(RequestOrigin, NoQuery)>,
     ) {
         match &command.action {
-            JobsAction::Expire { term: proposed_term } | JobsAction::FlushGenerator { term: proposed_term, .. }
+            JobsAction::Expire { term: proposed_term }
+            | JobsAction::FlushGenerator { term: proposed_term, .. }
                 if *proposed_term == term.0 =>
             {
                 self.clock.on_expiry_applied(time, now);
@@ -107,7 +108,9 @@ impl LeaderState<Jobs> for JobsTimer {
                 Some(JobsAction::FlushGenerator { generator: number, term: term.0 })
             }
             Some(_) => Some(JobsAction::expire(term)),
-            None if self.clock.has_started() => jobs.next_cron().and_then(|cron| self.fire_if_due(cron, wall)),
+            None if self.clock.has_started() => {
+                jobs.next_cron().and_then(|cron| self.fire_if_due(cron, wall))
+            }
             None => None,
         };
         action.map(|action| encode(&Command { sender: Identity::default(), action }))

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use quorate_store::Tables;
 
-use super::command::{NewChild, JobSpec};
-use super::graph::{ProcessGraph, GraphBody};
+use super::apply_context::{ActionResult, ApplyContext};
+use super::command::{JobSpec, NewChild};
+use super::graph::{GraphBody, ProcessGraph};
 use super::ids::ObjectNumber;
+use super::lifecycle::{self, Initiator, ProcessOrigin};
 use super::process::{Process, ProcessState};
 use super::query::{edges, get_graph, get_process};
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::tables::{JOBS_EDGES, JOBS_GRAPHS};
-use super::apply_context::{ApplyContext, ActionResult};
-use super::lifecycle::{self, Initiator, ProcessOrigin};
 use super::{access, indexes, numbering};
 use crate::mutants::planted;
 
@@ -78,7 +78,11 @@ pub(super) fn start_graph(
 }
 
 /// Creates a workflow without any processes.
-pub(super) fn add_graph(context: &mut ApplyContext<'_>, row: &ProcessGraph, body: &GraphBody) -> ObjectNumber {
+pub(super) fn add_graph(
+    context: &mut ApplyContext<'_>,
+    row: &ProcessGraph,
+    body: &GraphBody,
+) -> ObjectNumber {
     let graph = numbering::next_number(context);
     rows::put_with_body(context.tables, JOBS_GRAPHS, &graph.key(), &rows::encode(row), &rows::encode(body));
     indexes::update_graph(context.tables, graph, None, Some(row));
@@ -186,7 +190,8 @@ pub(super) fn cancel_graph(context: &mut ApplyContext<'_>, graph: ObjectNumber) 
 pub(super) fn add_child(context: &mut ApplyContext<'_>, child: &NewChild) -> ActionResult {
     let parent = lifecycle::running_process(context, child.parent)?;
     let graph = parent.graph.filter(|graph| *graph == child.graph).ok_or(JobsRejection::NoGraph)?;
-    let is_member = |process: &Process| process.graph == Some(graph) && process.state == ProcessState::Waiting;
+    let is_member =
+        |process: &Process| process.graph == Some(graph) && process.state == ProcessState::Waiting;
     if let Some(before) = child.before {
         get_process(context.tables, before).filter(is_member).ok_or(JobsRejection::NoProcess)?;
     }

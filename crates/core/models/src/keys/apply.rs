@@ -21,14 +21,14 @@ use super::compact::CompactionProgress;
 use super::moves;
 use super::ops::LeafOp;
 use super::query::RangeResume;
-use super::result::{KeyEvent, KeyValue, KeysError, OpResult, KeysResult};
+use super::result::{KeyEvent, KeyValue, KeysError, KeysResult, OpResult};
 use super::rows::{
     Rev, compacted_revision, current_revision, importing, set_compacted_revision, set_current_revision,
 };
 use super::txn::{TxnBlocked, choose_path, flatten, nest_results};
 use super::watch::{REVISION_EVENTS_BYTES_MAX, RevisionEvents, event_bytes};
 use crate::accounts::{AuthCheck, users_state};
-use crate::{ApplyCursor, EntryTimestamps, ApplyStep};
+use crate::{ApplyCursor, ApplyStep, EntryTimestamps};
 
 /// The keys model. It holds only caches, which [`Keys::open`] rebuilds.
 pub struct Keys {
@@ -237,13 +237,10 @@ impl Keys {
             return CommandProgress { next, op_index: 0, deleted: 0, path: Vec::new() };
         }
         let position = CommandProgress::decode(&cursor.state).expect("the cursor was written by this model");
-        assert_eq!(
-            position.next.main,
-            self.revision.next().0,
-            "the cursor must belong to the next revision"
-        );
+        assert_eq!(position.next.main, self.revision.next().0, "the cursor must belong to the next revision");
         if self.output.index != index {
-            self.output = CommandOutput { index, events_lost: true, result_lost: true, ..CommandOutput::default() };
+            self.output =
+                CommandOutput { index, events_lost: true, result_lost: true, ..CommandOutput::default() };
         }
         position
     }
@@ -252,7 +249,11 @@ impl Keys {
         ApplyStep::Done(KeysResult::Rejected { revision: self.revision, error })
     }
 
-    pub(super) fn end_slice(&self, position: &CommandProgress, cursor: &mut ApplyCursor) -> ApplyStep<KeysResult> {
+    pub(super) fn end_slice(
+        &self,
+        position: &CommandProgress,
+        cursor: &mut ApplyCursor,
+    ) -> ApplyStep<KeysResult> {
         position.encode(&mut cursor.state);
         ApplyStep::More
     }
@@ -270,7 +271,11 @@ impl Keys {
         {
             return self.reject(error);
         }
-        let needed = self.collect_bodies(tables, leaves.get(position.op_index..).unwrap_or_default(), &mut cursor.loaded);
+        let needed = self.collect_bodies(
+            tables,
+            leaves.get(position.op_index..).unwrap_or_default(),
+            &mut cursor.loaded,
+        );
         if !needed.is_empty() {
             return ApplyStep::NeedBodies(needed);
         }
@@ -334,7 +339,8 @@ mod tests {
     fn progress_round_trips_through_the_cursor() {
         for bits in [0, 1, 7, 8, 9, 64] {
             let path = (0..bits).map(|index| index % 3 == 0).collect();
-            let position = CommandProgress { next: Rev { main: 1 << 40, sub: 77 }, op_index: 3, deleted: 1 << 33, path };
+            let position =
+                CommandProgress { next: Rev { main: 1 << 40, sub: 77 }, op_index: 3, deleted: 1 << 33, path };
             let mut state = Vec::new();
             position.encode(&mut state);
             assert_eq!(CommandProgress::decode(&state), Some(position));

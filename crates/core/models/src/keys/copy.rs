@@ -18,7 +18,7 @@ use quorate_ids::Revision;
 use quorate_store::{BodyLocation, Tables};
 
 use super::leases::{Lease, leases};
-use super::query::{ScanProgress, successor, check_compacted};
+use super::query::{ScanProgress, check_compacted, successor};
 use super::result::{EventKind, KeysError};
 use super::rows::{HistoryRow, KeyRow, Rev, compacted_revision, current_revision, history_key};
 use crate::keys::tables::{HISTORY, KEYS};

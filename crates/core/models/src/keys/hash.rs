@@ -5,7 +5,7 @@ use quorate_ids::Revision;
 use quorate_store::Store;
 
 use super::command::{RangeEnd, RangeQuery};
-use super::query::{ScanProgress, RANGE_SLICE_KEYS, RangeResume, load_value, range_slice, resolve_revision};
+use super::query::{RANGE_SLICE_KEYS, RangeResume, ScanProgress, load_value, range_slice, resolve_revision};
 use super::result::KeysError;
 use super::rows::{compacted_revision, current_revision};
 

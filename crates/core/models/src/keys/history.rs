@@ -13,7 +13,7 @@ use quorate_store::{BodyError, Store, Tables};
 
 use super::command::RangeQuery;
 use super::query::{check_compacted, load_value, range, unreadable_error, value_at, value_in};
-use super::result::{KeyEvent, EventKind, KeyMeta, KeyValue, KeysError, Value};
+use super::result::{EventKind, KeyEvent, KeyMeta, KeyValue, KeysError, Value};
 use super::rows::{HistoryRow, Rev, compacted_revision, current_revision, history_key};
 use super::watch::RevisionEvents;
 use crate::keys::tables::HISTORY;

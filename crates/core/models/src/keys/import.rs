@@ -35,9 +35,10 @@ impl Keys {
         match command {
             Command::Import(_) | Command::EndImport { .. } | Command::Alarm { .. } => None,
             // Expire nothing. The leader proposes the expiry again when the lease is next due.
-            Command::LeaseExpire { .. } => {
-                Some(ApplyStep::Done(KeysResult::LeaseExpire { revision: self.revision, expired: Vec::new() }))
-            }
+            Command::LeaseExpire { .. } => Some(ApplyStep::Done(KeysResult::LeaseExpire {
+                revision: self.revision,
+                expired: Vec::new(),
+            })),
             _ => Some(self.reject(KeysError::Importing)),
         }
     }
@@ -94,7 +95,13 @@ impl Keys {
                 lease = put.lease;
             }
             let value_len = u32::try_from(put.value.len()).expect("checked against RECORD_BYTES_MAX");
-            let row = KeyRow { rev, create_revision: put.create_revision.0, version: put.version, lease, value_len };
+            let row = KeyRow {
+                rev,
+                create_revision: put.create_revision.0,
+                version: put.version,
+                lease,
+                value_len,
+            };
             self.write_version(tables, key, &put.value, &row, previous);
         } else {
             self.put_history(tables, rev, HistoryRow::for_delete(previous, key), key, None);

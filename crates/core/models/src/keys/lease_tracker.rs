@@ -14,7 +14,7 @@ use bytes::Bytes;
 use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_store::Store;
 
-use super::{Command, Keys, LeaseClock, KeysResult, encode, leases};
+use super::{Command, Keys, KeysResult, LeaseClock, encode, leases};
 use crate::LeaderState;
 
 /// The maximum number of leases in one expiry command.

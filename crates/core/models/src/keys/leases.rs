@@ -9,12 +9,12 @@ use quorate_codec::{ByteReader, put_varint, unzigzag, zigzag};
 use quorate_ids::{ClusterTime, Term};
 use quorate_store::Tables;
 
-use super::apply::{Keys, CommandProgress};
+use super::apply::{CommandProgress, Keys};
 use super::command::Command;
 use super::result::{KeysError, KeysResult};
 use super::rows::KeyRow;
 use crate::keys::tables::{ALARMS, KEYS, LEASE_KEYS, LEASES};
-use crate::{ApplyCursor, SLICE_RECORDS_MAX, ApplyStep, scans};
+use crate::{ApplyCursor, ApplyStep, SLICE_RECORDS_MAX, scans};
 
 const LEASE_KEY_BYTES: usize = 8;
 
@@ -74,7 +74,8 @@ pub fn leases(tables: &Tables, after: Option<i64>, budget: usize) -> Vec<Lease> 
 /// Returns up to `budget` of a lease's keys after `after` (or from the first, if `None`), in key order.
 #[must_use]
 pub fn lease_keys(tables: &Tables, id: i64, after: Option<&[u8]>, budget: usize) -> Vec<Bytes> {
-    let from = after.map_or(lease_row_key(id).to_vec(), |key| super::query::successor(&attached_key(id, key)));
+    let from =
+        after.map_or(lease_row_key(id).to_vec(), |key| super::query::successor(&attached_key(id, key)));
     let to = attached_end(id);
     scans::take(tables, LEASE_KEYS, (&from, to.as_ref().map(|to| &to[..])), budget, |key, _| {
         Bytes::copy_from_slice(&key[LEASE_KEY_BYTES..])
@@ -123,9 +124,18 @@ impl Keys {
         KeysResult::LeaseGrant { revision: self.revision, id, ttl_seconds }
     }
 
-    pub(super) fn alarm(&mut self, tables: &mut Tables, activate: bool, member: u64, alarm: u8) -> KeysResult {
+    pub(super) fn alarm(
+        &mut self,
+        tables: &mut Tables,
+        activate: bool,
+        member: u64,
+        alarm: u8,
+    ) -> KeysResult {
         if !(1..=2).contains(&alarm) {
-            return KeysResult::Rejected { revision: self.revision, error: KeysError::UnknownAlarm { alarm } };
+            return KeysResult::Rejected {
+                revision: self.revision,
+                error: KeysError::UnknownAlarm { alarm },
+            };
         }
         let mut key = member.to_be_bytes().to_vec();
         key.push(alarm);

@@ -37,24 +37,24 @@ pub use apply::Keys;
 pub use codec::{DecodeError, TXN_DEPTH_MAX, decode, encode, encode_for};
 pub use command::{
     Command, Compare, CompareOp, CompareTarget, DeleteRange, IMPORTED_PER_COMMAND_MAX, Import,
-    ImportedChange, ImportedLease, ImportedPut, MovePrefix, Op, Put, RangeEnd, RangeQuery, SortOrder, SortTarget,
-    Txn,
+    ImportedChange, ImportedLease, ImportedPut, MovePrefix, Op, Put, RangeEnd, RangeQuery, SortOrder,
+    SortTarget, Txn,
 };
 pub use compact::physically_compacted_revision;
-pub use copy::{CopiedChange, KeysCopy, CopyScan};
+pub use copy::{CopiedChange, CopyScan, KeysCopy};
 pub use hash::{KeysHash, hash_kv};
 pub use history::{HistoryResume, history_slice, load_previous};
 pub use lease_clock::LeaseClock;
-pub use lease_tracker::{LeaseStatus, LeaseTracker, LeaseQuery};
+pub use lease_tracker::{LeaseQuery, LeaseStatus, LeaseTracker};
 pub use leases::{LEASE_BYTES, Lease, alarms, data_bytes, lease_keys, leases};
 pub use query::{
-    ScanProgress, RANGE_SLICE_KEYS, RangeResume, finish_range, load_value, newest_version, range, range_slice,
-    resolve_revision, unreadable_error, value_in,
+    RANGE_SLICE_KEYS, RangeResume, ScanProgress, finish_range, load_value, newest_version, range,
+    range_slice, resolve_revision, unreadable_error, value_in,
 };
 pub use read_txn::{ReadStep, ReadTxn};
 pub use result::{
-    DeleteResult, KeyEvent, EventKind, KeyMeta, KeyValue, KeysError, OpResult, PutResult, RangeResult, KeysResult,
-    TxnResult, Value,
+    DeleteResult, EventKind, KeyEvent, KeyMeta, KeyValue, KeysError, KeysResult, OpResult, PutResult,
+    RangeResult, TxnResult, Value,
 };
 pub use rows::{
     BodyShapeError, REVISION_FIRST, USER_KEY_BYTES_MAX, compacted_revision, current_revision, value_of_body,

@@ -5,9 +5,12 @@ use quorate_store::Tables;
 
 use super::codec::kind;
 use super::watch::KeysFeed;
-use super::{Command, DecodeError, Keys, LeaseTracker, REVISION_FIRST, KeysResult, tables, users};
+use super::{Command, DecodeError, Keys, KeysResult, LeaseTracker, REVISION_FIRST, tables, users};
 use crate::accounts::{AuthorizedAt, users_state};
-use crate::{AuthRevision, ApplyCursor, CommandKind, FeatureVersion, Model, ModelId, EntryTimestamps, ApplyStep, TableSpec};
+use crate::{
+    ApplyCursor, ApplyStep, AuthRevision, CommandKind, EntryTimestamps, FeatureVersion, Model, ModelId,
+    TableSpec,
+};
 
 const fn kinds(first: u8, last: u8) -> CommandKind {
     CommandKind { model: Keys::ID, first, last, version: 1, since: FeatureVersion::BASE }

@@ -12,11 +12,11 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use quorate_store::{BodyLocation, Tables};
 
-use super::apply::{Keys, CommandProgress};
+use super::apply::{CommandProgress, Keys};
 use super::command::{Command, DeleteRange, MovePrefix, Put, RangeEnd};
 use super::ops::{LeafOp, LoadedBodies, value_in_memory};
 use super::query::TableBounds;
-use super::result::{DeleteResult, KeysError, OpResult, KeysResult};
+use super::result::{DeleteResult, KeysError, KeysResult, OpResult};
 use super::rows::KeyRow;
 use crate::keys::tables::KEYS;
 use crate::{ApplyCursor, ApplyStep};
@@ -114,7 +114,8 @@ impl Keys {
         batch.truncate(keys_max);
         for (key, row, location) in batch {
             let moved = [&moving.to[..], &key[moving.from.len()..]].concat().into();
-            let value = value_in_memory(tables, location, loaded).expect("the body was loaded for this slice");
+            let value =
+                value_in_memory(tables, location, loaded).expect("the body was loaded for this slice");
             self.put(tables, &Put::new(moved, value, 0), position, loaded);
             self.delete_key(tables, key, &row, location, position);
             position.deleted += 1;
@@ -129,7 +130,10 @@ impl Keys {
 }
 
 /// Builds the result of a move from those of its operations: the deletes first, and the move itself last.
-pub(super) fn build_result(revision: quorate_ids::Revision, parts: impl Iterator<Item = OpResult>) -> KeysResult {
+pub(super) fn build_result(
+    revision: quorate_ids::Revision,
+    parts: impl Iterator<Item = OpResult>,
+) -> KeysResult {
     let counts = parts.map(|part| match part {
         OpResult::DeleteRange(part) => part.deleted,
         OpResult::Range(_) | OpResult::Put(_) | OpResult::Txn(_) => {

@@ -9,13 +9,15 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use quorate_codec::put_varint;
 use quorate_ids::Revision;
-use quorate_store::{BODY_BYTES_MAX, ResidentBody, RowRef, BodyLocation, RecordOwners, Tables};
+use quorate_store::{BODY_BYTES_MAX, BodyLocation, RecordOwners, ResidentBody, RowRef, Tables};
 
-use super::apply::{Keys, CommandProgress};
+use super::apply::{CommandProgress, Keys};
 use super::command::{DeleteRange, MovePrefix, Put, RangeEnd, RangeQuery};
-use super::query::{TableBounds, ScanProgress, RangeResume, check_compacted, finish_range, range_slice, value_at};
+use super::query::{
+    RangeResume, ScanProgress, TableBounds, check_compacted, finish_range, range_slice, value_at,
+};
 use super::result::{
-    DeleteResult, KeyEvent, EventKind, KeyMeta, KeyValue, KeysError, OpResult, PutResult, RangeResult, Value,
+    DeleteResult, EventKind, KeyEvent, KeyMeta, KeyValue, KeysError, OpResult, PutResult, RangeResult, Value,
 };
 use super::rows::{
     HistoryRow, KEY_IN_ROW_BYTES_MAX, KeyRow, Rev, USER_KEY_BYTES_MAX, long_key, read_rev, value_of_body,
@@ -44,7 +46,9 @@ impl LeafOp<'_> {
     /// Returns an empty placeholder result for this operation.
     pub(super) fn empty_result(&self, revision: Revision) -> OpResult {
         match self {
-            Self::Range(_) => OpResult::Range(RangeResult { revision, kvs: Vec::new(), more: false, count: 0 }),
+            Self::Range(_) => {
+                OpResult::Range(RangeResult { revision, kvs: Vec::new(), more: false, count: 0 })
+            }
             Self::Put(_) => OpResult::Put(PutResult { revision, previous: None }),
             Self::Delete(_) | Self::Move(_) => {
                 OpResult::DeleteRange(DeleteResult { revision, deleted: 0, previous: Vec::new() })
@@ -63,7 +67,10 @@ impl Keys {
             match leaf {
                 LeafOp::Put(put) => self.check_put(tables, put)?,
                 LeafOp::Range(query) if query.revision > self.revision => {
-                    return Err(KeysError::FutureRevision { requested: query.revision, current: self.revision });
+                    return Err(KeysError::FutureRevision {
+                        requested: query.revision,
+                        current: self.revision,
+                    });
                 }
                 LeafOp::Range(query) if query.revision != Revision::ZERO => {
                     check_compacted(tables, query.revision)?;
@@ -87,7 +94,12 @@ impl Keys {
 
     /// Adds the cached bodies that these operations will read to `loaded`, and returns those that must be
     /// read from disk first.
-    pub(super) fn collect_bodies(&self, tables: &Tables, leaves: &[LeafOp<'_>], loaded: &mut LoadedBodies) -> Vec<BodyLocation> {
+    pub(super) fn collect_bodies(
+        &self,
+        tables: &Tables,
+        leaves: &[LeafOp<'_>],
+        loaded: &mut LoadedBodies,
+    ) -> Vec<BodyLocation> {
         let mut needed = Vec::new();
         for leaf in leaves {
             match leaf {
@@ -101,9 +113,9 @@ impl Keys {
                 LeafOp::Range(query) if query.sorts_by_value() => {
                     let at = self.range_revision(query, self.revision);
                     let mut resume = RangeResume::default();
-                    while range_slice(tables, query, at, &mut resume, SLICE_RECORDS_MAX) == Ok(ScanProgress::More)
-                    {
-                    }
+                    while range_slice(tables, query, at, &mut resume, SLICE_RECORDS_MAX)
+                        == Ok(ScanProgress::More)
+                    {}
                     for kv in resume.kvs {
                         if let Value::Stored(at) = kv.value {
                             load_or_request(tables, at, loaded, &mut needed);
@@ -172,8 +184,9 @@ impl Keys {
         let at = self.range_revision(query, revision);
         let mut resume = std::mem::take(&mut self.output.range);
         let count_before = resume.kvs.len();
-        let progress = range_slice(tables, query, at, &mut resume, *budget)
-            .expect("the revision was validated when the command started, and no other command has run since");
+        let progress = range_slice(tables, query, at, &mut resume, *budget).expect(
+            "the revision was validated when the command started, and no other command has run since",
+        );
         *budget -= (resume.kvs.len() - count_before).min(*budget);
         if progress == ScanProgress::More {
             self.output.range = resume;
@@ -182,7 +195,8 @@ impl Keys {
             return None;
         }
         let in_memory = |at| value_in_memory(tables, at, loaded).unwrap_or_default();
-        let value_of = &mut |value: &Value| Ok::<_, Infallible>(value.inline_or_location().unwrap_or_else(in_memory));
+        let value_of =
+            &mut |value: &Value| Ok::<_, Infallible>(value.inline_or_location().unwrap_or_else(in_memory));
         let Ok(range_result) = finish_range(query, resume, revision, value_of);
         Some(OpResult::Range(range_result))
     }
@@ -202,7 +216,8 @@ impl Keys {
         if put.ignore_value {
             // `old` is `None` if an earlier operation of this command deleted the key. There is then no value
             // to keep.
-            value = old.and_then(|(_, location)| value_in_memory(tables, location, loaded)).unwrap_or_default();
+            value =
+                old.and_then(|(_, location)| value_in_memory(tables, location, loaded)).unwrap_or_default();
         }
         let old_lease = old.map_or(0, |(old, _)| old.lease);
         let row = KeyRow {
@@ -225,8 +240,13 @@ impl Keys {
         }
         let version = |row: KeyRow, value| KeyValue { key: put.key.clone(), meta: row.meta(), value };
         let previous = old.map(|(old, location)| version(old, Value::Stored(location)));
-        self.output.push_event(KeyEvent { kind: EventKind::Put, kv: version(row, Value::Inline(value)), previous });
-        let previous = old.filter(|_| put.prev_kv).map(|(old, location)| version(old, value_at(tables, location)));
+        self.output.push_event(KeyEvent {
+            kind: EventKind::Put,
+            kv: version(row, Value::Inline(value)),
+            previous,
+        });
+        let previous =
+            old.filter(|_| put.prev_kv).map(|(old, location)| version(old, value_at(tables, location)));
         PutResult { revision: position.revision(), previous }
     }
 
@@ -364,11 +384,19 @@ pub(super) fn take_tombstone(tables: &mut Tables, key: &[u8]) -> Option<Rev> {
 }
 
 /// Returns a value that is cached or that [`Keys::collect_bodies`] has loaded.
-pub(super) fn value_in_memory(tables: &Tables, location: BodyLocation, loaded: &LoadedBodies) -> Option<Bytes> {
+pub(super) fn value_in_memory(
+    tables: &Tables,
+    location: BodyLocation,
+    loaded: &LoadedBodies,
+) -> Option<Bytes> {
     value_of_body(&body_in_memory(tables, location, loaded)?).ok().map(|(_, value)| value)
 }
 
-pub(super) fn body_in_memory(tables: &Tables, location: BodyLocation, loaded: &LoadedBodies) -> Option<Bytes> {
+pub(super) fn body_in_memory(
+    tables: &Tables,
+    location: BodyLocation,
+    loaded: &LoadedBodies,
+) -> Option<Bytes> {
     loaded.get(&location).cloned().or_else(|| match tables.body(location) {
         ResidentBody::Ready(body) => Some(body),
         ResidentBody::Cold => None,
@@ -376,7 +404,12 @@ pub(super) fn body_in_memory(tables: &Tables, location: BodyLocation, loaded: &L
 }
 
 /// Adds a body to `loaded` if it is cached. Otherwise adds its location to `need`.
-pub(super) fn load_or_request(tables: &Tables, location: BodyLocation, loaded: &mut LoadedBodies, needed: &mut Vec<BodyLocation>) {
+pub(super) fn load_or_request(
+    tables: &Tables,
+    location: BodyLocation,
+    loaded: &mut LoadedBodies,
+    needed: &mut Vec<BodyLocation>,
+) {
     if loaded.contains_key(&location) {
         return;
     }

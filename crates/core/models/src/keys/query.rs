@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_ids::Revision;
-use quorate_store::{ResidentBody, BodyLocation, Store, Tables};
+use quorate_store::{BodyLocation, ResidentBody, Store, Tables};
 
 use super::command::{RangeEnd, RangeQuery, SortOrder, SortTarget};
 use super::result::{EventKind, KeyMeta, KeyValue, KeysError, RangeResult, Value};
@@ -178,8 +178,10 @@ impl RangeQuery {
 /// that is still in progress.
 #[must_use]
 pub fn newest_version(tables: &Tables, query: &RangeQuery) -> Option<RangeResult> {
-    let is_plain =
-        query.revision == Revision::ZERO && !query.keys_only && !query.count_only && !query.has_revision_filter();
+    let is_plain = query.revision == Revision::ZERO
+        && !query.keys_only
+        && !query.count_only
+        && !query.has_revision_filter();
     if query.end != RangeEnd::Single || !is_plain {
         return None;
     }
@@ -200,7 +202,8 @@ pub fn range_slice(
 ) -> Result<ScanProgress, KeysError> {
     assert!(budget > 0, "the slice budget must be positive");
     check_compacted(tables, revision)?;
-    let slice = RangeSlice { tables, query, revision, bounds: TableBounds::new(&query.key, &query.end), budget };
+    let slice =
+        RangeSlice { tables, query, revision, bounds: TableBounds::new(&query.key, &query.end), budget };
     match resume.phase {
         RangePhase::Walk if query.count_only => slice.start_count(resume),
         RangePhase::Walk | RangePhase::WalkToCount => slice.walk(resume),
@@ -488,7 +491,9 @@ pub(super) fn version_at(tables: &Tables, from: Rev, revision: Revision, links: 
         let row = HistoryRow::decode(rev, entry.row);
         if rev.main <= revision.0 {
             return match row.kind {
-                EventKind::Put => ChainLookup::Version(row.meta(rev), entry.body.expect("a version has a body")),
+                EventKind::Put => {
+                    ChainLookup::Version(row.meta(rev), entry.body.expect("a version has a body"))
+                }
                 EventKind::Delete => ChainLookup::Absent,
             };
         }
@@ -502,7 +507,9 @@ pub(super) fn version_at(tables: &Tables, from: Rev, revision: Revision, links: 
 /// Returns the value if it is cached, and its location otherwise.
 pub(super) fn value_at(tables: &Tables, location: BodyLocation) -> Value {
     match tables.body(location) {
-        ResidentBody::Ready(body) => value_of_body(&body).map_or(Value::Stored(location), |(_, value)| Value::Inline(value)),
+        ResidentBody::Ready(body) => {
+            value_of_body(&body).map_or(Value::Stored(location), |(_, value)| Value::Inline(value))
+        }
         ResidentBody::Cold => Value::Stored(location),
     }
 }

@@ -18,7 +18,7 @@ use quorate_store::{BodyLocation, Tables};
 
 use super::command::{Compare, CompareTarget, Op, RangeEnd, RangeQuery, Txn};
 use super::ops::{LeafOp, LoadedBodies};
-use super::query::{ScanProgress, RangeResume, finish_range, range_slice, resolve_revision, value_in};
+use super::query::{RangeResume, ScanProgress, finish_range, range_slice, resolve_revision, value_in};
 use super::result::{KeyValue, KeysError, OpResult, TxnResult, Value};
 use super::rows::current_revision;
 use super::txn::{
@@ -137,7 +137,10 @@ impl<'a> ReadTxn<'a> {
             for leaf in leaves {
                 let LeafOp::Range(query) = leaf else { unreachable!("the transaction is read-only") };
                 if query.revision > self.revision {
-                    return Err(KeysError::FutureRevision { requested: query.revision, current: self.revision });
+                    return Err(KeysError::FutureRevision {
+                        requested: query.revision,
+                        current: self.revision,
+                    });
                 }
                 resolve_revision(tables, query.revision)?;
                 ranges.push(query);
@@ -172,7 +175,12 @@ impl<'a> ReadTxn<'a> {
         Ok(())
     }
 
-    fn evaluate_compare(&mut self, tables: &Tables, compare: &Compare, budget: usize) -> Result<CompareOutcome, KeysError> {
+    fn evaluate_compare(
+        &mut self,
+        tables: &Tables,
+        compare: &Compare,
+        budget: usize,
+    ) -> Result<CompareOutcome, KeysError> {
         let mut query = RangeQuery::new(compare.key.clone(), compare.end.clone());
         query.keys_only = !matches!(compare.target, CompareTarget::Value(_));
         if self.queued.is_empty() && !self.walk_done {
@@ -204,7 +212,10 @@ impl<'a> ReadTxn<'a> {
 
     /// Returns a value if it is inline or has been loaded.
     fn value(&self, value: &Value) -> Result<Option<Bytes>, KeysError> {
-        value.inline_or_location().map(Some).or_else(|location| self.loaded.get(&location).map(value_in).transpose())
+        value
+            .inline_or_location()
+            .map(Some)
+            .or_else(|location| self.loaded.get(&location).map(value_in).transpose())
     }
 
     fn missing_bodies(&self) -> Vec<BodyLocation> {
@@ -236,7 +247,9 @@ impl<'a> ReadTxn<'a> {
             }
             let resume = std::mem::take(&mut self.resume);
             let value_of = &mut |value: &Value| {
-                Ok::<_, Infallible>(value.inline_or_location().expect("the values to sort by have been loaded"))
+                Ok::<_, Infallible>(
+                    value.inline_or_location().expect("the values to sort by have been loaded"),
+                )
             };
             let Ok(result) = finish_range(query, resume, self.revision, value_of);
             self.results.push(OpResult::Range(result));

@@ -12,8 +12,8 @@ use quorate_ids::Revision;
 use quorate_store::{KEY_BYTES_MAX, Tables};
 
 use super::result::{EventKind, KeyMeta};
-use crate::keys::tables::{HISTORY_KEYS, KEYS_META};
 use crate::encoding::bit;
+use crate::keys::tables::{HISTORY_KEYS, KEYS_META};
 use crate::scans;
 
 /// The maximum length of a user's key. It leaves space for the revision that precedes the key in
@@ -108,7 +108,13 @@ impl KeyRow {
         let sub = if len_and_flags & 1 != 0 { u32::try_from(reader.varint()?).ok()? } else { 0 };
         let lease = if len_and_flags & 2 != 0 { unzigzag(reader.varint()?) } else { 0 };
         let value_len = u32::try_from(len_and_flags >> 2).ok()?;
-        reader.rest().is_empty().then_some(Self { rev: Rev { main, sub }, create_revision, version, lease, value_len })
+        reader.rest().is_empty().then_some(Self {
+            rev: Rev { main, sub },
+            create_revision,
+            version,
+            lease,
+            value_len,
+        })
     }
 }
 
@@ -191,7 +197,8 @@ impl<'a> HistoryRow<'a> {
             let sub = if flags & FLAG_PREVIOUS_SUB != 0 { u32::try_from(reader.varint()?).ok()? } else { 0 };
             previous = Some(Rev { main, sub });
         }
-        let (kind, mut create_revision, mut version, mut lease, mut value_len) = (flags & FLAG_DELETE, 0, 0, 0, 0);
+        let (kind, mut create_revision, mut version, mut lease, mut value_len) =
+            (flags & FLAG_DELETE, 0, 0, 0, 0);
         if kind == 0 {
             create_revision = rev.main.checked_sub(reader.varint()?)?;
             version = reader.varint()?;

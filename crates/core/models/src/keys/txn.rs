@@ -49,7 +49,11 @@ pub(super) fn branch(txn: &Txn, succeeded: bool) -> &[Op] {
 }
 
 /// Returns whether all comparisons are true.
-fn all_compares_hold(tables: &Tables, compares: &[Compare], loaded: &LoadedBodies) -> Result<bool, TxnBlocked> {
+fn all_compares_hold(
+    tables: &Tables,
+    compares: &[Compare],
+    loaded: &LoadedBodies,
+) -> Result<bool, TxnBlocked> {
     let mut needed = Vec::new();
     for compare in compares {
         if !compare_holds(tables, compare, loaded, &mut needed) {
@@ -61,7 +65,12 @@ fn all_compares_hold(tables: &Tables, compares: &[Compare], loaded: &LoadedBodie
 
 /// Returns whether a comparison is true for the values available. Values that must be loaded first are added
 /// to `needed`.
-fn compare_holds(tables: &Tables, compare: &Compare, loaded: &LoadedBodies, needed: &mut Vec<BodyLocation>) -> bool {
+fn compare_holds(
+    tables: &Tables,
+    compare: &Compare,
+    loaded: &LoadedBodies,
+    needed: &mut Vec<BodyLocation>,
+) -> bool {
     let (mut any, mut all) = (false, true);
     let bounds = TableBounds::new(&compare.key, &compare.end);
     tables.scan(KEYS, &bounds.from, bounds.to.as_deref(), &mut |_, entry| {

@@ -6,7 +6,7 @@ use super::Keys;
 use super::command::Command;
 use super::result::{KeysError, KeysResult};
 use crate::AUTH_RECORDS_MAX;
-use crate::accounts::{self, AuthCheck, UsersChange, AuthorizedAt};
+use crate::accounts::{self, AuthCheck, AuthorizedAt, UsersChange};
 
 pub(super) fn authorized_at(command: &Command) -> AuthorizedAt {
     match command {
@@ -25,7 +25,9 @@ impl Keys {
                 self.auth_check = AuthCheck::from_state(&state);
                 KeysResult::UsersChanged { revision, current: state.revision }
             }
-            None => KeysResult::Rejected { revision, error: KeysError::TooManyUsers { max: AUTH_RECORDS_MAX } },
+            None => {
+                KeysResult::Rejected { revision, error: KeysError::TooManyUsers { max: AUTH_RECORDS_MAX } }
+            }
         }
     }
 }

@@ -105,7 +105,13 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
             }
             let bytes = input.varint("a length")?;
             let crc = narrow(input.varint("a checksum")?, "a checksum")?;
-            Command::Commit(StagedCommit { blob, model, bytes, crc, head: input.bounded_slice(HEAD_BYTES, "a command prefix")? })
+            Command::Commit(StagedCommit {
+                blob,
+                model,
+                bytes,
+                crc,
+                head: input.bounded_slice(HEAD_BYTES, "a command prefix")?,
+            })
         }
         kind::EXPIRE => Command::Expire,
         _ => return Err(DecodeError::Unknown { kind, version }),

@@ -13,8 +13,8 @@
 mod command;
 mod model;
 
-pub use command::{Command, StagedCommit, ChunkedCommand, DecodeError, decode, encode, head};
-pub use model::{StagedResult, STAGED, Staged, StagedLeaderState, AssembledCommand};
+pub use command::{ChunkedCommand, Command, DecodeError, StagedCommit, decode, encode, head};
+pub use model::{AssembledCommand, STAGED, Staged, StagedLeaderState, StagedResult};
 
 /// The maximum size of a command.
 pub const COMMAND_BYTES_MAX: usize = 256 << 20;

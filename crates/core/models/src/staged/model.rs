@@ -15,12 +15,15 @@ use quorate_store::{BodyLocation, RecordOwners, Store, TableId, Tables};
 
 use super::command::kind;
 use super::{
-    BLOBS_MAX, COMMAND_BYTES_MAX, Command, StagedCommit, DecodeError, IDLE_TIMEOUT_NANOS, CHUNKS_MAX, STAGED_BYTES_MAX,
-    decode, encode,
+    BLOBS_MAX, CHUNKS_MAX, COMMAND_BYTES_MAX, Command, DecodeError, IDLE_TIMEOUT_NANOS, STAGED_BYTES_MAX,
+    StagedCommit, decode, encode,
 };
 use crate::expiry_clock::ExpiryClock;
 use crate::mutants::planted;
-use crate::{ApplyCursor, CommandKind, LeaderState, FeatureVersion, Model, ModelId, NoQuery, EntryTimestamps, ApplyStep, TableSpec};
+use crate::{
+    ApplyCursor, ApplyStep, CommandKind, EntryTimestamps, FeatureVersion, LeaderState, Model, ModelId,
+    NoQuery, TableSpec,
+};
 
 /// Blobs and their chunks.
 pub const STAGED: TableId = TableId(0x08);
@@ -63,14 +66,18 @@ struct Blob {
 impl Blob {
     fn row(&self) -> [u8; 24] {
         let mut row = [0; 24];
-        for (field, value) in row.chunks_exact_mut(8).zip([self.bytes, self.staged_bytes, self.last_chunk_at.0]) {
+        for (field, value) in
+            row.chunks_exact_mut(8).zip([self.bytes, self.staged_bytes, self.last_chunk_at.0])
+        {
             field.copy_from_slice(&value.to_le_bytes());
         }
         row
     }
 
     fn from_row(row: &[u8]) -> Self {
-        let field = |offset: usize| u64::from_le_bytes(row[offset..offset + 8].try_into().expect("the field has eight bytes"));
+        let field = |offset: usize| {
+            u64::from_le_bytes(row[offset..offset + 8].try_into().expect("the field has eight bytes"))
+        };
         Self { bytes: field(0), staged_bytes: field(8), last_chunk_at: ClusterTime(field(16)) }
     }
 
@@ -111,7 +118,8 @@ fn chunks(tables: &Tables, blob: LogIndex) -> Vec<StoredChunk> {
 
 /// Returns whether the chunks form exactly the command that `commit` describes.
 fn is_complete(chunks: &[StoredChunk], commit: &StagedCommit) -> bool {
-    let is_in_sequence = |(number, chunk): (usize, &StoredChunk)| chunk.key == chunk_key(commit.blob, number as u32);
+    let is_in_sequence =
+        |(number, chunk): (usize, &StoredChunk)| chunk.key == chunk_key(commit.blob, number as u32);
     let (crc, bytes) = chunks.iter().fold((0, 0), |(crc, bytes), chunk| {
         let len = chunk.body.len as usize;
         (crc32c::crc32c_combine(crc, chunk.crc, len), bytes + len as u64)
@@ -153,7 +161,11 @@ impl Staged {
         if !fits {
             return StagedResult::Full;
         }
-        self.save_blob(tables, timestamps.index, Blob { bytes, staged_bytes: 0, last_chunk_at: timestamps.cluster_time });
+        self.save_blob(
+            tables,
+            timestamps.index,
+            Blob { bytes, staged_bytes: 0, last_chunk_at: timestamps.cluster_time },
+        );
         StagedResult::Begun
     }
 
@@ -179,7 +191,12 @@ impl Staged {
         StagedResult::Stored
     }
 
-    fn commit(&mut self, tables: &mut Tables, commit: &StagedCommit, cursor: &mut ApplyCursor) -> ApplyStep<StagedResult> {
+    fn commit(
+        &mut self,
+        tables: &mut Tables,
+        commit: &StagedCommit,
+        cursor: &mut ApplyCursor,
+    ) -> ApplyStep<StagedResult> {
         if !self.blobs.contains_key(&commit.blob) {
             return ApplyStep::Done(StagedResult::Lost);
         }
@@ -194,7 +211,9 @@ impl Staged {
             return ApplyStep::NeedBodies(missing);
         }
         let mut loaded = std::mem::take(&mut cursor.loaded);
-        let chunks = chunks.iter().map(|chunk| loaded.remove(&chunk.body).expect("every chunk was checked to be loaded"));
+        let chunks = chunks
+            .iter()
+            .map(|chunk| loaded.remove(&chunk.body).expect("every chunk was checked to be loaded"));
         let assembled = AssembledCommand { model: commit.model, chunks: chunks.collect() };
         self.discard_blob(tables, commit.blob);
         ApplyStep::Done(StagedResult::Assembled(assembled))
@@ -212,8 +231,13 @@ impl Staged {
 impl Model for Staged {
     const ID: ModelId = ModelId::STAGED;
     const TABLES: &'static [TableSpec] = &[TableSpec::compared(STAGED, Self::ID).filled_by(kind::BEGIN)];
-    const COMMAND_KINDS: &'static [CommandKind] =
-        &[CommandKind { model: Self::ID, first: kind::BEGIN, last: kind::EXPIRE, version: 1, since: FeatureVersion::BASE }];
+    const COMMAND_KINDS: &'static [CommandKind] = &[CommandKind {
+        model: Self::ID,
+        first: kind::BEGIN,
+        last: kind::EXPIRE,
+        version: 1,
+        since: FeatureVersion::BASE,
+    }];
     type Command = Command;
     type CommandResult = StagedResult;
     type DecodeError = DecodeError;

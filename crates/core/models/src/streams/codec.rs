@@ -5,8 +5,8 @@ use quorate_codec::put_varint;
 use quorate_ids::{LogIndex, Term};
 
 use super::command::{
-    AppendCommand, BOOKMARK_BYTES_MAX, StreamCheck, Command, EVENTS_PER_APPEND_MAX, NewEvent, ExpectedState, StreamsImport, ImportedEvent,
-    StreamLimits, LimitsUpdate, NAME_BYTES_MAX, StreamWrite,
+    AppendCommand, BOOKMARK_BYTES_MAX, Command, EVENTS_PER_APPEND_MAX, ExpectedState, ImportedEvent,
+    LimitsUpdate, NAME_BYTES_MAX, NewEvent, StreamCheck, StreamLimits, StreamWrite, StreamsImport,
 };
 use super::{EventChunk, UploadCommand};
 use crate::Authorization;
@@ -38,9 +38,7 @@ pub enum DecodeError {
     Truncated { what: &'static str },
     #[error("a streams command has {len} trailing bytes")]
     Trailing { len: usize },
-    #[error(
-        "a streams command has kind {kind}, version {version}, which this binary does not support"
-    )]
+    #[error("a streams command has kind {kind}, version {version}, which this binary does not support")]
     Unknown { kind: u8, version: u8 },
     #[error("a streams command has the invalid value {value} for {what}")]
     InvalidValue { what: &'static str, value: u64 },
@@ -239,7 +237,13 @@ fn write(input: &mut Input<'_>) -> Result<StreamWrite, DecodeError> {
     let expected = expected(input)?;
     let events = read_list(input, "events", event)?;
     let virtual_streams_if_new = read_list(input, "the virtual streams of a stream", name)?;
-    Ok(StreamWrite { stream, expected, events, virtual_streams_if_new, metadata_for: read_metadata_for(input)? })
+    Ok(StreamWrite {
+        stream,
+        expected,
+        events,
+        virtual_streams_if_new,
+        metadata_for: read_metadata_for(input)?,
+    })
 }
 
 fn append(input: &mut Input<'_>) -> Result<AppendCommand, DecodeError> {
@@ -268,10 +272,13 @@ fn upload(input: &mut Input<'_>, kind: u8) -> Result<UploadCommand, DecodeError>
     let what = "an upload ID";
     Ok(match kind {
         UPLOAD => UploadCommand::Begin { bytes: input.varint("the length of an upload")? },
-        UPLOAD_CHUNKS => {
-            UploadCommand::Chunks { upload: LogIndex(input.varint(what)?), chunks: read_list(input, "chunks", read_chunk)? }
+        UPLOAD_CHUNKS => UploadCommand::Chunks {
+            upload: LogIndex(input.varint(what)?),
+            chunks: read_list(input, "chunks", read_chunk)?,
+        },
+        UPLOAD_APPEND => {
+            UploadCommand::Append { upload: LogIndex(input.varint(what)?), append: append(input)? }
         }
-        UPLOAD_APPEND => UploadCommand::Append { upload: LogIndex(input.varint(what)?), append: append(input)? },
         _ => UploadCommand::Expire,
     })
 }
@@ -284,8 +291,16 @@ fn imported(input: &mut Input<'_>) -> Result<ImportedEvent, DecodeError> {
     if i64::try_from(created).is_err() {
         return Err(DecodeError::InvalidValue { what: "a time", value: created });
     }
-    let (event, virtual_streams_if_new) = (event(input)?, read_list(input, "the virtual streams of a stream", name)?);
-    Ok(ImportedEvent { stream, revision, created, event, virtual_streams_if_new, metadata_for: read_metadata_for(input)? })
+    let (event, virtual_streams_if_new) =
+        (event(input)?, read_list(input, "the virtual streams of a stream", name)?);
+    Ok(ImportedEvent {
+        stream,
+        revision,
+        created,
+        event,
+        virtual_streams_if_new,
+        metadata_for: read_metadata_for(input)?,
+    })
 }
 
 fn read_metadata_for(input: &mut Input<'_>) -> Result<Option<LimitsUpdate>, DecodeError> {
@@ -294,7 +309,11 @@ fn read_metadata_for(input: &mut Input<'_>) -> Result<Option<LimitsUpdate>, Deco
         let (before, max_count) = (input.varint("a revision")?, input.varint("a count")?);
         Ok(LimitsUpdate {
             stream,
-            limits: StreamLimits { truncate_before: before, max_count, max_age_secs: input.varint("an age")? },
+            limits: StreamLimits {
+                truncate_before: before,
+                max_count,
+                max_age_secs: input.varint("an age")?,
+            },
         })
     })
 }

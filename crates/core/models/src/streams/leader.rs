@@ -5,10 +5,10 @@ use bytes::Bytes;
 use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_store::Store;
 
-use super::subscriptions::SubscriptionCommand;
 use super::reclaim::ReclaimSweep;
+use super::subscriptions::SubscriptionCommand;
 use super::tables::STREAMS;
-use super::{Command, StreamsResult, Streams, UploadCommand, encode};
+use super::{Command, Streams, StreamsResult, UploadCommand, encode};
 use crate::expiry_clock::ExpiryClock;
 use crate::{LeaderState, NoQuery};
 
@@ -55,12 +55,19 @@ impl LeaderState<Streams> for StreamsLeaderState {
     }
 
     fn next_deadline(&self, streams: &Streams) -> Option<Monotonic> {
-        let subscription_deadline = streams.deadlines.first().and_then(|first| self.subscriptions.due_at(first));
+        let subscription_deadline =
+            streams.deadlines.first().and_then(|first| self.subscriptions.due_at(first));
         let upload_deadline = streams.uploads.next_deadline().and_then(|first| self.uploads.due_at(first));
         [subscription_deadline, upload_deadline, self.sweep.next_deadline()].into_iter().flatten().min()
     }
 
-    fn next_due_command(&mut self, streams: &Streams, term: Term, now: Monotonic, _: WallTime) -> Option<Bytes> {
+    fn next_due_command(
+        &mut self,
+        streams: &Streams,
+        term: Term,
+        now: Monotonic,
+        _: WallTime,
+    ) -> Option<Bytes> {
         if streams.deadlines.first().is_some_and(|first| self.subscriptions.is_due(first, now)) {
             return Some(encode(&Command::Subscription(SubscriptionCommand::Expire { term: term.0 })));
         }

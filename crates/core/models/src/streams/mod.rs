@@ -21,24 +21,25 @@ mod append;
 mod chain;
 mod codec;
 mod command;
-pub mod subscriptions;
 mod leader;
 mod model;
 mod query;
 mod reclaim;
 mod rows;
+pub mod subscriptions;
 pub mod tables;
 mod uploads;
 
-pub use append::import::{IMPORT_TIMEOUT_NANOS, ImportProgress, import_progress};
 pub use append::check_expected_state;
+pub use append::import::{IMPORT_TIMEOUT_NANOS, ImportProgress, import_progress};
 pub use codec::{DecodeError, decode, encode, encode_for};
 pub use command::{
-    AppendCommand, BOOKMARK_BYTES_MAX, StreamCheck, Command, EVENTS_PER_APPEND_MAX, NewEvent, EventId, ExpectedState, StreamsImport,
-    ImportedEvent, StreamLimits, LimitsUpdate, NAME_BYTES_MAX, AppendPart, AppendRejection, StreamsResult, StreamWrite,
+    AppendCommand, AppendPart, AppendRejection, BOOKMARK_BYTES_MAX, Command, EVENTS_PER_APPEND_MAX, EventId,
+    ExpectedState, ImportedEvent, LimitsUpdate, NAME_BYTES_MAX, NewEvent, StreamCheck, StreamLimits,
+    StreamWrite, StreamsImport, StreamsResult,
 };
 pub use model::Streams;
-pub use query::{StoredEvent, EventPage, EventBody, read_all, event, last_position, read_stream, stream};
+pub use query::{EventBody, EventPage, StoredEvent, event, last_position, read_all, read_stream, stream};
 pub use reclaim::{EVENTS_PER_COMMAND, STREAMS_PER_COMMAND};
 pub use rows::{EventRow, StreamRow};
 pub use uploads::{EventChunk, UploadCommand, UploadResult};

@@ -4,16 +4,19 @@ use bytes::Bytes;
 use quorate_ids::LogIndex;
 use quorate_store::{MissingLeaf, Tables};
 
-use super::append::{Appender, AppendValidation};
+use super::append::{AppendValidation, Appender};
 use super::codec::{APPEND, AUTHORIZED, DecodeError, UPLOAD_EXPIRE, decode};
 use super::command::{Command, StreamsResult};
-use super::subscriptions::{SubscriptionDeadlines, SubscriptionContext};
 use super::leader::StreamsLeaderState;
 use super::reclaim::{ReclaimSearch, reclaim};
+use super::subscriptions::{SubscriptionContext, SubscriptionDeadlines};
 use super::tables;
-use super::uploads::{UploadCommand, OpenUploads};
+use super::uploads::{OpenUploads, UploadCommand};
 use crate::accounts::AuthorizedAt;
-use crate::{AuthRevision, ApplyCursor, CommandKind, FeatureVersion, Model, ModelId, EntryTimestamps, ApplyStep, TableSpec};
+use crate::{
+    ApplyCursor, ApplyStep, AuthRevision, CommandKind, EntryTimestamps, FeatureVersion, Model, ModelId,
+    TableSpec,
+};
 
 /// The streams model. It caches upcoming deadlines; all durable state is in its tables.
 #[derive(Debug, Default)]
@@ -35,8 +38,13 @@ struct SuspendedWork {
 impl Model for Streams {
     const ID: ModelId = ModelId::STREAMS;
     const TABLES: &'static [TableSpec] = tables::TABLES;
-    const COMMAND_KINDS: &'static [CommandKind] =
-        &[CommandKind { model: Self::ID, first: APPEND, last: UPLOAD_EXPIRE, version: 1, since: FeatureVersion::BASE }];
+    const COMMAND_KINDS: &'static [CommandKind] = &[CommandKind {
+        model: Self::ID,
+        first: APPEND,
+        last: UPLOAD_EXPIRE,
+        version: 1,
+        since: FeatureVersion::BASE,
+    }];
     type Command = Command;
     type CommandResult = StreamsResult;
     type DecodeError = DecodeError;
@@ -45,7 +53,11 @@ impl Model for Streams {
     type LeaderState = StreamsLeaderState;
 
     fn open(tables: &Tables) -> Self {
-        Self { deadlines: SubscriptionDeadlines::open(tables), uploads: OpenUploads::open(tables), suspended: None }
+        Self {
+            deadlines: SubscriptionDeadlines::open(tables),
+            uploads: OpenUploads::open(tables),
+            suspended: None,
+        }
     }
 
     fn new_feed(_: usize) {}
@@ -93,16 +105,18 @@ impl Model for Streams {
         let mut progress = resumed.map(|(_, progress)| progress).unwrap_or_default();
         let SuspendedWork { validated, search } = &mut progress;
         let result = match command.without_auth() {
-            Command::Subscription(command) => {
-                Ok(StreamsResult::Subscription(SubscriptionContext { tables, deadlines: &mut self.deadlines, timestamps }.apply(command)))
-            }
+            Command::Subscription(command) => Ok(StreamsResult::Subscription(
+                SubscriptionContext { tables, deadlines: &mut self.deadlines, timestamps }.apply(command),
+            )),
             Command::Append(append) => Appender::new(tables, timestamps).append(append, validated),
             Command::Tombstone { stream, expected, event } => {
                 Ok(Appender::new(tables, timestamps).tombstone(stream, *expected, event))
             }
             Command::Upload(upload) => self.uploads.apply(tables, upload, timestamps, validated),
             Command::Import(import) => Ok(Appender::new(tables, timestamps).import(import)),
-            Command::Reclaim { term, from } if *term == timestamps.term => reclaim(tables, from, timestamps, search),
+            Command::Reclaim { term, from } if *term == timestamps.term => {
+                reclaim(tables, from, timestamps, search)
+            }
             Command::Reclaim { .. } => Ok(StreamsResult::Reclaimed { next: None, events: 0, expires: false }),
             Command::Authorized { .. } => unreachable!("an authorized command never wraps another one"),
         };

@@ -5,10 +5,10 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_codec::ByteReader;
-use quorate_store::{MissingLeaf, BodyLocation, Tables};
+use quorate_store::{BodyLocation, MissingLeaf, Tables};
 
-use super::append::meta;
 use super::append::decode_row;
+use super::append::meta;
 use super::chain::{jump_of, nearest_root};
 use super::rows::{EventRow, StreamRow};
 use super::tables::EVENTS;
@@ -160,7 +160,12 @@ pub struct EventPage {
 const ROWS_PER_PAGE: usize = 4096;
 
 /// Returns up to `max` events of all streams, either forward from `position` or backward from just before it.
-pub fn read_all(tables: &Tables, position: u64, max: usize, backwards: bool) -> Result<EventPage, MissingLeaf> {
+pub fn read_all(
+    tables: &Tables,
+    position: u64,
+    max: usize,
+    backwards: bool,
+) -> Result<EventPage, MissingLeaf> {
     let mut page = EventPage { events: Vec::new(), next: None };
     if max == 0 {
         return Ok(EventPage { next: Some(position), ..page });

@@ -81,7 +81,11 @@ impl ReclaimSearch {
             let from = reclaimed_before(tables, stream);
             let until = hidden_until(tables, row, from, EVENTS_PER_COMMAND - self.events, timestamps)?;
             if until > from {
-                self.ranges.push(ReclaimRange { stream: stream.clone(), row: row.clone(), revisions: from..until });
+                self.ranges.push(ReclaimRange {
+                    stream: stream.clone(),
+                    row: row.clone(),
+                    revisions: from..until,
+                });
                 self.events += until - from;
             }
             if self.events == EVENTS_PER_COMMAND {
@@ -111,7 +115,11 @@ pub(super) fn reclaim(
         read_stream(tables, row, revisions.start, revisions.end - revisions.start, false)
     };
     let events_by_range: Vec<_> = search.ranges.iter().map(events_of).collect::<Result<_, _>>()?;
-    search.ranges.drain(..).zip(events_by_range).for_each(|(range, events)| reclaim_events(tables, range, events));
+    search
+        .ranges
+        .drain(..)
+        .zip(events_by_range)
+        .for_each(|(range, events)| reclaim_events(tables, range, events));
     Ok(StreamsResult::Reclaimed { next: search.next.take(), events: search.events, expires: search.expires })
 }
 
@@ -204,7 +212,13 @@ impl ReclaimSweep {
     }
 
     /// Records a command that was applied while this member is the leader of the given term.
-    pub fn on_command_applied(&mut self, command: &Command, result: &StreamsResult, leader_term: Term, now: Monotonic) {
+    pub fn on_command_applied(
+        &mut self,
+        command: &Command,
+        result: &StreamsResult,
+        leader_term: Term,
+        now: Monotonic,
+    ) {
         match (command, result) {
             (
                 Command::Append(append) | Command::Upload(UploadCommand::Append { append, .. }),
@@ -217,15 +231,20 @@ impl ReclaimSweep {
                     self.bytes += append.record_bytes() as u64;
                 }
                 let changes_limits = append.writes.iter().any(|write| write.metadata_for.is_some());
-                if changes_limits || self.events >= SWEEP_TRIGGER_EVENTS || self.bytes >= SWEEP_TRIGGER_BYTES {
+                if changes_limits || self.events >= SWEEP_TRIGGER_EVENTS || self.bytes >= SWEEP_TRIGGER_BYTES
+                {
                     self.wake(now);
                 }
             }
-            (Command::Upload(UploadCommand::Chunks { chunks, .. }), _) if self.due_at.is_some() && !self.is_running => {
+            (Command::Upload(UploadCommand::Chunks { chunks, .. }), _)
+                if self.due_at.is_some() && !self.is_running =>
+            {
                 self.bytes += chunks.iter().map(|chunk| chunk.bytes.len() as u64).sum::<u64>();
             }
             (Command::Tombstone { .. } | Command::Import(_), StreamsResult::Done { .. }) => self.wake(now),
-            (Command::Reclaim { term, .. }, StreamsResult::Reclaimed { next, expires, .. }) if *term == leader_term => {
+            (Command::Reclaim { term, .. }, StreamsResult::Reclaimed { next, expires, .. })
+                if *term == leader_term =>
+            {
                 self.expires |= *expires;
                 match next {
                     Some(next) => {
@@ -258,7 +277,11 @@ mod tests {
     use super::*;
 
     fn reclaimed(next: Option<&'static str>, expires: bool) -> StreamsResult {
-        StreamsResult::Reclaimed { next: next.map(|next| Bytes::from_static(next.as_bytes())), events: 0, expires }
+        StreamsResult::Reclaimed {
+            next: next.map(|next| Bytes::from_static(next.as_bytes())),
+            events: 0,
+            expires,
+        }
     }
 
     /// Runs the scheduled sweep, applying the given result to each of its commands.
@@ -295,9 +318,10 @@ mod tests {
             number: 0,
             bytes: vec![0; SWEEP_TRIGGER_BYTES as usize].into(),
         }];
-        for command in
-            [UploadCommand::Chunks { upload, chunks }, UploadCommand::Append { upload, append: Default::default() }]
-        {
+        for command in [
+            UploadCommand::Chunks { upload, chunks },
+            UploadCommand::Append { upload, append: Default::default() },
+        ] {
             sweep.on_command_applied(
                 &Command::Upload(command),
                 &StreamsResult::Done { position: 1, revisions: Vec::new() },

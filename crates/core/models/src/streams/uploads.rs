@@ -15,10 +15,10 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_ids::{ClusterTime, LogIndex};
-use quorate_store::{MissingLeaf, BodyLocation, RecordOwners, Tables};
+use quorate_store::{BodyLocation, MissingLeaf, RecordOwners, Tables};
 use serde::{Deserialize, Serialize};
 
-use super::append::{Appender, AppendValidation, meta, decode_row, encode_row};
+use super::append::{AppendValidation, Appender, decode_row, encode_row, meta};
 use super::tables::{EVENTS_CHUNKS, UPLOADS};
 use super::{AppendCommand, StreamsResult};
 use crate::EntryTimestamps;
@@ -89,7 +89,8 @@ impl AppendCommand {
     /// grouped into commands of at most `bytes_max` each.
     pub fn take_chunks(&mut self, bytes_max: usize) -> Vec<Vec<EventChunk>> {
         let (mut commands, mut free_bytes) = (Vec::<Vec<EventChunk>>::new(), 0);
-        for (event, source) in (0..=u16::MAX).zip(self.writes.iter_mut().flat_map(|write| &mut write.events)) {
+        for (event, source) in (0..=u16::MAX).zip(self.writes.iter_mut().flat_map(|write| &mut write.events))
+        {
             let record = std::mem::take(&mut source.record);
             for (number, part) in record.chunks(bytes_max).enumerate() {
                 if part.len() > free_bytes
@@ -132,10 +133,17 @@ impl UploadRef {
     }
 }
 
-fn chunks_between(tables: &Tables, from: &[u8], to: &[u8]) -> Result<Vec<(ChunkKey, BodyLocation)>, MissingLeaf> {
+fn chunks_between(
+    tables: &Tables,
+    from: &[u8],
+    to: &[u8],
+) -> Result<Vec<(ChunkKey, BodyLocation)>, MissingLeaf> {
     let mut stored = Vec::new();
     tables.walk(EVENTS_CHUNKS, (from, Some(to)), false, &mut |key, entry| {
-        stored.push((key.try_into().expect("a chunk key has 12 bytes"), entry.body.expect("a chunk has a body")));
+        stored.push((
+            key.try_into().expect("a chunk key has 12 bytes"),
+            entry.body.expect("a chunk has a body"),
+        ));
         ControlFlow::Continue(())
     })?;
     Ok(stored)
@@ -188,14 +196,23 @@ impl OpenUploads {
         let expires_at = timestamps.cluster_time.0.saturating_add(IDLE_TIMEOUT_NANOS);
         Ok(StreamsResult::Upload(match command {
             UploadCommand::Begin { bytes } if self.has_capacity(*bytes) => {
-                self.save(tables, timestamps.index, OpenUpload { reserved_bytes: *bytes, stored_bytes: 0, expires_at });
+                self.save(
+                    tables,
+                    timestamps.index,
+                    OpenUpload { reserved_bytes: *bytes, stored_bytes: 0, expires_at },
+                );
                 UploadResult::Begun(timestamps.index)
             }
             UploadCommand::Begin { .. } => UploadResult::Full,
-            UploadCommand::Chunks { upload, chunks } => self.store_chunks(tables, *upload, chunks, expires_at)?,
-            UploadCommand::Append { upload, append } => return self.append(tables, *upload, append, timestamps, validated),
+            UploadCommand::Chunks { upload, chunks } => {
+                self.store_chunks(tables, *upload, chunks, expires_at)?
+            }
+            UploadCommand::Append { upload, append } => {
+                return self.append(tables, *upload, append, timestamps, validated);
+            }
             UploadCommand::Expire => {
-                if let Some((&upload_id, _)) = self.0.iter().find(|(_, open)| open.expires_at <= timestamps.cluster_time.0)
+                if let Some((&upload_id, _)) =
+                    self.0.iter().find(|(_, open)| open.expires_at <= timestamps.cluster_time.0)
                 {
                     self.discard(tables, upload_id)?;
                 }

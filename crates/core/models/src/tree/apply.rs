@@ -19,14 +19,17 @@ use quorate_store::{BODY_BYTES_MAX, Tables};
 use super::auth::{self, AuthChange, AuthRevision};
 use super::change::{TreeChange, remove_orphans, trim_history};
 use super::command::{Command, Conditions, HISTORY_EVENTS_MAX, ImportedNode, NodeWrite};
-use super::nodes::{StoredNode, find, find_directories, is_empty_dir, get_child, node_of, path_of, value_at};
+use super::nodes::{StoredNode, find, find_directories, get_child, is_empty_dir, node_of, path_of, value_at};
 use super::path::Path;
-use super::result::{TreeAction, CompareFailure, TreeEvent, TreeImportError, Node, TreeResult, TreeStatistics, TreeError, Value};
+use super::result::{
+    CompareFailure, Node, TreeAction, TreeError, TreeEvent, TreeImportError, TreeResult, TreeStatistics,
+    Value,
+};
 use super::rows::{DirId, NodeExpiry, NodeRow, TreeState, statistics, write_statistics};
 use super::{history, import};
 use crate::mutants::planted;
 use crate::tree::tables::{TREE, TREE_DEADLINES};
-use crate::{ApplyCursor, SLICE_RECORDS_MAX, EntryTimestamps, ApplyStep, scans};
+use crate::{ApplyCursor, ApplyStep, EntryTimestamps, SLICE_RECORDS_MAX, scans};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
@@ -192,7 +195,9 @@ impl Tree {
             (Command::Begin { index }, _) => ApplyStep::Done(self.begin(tables, *index)),
             (Command::Import { nodes }, _) => ApplyStep::Done(self.import(tables, nodes, timestamps)),
             (Command::EndImport { index }, _) => self.end_import(tables, *index, cursor),
-            (Command::ChangeAuth { auth_revision: location, change }, _) => ApplyStep::Done(self.change_auth(tables, *location, change)),
+            (Command::ChangeAuth { auth_revision: location, change }, _) => {
+                ApplyStep::Done(self.change_auth(tables, *location, change))
+            }
             (command, _) => match self.change(tables, command, timestamps, cursor) {
                 Ok(event) => {
                     self.count(tables, command, true);
@@ -226,13 +231,19 @@ impl Tree {
         match &self.current_event {
             Some((event_log_index, event)) if *event_log_index == log_index => event.clone(),
             _ => Arc::new(
-                history::event(tables, TreeIndex(index)).expect("the history always contains the newest event"),
+                history::event(tables, TreeIndex(index))
+                    .expect("the history always contains the newest event"),
             ),
         }
     }
 
     /// Runs one slice of the cleanup after a change, and returns the result if the cleanup is complete.
-    fn finish_change(&mut self, tables: &mut Tables, event: Arc<TreeEvent>, cursor: &mut ApplyCursor) -> ApplyStep<TreeResult> {
+    fn finish_change(
+        &mut self,
+        tables: &mut Tables,
+        event: Arc<TreeEvent>,
+        cursor: &mut ApplyCursor,
+    ) -> ApplyStep<TreeResult> {
         let mut budget = self.slice_records;
         if self.clean_up(tables, &mut budget) {
             return ApplyStep::Done(TreeResult::Changed(event));
@@ -243,7 +254,8 @@ impl Tree {
 
     /// Removes detached nodes and events outside the history window. Returns whether none remain.
     fn clean_up(&mut self, tables: &mut Tables, budget: &mut usize) -> bool {
-        let done = remove_orphans(tables, &mut self.scratch, budget) && trim_history(tables, &mut self.state, budget);
+        let done = remove_orphans(tables, &mut self.scratch, budget)
+            && trim_history(tables, &mut self.state, budget);
         self.state.write(tables, &mut self.scratch);
         done
     }
@@ -316,11 +328,15 @@ impl Tree {
         let path = || write.path.clone();
         match &old {
             None if !creates || write.refresh => {
-                return Err(find(tables, &write.path).expect_err("the node was just seen to be missing").into());
+                return Err(find(tables, &write.path)
+                    .expect_err("the node was just seen to be missing")
+                    .into());
             }
             Some(_) if action == TreeAction::Create => return Err(TreeError::Exists { path: path() }.into()),
             // The only valid write to a directory is an update of its TTL.
-            Some(old) if old.row.dir.is_some() && (action != TreeAction::Update || !write.value.is_empty()) => {
+            Some(old)
+                if old.row.dir.is_some() && (action != TreeAction::Update || !write.value.is_empty()) =>
+            {
                 return Err(TreeError::NotFile { path: path() }.into());
             }
             _ => {}
@@ -404,7 +420,8 @@ impl Tree {
                 TreeProgress::Expired(expired).encode(cursor);
                 return ApplyStep::More;
             }
-            let due = first_deadline(tables).filter(|(deadline, _)| is_due(*deadline, timestamps.cluster_time));
+            let due =
+                first_deadline(tables).filter(|(deadline, _)| is_due(*deadline, timestamps.cluster_time));
             let Some((_, key)) = due.filter(|_| expired < nodes_max) else {
                 return ApplyStep::Done(TreeResult::Expired { index: self.index(), nodes: expired });
             };
@@ -432,7 +449,12 @@ impl Tree {
         TreeResult::Rejected { index: self.index(), error: error.into() }
     }
 
-    fn import(&mut self, tables: &mut Tables, nodes: &[ImportedNode], timestamps: &EntryTimestamps) -> TreeResult {
+    fn import(
+        &mut self,
+        tables: &mut Tables,
+        nodes: &[ImportedNode],
+        timestamps: &EntryTimestamps,
+    ) -> TreeResult {
         if self.state.index != 0 {
             return self.reject(TreeImportError::Changed);
         }
@@ -446,7 +468,12 @@ impl Tree {
         TreeResult::Imported { index: self.index() }
     }
 
-    fn end_import(&mut self, tables: &mut Tables, index: TreeIndex, cursor: &mut ApplyCursor) -> ApplyStep<TreeResult> {
+    fn end_import(
+        &mut self,
+        tables: &mut Tables,
+        index: TreeIndex,
+        cursor: &mut ApplyCursor,
+    ) -> ApplyStep<TreeResult> {
         if self.state.index != 0 {
             return ApplyStep::Done(self.reject(TreeImportError::Changed));
         }
@@ -471,7 +498,12 @@ impl Tree {
         is_stale.then(|| TreeResult::StaleAuth { index: self.index(), revision: current })
     }
 
-    fn change_auth(&self, tables: &mut Tables, auth_revision: AuthRevision, change: &AuthChange) -> TreeResult {
+    fn change_auth(
+        &self,
+        tables: &mut Tables,
+        auth_revision: AuthRevision,
+        change: &AuthChange,
+    ) -> TreeResult {
         if let Some(rejection) = self.check_auth_revision(tables, auth_revision) {
             return rejection;
         }
@@ -481,9 +513,16 @@ impl Tree {
         }
     }
 
-    fn set_window(&mut self, tables: &mut Tables, events: u64, cursor: &mut ApplyCursor) -> ApplyStep<TreeResult> {
+    fn set_window(
+        &mut self,
+        tables: &mut Tables,
+        events: u64,
+        cursor: &mut ApplyCursor,
+    ) -> ApplyStep<TreeResult> {
         if !(1..=HISTORY_EVENTS_MAX).contains(&events) {
-            return ApplyStep::Done(self.reject(TreeError::HistoryWindow { events, max: HISTORY_EVENTS_MAX }));
+            return ApplyStep::Done(
+                self.reject(TreeError::HistoryWindow { events, max: HISTORY_EVENTS_MAX }),
+            );
         }
         self.state.window = events;
         let mut budget = self.slice_records;
@@ -531,7 +570,10 @@ fn is_due(deadline: ClusterTime, time: ClusterTime) -> bool {
     deadline.0 <= time.0.saturating_add(grace)
 }
 
-fn lifetime_of(ttl_seconds: Option<u64>, timestamps: &EntryTimestamps) -> Result<Option<NodeExpiry>, TreeBlocked> {
+fn lifetime_of(
+    ttl_seconds: Option<u64>,
+    timestamps: &EntryTimestamps,
+) -> Result<Option<NodeExpiry>, TreeBlocked> {
     let Some(seconds) = ttl_seconds else { return Ok(None) };
     let nanos = seconds.checked_mul(NANOS_PER_SECOND);
     let lifetime = nanos.and_then(|nanos| {
@@ -545,12 +587,19 @@ fn lifetime_of(ttl_seconds: Option<u64>, timestamps: &EntryTimestamps) -> Result
 fn current_value(tables: &Tables, file: &StoredNode, cursor: &ApplyCursor) -> Result<Bytes, TreeBlocked> {
     match value_at(tables, file.body) {
         Value::Inline(value) => Ok(value),
-        Value::Stored(location) => cursor.loaded.get(&location).cloned().ok_or(TreeBlocked::NeedBody(location)),
+        Value::Stored(location) => {
+            cursor.loaded.get(&location).cloned().ok_or(TreeBlocked::NeedBody(location))
+        }
         Value::Absent => unreachable!("a file has a value"),
     }
 }
 
-fn compare(tables: &Tables, file: &StoredNode, conditions: &Conditions, cursor: &ApplyCursor) -> Result<(), TreeBlocked> {
+fn compare(
+    tables: &Tables,
+    file: &StoredNode,
+    conditions: &Conditions,
+    cursor: &ApplyCursor,
+) -> Result<(), TreeBlocked> {
     let mut failure = CompareFailure::default();
     if let Some(expected) = &conditions.value {
         let actual = current_value(tables, file, cursor)?;
@@ -573,9 +622,12 @@ mod tests {
 
     #[test]
     fn progress_round_trips_through_the_cursor() {
-        for position in
-            [TreeProgress::Changed(1 << 40), TreeProgress::Expired(7), TreeProgress::Window, TreeProgress::Importing]
-        {
+        for position in [
+            TreeProgress::Changed(1 << 40),
+            TreeProgress::Expired(7),
+            TreeProgress::Window,
+            TreeProgress::Importing,
+        ] {
             let mut cursor = ApplyCursor::default();
             position.encode(&mut cursor);
             assert_eq!(TreeProgress::decode(&cursor.state), Some(position));

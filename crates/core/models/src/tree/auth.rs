@@ -13,11 +13,14 @@
 use quorate_codec::{ByteReader, put_varints};
 use quorate_store::Tables;
 
-use crate::encoding::bit;
-use crate::auth_records::{self, suffixes_with_prefix, count_after_insert, record_key, remove_with_prefix, text};
-pub use crate::auth_records::{
-    AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AUTH_RECORDS_MAX, AuthRevision, Authorization,
+use crate::auth_records::{
+    self, count_after_insert, record_key, remove_with_prefix, suffixes_with_prefix, text,
 };
+pub use crate::auth_records::{
+    AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AUTH_RECORDS_MAX, AuthRevision,
+    Authorization,
+};
+use crate::encoding::bit;
 use crate::tree::tables::TREE_AUTH;
 
 /// The maximum length of a key pattern in a role's permissions.

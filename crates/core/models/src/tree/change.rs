@@ -14,10 +14,10 @@ use quorate_store::{BodyLocation, RecordOwners, Tables};
 
 use super::nodes::{StoredNode, is_empty_dir, value_at};
 use super::path::Path;
-use super::result::{TreeAction, TreeEvent, Node, Value};
+use super::result::{Node, TreeAction, TreeEvent, Value};
 use super::rows::{
-    DirId, EventRow, NodeExpiry, NodeRow, PreviousRow, TreeState, ValueState, number_prefix_end, deadline_key,
-    event_key, node_key, read_event_key, write_parent,
+    DirId, EventRow, NodeExpiry, NodeRow, PreviousRow, TreeState, ValueState, deadline_key, event_key,
+    node_key, number_prefix_end, read_event_key, write_parent,
 };
 use crate::scans;
 use crate::tree::tables::{TREE, TREE_DEADLINES, TREE_DIRS, TREE_EVENTS, TREE_ORPHANS, TREE_VALUES};
@@ -188,7 +188,9 @@ pub(super) fn remove_orphans(tables: &mut Tables, scratch: &mut Vec<u8>, budget:
         }
         let end = number_prefix_end(dir.0);
         let range = (&dir.key()[..], end.as_ref().map(|end| &end[..]));
-        let children = scans::take(tables, TREE, range, *budget, |key, entry| StoredNode::from_entry(key.to_vec(), entry));
+        let children = scans::take(tables, TREE, range, *budget, |key, entry| {
+            StoredNode::from_entry(key.to_vec(), entry)
+        });
         *budget -= children.len();
         children.iter().for_each(|child| drop_orphan(tables, scratch, child));
         if is_empty_dir(tables, dir) {

@@ -16,7 +16,7 @@ use super::auth::{
 };
 use super::command::{Command, Conditions, IMPORTED_PER_COMMAND_MAX, ImportedNode, NameStyle, NodeWrite};
 use super::path::Path;
-use crate::encoding::{self, bit, put_bytes, put_optional, put_text, put_tag};
+use crate::encoding::{self, bit, put_bytes, put_optional, put_tag, put_text};
 
 const VERSION: u8 = 1;
 

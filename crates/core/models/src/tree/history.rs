@@ -9,7 +9,7 @@ use quorate_ids::TreeIndex;
 use quorate_store::Tables;
 
 use super::change::value_created_at;
-use super::result::{TreeEvent, Node, TreeError, Value};
+use super::result::{Node, TreeError, TreeEvent, Value};
 use super::rows::{EventRow, TreeState, number_prefix_end, read_event_key};
 use super::watch::Watch;
 use crate::scans;

@@ -31,7 +31,8 @@ pub(super) fn check(tables: &Tables, nodes: &[ImportedNode]) -> Result<(), TreeI
     for node in nodes {
         let path = || node.path.clone();
         let is_directory = |path: &Path| {
-            in_batch.get(path)
+            in_batch
+                .get(path)
                 .copied()
                 .unwrap_or_else(|| find(tables, path).is_ok_and(|stored| stored.row.dir.is_some()))
         };
@@ -54,8 +55,8 @@ pub(super) fn check(tables: &Tables, nodes: &[ImportedNode]) -> Result<(), TreeI
                     max: BODY_BYTES_MAX,
                 });
             }
-            let is_duplicate =
-                !used_indexes.insert(modified) || tables.get(TREE_VALUES, &modified.0.to_be_bytes()).is_some();
+            let is_duplicate = !used_indexes.insert(modified)
+                || tables.get(TREE_VALUES, &modified.0.to_be_bytes()).is_some();
             if is_duplicate {
                 return Err(TreeImportError::IndexTaken { path: path(), index: modified });
             }
@@ -75,7 +76,10 @@ impl TreeChange<'_> {
     /// Writes a node that [`check`] has accepted.
     pub(super) fn import(&mut self, node: &ImportedNode, timestamps: &EntryTimestamps) {
         let parent = node.path.parent().expect("the root is never imported");
-        let parent = find(self.tables, &parent).ok().and_then(|stored| stored.row.dir).expect("the parent directory was validated");
+        let parent = find(self.tables, &parent)
+            .ok()
+            .and_then(|stored| stored.row.dir)
+            .expect("the parent directory was validated");
         let key = node_key(parent, node.path.name());
         let (created, modified) = (node.created.0, node.modified.0);
         let lifetime = node.expiration.map(|expiration| lifetime(expiration, timestamps));

@@ -43,6 +43,9 @@ pub use command::{
 pub use history::{HistorySearch, event, events, first_match, history_start};
 pub use path::{DEPTH_MAX, PATH_BYTES_MAX, Path, PathError};
 pub use query::{GetQuery, GetResult, get, load_event, load_value};
-pub use result::{TreeAction, CompareFailure, TreeEvent, TreeImportError, Node, TreeResult, TreeStatistics, TreeError, Value};
+pub use result::{
+    CompareFailure, Node, TreeAction, TreeError, TreeEvent, TreeImportError, TreeResult, TreeStatistics,
+    Value,
+};
 pub use rows::{HISTORY_EVENTS_DEFAULT, current_index, history_window, statistics};
 pub use watch::{FEED_EVENTS_MAX_DEFAULT, Feed, FeedEvent, Watch, WatchId, WatchSet};

@@ -8,11 +8,14 @@ use quorate_store::{Store, Tables};
 
 use super::codec::kind;
 use super::{
-    Command, DecodeError, EXPIRED_PER_COMMAND_MAX, FEED_EVENTS_MAX_DEFAULT, Feed, TreeResult, Tree, auth_state,
-    encode, tables,
+    Command, DecodeError, EXPIRED_PER_COMMAND_MAX, FEED_EVENTS_MAX_DEFAULT, Feed, Tree, TreeResult,
+    auth_state, encode, tables,
 };
 use crate::expiry_clock::ExpiryClock;
-use crate::{ApplyCursor, CommandKind, LeaderState, FeatureVersion, Model, ModelId, NoQuery, EntryTimestamps, ApplyStep, TableSpec};
+use crate::{
+    ApplyCursor, ApplyStep, CommandKind, EntryTimestamps, FeatureVersion, LeaderState, Model, ModelId,
+    NoQuery, TableSpec,
+};
 
 const fn kinds(first: u8, last: u8) -> CommandKind {
     CommandKind { model: Tree::ID, first, last, version: 1, since: FeatureVersion::BASE }

@@ -1,11 +1,11 @@
 //! Looks up nodes in the tables.
 
 use quorate_ids::TreeIndex;
-use quorate_store::{ResidentBody, RowRef, BodyLocation, Tables};
+use quorate_store::{BodyLocation, ResidentBody, RowRef, Tables};
 
 use super::path::Path;
 use super::result::{Node, TreeError, Value};
-use super::rows::{DirId, NodeRow, number_prefix_end, node_key, read_parent};
+use super::rows::{DirId, NodeRow, node_key, number_prefix_end, read_parent};
 use crate::scans;
 use crate::tree::tables::{TREE, TREE_DIRS};
 
@@ -62,9 +62,11 @@ pub(super) fn get_child(tables: &Tables, dir: DirId, name: &[u8]) -> Option<Stor
 pub(super) fn find(tables: &Tables, path: &Path) -> Result<StoredNode, TreeError> {
     let mut stored = StoredNode { key: Vec::new(), row: root_row(), body: None };
     for (depth, name) in path.parts().enumerate() {
-        let Some(dir) = stored.row.dir else { return Err(TreeError::NotDirectory { path: path.prefix(depth) }) };
-        stored =
-            get_child(tables, dir, name).ok_or_else(|| TreeError::NotFound { path: path.prefix(depth + 1) })?;
+        let Some(dir) = stored.row.dir else {
+            return Err(TreeError::NotDirectory { path: path.prefix(depth) });
+        };
+        stored = get_child(tables, dir, name)
+            .ok_or_else(|| TreeError::NotFound { path: path.prefix(depth + 1) })?;
     }
     Ok(stored)
 }

@@ -260,7 +260,10 @@ mod tests {
         assert!(!path("/a/_b/c").is_hidden_from(&path("/a/_b")));
         assert!(!path("/a/b_/c").is_hidden_from(&path("/a")));
         assert!(!path("/a").is_hidden_from(&path("/a/b")));
-        assert!(!path("/ab/_c").is_hidden_from(&path("/a")), "a path outside the directory is not hidden from it");
+        assert!(
+            !path("/ab/_c").is_hidden_from(&path("/a")),
+            "a path outside the directory is not hidden from it"
+        );
     }
 
     #[test]

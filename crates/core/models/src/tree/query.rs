@@ -16,10 +16,10 @@ use quorate_ids::TreeIndex;
 use quorate_store::{BodyLocation, Pin, Store, Tables};
 
 use super::history;
-use super::nodes::{find, is_empty_dir, get_child, node_of, root_row, value_at};
+use super::nodes::{find, get_child, is_empty_dir, node_of, root_row, value_at};
 use super::path::Path;
-use super::result::{TreeAction, TreeEvent, Node, TreeError, Value};
-use super::rows::{DirId, NodeRow, TreeState, number_prefix_end, node_key};
+use super::result::{Node, TreeAction, TreeError, TreeEvent, Value};
+use super::rows::{DirId, NodeRow, TreeState, node_key, number_prefix_end};
 use crate::tree::tables::TREE;
 
 /// The maximum number of nodes that one slice visits, and of events that it replays first.
@@ -207,7 +207,10 @@ impl<'a> TreeWalk<'a> {
         let depth = root.depth();
         for parts in depth + 1..=path.depth() {
             let node_path = path.prefix(parts);
-            if node_path.is_hidden_from(root) || node_path > self.position || (!self.query.recursive && parts > depth + 1) {
+            if node_path.is_hidden_from(root)
+                || node_path > self.position
+                || (!self.query.recursive && parts > depth + 1)
+            {
                 break;
             }
             if node_path != *path {

@@ -139,7 +139,10 @@ impl WatchSet {
             ancestor = watched.parent();
         }
         if event.action.deletes() && event.previous.as_ref().is_some_and(|previous| previous.dir) {
-            let below = self.by_path.range(path..).take_while(|(watched, _)| *watched == path || watched.is_below(path));
+            let below = self
+                .by_path
+                .range(path..)
+                .take_while(|(watched, _)| *watched == path || watched.is_below(path));
             matched.extend(below.filter(|(watched, _)| *watched != path).flat_map(|(_, ids)| ids));
         }
         matched.retain(|id| self.watches[id].matches(event));

@@ -2,7 +2,7 @@
 
 use quorate_ids::{ClusterTime, Monotonic, Revision, Term};
 use quorate_models::keys::{
-    Command, KeysError, Lease, LeaseClock, Put, RangeQuery, KeysResult, alarms, lease_keys, leases,
+    Command, KeysError, KeysResult, Lease, LeaseClock, Put, RangeQuery, alarms, lease_keys, leases,
 };
 
 use crate::machine::{KeysMachine, bytes, put};
@@ -68,7 +68,10 @@ fn revoking_a_lease_deletes_its_keys_in_one_revision() {
     // A later put without the lease detaches the key.
     machine.put("b", "value");
     assert_eq!(lease_keys(&machine.store.read(), 9, None, 10), [bytes("a"), bytes("c")]);
-    assert_eq!(machine.apply(&Command::LeaseRevoke { id: 9 }), KeysResult::LeaseRevoke { revision: Revision(6) });
+    assert_eq!(
+        machine.apply(&Command::LeaseRevoke { id: 9 }),
+        KeysResult::LeaseRevoke { revision: Revision(6) }
+    );
     assert_eq!(machine.range(&RangeQuery::point(bytes("a"))).count, 0);
     assert_eq!(machine.range(&RangeQuery::point(bytes("b"))).count, 1);
     assert!(leases(&machine.store.read(), None, usize::MAX).iter().all(|lease| lease.id != 9));

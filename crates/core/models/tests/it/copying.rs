@@ -8,8 +8,9 @@ use proptest::prelude::*;
 use quorate_ids::{Revision, Term};
 use quorate_models::keys::tables::{KEYS, KEYS_META, LEASE_KEYS};
 use quorate_models::keys::{
-    self, Command, KeysCopy, CopyScan, EventKind, HistoryResume, Import, ImportedChange, ImportedLease,
-    ImportedPut, KeysError, ScanProgress, RangeEnd, RangeQuery, KeysResult, history_slice, load_value, value_of_body,
+    self, Command, CopyScan, EventKind, HistoryResume, Import, ImportedChange, ImportedLease, ImportedPut,
+    KeysCopy, KeysError, KeysResult, RangeEnd, RangeQuery, ScanProgress, history_slice, load_value,
+    value_of_body,
 };
 
 use crate::machine::{KeysMachine, at_revision, bytes, put};
@@ -28,9 +29,15 @@ fn imports(machine: &KeysMachine, copy: &KeysCopy, changes_per_command: usize) -
         let Some(body) = change.body else {
             return ImportedChange { revision, sub, key: copy.deleted[&(revision, sub)].clone(), put: None };
         };
-        let (key, value) = value_of_body(&machine.store.load(body).expect("the body is readable")).expect("the body is well formed");
+        let (key, value) = value_of_body(&machine.store.load(body).expect("the body is readable"))
+            .expect("the body is well formed");
         assert_eq!((key.len(), value.len()), (change.key_len as usize, change.value_len as usize));
-        let put = ImportedPut { create_revision: change.create_revision, version: change.version, lease: change.lease, value };
+        let put = ImportedPut {
+            create_revision: change.create_revision,
+            version: change.version,
+            lease: change.lease,
+            value,
+        };
         ImportedChange { revision, sub, key, put: Some(put) }
     };
     let lease = |lease: &keys::Lease| ImportedLease { id: lease.id, ttl_seconds: lease.ttl_seconds };
@@ -46,7 +53,11 @@ type ObservedKey = (EventKind, Bytes, u64, u64, u64, i64, Bytes);
 
 /// Returns what a reader sees at a revision, and what a watcher sees from there on. Leases that no longer
 /// exist are treated as absent.
-fn observe(machine: &KeysMachine, revision: Revision, leases: &BTreeSet<i64>) -> (Vec<ObservedKey>, u64, Vec<ObservedKey>) {
+fn observe(
+    machine: &KeysMachine,
+    revision: Revision,
+    leases: &BTreeSet<i64>,
+) -> (Vec<ObservedKey>, u64, Vec<ObservedKey>) {
     let to_observed = |kind, kv: &keys::KeyValue| {
         let lease = if leases.contains(&kv.meta.lease) { kv.meta.lease } else { 0 };
         let value = load_value(&machine.store, &kv.value).expect("the value is readable");

@@ -7,8 +7,10 @@ use quorate_disk::MemoryDisk;
 use quorate_ids::{ClusterId, ClusterTime, Incarnation, LogIndex, MemberId, Revision, Term, WallTime};
 use quorate_models::accounts::{AuthCheck, users_state};
 use quorate_models::keys::watch::RevisionEvents;
-use quorate_models::keys::{self, Command, DeleteRange, Keys, Put, RangeEnd, RangeQuery, RangeResult, KeysResult};
-use quorate_models::{ApplyCursor, Model as _, EntryTimestamps, ApplyStep};
+use quorate_models::keys::{
+    self, Command, DeleteRange, Keys, KeysResult, Put, RangeEnd, RangeQuery, RangeResult,
+};
+use quorate_models::{ApplyCursor, ApplyStep, EntryTimestamps, Model as _};
 use quorate_store::{CheckpointMeta, MemberIdentity, RewriteStep, Store, StoreConfig, Unpaced};
 
 pub struct KeysMachine {
@@ -33,8 +35,12 @@ impl KeysMachine {
         // While there is little data, segments end at a quarter of this size.
         let config =
             StoreConfig { body_cache_bytes: 0, segment_bytes_max: 64 << 10, ..StoreConfig::default() };
-        let identity = MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
-        Self::with_store(Store::create(Arc::new(MemoryDisk::new()), config, identity, 0).expect("the store can be created"))
+        let identity =
+            MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
+        Self::with_store(
+            Store::create(Arc::new(MemoryDisk::new()), config, identity, 0)
+                .expect("the store can be created"),
+        )
     }
 
     pub fn checkpoint(&mut self) {
@@ -65,9 +71,17 @@ impl KeysMachine {
     }
 
     /// Applies a command, calling `between` between its slices.
-    pub fn apply_with(&mut self, command: &Command, between: &mut dyn FnMut(&Store, &mut Keys)) -> KeysResult {
+    pub fn apply_with(
+        &mut self,
+        command: &Command,
+        between: &mut dyn FnMut(&Store, &mut Keys),
+    ) -> KeysResult {
         let encoded = keys::encode(command);
-        assert_eq!(keys::decode(&encoded).as_ref(), Ok(command), "a command must round-trip through its encoding");
+        assert_eq!(
+            keys::decode(&encoded).as_ref(),
+            Ok(command),
+            "a command must round-trip through its encoding"
+        );
         self.index += 1;
         let timestamps = EntryTimestamps {
             index: LogIndex(self.index),
@@ -93,7 +107,9 @@ impl KeysMachine {
                     assert!(!bodies.is_empty(), "a request for bodies must not be empty");
                     self.loaded += bodies.len();
                     for location in bodies {
-                        cursor.loaded.insert(location, self.store.load(location).expect("the body is readable"));
+                        cursor
+                            .loaded
+                            .insert(location, self.store.load(location).expect("the body is readable"));
                     }
                 }
             }

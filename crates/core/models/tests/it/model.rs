@@ -5,15 +5,15 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_ids::{Revision, Term};
 use quorate_models::keys::{
-    self, Command, Compare, CompareOp, CompareTarget, DeleteRange, KeyEvent, HistoryResume, KeyValue, Keys,
-    KeysError, MovePrefix, Op, OpResult, ScanProgress, Put, RangeEnd, RangeQuery, RangeResult, RangeResume, ReadStep,
-    ReadTxn, KeysResult, SortOrder, SortTarget, Txn, TxnResult, finish_range, history_slice, load_value,
-    range_slice,
+    self, Command, Compare, CompareOp, CompareTarget, DeleteRange, HistoryResume, KeyEvent, KeyValue, Keys,
+    KeysError, KeysResult, MovePrefix, Op, OpResult, Put, RangeEnd, RangeQuery, RangeResult, RangeResume,
+    ReadStep, ReadTxn, ScanProgress, SortOrder, SortTarget, Txn, TxnResult, finish_range, history_slice,
+    load_value, range_slice,
 };
 use quorate_store::Store;
 
 use crate::machine::KeysMachine;
-use crate::reference::{CommandOutcome, KeyChange, RangeOutcome, Kv, ReferenceKeys};
+use crate::reference::{CommandOutcome, KeyChange, Kv, RangeOutcome, ReferenceKeys};
 
 #[derive(Clone, Debug)]
 pub enum TestAction {
@@ -132,7 +132,9 @@ fn txn_of(leaf: impl Strategy<Value = Op> + 'static) -> impl Strategy<Value = Tx
             .prop_map(|(compare, success, failure)| Txn { compare, success, failure })
     };
     let nested = leaf
-        .prop_recursive(3, 12, 3, move |op| with_ops(op.boxed()).prop_map(|txn| Op::Txn(Box::new(txn))).boxed())
+        .prop_recursive(3, 12, 3, move |op| {
+            with_ops(op.boxed()).prop_map(|txn| Op::Txn(Box::new(txn))).boxed()
+        })
         .boxed();
     with_ops(nested)
 }
@@ -194,12 +196,16 @@ fn range_outcome(store: &Store, result: &RangeResult) -> RangeOutcome {
 
 fn outcome_of(store: &Store, result: &KeysResult) -> CommandOutcome {
     match result {
-        KeysResult::Put(put) => CommandOutcome::Put(put.revision.0, put.previous.as_ref().map(|old| kv(store, old))),
+        KeysResult::Put(put) => {
+            CommandOutcome::Put(put.revision.0, put.previous.as_ref().map(|old| kv(store, old)))
+        }
         KeysResult::DeleteRange(result) => {
             CommandOutcome::Delete(result.revision.0, result.deleted, kvs(store, &result.previous))
         }
         KeysResult::Txn(result) => txn_outcome(store, result),
-        KeysResult::Move { revision, moved, replaced } => CommandOutcome::Moved(revision.0, *moved, *replaced),
+        KeysResult::Move { revision, moved, replaced } => {
+            CommandOutcome::Moved(revision.0, *moved, *replaced)
+        }
         KeysResult::Compact { revision }
         | KeysResult::LeaseGrant { revision, .. }
         | KeysResult::LeaseRevoke { revision }
@@ -235,7 +241,9 @@ fn change(store: &Store, event: &KeyEvent) -> KeyChange {
 /// Reads a range in very small slices, to exercise resumption.
 fn range_in_slices(store: &Store, query: &RangeQuery, at: Revision, budget: usize) -> RangeResult {
     let mut resume = RangeResume::default();
-    while range_slice(&store.read(), query, at, &mut resume, budget).expect("readable") == ScanProgress::More {}
+    while range_slice(&store.read(), query, at, &mut resume, budget).expect("readable") == ScanProgress::More
+    {
+    }
     let current = keys::current_revision(&store.read());
     finish_range(query, resume, current, &mut |value| load_value(store, value)).expect("values")
 }
@@ -340,7 +348,11 @@ pub fn check(actions: Vec<TestAction>) {
                 let expected = reference.range(&query).expect("readable");
                 for budget in [1, 2, 1000] {
                     let result = range_in_slices(&machine.store, &query, at, budget);
-                    assert_eq!(range_outcome(&machine.store, &result), expected, "{query:?} in slices of {budget}");
+                    assert_eq!(
+                        range_outcome(&machine.store, &result),
+                        expected,
+                        "{query:?} in slices of {budget}"
+                    );
                 }
             }
         }
@@ -350,11 +362,18 @@ pub fn check(actions: Vec<TestAction>) {
     machine.compact_fully();
     check_everything(&machine, &reference);
     check_events(&machine, &reference);
-    let hash = |machine: &KeysMachine| keys::hash_kv(&machine.store, Revision(0), || ()).expect("the hash can be computed").hash;
+    let hash = |machine: &KeysMachine| {
+        keys::hash_kv(&machine.store, Revision(0), || ()).expect("the hash can be computed").hash
+    };
     assert_eq!(hash(&machine), hash(&other));
 }
 
-fn apply_all(machine: &mut KeysMachine, other: &mut KeysMachine, reference: &mut ReferenceKeys, command: &Command) {
+fn apply_all(
+    machine: &mut KeysMachine,
+    other: &mut KeysMachine,
+    reference: &mut ReferenceKeys,
+    command: &Command,
+) {
     let result = machine.apply(command);
     other.apply(command);
     let expected = reference.apply(command, machine.term);

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_models::keys::{
-    Command, Compare, CompareOp, CompareTarget, DeleteRange, EventKind, MovePrefix, Op, Put, RangeEnd, RangeQuery,
-    SortOrder, SortTarget, Txn,
+    Command, Compare, CompareOp, CompareTarget, DeleteRange, EventKind, MovePrefix, Op, Put, RangeEnd,
+    RangeQuery, SortOrder, SortTarget, Txn,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -93,7 +93,8 @@ impl ReferenceKeys {
 
     pub fn apply(&mut self, command: &Command, term: u64) -> CommandOutcome {
         let before = self.clone();
-        let mut work = PendingCommand { reference: &before, space: self.current().clone(), changes: Vec::new() };
+        let mut work =
+            PendingCommand { reference: &before, space: self.current().clone(), changes: Vec::new() };
         let revision = self.revision();
         let outcome = match command {
             Command::Put(put) if work.is_valid_put(put) => work.put(put),
@@ -301,9 +302,10 @@ impl PendingCommand<'_> {
                 Op::Range(query) if query.revision.0 == 0 => {
                     CommandOutcome::Range(self.revision(), find(&self.space, query))
                 }
-                Op::Range(query) => {
-                    CommandOutcome::Range(self.revision(), self.reference.range(query).expect("the revision was validated"))
-                }
+                Op::Range(query) => CommandOutcome::Range(
+                    self.revision(),
+                    self.reference.range(query).expect("the revision was validated"),
+                ),
             })
             .collect();
         // The header's revision belongs to the whole command, so the caller checks it.

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use quorate_ids::Revision;
 use quorate_models::keys::{
-    Command, Compare, CompareOp, CompareTarget, DecodeError, KeysError, Op, Put, PutResult, RangeEnd,
-    RangeQuery, KeysResult, TXN_DEPTH_MAX, Txn, USER_KEY_BYTES_MAX, decode, encode, load_value,
+    Command, Compare, CompareOp, CompareTarget, DecodeError, KeysError, KeysResult, Op, Put, PutResult,
+    RangeEnd, RangeQuery, TXN_DEPTH_MAX, Txn, USER_KEY_BYTES_MAX, decode, encode, load_value,
 };
 
 use crate::machine::{KeysMachine, at_revision, bytes, put};
@@ -32,7 +32,9 @@ fn delete_of_no_keys_creates_no_revision() {
         panic!("expected a delete result")
     };
     assert_eq!((result.revision, result.deleted), (Revision(2), 0));
-    let KeysResult::DeleteRange(result) = machine.delete("a", RangeEnd::Single) else { panic!("expected a delete result") };
+    let KeysResult::DeleteRange(result) = machine.delete("a", RangeEnd::Single) else {
+        panic!("expected a delete result")
+    };
     assert_eq!((result.revision, result.deleted, result.previous.len()), (Revision(3), 1, 1));
 }
 
@@ -107,7 +109,11 @@ fn missing_keys_fail_value_comparisons_and_otherwise_compare_as_zero() {
         assert!(succeeds(end.clone(), CompareOp::Greater, CompareTarget::Mod(-1)));
         assert!(!succeeds(end, CompareOp::NotEqual, CompareTarget::Lease(0)));
     }
-    assert_eq!(machine.keys.revision(), Revision(2), "a transaction that changes nothing creates no revision");
+    assert_eq!(
+        machine.keys.revision(),
+        Revision(2),
+        "a transaction that changes nothing creates no revision"
+    );
 }
 
 #[test]
@@ -165,5 +171,8 @@ fn a_key_of_the_longest_length_can_be_leased() {
     machine.apply(&Command::LeaseGrant { id: 1, ttl_seconds: 60 });
     let longest = "k".repeat(USER_KEY_BYTES_MAX);
     machine.apply(&Command::Put(Put { lease: 1, ..put(&longest, "v") }));
-    assert_eq!(machine.apply(&Command::LeaseRevoke { id: 1 }), KeysResult::LeaseRevoke { revision: Revision(3) });
+    assert_eq!(
+        machine.apply(&Command::LeaseRevoke { id: 1 }),
+        KeysResult::LeaseRevoke { revision: Revision(3) }
+    );
 }

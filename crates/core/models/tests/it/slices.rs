@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use quorate_ids::{ClusterTime, LogIndex, Revision, Term, WallTime};
 use quorate_models::keys::{
-    self, Command, Compare, CompareOp, CompareTarget, DeleteRange, HistoryResume, Keys, MovePrefix, Op, ScanProgress,
-    RangeEnd, RangeQuery, RangeResume, ReadStep, ReadTxn, KeysResult, Txn, history_slice, range_slice,
+    self, Command, Compare, CompareOp, CompareTarget, DeleteRange, HistoryResume, Keys, KeysResult,
+    MovePrefix, Op, RangeEnd, RangeQuery, RangeResume, ReadStep, ReadTxn, ScanProgress, Txn, history_slice,
+    range_slice,
 };
-use quorate_models::{ApplyCursor, SLICE_RECORDS_MAX, EntryTimestamps, ApplyStep};
+use quorate_models::{ApplyCursor, ApplyStep, EntryTimestamps, SLICE_RECORDS_MAX};
 use quorate_store::Store;
 
 use crate::machine::{KeysMachine, at_revision, bytes, put};
@@ -96,7 +97,11 @@ fn large_move_is_invisible_until_done_and_creates_one_revision() {
         assert_eq!((&kv.key, &value), (&bytes(&format!("in/{number:06}")), &bytes(&format!("new {number}"))));
         assert_eq!((kv.meta.create_revision, kv.meta.version, kv.meta.lease), (before.next(), 1, 0));
     }
-    assert_eq!(machine.range(&at_revision(under("in/"), before.0)).count, 2, "the earlier revision is unchanged");
+    assert_eq!(
+        machine.range(&at_revision(under("in/"), before.0)).count,
+        2,
+        "the earlier revision is unchanged"
+    );
     assert_eq!(machine.range(&RangeQuery::new(bytes("beside"), RangeEnd::Single)).count, 1);
 }
 
@@ -107,8 +112,12 @@ fn incomplete_or_conflicting_move_changes_nothing() {
         machine.put(key, "v");
     }
     let before = (machine.hashes(), machine.keys.revision());
-    let moving =
-        |from: &str, to: &str, replace, count| MovePrefix { from: bytes(from), to: bytes(to), replace, count };
+    let moving = |from: &str, to: &str, replace, count| MovePrefix {
+        from: bytes(from),
+        to: bytes(to),
+        replace,
+        count,
+    };
     for (invalid, error) in [
         (moving("new/", "in/", true, Some(3)), keys::KeysError::MoveIncomplete { actual: 2, expected: 3 }),
         (moving("new/", "in/", false, Some(2)), keys::KeysError::MoveOntoKeys { count: 1 }),
@@ -202,7 +211,9 @@ fn restarts_between_slices_do_not_change_hashes() {
         assert!(steady.slices > 1, "{command:?} must take several slices");
         apply_with_restarts(&mut restarted, &command);
         assert_eq!(steady.hashes(), restarted.hashes(), "{command:?}");
-        let hash = |machine: &KeysMachine| keys::hash_kv(&machine.store, Revision(0), || ()).expect("the hash can be computed");
+        let hash = |machine: &KeysMachine| {
+            keys::hash_kv(&machine.store, Revision(0), || ()).expect("the hash can be computed")
+        };
         assert_eq!(hash(&steady), hash(&restarted));
         let changes = |machine: &KeysMachine| -> Vec<_> {
             let from = machine.keys.revision();
@@ -238,7 +249,9 @@ fn large_transaction_reads_its_own_writes_and_evaluates_comparisons_first() {
     assert_eq!(result.revision, before.next());
     let keys::OpResult::Range(range) = &result.responses[1] else { panic!("expected a range result") };
     assert_eq!((range.count, range.kvs.len()), (MANY as u64 + 1, MANY + 1));
-    let keys::OpResult::DeleteRange(delete) = &result.responses[2] else { panic!("expected a delete result") };
+    let keys::OpResult::DeleteRange(delete) = &result.responses[2] else {
+        panic!("expected a delete result")
+    };
     assert_eq!((delete.deleted, delete.previous.len()), (MANY as u64, MANY));
     let keys::OpResult::Txn(nested) = &result.responses[3] else { panic!("expected a transaction result") };
     assert!(nested.succeeded);
@@ -335,7 +348,10 @@ fn read_only_transaction_ignores_writes_between_slices() {
         machine.put(&name(round * 5 % 200), "new");
         machine.delete(&name((round * 31 + 7) % 200), RangeEnd::Single);
     };
-    assert!(needed >= 400, "values must be loaded from disk for comparing and sorting, but only {needed} were");
+    assert!(
+        needed >= 400,
+        "values must be loaded from disk for comparing and sorting, but only {needed} were"
+    );
     assert!(result.succeeded);
     assert_eq!(result.revision, pinned);
     let [keys::OpResult::Range(plain), keys::OpResult::Txn(nested)] = &result.responses[..] else {

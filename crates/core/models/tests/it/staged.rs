@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use quorate_ids::{ClusterTime, LogIndex, Monotonic, Term, WallTime};
 use quorate_models::staged::{
-    BLOBS_MAX, COMMAND_BYTES_MAX, Command, ChunkedCommand, IDLE_TIMEOUT_NANOS, StagedResult, STAGED, Staged, StagedLeaderState, AssembledCommand,
-    decode, encode,
+    AssembledCommand, BLOBS_MAX, COMMAND_BYTES_MAX, ChunkedCommand, Command, IDLE_TIMEOUT_NANOS, STAGED,
+    Staged, StagedLeaderState, StagedResult, decode, encode,
 };
-use quorate_models::{ApplyCursor, LeaderState, Model, ModelId, EntryTimestamps, ApplyStep};
+use quorate_models::{ApplyCursor, ApplyStep, EntryTimestamps, LeaderState, Model, ModelId};
 use quorate_store::Store;
 
 struct StagedMachine {
@@ -36,9 +36,9 @@ impl StagedMachine {
                 ApplyStep::Done(result) => return result,
                 ApplyStep::More => unreachable!("staging commands complete in one slice"),
                 ApplyStep::NeedBodies(bodies) => {
-                    cursor.loaded.extend(
-                        bodies.into_iter().map(|location| (location, self.store.load(location).expect("the chunk is readable"))),
-                    );
+                    cursor.loaded.extend(bodies.into_iter().map(|location| {
+                        (location, self.store.load(location).expect("the chunk is readable"))
+                    }));
                 }
             }
         }
@@ -68,11 +68,18 @@ fn chunks_may_be_reordered_and_duplicated() {
     }
     // A member that restarts here behaves the same.
     machine.staged = Staged::open(&machine.store.read());
-    let StagedResult::Assembled(AssembledCommand { model, chunks }) = machine.apply(&chunked.commit(first)) else { panic!("expected an assembled command") };
+    let StagedResult::Assembled(AssembledCommand { model, chunks }) = machine.apply(&chunked.commit(first))
+    else {
+        panic!("expected an assembled command")
+    };
     assert_eq!((model, chunks.concat()), (ModelId::TREE, b"0123456789".to_vec()));
     assert_eq!(machine.apply(&chunked.commit(first)), StagedResult::Lost, "once");
     assert_eq!(machine.apply(&chunked.chunk(first, 0)), StagedResult::Lost, "too late");
-    assert_eq!(machine.apply(&chunked.commit(other)), StagedResult::Lost, "the chunks of another blob do not count");
+    assert_eq!(
+        machine.apply(&chunked.commit(other)),
+        StagedResult::Lost,
+        "the chunks of another blob do not count"
+    );
     assert!(machine.is_empty());
 }
 
@@ -123,10 +130,18 @@ fn abandoned_blob_expires_by_the_entry_timestamp() {
     assert_eq!(leader.next_deadline(&machine.staged), Some(Monotonic(95 + IDLE_TIMEOUT_NANOS)));
     let now = Monotonic(95 + IDLE_TIMEOUT_NANOS);
     let expire = leader.next_due_command(&machine.staged, Term(1), now, WallTime(0)).expect("due");
-    assert_eq!(leader.next_due_command(&machine.staged, Term(1), now, WallTime(0)), None, "an expiry is already in flight");
+    assert_eq!(
+        leader.next_due_command(&machine.staged, Term(1), now, WallTime(0)),
+        None,
+        "an expiry is already in flight"
+    );
     machine.time = IDLE_TIMEOUT_NANOS - 1;
     assert_eq!(machine.apply(&expire), StagedResult::Expired);
-    assert_eq!(machine.apply(&chunked.chunk(abandoned, 0)), StagedResult::Stored, "the blob had not expired yet");
+    assert_eq!(
+        machine.apply(&chunked.chunk(abandoned, 0)),
+        StagedResult::Stored,
+        "the blob had not expired yet"
+    );
     machine.time += 6;
     machine.apply(&expire);
     assert_eq!(machine.apply(&chunked.chunk(alive, 1)), StagedResult::Lost);

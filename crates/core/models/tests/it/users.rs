@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_ids::{Revision, Term};
 use quorate_models::accounts::{self, Access, Permission, Role, User, UsersChange, UsersState, users_state};
-use quorate_models::keys::{Command, DecodeError, Keys, Put, KeysResult, decode, encode};
+use quorate_models::keys::{Command, DecodeError, Keys, KeysResult, Put, decode, encode};
 use quorate_models::{AuthRevision, Authorization, table_hashes};
 
 use crate::machine::KeysMachine;
@@ -51,7 +51,10 @@ fn stale_or_unauthenticated_command_is_rejected() {
     }
     assert!(matches!(machine.apply(&authorized(3, put("5"))), KeysResult::Put(_)));
     let expire = Command::LeaseExpire { term: Term(1), ids: vec![7] };
-    assert!(matches!(machine.apply(&expire), KeysResult::LeaseExpire { .. }), "the leader's own commands need no authorization");
+    assert!(
+        matches!(machine.apply(&expire), KeysResult::LeaseExpire { .. }),
+        "the leader's own commands need no authorization"
+    );
     // The cached authentication state is the same after a restart.
     machine.keys = Keys::open(&machine.store.read());
     assert!(matches!(machine.apply(&put("6")), KeysResult::StaleAuth { .. }));
@@ -98,7 +101,10 @@ fn records_round_trip_and_are_removed_with_their_references() {
         UsersChange::PutUser(other.clone()),
     ] {
         auth_revision += 1;
-        assert!(matches!(machine.apply(&change(auth_revision, users_change)), KeysResult::UsersChanged { .. }));
+        assert!(matches!(
+            machine.apply(&change(auth_revision, users_change)),
+            KeysResult::UsersChanged { .. }
+        ));
     }
     {
         let tables = machine.store.read();

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_ids::Revision;
-use quorate_models::keys::watch::{KeysFeed, WatchMatches, RevisionEvents, WatchId, WatchSet, Watcher};
+use quorate_models::keys::watch::{KeysFeed, RevisionEvents, WatchId, WatchMatches, WatchSet, Watcher};
 use quorate_models::keys::{
-    self, Command, EventKind, HistoryResume, KeysError, RangeEnd, KeysResult, history_slice, load_previous,
+    self, Command, EventKind, HistoryResume, KeysError, KeysResult, RangeEnd, history_slice, load_previous,
 };
 
 use crate::machine::{KeysMachine, bytes};
@@ -135,7 +135,8 @@ fn check(actions: Vec<TestAction>, feed_bytes_max: usize) {
                 let removed = thread.set.remove(id).expect("the watcher exists");
                 let (watcher, received) = thread.received.remove(&id).expect("the watcher exists");
                 let until = removed.next_revision.0;
-                let complete: Vec<_> = received.into_iter().filter(|(revision, ..)| *revision < until).collect();
+                let complete: Vec<_> =
+                    received.into_iter().filter(|(revision, ..)| *revision < until).collect();
                 assert_eq!(complete, expected_events(&reference, &watcher, until));
             }
             TestAction::Unwatch(_) => {}
@@ -297,10 +298,11 @@ fn previous_value_survives_record_moves_until_compacted() {
     machine.compact_fully();
     machine.checkpoint();
     machine.rewrite();
-    let moved = |event: &&keys::KeyEvent| match &event.previous.as_ref().expect("the event is an overwrite").value {
-        keys::Value::Stored(at) => machine.store.load(*at).is_err(),
-        _ => false,
-    };
+    let moved =
+        |event: &&keys::KeyEvent| match &event.previous.as_ref().expect("the event is an overwrite").value {
+            keys::Value::Stored(at) => machine.store.load(*at).is_err(),
+            _ => false,
+        };
     assert!(events[97..].iter().filter(moved).count() > 0, "no record moved, so the test proves nothing");
     // Revision 97 is still readable, so the versions superseded after it still exist.
     for event in &events[50..] {

@@ -2,15 +2,15 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, Term};
-use quorate_models::keys::{LeaseStatus, LeaseQuery};
-use quorate_models::{QueryResult, ModelId, Query};
+use quorate_models::keys::{LeaseQuery, LeaseStatus};
+use quorate_models::{ModelId, Query, QueryResult};
 
 use super::{
-    FRAME_BYTES_MAX, FRAME_HEADER_BYTES, ForwardRejection, ForwardedRequest, ForwardedBody, Frame, FrameError, Hello,
-    Priority, SnapshotId, DiskSpace,
+    DiskSpace, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, ForwardRejection, ForwardedBody, ForwardedRequest, Frame,
+    FrameError, Hello, Priority, SnapshotId,
 };
-use crate::fields::{FieldDecoder, FieldWriter};
 use crate::command_kinds::FeatureVersion;
+use crate::fields::{FieldDecoder, FieldWriter};
 use crate::peering::PeerToken;
 
 const MAGIC: u32 = 0x5155_4f52; // "QUOR"

@@ -1,6 +1,6 @@
 //! Tests every kind of frame for round trips, corruption and truncation.
 
-use quorate_models::keys::{LeaseStatus, LeaseQuery};
+use quorate_models::keys::{LeaseQuery, LeaseStatus};
 
 use super::*;
 
@@ -28,10 +28,19 @@ fn samples() -> Vec<Frame> {
                     seq: 2,
                     body: ForwardedBody::Command { model: ModelId::KEYS, command: Bytes::from_static(b"c") },
                 },
-                ForwardedRequest { start: 1, seq: 3, body: ForwardedBody::Membership { request: Bytes::new() } },
+                ForwardedRequest {
+                    start: 1,
+                    seq: 3,
+                    body: ForwardedBody::Membership { request: Bytes::new() },
+                },
             ],
         },
-        Frame::ForwardRejected { start: 1, term: Term(3), seqs: vec![2, 3], reason: ForwardRejection::NoSpace },
+        Frame::ForwardRejected {
+            start: 1,
+            term: Term(3),
+            seqs: vec![2, 3],
+            reason: ForwardRejection::NoSpace,
+        },
         Frame::SnapshotOpen { point },
         Frame::SnapshotManifest { point, manifest: Bytes::from_static(b"m") },
         Frame::SnapshotGone { point },

@@ -8,10 +8,11 @@
 //! - The joining member is notified of its membership only after that is committed.
 //! - If an admission is interrupted, the current leader completes or reverts it.
 
-use quorate_ids::{MemberIdentity, Incarnation, MemberId, Monotonic};
+use quorate_ids::{Incarnation, MemberId, MemberIdentity, Monotonic};
 
 use super::{
-    MergeRejection, JoinPolicy, AdmittedMember, MemberDescription, JoinError, JoinRejection, JoiningMember, MembershipOffer, JoinRequest, JoinResponse,
+    AdmittedMember, JoinError, JoinPolicy, JoinRejection, JoinRequest, JoinResponse, JoiningMember,
+    MemberDescription, MembershipOffer, MergeRejection,
 };
 use crate::membership::{Member, MemberList, MembershipRequest, member_id};
 use crate::mutants::planted;
@@ -100,7 +101,11 @@ pub struct Admission {
 impl Admission {
     /// Starts admitting a member that has no cluster and requested to join.
     #[must_use]
-    pub fn for_request(joining_member: &JoiningMember, timeouts: AdmissionTimeouts, view: HostView<'_>) -> (Self, AdmissionAction) {
+    pub fn for_request(
+        joining_member: &JoiningMember,
+        timeouts: AdmissionTimeouts,
+        view: HostView<'_>,
+    ) -> (Self, AdmissionAction) {
         let mut this = Self::new(timeouts, AdmissionPhase::Admitting, None, view.now);
         let action = this.admit(joining_member.clone(), view);
         (this, action)
@@ -121,14 +126,28 @@ impl Admission {
         (this, action)
     }
 
-    fn new(timeouts: AdmissionTimeouts, phase: AdmissionPhase, url: Option<String>, now: CurrentTime) -> Self {
-        Self { timeouts, phase, url, joining_member: None, started_at: now.monotonic, holder_alive_since: None }
+    fn new(
+        timeouts: AdmissionTimeouts,
+        phase: AdmissionPhase,
+        url: Option<String>,
+        now: CurrentTime,
+    ) -> Self {
+        Self {
+            timeouts,
+            phase,
+            url,
+            joining_member: None,
+            started_at: now.monotonic,
+            holder_alive_since: None,
+        }
     }
 
     /// Processes the result of the previous action and returns the next one.
     pub fn step(&mut self, input: AdmissionInput, view: HostView<'_>) -> AdmissionAction {
         match (&self.phase, input) {
-            (AdmissionPhase::Identifying { .. }, AdmissionInput::Response(response)) => self.on_identity(response, view),
+            (AdmissionPhase::Identifying { .. }, AdmissionInput::Response(response)) => {
+                self.on_identity(response, view)
+            }
             (AdmissionPhase::AlreadyInCluster { name, incarnation }, AdmissionInput::Confirmed(outcome)) => {
                 AdmissionAction::Done(match (outcome, find_member_id(view.members, name, *incarnation)) {
                     (Err(error), _) => Err(error.into()),
@@ -136,7 +155,9 @@ impl Admission {
                     (Ok(()), None) => Err(JoinRejection::Merge(MergeRejection::NotServing).into()),
                 })
             }
-            (AdmissionPhase::Admitting, AdmissionInput::Confirmed(outcome)) => self.on_confirmed(outcome, view),
+            (AdmissionPhase::Admitting, AdmissionInput::Confirmed(outcome)) => {
+                self.on_confirmed(outcome, view)
+            }
             (AdmissionPhase::Admitting, AdmissionInput::Changed(Err(error))) => self.on_error(error, view),
             (AdmissionPhase::Admitting, AdmissionInput::Changed(Ok(()))) => match self.admitted_as(view) {
                 Some(member) => self.offer(member, view),
@@ -144,7 +165,9 @@ impl Admission {
             },
             (AdmissionPhase::Admitting, AdmissionInput::Paused) => AdmissionAction::Confirm,
             (AdmissionPhase::Offering { .. }, AdmissionInput::Paused) => self.send_offer(),
-            (AdmissionPhase::Offering { .. }, AdmissionInput::Response(response)) => self.on_offer_response(response, view),
+            (AdmissionPhase::Offering { .. }, AdmissionInput::Response(response)) => {
+                self.on_offer_response(response, view)
+            }
             (AdmissionPhase::Reverting { rejection }, AdmissionInput::Changed(outcome)) => {
                 if let Err(error) = outcome {
                     // The leader removes a member that rejects the offer when it repeats the offer itself.
@@ -162,7 +185,9 @@ impl Admission {
             Ok(_) => return self.unreachable("unexpected response"),
             Err(reason) => return self.unreachable(&reason),
         };
-        let AdmissionPhase::Identifying { name, auto_promote } = &self.phase else { unreachable!("an identity request is pending") };
+        let AdmissionPhase::Identifying { name, auto_promote } = &self.phase else {
+            unreachable!("an identity request is pending")
+        };
         let (name, auto_promote) = (name.clone(), *auto_promote);
         if description.incarnation == view.identity.incarnation {
             return AdmissionAction::Done(Err(JoinRejection::SelfJoin.into()));
@@ -188,7 +213,8 @@ impl Admission {
         let url = self.url.clone().unwrap_or_default();
         let reached = description.peer_urls.contains(&url);
         let peer_urls = if reached { description.peer_urls } else { vec![url] };
-        let (name, incarnation, client_urls) = (description.name, description.incarnation, description.client_urls);
+        let (name, incarnation, client_urls) =
+            (description.name, description.incarnation, description.client_urls);
         JoiningMember { name, incarnation, peer_urls, client_urls, auto_promote }
     }
 
@@ -223,7 +249,9 @@ impl Admission {
             return self.on_error(error, view);
         }
         if !view.is_open && !planted!(AdmitEveryJoin) {
-            return AdmissionAction::Done(Err(JoinRejection::Cluster(MembershipRejection::JoinNotAllowed).into()));
+            return AdmissionAction::Done(Err(
+                JoinRejection::Cluster(MembershipRejection::JoinNotAllowed).into()
+            ));
         }
         match (self.admitted_as(view), &self.joining_member) {
             (Some(member), _) => self.offer(member, view),
@@ -281,8 +309,14 @@ impl Admission {
         AdmissionAction::Send { url: url.clone(), request: JoinRequest::Merge(offer) }
     }
 
-    fn on_offer_response(&mut self, response: Result<JoinResponse, String>, view: HostView<'_>) -> AdmissionAction {
-        let AdmissionPhase::Offering { admitted, until } = &self.phase else { unreachable!("an offer is pending") };
+    fn on_offer_response(
+        &mut self,
+        response: Result<JoinResponse, String>,
+        view: HostView<'_>,
+    ) -> AdmissionAction {
+        let AdmissionPhase::Offering { admitted, until } = &self.phase else {
+            unreachable!("an offer is pending")
+        };
         let reason = match response {
             Ok(JoinResponse::Merged) => return AdmissionAction::Done(Ok(admitted.clone())),
             Ok(JoinResponse::Rejected(rejection)) => {
@@ -338,7 +372,8 @@ mod tests {
 
     #[test]
     fn wait_for_dead_name_holder_starts_after_election() {
-        let identity = MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
+        let identity =
+            MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
         let view = |elapsed_timeouts: u64| HostView {
             identity,
             members: &[],
@@ -353,7 +388,8 @@ mod tests {
             client_urls: Vec::new(),
             auto_promote: true,
         };
-        let timeouts = AdmissionTimeouts { request_timeout_nanos: 10 * TIMEOUT, election_timeout_nanos: TIMEOUT };
+        let timeouts =
+            AdmissionTimeouts { request_timeout_nanos: 10 * TIMEOUT, election_timeout_nanos: TIMEOUT };
         let (mut admission, action) = Admission::for_request(&joining_member, timeouts, view(0));
         assert!(matches!(action, AdmissionAction::Confirm), "{action:?}");
         // The cluster had no leader for this many election timeouts.

@@ -3,7 +3,7 @@
 
 use quorate_ids::Monotonic;
 
-use super::{JoinRejection, JoiningMember, MembershipOffer, JoinRequest, JoinResponse};
+use super::{JoinRejection, JoinRequest, JoinResponse, JoiningMember, MembershipOffer};
 use crate::request::MembershipRejection;
 
 /// The pause between two rounds over all peers.

@@ -4,12 +4,13 @@ use bytes::Bytes;
 use quorate_ids::{ClusterId, Incarnation};
 
 use super::{
-    MergeRejection, MemberDescription, JoinDecodeError, JoinRejection, JoiningMember, MembershipOffer, JoinRequest, JoinResponse, MemberListReport, PeerStatus,
+    JoinDecodeError, JoinRejection, JoinRequest, JoinResponse, JoiningMember, MemberDescription,
+    MemberListReport, MembershipOffer, MergeRejection, PeerStatus,
 };
 use crate::fields::{self, FieldWriter};
 use crate::membership::MemberList;
-use crate::request::MembershipRejection;
 use crate::peering::PeerToken;
+use crate::request::MembershipRejection;
 
 const MAGIC: u32 = 0x514a_4f49;
 const VERSION: u8 = 2;
@@ -40,7 +41,12 @@ impl MembershipOffer {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let Self { cluster, member, incarnation, members } = self;
-        FieldWriter::default().u64(cluster.0).u64(member.0).u64(incarnation.0).bytes(members.encode()).finish()
+        FieldWriter::default()
+            .u64(cluster.0)
+            .u64(member.0)
+            .u64(incarnation.0)
+            .bytes(members.encode())
+            .finish()
     }
 
     pub fn decode(bytes: &[u8]) -> DecodeResult<Self> {
@@ -153,11 +159,19 @@ impl JoinResponse {
                     code => Some(MergeRejection::from_code(code - 1).ok_or(JoinDecodeError)?),
                 },
             }),
-            2 => Self::Admitted { cluster: ClusterId(r.u64()?), member: r.id()?, members: read_member_list(&mut r)? },
+            2 => Self::Admitted {
+                cluster: ClusterId(r.u64()?),
+                member: r.id()?,
+                members: read_member_list(&mut r)?,
+            },
             3 => Self::Merged,
             4 => Self::Rejected(rejection(&mut r)?),
             5 => Self::RetryLater { reason: r.string()? },
-            6 => Self::Members(MemberListReport { cluster: ClusterId(r.u64()?), by: r.id()?, members: read_member_list(&mut r)? }),
+            6 => Self::Members(MemberListReport {
+                cluster: ClusterId(r.u64()?),
+                by: r.id()?,
+                members: read_member_list(&mut r)?,
+            }),
             7 => Self::TokenVerified(r.u8()? != 0),
             8 => Self::Status(PeerStatus::read(&mut r)?),
             _ => return Err(JoinDecodeError),
@@ -193,7 +207,13 @@ mod tests {
             members: members(),
         };
         let verify_token = JoinRequest::VerifyToken { by: MemberId(3), token: PeerToken(1 << 90 | 5) };
-        vec![JoinRequest::Identify, JoinRequest::Admit(joining_member), JoinRequest::Merge(offer), JoinRequest::Members, verify_token]
+        vec![
+            JoinRequest::Identify,
+            JoinRequest::Admit(joining_member),
+            JoinRequest::Merge(offer),
+            JoinRequest::Members,
+            verify_token,
+        ]
     }
 
     fn responses() -> Vec<JoinResponse> {
@@ -211,14 +231,26 @@ mod tests {
         let mut responses = vec![
             description(None),
             JoinResponse::Admitted { cluster: ClusterId(1), member: MemberId(2), members: members() },
-            JoinResponse::Members(MemberListReport { cluster: ClusterId(1), by: MemberId(2), members: members() }),
+            JoinResponse::Members(MemberListReport {
+                cluster: ClusterId(1),
+                by: MemberId(2),
+                members: members(),
+            }),
             JoinResponse::Merged,
             JoinResponse::TokenVerified(true),
             JoinResponse::TokenVerified(false),
-            JoinResponse::Status(PeerStatus { version: "1".into(), applied: 2, syncs: 3, ..PeerStatus::default() }),
+            JoinResponse::Status(PeerStatus {
+                version: "1".into(),
+                applied: 2,
+                syncs: 3,
+                ..PeerStatus::default()
+            }),
             JoinResponse::RetryLater { reason: "no leader".to_owned() },
             JoinResponse::Rejected(JoinRejection::MissingNameOrUrl),
-            JoinResponse::Rejected(JoinRejection::WrongName { expected: "a".to_owned(), found: "b".to_owned() }),
+            JoinResponse::Rejected(JoinRejection::WrongName {
+                expected: "a".to_owned(),
+                found: "b".to_owned(),
+            }),
             JoinResponse::Rejected(JoinRejection::SelfJoin),
             JoinResponse::Rejected(JoinRejection::Cluster(MembershipRejection::NameHolderIsAlive)),
         ];

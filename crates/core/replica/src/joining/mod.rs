@@ -25,21 +25,21 @@
 //! for [`crate::peering::JOIN_NANOS_MAX`].
 
 mod admission;
-mod policy;
 mod attempt;
 mod codec;
 mod peer_status;
+mod policy;
 
-use quorate_ids::{ClusterId, MemberIdentity, Incarnation, MemberId};
+use quorate_ids::{ClusterId, Incarnation, MemberId, MemberIdentity};
 
 use crate::membership::{Member, MemberList};
-use crate::request::{MembershipRejection, RequestError};
 use crate::peering::PeerToken;
+use crate::request::{MembershipRejection, RequestError};
 
-pub use admission::{Admission, AdmissionInput, AdmissionTimeouts, HostView, AdmissionAction};
-pub use policy::JoinPolicy;
-pub use attempt::{JoinAttempt, JoinAction, JoinAttemptError};
+pub use admission::{Admission, AdmissionAction, AdmissionInput, AdmissionTimeouts, HostView};
+pub use attempt::{JoinAction, JoinAttempt, JoinAttemptError};
 pub use peer_status::PeerStatus;
+pub use policy::JoinPolicy;
 
 /// The description of a member that wants to join.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -232,7 +232,10 @@ pub struct MemberListReport {
 /// A single report is not enough. A member that lost its disk, was removed or has just reconnected reports a
 /// stale list, in which the joining member's address may belong to a different member.
 #[must_use]
-pub fn select_trusted_report<'a>(reports: &'a [MemberListReport], peer_urls: &[String]) -> Option<&'a MemberListReport> {
+pub fn select_trusted_report<'a>(
+    reports: &'a [MemberListReport],
+    peer_urls: &[String],
+) -> Option<&'a MemberListReport> {
     let newest = reports
         .iter()
         .reduce(|best, next| if next.members.is_no_older_than(&best.members) { next } else { best })?;
@@ -242,7 +245,9 @@ pub fn select_trusted_report<'a>(reports: &'a [MemberListReport], peer_urls: &[S
         })
     };
     let reported = others()
-        .filter(|voter| reports.iter().any(|report| report.by == voter.id && report.cluster == newest.cluster))
+        .filter(|voter| {
+            reports.iter().any(|report| report.by == voter.id && report.cluster == newest.cluster)
+        })
         .count();
     (reported > others().count() / 2).then_some(newest)
 }
@@ -251,8 +256,13 @@ pub fn select_trusted_report<'a>(reports: &'a [MemberListReport], peer_urls: &[S
 /// `peer_urls`. If this member forced a new cluster, it would tell those members at that address that they
 /// had been removed.
 #[must_use]
-pub fn is_expected_by_a_majority(reports: &[MemberListReport], identity: MemberIdentity, peer_urls: &[String]) -> bool {
-    let others = || reports.iter().filter(|report| report.cluster == identity.cluster && report.by != identity.member);
+pub fn is_expected_by_a_majority(
+    reports: &[MemberListReport],
+    identity: MemberIdentity,
+    peer_urls: &[String],
+) -> bool {
+    let others =
+        || reports.iter().filter(|report| report.cluster == identity.cluster && report.by != identity.member);
     others().any(|MemberListReport { members, .. }| {
         let voters = || members.iter().filter(|member| !member.is_learner);
         let running = voters().filter(|voter| others().any(|report| report.by == voter.id)).count();
@@ -277,7 +287,8 @@ mod tests {
 
     #[test]
     fn only_majority_expecting_same_address_blocks_force_new_cluster() {
-        let identity = MemberIdentity { cluster: ClusterId(1), member: MemberId(3), incarnation: Incarnation(1) };
+        let identity =
+            MemberIdentity { cluster: ClusterId(1), member: MemberId(3), incarnation: Incarnation(1) };
         let expects = |by: &[u64], identity, url: &str| {
             let reports: Vec<_> = by.iter().map(|by| report(*by, &initial_members())).collect();
             is_expected_by_a_majority(&reports, identity, &[url.to_owned()])

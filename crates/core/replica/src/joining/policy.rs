@@ -29,7 +29,11 @@ pub enum JoinPolicy {
 impl JoinPolicy {
     /// Checks that this policy permits an admission that needs `required`.
     pub(crate) fn allows(self, required: Self) -> Result<(), MembershipRejection> {
-        if self >= required || planted!(AdmitEveryJoin) { Ok(()) } else { Err(MembershipRejection::JoinNotAllowed) }
+        if self >= required || planted!(AdmitEveryJoin) {
+            Ok(())
+        } else {
+            Err(MembershipRejection::JoinNotAllowed)
+        }
     }
 
     /// Returns whether the state in `tables` allows joining by request. Authentication normally forbids it,

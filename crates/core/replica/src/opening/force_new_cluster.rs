@@ -21,7 +21,7 @@ use quorate_consensus::{Entry, EntryKind, MembershipChange, MembershipEntry};
 use quorate_disk::Disk;
 use quorate_ids::{ClusterTime, LogIndex, MemberId, RequestOrigin, WallTime};
 use quorate_models::ModelId;
-use quorate_wal::{HardState, MemberIdentity, WalRecord, RecoveredWal, Wal};
+use quorate_wal::{HardState, MemberIdentity, RecoveredWal, Wal, WalRecord};
 
 use crate::envelope::Envelope;
 use crate::membership::{MemberList, MembershipRequest};
@@ -53,8 +53,10 @@ fn begin(disk: &dyn Disk, log: MemberIdentity) -> Result<(), OpenError> {
         // Continue on a full disk: the WAL has space for the entries, and only a running member can free
         // more.
         Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-            tracing::warn!("cannot record the force-new-cluster request because the disk is full; if this start is \
-                 interrupted, request it again");
+            tracing::warn!(
+                "cannot record the force-new-cluster request because the disk is full; if this start is \
+                 interrupted, request it again"
+            );
             Ok(())
         }
         recorded => recorded.map_err(OpenError::ForceNewClusterRecord),
@@ -94,7 +96,10 @@ fn commit_all(
     let term = recovered.hard_state.term.max(recovered.last_term).next();
     let mut records = Vec::with_capacity(changes.len() + 1);
     for (request, change) in changes {
-        tracing::warn!(?request, "forcing a new cluster as requested; this member continues without the others");
+        tracing::warn!(
+            ?request,
+            "forcing a new cluster as requested; this member continues without the others"
+        );
         let envelope = Envelope {
             model: ModelId::MEMBER,
             origin: RequestOrigin { member: member_id, start: 0, seq: 0 },
@@ -144,10 +149,13 @@ fn state_at_log_end(
 
 /// Returns the changes that leave only `member_id`. If it is a learner it is promoted first, so that there is
 /// always a voter.
-fn changes_to_single_member(members: &MemberList, member_id: MemberId) -> Vec<(MembershipRequest, MembershipChange)> {
+fn changes_to_single_member(
+    members: &MemberList,
+    member_id: MemberId,
+) -> Vec<(MembershipRequest, MembershipChange)> {
     let needs_promotion = members.get(member_id).is_some_and(|member| member.is_learner);
-    let promotion =
-        needs_promotion.then_some((MembershipRequest::Promote { id: member_id }, MembershipChange::Promote(member_id)));
+    let promotion = needs_promotion
+        .then_some((MembershipRequest::Promote { id: member_id }, MembershipChange::Promote(member_id)));
     let others = members.iter().map(|member| member.id).filter(|id| *id != member_id);
     let removals = others.map(|id| (MembershipRequest::Remove { id }, MembershipChange::Remove(id)));
     promotion.into_iter().chain(removals).collect()

@@ -17,8 +17,8 @@ use quorate_ids::MemberIdentity;
 use quorate_store::Store;
 use quorate_wal::Wal;
 
-use crate::joining::{MembershipOffer, JoinResponse};
-use crate::opening::{FIRST_GENERATION, BootstrapSpec, OpenError};
+use crate::joining::{JoinResponse, MembershipOffer};
+use crate::opening::{BootstrapSpec, FIRST_GENERATION, OpenError};
 use crate::small_file;
 
 const FILE: &str = "joining";
@@ -45,14 +45,17 @@ pub fn record_merge(disk: &dyn Disk, offer: &MembershipOffer) -> io::Result<()> 
 pub fn respond_to_offer(recorded: &io::Result<()>) -> JoinResponse {
     match recorded {
         Ok(()) => JoinResponse::Merged,
-        Err(error) => JoinResponse::RetryLater { reason: format!("the member could not record the merge: {error}") },
+        Err(error) => {
+            JoinResponse::RetryLater { reason: format!("the member could not record the merge: {error}") }
+        }
     }
 }
 
 /// Returns the accepted offer, if a merge is pending.
 pub fn pending(disk: &dyn Disk) -> io::Result<Option<MembershipOffer>> {
     let Some(bytes) = small_file::read(disk, FILE)? else { return Ok(None) };
-    let (body, crc) = bytes.split_last_chunk::<CRC_BYTES>().ok_or_else(|| invalid("the file is truncated"))?;
+    let (body, crc) =
+        bytes.split_last_chunk::<CRC_BYTES>().ok_or_else(|| invalid("the file is truncated"))?;
     if crc32c::crc32c(body) != u32::from_le_bytes(*crc) || body.len() < HEADER_BYTES {
         return Err(invalid("checksum mismatch; start this member with --give-up-data"));
     }
@@ -63,7 +66,8 @@ pub fn pending(disk: &dyn Disk) -> io::Result<Option<MembershipOffer>> {
     if word(6) as usize != body.len() - HEADER_BYTES {
         return Err(invalid("the length field does not match the file's size"));
     }
-    let offer = MembershipOffer::decode(&body[HEADER_BYTES..]).map_err(|error| invalid(&error.to_string()))?;
+    let offer =
+        MembershipOffer::decode(&body[HEADER_BYTES..]).map_err(|error| invalid(&error.to_string()))?;
     Ok(Some(offer))
 }
 
@@ -76,7 +80,8 @@ pub(crate) fn begin(
     let Some(offer) = pending(disk.as_ref()).map_err(OpenError::MergeRecord)? else { return Ok(None) };
     Wal::remove(wal_disk.clone(), wal.clone())?;
     Store::erase(disk.as_ref(), FIRST_GENERATION)?;
-    let identity = MemberIdentity { cluster: offer.cluster, member: offer.member, incarnation: offer.incarnation };
+    let identity =
+        MemberIdentity { cluster: offer.cluster, member: offer.member, incarnation: offer.incarnation };
     Ok(Some(BootstrapSpec::Join { identity, members: offer.members }))
 }
 

@@ -4,16 +4,16 @@
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk, OpenMode};
-use quorate_ids::{ClusterId, MemberIdentity, Incarnation, MemberId};
+use quorate_ids::{ClusterId, Incarnation, MemberId, MemberIdentity};
 use quorate_models::ModelId;
 use quorate_store::Store;
 use quorate_wal::Wal;
 
-use crate::joining::{MergeRejection, JoinRejection, MembershipOffer, JoinRequest, JoinResponse};
+use crate::joining::{JoinRejection, JoinRequest, JoinResponse, MembershipOffer, MergeRejection};
 use crate::membership::{Member, MemberList, MembershipRequest};
-use crate::opening::{ReplicaStages, record_merge, pending_move, respond_to_offer};
-use crate::pipeline::tests::{self, TICK_NANOS, at, config, bootstrap_spec, identity, open_stages};
-use crate::pipeline::{Effect, StageInput, LogInput, StageOutput};
+use crate::opening::{ReplicaStages, pending_move, record_merge, respond_to_offer};
+use crate::pipeline::tests::{self, TICK_NANOS, at, bootstrap_spec, config, identity, open_stages};
+use crate::pipeline::{Effect, LogInput, StageInput, StageOutput};
 use crate::request::RequestError;
 
 fn offer() -> MembershipOffer {
@@ -91,13 +91,17 @@ impl TestMember {
 
     fn last_response(&self) -> Option<&JoinResponse> {
         self.outputs.iter().rev().find_map(|output| match output {
-            StageOutput::Effect(Effect::JoinResponse { request_id: 7, response: last_response }) => Some(last_response),
+            StageOutput::Effect(Effect::JoinResponse { request_id: 7, response: last_response }) => {
+                Some(last_response)
+            }
             _ => None,
         })
     }
 
     fn accepted_merge(&self) -> bool {
-        self.outputs.iter().any(|output| matches!(output, StageOutput::Effect(Effect::Merge { request_id: 7, .. })))
+        self.outputs
+            .iter()
+            .any(|output| matches!(output, StageOutput::Effect(Effect::Merge { request_id: 7, .. })))
     }
 
     fn rejection(&self) -> Option<MergeRejection> {
@@ -121,17 +125,23 @@ fn empty_member_accepts_merge_and_rejects_further_commands() {
     member_under_test.run_ticks(3);
     member_under_test.send_request(JoinRequest::Identify, false);
     member_under_test.run_ticks(1);
-    assert!(matches!(member_under_test.last_response(), Some(JoinResponse::Identity(me)) if me.merge_rejection.is_none() && me.name == "n"));
+    assert!(
+        matches!(member_under_test.last_response(), Some(JoinResponse::Identity(me)) if me.merge_rejection.is_none() && me.name == "n")
+    );
     member_under_test.send_request(JoinRequest::Merge(offer()), false);
     member_under_test.run_ticks(3);
     assert!(member_under_test.accepted_merge(), "{:?}", member_under_test.outputs);
     member_under_test.deliver(put());
     member_under_test.run_ticks(1);
     let is_rejected = |output: &StageOutput| {
-        matches!(output, StageOutput::Effect(Effect::Respond { seq: 1, outcome: Err(RequestError::JoiningOtherCluster) }))
+        matches!(
+            output,
+            StageOutput::Effect(Effect::Respond { seq: 1, outcome: Err(RequestError::JoiningOtherCluster) })
+        )
     };
     assert!(member_under_test.outputs.iter().any(is_rejected), "{:?}", member_under_test.outputs);
-    member_under_test.send_request(JoinRequest::Merge(MembershipOffer { cluster: ClusterId(99), ..offer() }), false);
+    member_under_test
+        .send_request(JoinRequest::Merge(MembershipOffer { cluster: ClusterId(99), ..offer() }), false);
     member_under_test.run_ticks(1);
     assert_eq!(member_under_test.rejection(), Some(MergeRejection::AlreadyMerging));
 }
@@ -158,7 +168,8 @@ fn offer_to_ineligible_member_is_rejected_with_reason() {
     member_under_test.send_request(JoinRequest::Merge(offer()), true);
     member_under_test.run_ticks(1);
     assert_eq!(member_under_test.rejection(), Some(MergeRejection::IsAdmitting));
-    member_under_test.send_request(JoinRequest::Merge(MembershipOffer { incarnation: Incarnation(1), ..offer() }), false);
+    member_under_test
+        .send_request(JoinRequest::Merge(MembershipOffer { incarnation: Incarnation(1), ..offer() }), false);
     member_under_test.run_ticks(1);
     assert_eq!(member_under_test.rejection(), Some(MergeRejection::IncarnationChanged));
     member_under_test.deliver(put());
@@ -226,7 +237,9 @@ fn crash_at_any_merge_step_leaves_member_of_other_cluster() {
 fn unfinished_merge_record_is_ignored() {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
     drop(open_stages(&disk, Some(&bootstrap_spec(1))).expect("the bootstrap succeeds"));
-    let file = disk.open("joining.new", OpenMode { create: true, ..OpenMode::default() }).expect("the file is created");
+    let file = disk
+        .open("joining.new", OpenMode { create: true, ..OpenMode::default() })
+        .expect("the file is created");
     file.write_at(b"half", 0).expect("written");
     assert_eq!(open_stages(&disk, Some(&bootstrap_spec(1))).expect("the member starts").identity, identity());
 }
@@ -235,7 +248,11 @@ fn unfinished_merge_record_is_ignored() {
 #[test]
 fn possibly_recorded_merge_is_not_rejected() {
     let failed = Err(std::io::Error::other("the disk is gone"));
-    assert!(matches!(respond_to_offer(&failed), JoinResponse::RetryLater { .. }), "{:?}", respond_to_offer(&failed));
+    assert!(
+        matches!(respond_to_offer(&failed), JoinResponse::RetryLater { .. }),
+        "{:?}",
+        respond_to_offer(&failed)
+    );
     assert_eq!(respond_to_offer(&Ok(())), JoinResponse::Merged);
 }
 

@@ -4,34 +4,34 @@
 //! first checkpoint with the initial members. A crash in between leaves a WAL without entries. The next start
 //! resumes from there, with the incarnation that the WAL recorded.
 
+mod force_new_cluster;
 mod merge;
 #[cfg(test)]
 mod merge_tests;
 mod seeding;
-mod force_new_cluster;
 
 use std::sync::Arc;
 
 use quorate_consensus::{Consensus, Entry, HardState, Membership, RestoredState};
 use quorate_disk::Disk;
-use quorate_ids::{MemberIdentity, Incarnation, LogIndex, MemberId, Term};
+use quorate_ids::{Incarnation, LogIndex, MemberId, MemberIdentity, Term};
 use quorate_models::{ChangeFeeds, tables_larger_than_memory};
 use quorate_store::{CheckpointMeta, Store, StoreConfig, Unpaced};
-use quorate_wal::{WalRecord, RecoveredWal, TailLocation, Wal};
+use quorate_wal::{RecoveredWal, TailLocation, Wal, WalRecord};
 
-use crate::frame::SnapshotId;
 use crate::command_kinds::{UnknownTableError, non_empty_tables};
+use crate::frame::SnapshotId;
 use crate::membership::MemberList;
+use crate::peering::feature_versions::FeatureVersions;
 use crate::pipeline::apply::{ApplyConfig, CheckpointThresholds};
 use crate::pipeline::checkpoint::CheckpointStage;
 use crate::pipeline::log_writer::decode_entry;
 use crate::pipeline::reserve::DiskReserve;
 use crate::pipeline::snapshot_meta::SnapshotMeta;
 use crate::pipeline::transfer::TransferStage;
-use crate::pipeline::{ApplyStage, LogLoop, LogLoopConfig, LogWriter, CurrentTime};
-use crate::peering::feature_versions::FeatureVersions;
+use crate::pipeline::{ApplyStage, CurrentTime, LogLoop, LogLoopConfig, LogWriter};
 
-pub use merge::{complete as complete_move, record_merge, pending as pending_move, respond_to_offer};
+pub use merge::{complete as complete_move, pending as pending_move, record_merge, respond_to_offer};
 pub use seeding::{SeedError, seed, seed_from};
 
 /// The generation of a store that was bootstrapped rather than installed from a snapshot.
@@ -95,10 +95,9 @@ impl BootstrapSpec {
                 let point = SnapshotId { index: BOOTSTRAP_INDEX, term: BOOTSTRAP_TERM };
                 (SnapshotMeta { members: members.clone(), membership, ..SnapshotMeta::default() }, point)
             }
-            Self::Join { members, .. } => (
-                SnapshotMeta { members: members.clone(), ..SnapshotMeta::default() },
-                SnapshotId::default(),
-            ),
+            Self::Join { members, .. } => {
+                (SnapshotMeta { members: members.clone(), ..SnapshotMeta::default() }, SnapshotId::default())
+            }
         }
     }
 }
@@ -188,7 +187,9 @@ pub fn open(
     feeds: ChangeFeeds,
     now: CurrentTime,
 ) -> Result<ReplicaStages, OpenError> {
-    if let Some(reason) = crate::peering::lost_log::read_recorded(disk.as_ref()).map_err(OpenError::LostLogFile)? {
+    if let Some(reason) =
+        crate::peering::lost_log::read_recorded(disk.as_ref()).map_err(OpenError::LostLogFile)?
+    {
         return Err(OpenError::LostLog(reason));
     }
     let merge_bootstrap = merge::begin(wal_disk, disk, &config.wal)?;
@@ -203,12 +204,19 @@ pub fn open(
     let snapshot_meta = SnapshotMeta::decode(&meta.metadata)?;
     let point = SnapshotId { index: meta.applied_index, term: meta.applied_term };
     config.consensus.id = identity.member;
-    let recovery_is_pending = force_new_cluster::is_pending(disk.as_ref(), recovered.identity).map_err(OpenError::ForceNewClusterRecord)?;
+    let recovery_is_pending = force_new_cluster::is_pending(disk.as_ref(), recovered.identity)
+        .map_err(OpenError::ForceNewClusterRecord)?;
     if config.force_new_cluster || recovery_is_pending {
         // Check that the WAL and the store are consistent before writing to the WAL.
         Consensus::new(config.consensus.clone(), restored(&recovered, &snapshot_meta, point)?)?;
         let applied = (&snapshot_meta, point.index);
-        force_new_cluster::remove_all_others(disk.as_ref(), &mut wal, &mut recovered, applied, identity.member)?;
+        force_new_cluster::remove_all_others(
+            disk.as_ref(),
+            &mut wal,
+            &mut recovered,
+            applied,
+            identity.member,
+        )?;
     }
     let restored = restored(&recovered, &snapshot_meta, point)?;
     // Use the checkpoint's timestamps, because later entries may still be overwritten.
@@ -218,8 +226,13 @@ pub fn open(
     let mut consensus = Consensus::new(config.consensus, restored)?;
     offer_checkpoint(&mut consensus, point, &snapshot_meta.membership);
     let members = snapshot_meta.members.clone();
-    let implied_version = config.log_loop.kinds.version_implied_by(&non_empty_tables(&store.read())).map_err(OpenError::Table)?;
-    let feature_versions = FeatureVersions::new(crate::peering::feature_versions::load(disk.as_ref()), implied_version);
+    let implied_version = config
+        .log_loop
+        .kinds
+        .version_implied_by(&non_empty_tables(&store.read()))
+        .map_err(OpenError::Table)?;
+    let feature_versions =
+        FeatureVersions::new(crate::peering::feature_versions::load(disk.as_ref()), implied_version);
     let generation = recovered.store_generation;
     let segment_bytes = config.wal.segment_size_bytes;
     let reserve = DiskReserve::open(disk.clone(), config.reserve_bytes, segment_bytes, store.data_bytes());
@@ -306,7 +319,11 @@ pub(crate) fn record_bootstrap(wal: &mut Wal, point: SnapshotId) -> Result<(), O
 
 /// Resumes a bootstrap that crashed after the WAL was created but before its position was completely
 /// recorded. That is safe because the member has not made any promises yet.
-fn resume_bootstrap(wal: &mut Wal, recovered: &mut RecoveredWal, bootstrap: &BootstrapSpec) -> Result<(), OpenError> {
+fn resume_bootstrap(
+    wal: &mut Wal,
+    recovered: &mut RecoveredWal,
+    bootstrap: &BootstrapSpec,
+) -> Result<(), OpenError> {
     let (_, point) = bootstrap.initial_state();
     let is_initial_member = bootstrap.is_for(recovered.identity) && point.index > LogIndex::ZERO;
     let is_interrupted = recovered.hard_state == quorate_wal::HardState::default()
@@ -377,8 +394,7 @@ pub(crate) fn open_store(
         applied_term: point.term,
         metadata: snapshot_meta.encode(),
     };
-    let frozen =
-        store.write().freeze(meta.clone()).expect("an empty store has no checkpoint in progress");
+    let frozen = store.write().freeze(meta.clone()).expect("an empty store has no checkpoint in progress");
     store.checkpoint(&frozen, &mut Unpaced)?;
     Ok((store, meta))
 }

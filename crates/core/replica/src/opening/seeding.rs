@@ -14,21 +14,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_consensus::{Entry, EntryKind};
 use quorate_disk::Disk;
-use quorate_ids::{ClusterTime, MemberIdentity, Incarnation, MemberId, RequestOrigin, WallTime};
+use quorate_ids::{ClusterTime, Incarnation, MemberId, MemberIdentity, RequestOrigin, WallTime};
 use quorate_models::{ChangeFeeds, ModelId, keys, tree};
 use quorate_store::{Backup, BackupError, CheckpointMeta, Unpaced};
 
 use super::{
-    FIRST_GENERATION, BOOTSTRAP_TERM, BootstrapSpec, OpenConfig, OpenError, record_bootstrap, open_log, open_store,
+    BOOTSTRAP_TERM, BootstrapSpec, FIRST_GENERATION, OpenConfig, OpenError, open_log, open_store,
+    record_bootstrap,
 };
+use crate::command_kinds::CommandKinds;
 use crate::envelope::Envelope;
 use crate::frame::SnapshotId;
-use crate::command_kinds::CommandKinds;
 use crate::pipeline::apply::ApplyConfig;
 use crate::pipeline::reserve::DiskReserve;
 use crate::pipeline::snapshot_meta::SnapshotMeta;
 use crate::pipeline::{
-    ApplyInput, ApplyStage, CheckpointInput, CheckpointStage, CommittedEntry, Effect, StageInput, LogInput, CurrentTime, StageOutput,
+    ApplyInput, ApplyStage, CheckpointInput, CheckpointStage, CommittedEntry, CurrentTime, Effect, LogInput,
+    StageInput, StageOutput,
 };
 use crate::request::ProposalResult;
 
@@ -105,7 +107,8 @@ impl Seeder {
         let snapshot_meta = SnapshotMeta::decode(&meta.metadata).map_err(OpenError::from)?;
         let point = SnapshotId { index: meta.applied_index, term: meta.applied_term };
         // The entries have a zero origin. Giving the stage the same identity makes it return their results.
-        let zero_identity = MemberIdentity { member: MemberId::ZERO, incarnation: Incarnation::ZERO, ..identity };
+        let zero_identity =
+            MemberIdentity { member: MemberId::ZERO, incarnation: Incarnation::ZERO, ..identity };
         let feeds = ChangeFeeds::new(FEED_BYTES);
         let apply_config = ApplyConfig {
             identity: zero_identity,
@@ -157,7 +160,9 @@ impl Seeder {
                 self.apply.step(input);
                 Ok(())
             }
-            StageOutput::ToStage(StageInput::Log(LogInput::Failed { reason })) => Err(SeedError::Failed { reason }),
+            StageOutput::ToStage(StageInput::Log(LogInput::Failed { reason })) => {
+                Err(SeedError::Failed { reason })
+            }
             StageOutput::ToStage(StageInput::Log(LogInput::StoreNoSpace(true))) => Err(SeedError::NoSpace),
             // The other outputs are for watchers, readers and peers, and there are none.
             _ => Ok(()),
@@ -177,23 +182,36 @@ impl Seeder {
     fn complete(mut self) -> Result<(), SeedError> {
         self.process(ApplyInput::CheckpointNow)?;
         let index = self.apply.applied_index();
-        assert_eq!(self.checkpoint.durable_index(), index, "the last checkpoint must cover all applied entries");
+        assert_eq!(
+            self.checkpoint.durable_index(),
+            index,
+            "the last checkpoint must cover all applied entries"
+        );
         Ok(record_bootstrap(&mut self.wal, SnapshotId { index, term: BOOTSTRAP_TERM })?)
     }
 }
 
 /// Returns whether `output` reports a failure that ends the seeding.
 fn is_failure(output: &StageOutput) -> bool {
-    matches!(output, StageOutput::ToStage(StageInput::Log(LogInput::Failed { .. } | LogInput::StoreNoSpace(true))))
+    matches!(
+        output,
+        StageOutput::ToStage(StageInput::Log(LogInput::Failed { .. } | LogInput::StoreNoSpace(true)))
+    )
 }
 
 fn check_result(reply: &ProposalResult) -> Result<(), SeedError> {
     let reason = match reply {
-        ProposalResult::Model(quorate_models::CommandResult::Tree(tree::TreeResult::Rejected { error, .. })) => error.to_string(),
-        ProposalResult::Model(quorate_models::CommandResult::Keys(keys::KeysResult::Rejected { error, .. })) => format!("{error:?}"),
-        ProposalResult::Model(quorate_models::CommandResult::Keys(keys::KeysResult::StaleAuth { .. })) => {
-            "users or roles changed concurrently".to_owned()
-        }
+        ProposalResult::Model(quorate_models::CommandResult::Tree(tree::TreeResult::Rejected {
+            error,
+            ..
+        })) => error.to_string(),
+        ProposalResult::Model(quorate_models::CommandResult::Keys(keys::KeysResult::Rejected {
+            error,
+            ..
+        })) => format!("{error:?}"),
+        ProposalResult::Model(quorate_models::CommandResult::Keys(keys::KeysResult::StaleAuth {
+            ..
+        })) => "users or roles changed concurrently".to_owned(),
         _ => return Ok(()),
     };
     Err(SeedError::Rejected { reason })

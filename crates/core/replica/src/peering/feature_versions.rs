@@ -129,9 +129,14 @@ impl FeatureVersions {
 
     /// Checks whether all of `others` support commands that require `version`.
     #[must_use]
-    pub fn check_support(&self, version: FeatureVersion, others: impl Iterator<Item = MemberId>) -> VersionSupport {
+    pub fn check_support(
+        &self,
+        version: FeatureVersion,
+        others: impl Iterator<Item = MemberId>,
+    ) -> VersionSupport {
         let supported_by_all = self.logged.unwrap_or(FeatureVersion::BASE).max(FeatureVersion::BASE);
-        if version <= supported_by_all && !(planted!(ForgetFeatureVersions) && version > FeatureVersion::BASE) {
+        if version <= supported_by_all && !(planted!(ForgetFeatureVersions) && version > FeatureVersion::BASE)
+        {
             return VersionSupport::Supported;
         }
         let mut support = VersionSupport::Supported;
@@ -152,7 +157,8 @@ impl FeatureVersions {
 /// versions again.
 #[must_use]
 pub fn load(disk: &dyn Disk) -> ReportedVersions {
-    let loaded = small_file::read(disk, FILE).and_then(|bytes| bytes.map_or(Ok(ReportedVersions::new()), |b| decode(&b)));
+    let loaded = small_file::read(disk, FILE)
+        .and_then(|bytes| bytes.map_or(Ok(ReportedVersions::new()), |b| decode(&b)));
     loaded.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the saved feature versions of the other members; waiting for the members to \
              report them again");
@@ -177,7 +183,8 @@ fn encode(reported: &ReportedVersions) -> Vec<u8> {
 fn decode(bytes: &[u8]) -> io::Result<ReportedVersions> {
     const HEADER_BYTES: usize = 10;
     const ITEM_BYTES: usize = 10;
-    let invalid = |reason| io::Error::new(io::ErrorKind::InvalidData, format!("invalid file {FILE}: {reason}"));
+    let invalid =
+        |reason| io::Error::new(io::ErrorKind::InvalidData, format!("invalid file {FILE}: {reason}"));
     let (body, crc) = bytes.split_last_chunk::<4>().ok_or_else(|| invalid("too short"))?;
     if crc32c::crc32c(body) != u32::from_le_bytes(*crc) {
         return Err(invalid("checksum mismatch"));
@@ -218,7 +225,10 @@ mod tests {
         let mut versions = FeatureVersions::new(load(&disk), FeatureVersion::BASE);
         assert_eq!(versions.reported_versions().len(), 2);
         assert_eq!(check_support(&versions), VersionSupport::Supported);
-        assert!(versions.reported(OTHERS[1], FeatureVersion::BASE), "the member returned with an older version");
+        assert!(
+            versions.reported(OTHERS[1], FeatureVersion::BASE),
+            "the member returned with an older version"
+        );
         assert_eq!(check_support(&versions), VersionSupport::TooNewFor(OTHERS[1]));
     }
 
@@ -251,7 +261,10 @@ mod tests {
         assert_eq!(check_support(&versions), VersionSupport::TooNewFor(OTHERS[0]));
         versions.logged(NEW);
         assert_eq!(check_support(&versions), VersionSupport::Supported);
-        assert_eq!(FeatureVersions::new(ReportedVersions::new(), NEW).check_support(NEW, OTHERS.into_iter()), VersionSupport::Supported);
+        assert_eq!(
+            FeatureVersions::new(ReportedVersions::new(), NEW).check_support(NEW, OTHERS.into_iter()),
+            VersionSupport::Supported
+        );
     }
 
     #[test]

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_ids::{ClusterId, MemberIdentity, Incarnation, MemberId};
+use quorate_ids::{ClusterId, Incarnation, MemberId, MemberIdentity};
 
 use crate::frame::{Hello, PROTOCOL_VERSION};
 use crate::membership::{Member, MemberList};
@@ -99,8 +99,10 @@ pub fn check_incarnation(
     member: MemberId,
     incarnation: Incarnation,
 ) -> Result<(), HandshakeRejection> {
-    let known =
-        members.get(member).or_else(|| provisional_peers.get(&member)).map_or(Incarnation::ZERO, |m| m.incarnation);
+    let known = members
+        .get(member)
+        .or_else(|| provisional_peers.get(&member))
+        .map_or(Incarnation::ZERO, |m| m.incarnation);
     if known != Incarnation::ZERO && known != incarnation && !planted!(CountAWipedVote) {
         return Err(HandshakeRejection::Wiped { member });
     }
@@ -133,7 +135,8 @@ mod tests {
 
     #[test]
     fn only_first_incarnations_and_provisional_peers_are_admitted() {
-        let mut list = MemberList::from_initial_members([member(1, 10), member(2, 20), member(3, 0), member(4, 40)]);
+        let mut list =
+            MemberList::from_initial_members([member(1, 10), member(2, 20), member(3, 0), member(4, 40)]);
         list.apply(&MembershipRequest::Remove { id: MemberId(4) }).expect("member 4 can be removed");
         let provisional_peers = BTreeMap::from([(MemberId(5), member(5, 50))]);
         let validate = |hello: &Hello| validate_incoming(LOCAL, &list, &provisional_peers, hello);

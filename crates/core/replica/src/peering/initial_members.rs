@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_ids::{MemberIdentity, Incarnation, MemberId, Monotonic};
+use quorate_ids::{Incarnation, MemberId, MemberIdentity, Monotonic};
 
 use super::introductions::BufferedMessages;
 use crate::membership::MemberList;
@@ -87,7 +87,8 @@ mod tests {
             member: MemberId(1),
             incarnation: Incarnation(incarnation),
         };
-        let is_reported_wiped = |own, known| is_wiped(identity(own), MemberId(3), &reported, Incarnation(known));
+        let is_reported_wiped =
+            |own, known| is_wiped(identity(own), MemberId(3), &reported, Incarnation(known));
         assert!(is_reported_wiped(11, 0), "the reporter was never seen before");
         assert!(is_reported_wiped(11, 30));
         assert!(!is_reported_wiped(11, 31), "the reporter lost its disk too");

@@ -55,7 +55,13 @@ pub struct Introductions {
 impl Introductions {
     /// Returns whether the message may be delivered to consensus immediately. Otherwise the message is
     /// buffered, or dropped if its sender belongs to a different bootstrap of the cluster.
-    pub fn may_deliver(&mut self, from: MemberId, message: &Bytes, now: Monotonic, timeout_nanos: u64) -> bool {
+    pub fn may_deliver(
+        &mut self,
+        from: MemberId,
+        message: &Bytes,
+        now: Monotonic,
+        timeout_nanos: u64,
+    ) -> bool {
         if self.agreed.contains(&from) {
             return true;
         }

@@ -144,8 +144,11 @@ mod tests {
     }
 
     fn list(names: &[(&str, u64)]) -> MemberList {
-        let mut list =
-            MemberList::from_initial_members([Member { id: MemberId(1), name: "n1".to_owned(), ..Member::default() }]);
+        let mut list = MemberList::from_initial_members([Member {
+            id: MemberId(1),
+            name: "n1".to_owned(),
+            ..Member::default()
+        }]);
         for (name, incarnation) in names {
             list.apply(&join(name, *incarnation)).expect("the join request is accepted");
         }
@@ -161,13 +164,22 @@ mod tests {
             next_change_for(join("n2", 8), &members, unresponsive),
             Ok(MembershipRequest::Remove { id: MemberId(107) })
         );
-        assert_eq!(next_change_for(join("n2", 8), &members, |_| true), Err(MembershipRejection::NameHolderIsAlive));
-        assert_eq!(next_change_for(join("n2", 7), &members, unresponsive), Err(MembershipRejection::AlreadyJoined));
+        assert_eq!(
+            next_change_for(join("n2", 8), &members, |_| true),
+            Err(MembershipRejection::NameHolderIsAlive)
+        );
+        assert_eq!(
+            next_change_for(join("n2", 7), &members, unresponsive),
+            Err(MembershipRejection::AlreadyJoined)
+        );
         let mut at_other_url = join("n2", 8);
         if let MembershipRequest::Join { peer_urls, .. } = &mut at_other_url {
             *peer_urls = vec!["http://elsewhere".to_owned()];
         }
-        assert_eq!(next_change_for(at_other_url, &members, unresponsive), Err(MembershipRejection::NameExists));
+        assert_eq!(
+            next_change_for(at_other_url, &members, unresponsive),
+            Err(MembershipRejection::NameExists)
+        );
     }
 
     #[test]

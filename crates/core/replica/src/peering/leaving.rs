@@ -30,7 +30,12 @@ pub struct LeaderAbsence {
 
 impl LeaderAbsence {
     /// Returns whether it is time to ask the peers for the member list.
-    pub fn should_ask_peers(&mut self, has_leader: bool, now: Monotonic, election_timeout_nanos: u64) -> bool {
+    pub fn should_ask_peers(
+        &mut self,
+        has_leader: bool,
+        now: Monotonic,
+        election_timeout_nanos: u64,
+    ) -> bool {
         if has_leader {
             *self = Self::default();
             return false;
@@ -47,7 +52,9 @@ impl LeaderAbsence {
     /// Returns whether the leader has been absent long enough for the peers to have been asked.
     #[must_use]
     pub fn is_prolonged(&self, now: Monotonic, election_timeout_nanos: u64) -> bool {
-        self.started_at.is_some_and(|started_at| now.since(started_at) >= LEADERLESS_ELECTION_TIMEOUTS * election_timeout_nanos)
+        self.started_at.is_some_and(|started_at| {
+            now.since(started_at) >= LEADERLESS_ELECTION_TIMEOUTS * election_timeout_nanos
+        })
     }
 }
 
@@ -105,7 +112,9 @@ mod tests {
     const LOCAL_ID: MemberId = MemberId(1);
 
     fn list(ids: impl IntoIterator<Item = u64>) -> MemberList {
-        MemberList::from_initial_members(ids.into_iter().map(|id| Member { id: MemberId(id), ..Member::default() }))
+        MemberList::from_initial_members(
+            ids.into_iter().map(|id| Member { id: MemberId(id), ..Member::default() }),
+        )
     }
 
     fn list_after_removal(ids: impl IntoIterator<Item = u64>) -> MemberList {
@@ -131,9 +140,19 @@ mod tests {
         let mut should_ask_peers = |has_leader, now| absence.should_ask_peers(has_leader, Monotonic(now), 10);
         assert!(!should_ask_peers(true, 0) && !should_ask_peers(false, 5) && !should_ask_peers(false, 24));
         assert!(should_ask_peers(false, 25) && !should_ask_peers(false, 26) && should_ask_peers(false, 45));
-        assert!(!should_ask_peers(true, 50) && !should_ask_peers(false, 51) && !should_ask_peers(false, 70) && should_ask_peers(false, 71));
-        assert!(absence.is_prolonged(Monotonic(72), 10), "asking the peers does not reset the duration of the absence");
-        assert!(!absence.should_ask_peers(true, Monotonic(80), 10) && !absence.is_prolonged(Monotonic(100), 10));
+        assert!(
+            !should_ask_peers(true, 50)
+                && !should_ask_peers(false, 51)
+                && !should_ask_peers(false, 70)
+                && should_ask_peers(false, 71)
+        );
+        assert!(
+            absence.is_prolonged(Monotonic(72), 10),
+            "asking the peers does not reset the duration of the absence"
+        );
+        assert!(
+            !absence.should_ask_peers(true, Monotonic(80), 10) && !absence.is_prolonged(Monotonic(100), 10)
+        );
     }
 
     #[test]

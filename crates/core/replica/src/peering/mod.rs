@@ -3,16 +3,16 @@
 //! The log loop uses [`MembershipState`]. The submodules each handle one part of it, or are used at the peer
 //! port ([`handshake`], [`PeerRegistry`]).
 
-pub mod lost_log;
-mod registry;
-pub(crate) mod initial_members;
+pub mod feature_versions;
 pub mod handshake;
+pub(crate) mod initial_members;
 pub(crate) mod introductions;
 pub(crate) mod joins;
 pub(crate) mod leaving;
-pub mod feature_versions;
-mod tokens;
+pub mod lost_log;
 pub(crate) mod quorums;
+mod registry;
+mod tokens;
 pub(crate) mod unknown_peers;
 pub mod votes;
 
@@ -20,19 +20,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_consensus::Membership;
-use quorate_ids::{MemberIdentity, Incarnation, MemberId, Monotonic};
+use quorate_ids::{Incarnation, MemberId, MemberIdentity, Monotonic};
 
 use crate::joining::MemberListReport;
 use crate::membership::{Member, MemberList};
 
-pub use registry::PeerRegistry;
 pub use initial_members::LOST_DATA_DIR_MESSAGE;
 use initial_members::is_wiped;
 use joins::JoinTracker;
 pub use joins::{INVITE_AFTER_NANOS, JOIN_NANOS_MAX, JOINING_MAX};
-use leaving::{LeavingMember, LeaderAbsence};
-pub use tokens::{PeerToken, PeerTokens};
+use leaving::{LeaderAbsence, LeavingMember};
 use quorums::quorum;
+pub use registry::PeerRegistry;
+pub use tokens::{PeerToken, PeerTokens};
 use unknown_peers::UnknownPeers;
 
 /// A member's knowledge of who belongs to its cluster.
@@ -80,7 +80,11 @@ impl MembershipState {
 
     /// Returns the incarnation with which member `id` was seen, or this member's own.
     fn incarnation(&self, id: MemberId) -> Option<Incarnation> {
-        if id == self.identity.member { Some(self.identity.incarnation) } else { self.seen_incarnations.get(&id).copied() }
+        if id == self.identity.member {
+            Some(self.identity.incarnation)
+        } else {
+            self.seen_incarnations.get(&id).copied()
+        }
     }
 
     /// Returns a report of the durable member list, with the incarnations that this member knows but the log
@@ -104,7 +108,8 @@ impl MembershipState {
     /// Returns whether a trustworthy peer has recorded this member with a different data directory.
     pub fn is_wiped_according_to(&self, by: MemberId, reported: &MemberList) -> bool {
         let listed = self.members.get(by).map_or(Incarnation::ZERO, |member| member.incarnation);
-        let known = if listed == Incarnation::ZERO { self.seen_incarnations.get(&by).copied() } else { Some(listed) };
+        let known =
+            if listed == Incarnation::ZERO { self.seen_incarnations.get(&by).copied() } else { Some(listed) };
         is_wiped(self.identity, by, reported, known.unwrap_or_default())
     }
 

@@ -63,12 +63,16 @@ mod tests {
     /// and voters that never started.
     fn voters(responsive: usize, unresponsive: usize, unstarted: usize) -> Vec<VoterState> {
         let states = [(responsive, true, true), (unresponsive, true, false), (unstarted, false, false)];
-        let all = states
-            .into_iter()
-            .flat_map(|(count, has_started, is_responsive)| std::iter::repeat_n((has_started, is_responsive), count));
+        let all = states.into_iter().flat_map(|(count, has_started, is_responsive)| {
+            std::iter::repeat_n((has_started, is_responsive), count)
+        });
         (1..)
             .zip(all)
-            .map(|(id, (has_started, is_responsive))| VoterState { id: MemberId(id), has_started, is_responsive })
+            .map(|(id, (has_started, is_responsive))| VoterState {
+                id: MemberId(id),
+                has_started,
+                is_responsive,
+            })
             .collect()
     }
 
@@ -93,10 +97,21 @@ mod tests {
     #[test]
     fn removal_requires_responsive_majority_of_remaining_voters() {
         let one_unresponsive = voters(2, 1, 0);
-        assert_eq!(check_remove_voter(&one_unresponsive, MemberId(3)), Ok(()), "the unresponsive voter can be removed");
+        assert_eq!(
+            check_remove_voter(&one_unresponsive, MemberId(3)),
+            Ok(()),
+            "the unresponsive voter can be removed"
+        );
         assert_eq!(check_remove_voter(&one_unresponsive, MemberId(1)), Err(MembershipRejection::Unhealthy));
-        assert_eq!(check_remove_voter(&voters(1, 0, 1), MemberId(2)), Ok(()), "the voter that never started can be removed");
-        assert_eq!(check_remove_voter(&voters(2, 0, 1), MemberId(1)), Err(MembershipRejection::NotEnoughStarted));
+        assert_eq!(
+            check_remove_voter(&voters(1, 0, 1), MemberId(2)),
+            Ok(()),
+            "the voter that never started can be removed"
+        );
+        assert_eq!(
+            check_remove_voter(&voters(2, 0, 1), MemberId(1)),
+            Err(MembershipRejection::NotEnoughStarted)
+        );
     }
 
     #[test]

@@ -117,11 +117,14 @@ fn decode(bytes: &[u8]) -> io::Result<BTreeMap<MemberId, Incarnation>> {
     let (magic, rest) = body.split_first_chunk::<4>().ok_or_else(|| invalid("the file is truncated"))?;
     let (version, rest) = rest.split_first_chunk::<2>().ok_or_else(|| invalid("the file is truncated"))?;
     if u32::from_le_bytes(*magic) != MAGIC || u16::from_le_bytes(*version) != VERSION {
-        return Err(invalid("not a peer registry, or one with a format version that this binary cannot read"));
+        return Err(invalid(
+            "not a peer registry, or one with a format version that this binary cannot read",
+        ));
     }
     let (_, entries) = rest.split_first_chunk::<4>().ok_or_else(|| invalid("the file is truncated"))?;
     let pairs = entries.chunks_exact(16).map(|pair| {
-        let word = |at: usize| u64::from_le_bytes(pair[at..at + 8].try_into().expect("the slice has eight bytes"));
+        let word =
+            |at: usize| u64::from_le_bytes(pair[at..at + 8].try_into().expect("the slice has eight bytes"));
         (MemberId(word(0)), Incarnation(word(8)))
     });
     Ok(pairs.collect())

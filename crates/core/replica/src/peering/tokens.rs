@@ -68,10 +68,18 @@ mod tests {
         let (local_id, peer, other) = (MemberId(1), MemberId(2), MemberId(3));
         let (mut local_tokens, mut peer_tokens) = (PeerTokens::default(), PeerTokens::default());
         let token = local_tokens.issued_for(peer, || PeerToken(7));
-        assert_eq!(local_tokens.issued_for(peer, || PeerToken(8)), token, "the token is stable while the member runs");
+        assert_eq!(
+            local_tokens.issued_for(peer, || PeerToken(8)),
+            token,
+            "the token is stable while the member runs"
+        );
         assert!(!peer_tokens.is_verified(local_id, token) && local_tokens.is_own(peer, token));
         peer_tokens.mark_verified(local_id, token);
-        assert!(peer_tokens.is_verified(local_id, token) && !peer_tokens.is_verified(local_id, PeerToken(8)) && !peer_tokens.is_verified(other, token));
+        assert!(
+            peer_tokens.is_verified(local_id, token)
+                && !peer_tokens.is_verified(local_id, PeerToken(8))
+                && !peer_tokens.is_verified(other, token)
+        );
         assert!(!local_tokens.is_own(other, token), "a peer cannot reuse the token with another member");
     }
 }

@@ -49,13 +49,15 @@ impl UnknownPeers {
             return false;
         }
         if self.unconfirmed.len() >= UNKNOWN_PEERS_MAX && !self.unconfirmed.contains_key(&member) {
-            let oldest = self.unconfirmed.iter().min_by_key(|(_, peer)| peer.last_attempt_at).map(|(id, _)| *id);
+            let oldest =
+                self.unconfirmed.iter().min_by_key(|(_, peer)| peer.last_attempt_at).map(|(id, _)| *id);
             self.unconfirmed.retain(|id, _| Some(*id) != oldest);
         }
         self.unconfirmed.insert(member, UnknownPeer { incarnation, last_attempt_at: now });
         // One response covers all unknown peers, so a client that keeps connecting under new ids causes no
         // additional requests.
-        let should_ask = self.last_request_at.is_none_or(|last_request_at| now.since(last_request_at) >= interval_nanos);
+        let should_ask =
+            self.last_request_at.is_none_or(|last_request_at| now.since(last_request_at) >= interval_nanos);
         if should_ask {
             self.last_request_at = Some(now);
         }
@@ -71,7 +73,8 @@ impl UnknownPeers {
                 return false;
             }
             let Some(member) = list.get(*id) else { return true };
-            let incarnation_matches = member.incarnation == Incarnation::ZERO || member.incarnation == peer.incarnation;
+            let incarnation_matches =
+                member.incarnation == Incarnation::ZERO || member.incarnation == peer.incarnation;
             if !incarnation_matches || self.provisional_peers.len() >= UNKNOWN_PEERS_MAX {
                 return false;
             }
@@ -125,7 +128,10 @@ mod tests {
     #[test]
     fn unknown_leader_is_admitted_when_known_member_confirms_it() {
         let mut peers = with_attempt(50);
-        assert!(!peers.on_reported_list(&MemberList::default()), "a member that is equally far behind cannot confirm the peer");
+        assert!(
+            !peers.on_reported_list(&MemberList::default()),
+            "a member that is equally far behind cannot confirm the peer"
+        );
         assert!(peers.on_reported_list(&list(50)));
         assert_eq!(peers.provisional_peers()[0].incarnation, Incarnation(50));
         assert!(!peers.record_attempt(MemberId(5), Incarnation(50), Monotonic(9), INTERVAL_NANOS));
@@ -135,7 +141,10 @@ mod tests {
 
     #[test]
     fn wiped_or_removed_peer_is_not_admitted() {
-        assert!(!with_attempt(51).on_reported_list(&list(50)), "the peer returned with an empty data directory");
+        assert!(
+            !with_attempt(51).on_reported_list(&list(50)),
+            "the peer returned with an empty data directory"
+        );
         let mut removed = list(50);
         removed.apply(&MembershipRequest::Remove { id: MemberId(5) }).expect("the member exists");
         let mut peers = with_attempt(50);

@@ -11,7 +11,11 @@ use crate::membership::{Member, MembershipRequest};
 /// Returns the changes that bring the cluster closer to `target_voters` voters, best first. The result is
 /// empty if the target is met. `local_id` is the leader.
 #[must_use]
-pub fn changes_towards(members: &[Member], local_id: MemberId, target_voters: usize) -> Vec<MembershipRequest> {
+pub fn changes_towards(
+    members: &[Member],
+    local_id: MemberId,
+    target_voters: usize,
+) -> Vec<MembershipRequest> {
     let voter_count = members.iter().filter(|member| !member.is_learner).count();
     if voter_count < target_voters {
         let standbys = members.iter().filter(|member| member.is_learner && !member.name.is_empty());
@@ -27,7 +31,11 @@ pub fn changes_towards(members: &[Member], local_id: MemberId, target_voters: us
 /// Returns demotions that take effect for voters that have been unresponsive for `silent_nanos`, provided
 /// that a learner is ready to replace them.
 #[must_use]
-pub fn demotions_of_unresponsive(members: &[Member], local_id: MemberId, silent_nanos: u64) -> Vec<MembershipRequest> {
+pub fn demotions_of_unresponsive(
+    members: &[Member],
+    local_id: MemberId,
+    silent_nanos: u64,
+) -> Vec<MembershipRequest> {
     if !members.iter().any(|member| member.is_learner) {
         return Vec::new();
     }
@@ -66,7 +74,11 @@ mod tests {
             "a learner without a name has not started yet"
         );
         let demote = |id| MembershipRequest::Demote { id: MemberId(id), silent_nanos: 0 };
-        assert_eq!(changes_towards(&members, MemberId(5), 2), [demote(1), demote(2)], "the leader never demotes itself");
+        assert_eq!(
+            changes_towards(&members, MemberId(5), 2),
+            [demote(1), demote(2)],
+            "the leader never demotes itself"
+        );
         assert!(changes_towards(&members, MemberId(1), 3).is_empty());
     }
 

@@ -11,22 +11,27 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use quorate_consensus::Membership;
-use quorate_ids::{MemberIdentity, LogIndex, MemberId, Monotonic, RequestOrigin, Revision, Term, WallTime};
+use quorate_ids::{LogIndex, MemberId, MemberIdentity, Monotonic, RequestOrigin, Revision, Term, WallTime};
 use quorate_models::keys::tables::HISTORY;
-use quorate_models::{QueryResult, ApplyCursor, ChangeFeeds, LeaderStates, Models, CommandResult as ModelReply, EntryTimestamps, ApplyStep, staged};
-use quorate_store::{BodyError, CheckpointMeta, BodyLocation, Pin, Store, Tables};
+use quorate_models::{
+    ApplyCursor, ApplyStep, ChangeFeeds, CommandResult as ModelReply, EntryTimestamps, LeaderStates, Models,
+    QueryResult, staged,
+};
+use quorate_store::{BodyError, BodyLocation, CheckpointMeta, Pin, Store, Tables};
 
+use super::counters::ApplyCounters;
 use super::divergence::COMPARE_EVERY;
 use super::repair::{REPAIR_JOB_TIMEOUT_NANOS, RepairOutcome};
 use super::running_entry::RunningEntry;
 use super::snapshot_meta::SnapshotMeta;
-use super::counters::ApplyCounters;
-use super::{LeaderQuery, CurrentTime};
-use crate::frame::{Frame, Priority, SnapshotId};
+use super::{CurrentTime, LeaderQuery};
 use crate::command_kinds::{CommandKinds, non_empty_tables};
+use crate::frame::{Frame, Priority, SnapshotId};
 use crate::membership::MemberList;
 use crate::mutants::planted;
-use crate::pipeline::{ApplyInput, CheckpointInput, Effect, StageInput, LogInput, StageOutput, TransferInput};
+use crate::pipeline::{
+    ApplyInput, CheckpointInput, Effect, LogInput, StageInput, StageOutput, TransferInput,
+};
 use crate::request::{AppliedResult, ProposalResult, RequestError, VisibleState};
 
 /// The maximum number of commands applied per acquisition of the tables' lock.
@@ -273,7 +278,8 @@ impl ApplyStage {
         let mut tables = self.store.write();
         let before = tables.len(HISTORY);
         let records = std::mem::take(&mut self.bytes_since_background) / BYTES_PER_BACKGROUND_RECORD;
-        self.models.run_background_work(&mut tables, records.clamp(BACKGROUND_RECORDS_MIN, BACKGROUND_RECORDS_MAX));
+        self.models
+            .run_background_work(&mut tables, records.clamp(BACKGROUND_RECORDS_MIN, BACKGROUND_RECORDS_MAX));
         before.saturating_sub(tables.len(HISTORY))
     }
 
@@ -365,7 +371,10 @@ impl ApplyStage {
             return;
         }
         assert!(self.checkpointed <= self.applied, "the checkpoint index must not exceed the applied index");
-        assert!(self.repair_wait.is_none() || self.running.is_some(), "a repair wait requires a running command");
+        assert!(
+            self.repair_wait.is_none() || self.running.is_some(),
+            "a repair wait requires a running command"
+        );
         if let Some(next) = self.running.as_ref().map(|running| &running.committed).or(self.entries.front()) {
             assert_eq!(next.entry.index, self.applied.next(), "entries must be applied without gaps");
         }
@@ -377,7 +386,8 @@ impl ApplyStage {
 
     /// Reports changes in memtable pressure. Admission stops early enough that requests in flight still fit.
     fn report_memtable_pressure(&mut self, out: &mut Vec<StageOutput>) {
-        let is_memtable_tight = self.store.memtable_free_bytes() < self.config.checkpoint.memtable_free_bytes_min;
+        let is_memtable_tight =
+            self.store.memtable_free_bytes() < self.config.checkpoint.memtable_free_bytes_min;
         if is_memtable_tight != self.is_memtable_tight {
             self.is_memtable_tight = is_memtable_tight;
             out.push(LogInput::MemtablePressure(is_memtable_tight).into());
@@ -393,7 +403,8 @@ impl ApplyStage {
             leading.term = term;
             return;
         }
-        self.leading = Some(LeaderTerm { term, has_applied_entry: false, model_leaders: LeaderStates::default() });
+        self.leading =
+            Some(LeaderTerm { term, has_applied_entry: false, model_leaders: LeaderStates::default() });
         self.notify_model_leaders();
     }
 
@@ -423,7 +434,9 @@ impl ApplyStage {
 
     fn expire(&mut self, out: &mut Vec<StageOutput>) {
         let Some(LeaderTerm { term, model_leaders, .. }) = &mut self.leading else { return };
-        while let Some((model, command)) = model_leaders.next_due_command(&self.models, *term, self.now, self.wall) {
+        while let Some((model, command)) =
+            model_leaders.next_due_command(&self.models, *term, self.now, self.wall)
+        {
             out.push(LogInput::Expire { term: *term, model, command }.into());
         }
     }
@@ -463,7 +476,9 @@ impl ApplyStage {
                     break;
                 }
                 match self.advance(&mut tables)? {
-                    ApplyStep::Done(Some(ProposalResult::Model(ModelReply::Staged(staged::StagedResult::Assembled(assembled))))) => {
+                    ApplyStep::Done(Some(ProposalResult::Model(ModelReply::Staged(
+                        staged::StagedResult::Assembled(assembled),
+                    )))) => {
                         staged_command = Some(assembled);
                         break;
                     }
@@ -476,7 +491,10 @@ impl ApplyStage {
                     }
                     ApplyStep::More => break,
                     ApplyStep::NeedBodies(locations) => {
-                        assert!(!locations.is_empty(), "a waiting command must name the bodies that it needs");
+                        assert!(
+                            !locations.is_empty(),
+                            "a waiting command must name the bodies that it needs"
+                        );
                         needed = locations;
                         break;
                     }
@@ -507,11 +525,15 @@ impl ApplyStage {
         Ok(())
     }
 
-    fn advance(&mut self, tables: &mut quorate_store::Tables) -> Result<ApplyStep<Option<ProposalResult>>, String> {
+    fn advance(
+        &mut self,
+        tables: &mut quorate_store::Tables,
+    ) -> Result<ApplyStep<Option<ProposalResult>>, String> {
         let running = self.running.as_mut().expect("a command is running");
         let Some(envelope) = &running.envelope else { return Ok(ApplyStep::Done(None)) };
         let Some(command) = &running.command else {
-            let decision = running.committed.decision.as_ref().expect("the log loop decided the membership request");
+            let decision =
+                running.committed.decision.as_ref().expect("the log loop decided the membership request");
             self.snapshot_meta.members = decision.members.clone();
             self.snapshot_meta.membership = decision.membership.clone();
             return Ok(ApplyStep::Done(Some(ProposalResult::Members(decision.members.to_vec()))));
@@ -538,7 +560,8 @@ impl ApplyStage {
     }
 
     fn finish(&mut self, reply: Option<ProposalResult>, pin: &Arc<Pin>, responses: &mut Vec<StageOutput>) {
-        let RunningEntry { committed, envelope, command, .. } = self.running.take().expect("a command is running");
+        let RunningEntry { committed, envelope, command, .. } =
+            self.running.take().expect("a command is running");
         let entry = &committed.entry;
         assert_eq!(entry.index, self.applied.next(), "entries must be applied without gaps");
         self.applied = entry.index;
@@ -552,7 +575,12 @@ impl ApplyStage {
         if let (Some(command), Some(ProposalResult::Model(reply))) = (&command, &reply) {
             self.counters.count(command, reply);
             if let Some(LeaderTerm { term, model_leaders, .. }) = &mut self.leading {
-                let decided = model_leaders.on_command_applied(command, reply, (*term, envelope.cluster_time), self.now);
+                let decided = model_leaders.on_command_applied(
+                    command,
+                    reply,
+                    (*term, envelope.cluster_time),
+                    self.now,
+                );
                 responses.extend(route_query_results(self.config.identity, self.config.start, decided));
             }
         }
@@ -590,7 +618,9 @@ impl ApplyStage {
             return Ok(());
         }
         self.running.as_mut().expect("a command is running").repair_waits += 1;
-        out.extend(corrupt.iter().map(|&at| StageOutput::ToStage(StageInput::Transfer(TransferInput::Repair(at)))));
+        out.extend(
+            corrupt.iter().map(|&at| StageOutput::ToStage(StageInput::Transfer(TransferInput::Repair(at)))),
+        );
         let (deadline, next_retry) = (self.now.plus(REPAIR_TIMEOUT_NANOS), self.now.plus(REPAIR_RETRY_NANOS));
         self.repair_wait = Some(RepairWait { remaining: corrupt, lost: None, deadline, next_retry });
         Ok(())
@@ -624,11 +654,17 @@ impl ApplyStage {
             repair_wait.lost = repair_wait.lost.or(repair_wait.remaining.first().copied());
         }
         if let Some(at) = repair_wait.lost {
-            let reason = format!("segment {:08x} at offset {}: no other member has it", at.segment, at.offset);
+            let reason =
+                format!("segment {:08x} at offset {}: no other member has it", at.segment, at.offset);
             self.fail(self.unreadable_record_error(&reason), out);
         } else if self.now >= repair_wait.next_retry {
             repair_wait.next_retry = self.now.plus(REPAIR_RETRY_NANOS);
-            out.extend(repair_wait.remaining.iter().map(|&at| StageOutput::ToStage(StageInput::Transfer(TransferInput::Repair(at)))));
+            out.extend(
+                repair_wait
+                    .remaining
+                    .iter()
+                    .map(|&at| StageOutput::ToStage(StageInput::Transfer(TransferInput::Repair(at)))),
+            );
         }
         true
     }
@@ -664,7 +700,10 @@ impl ApplyStage {
     }
 
     fn install(&mut self, point: SnapshotId, generation: u64, out: &mut Vec<StageOutput>) {
-        assert!(self.running.is_none() && self.entries.is_empty(), "a snapshot must be installed between commands");
+        assert!(
+            self.running.is_none() && self.entries.is_empty(),
+            "a snapshot must be installed between commands"
+        );
         assert!(point.index > self.applied, "a snapshot must be ahead of the applied index");
         match self.switch_to(point, generation) {
             Ok(snapshot_meta) => self.snapshot_meta = snapshot_meta,
@@ -680,7 +719,13 @@ impl ApplyStage {
         let timestamps = (self.snapshot_meta.cluster_time, self.snapshot_meta.wall_time);
         let filled = non_empty_tables(&self.store.read());
         out.push(
-            LogInput::Installed { point, members: self.snapshot_meta.members.clone(), timestamps, non_empty_tables: filled }.into(),
+            LogInput::Installed {
+                point,
+                members: self.snapshot_meta.members.clone(),
+                timestamps,
+                non_empty_tables: filled,
+            }
+            .into(),
         );
         self.complete_reads(out);
     }
@@ -689,7 +734,10 @@ impl ApplyStage {
         let meta = self.store.replace_with(generation).map_err(|error| error.to_string())?.meta;
         let snapshot_meta = SnapshotMeta::decode(&meta.metadata).map_err(|error| error.to_string())?;
         if meta.applied_index != point.index || meta.applied_term != point.term {
-            return Err(format!("the snapshot has index {}, but {} was expected", meta.applied_index, point.index));
+            return Err(format!(
+                "the snapshot has index {}, but {} was expected",
+                meta.applied_index, point.index
+            ));
         }
         Ok(snapshot_meta)
     }
@@ -699,7 +747,9 @@ impl ApplyStage {
 /// hashes at equal indexes.
 fn state_hash(kinds: CommandKinds, tables: &Tables, chain: u64) -> u64 {
     kinds.table_hashes(tables).fold(chain, |hash, table_hash| {
-        (hash ^ table_hash as u64 ^ (table_hash >> 64) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(31)
+        (hash ^ table_hash as u64 ^ (table_hash >> 64) as u64)
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            .rotate_left(31)
     })
 }
 
@@ -709,7 +759,11 @@ fn read_responses(seqs: Vec<u64>, index: LogIndex) -> impl Iterator<Item = Stage
 
 /// Routes query results to local clients, or to the members that forwarded the queries, with one frame per
 /// member.
-fn route_query_results(identity: MemberIdentity, start: u64, responses: Vec<(RequestOrigin, QueryResult)>) -> impl Iterator<Item = StageOutput> {
+fn route_query_results(
+    identity: MemberIdentity,
+    start: u64,
+    responses: Vec<(RequestOrigin, QueryResult)>,
+) -> impl Iterator<Item = StageOutput> {
     let mut own = Vec::new();
     let mut others: BTreeMap<(MemberId, u64), Vec<_>> = BTreeMap::new();
     for (RequestOrigin { member, start: origin_start, seq }, result) in responses {

@@ -9,18 +9,20 @@ use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_ids::{ClusterTime, LogIndex, MemberId, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_models::keys::tables::KEYS;
 use quorate_models::keys::{
-    self, Command, Compare, CompareOp, CompareTarget, LeaseStatus, LeaseQuery, Op, Put, RangeEnd, Txn,
+    self, Command, Compare, CompareOp, CompareTarget, LeaseQuery, LeaseStatus, Op, Put, RangeEnd, Txn,
 };
-use quorate_models::{QueryResult, ChangeFeeds, ModelId, Query};
+use quorate_models::{ChangeFeeds, ModelId, Query, QueryResult};
 use quorate_store::{BodyLocation, StoreConfig, Unpaced};
 
 use super::reserve::no_reserve;
-use super::tests::{at, config, bootstrap_spec};
-use super::{LeaderQuery, CheckpointStage, CommittedEntry, RepairOutcome};
+use super::tests::{at, bootstrap_spec, config};
+use super::{CheckpointStage, CommittedEntry, LeaderQuery, RepairOutcome};
 use crate::envelope::Envelope;
 use crate::frame::{Frame, Priority};
 use crate::opening::{OpenConfig, ReplicaStages, open};
-use crate::pipeline::{ApplyInput, CheckpointInput, Effect, StageInput, LogInput, StageOutput, TransferInput};
+use crate::pipeline::{
+    ApplyInput, CheckpointInput, Effect, LogInput, StageInput, StageOutput, TransferInput,
+};
 
 /// A member with two values that exist only on disk.
 struct ApplyFixture {
@@ -69,8 +71,8 @@ impl ApplyFixture {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let store = StoreConfig { body_cache_bytes: 0, ..StoreConfig::default() };
         let config = OpenConfig { store, ..config() };
-        let stages =
-            open(&shared, &shared, config, Some(&bootstrap_spec(3)), ChangeFeeds::new(0), at(0)).expect("the member opens");
+        let stages = open(&shared, &shared, config, Some(&bootstrap_spec(3)), ChangeFeeds::new(0), at(0))
+            .expect("the member opens");
         let mut fixture = Self { disk, stages };
         fixture.apply(vec![entry(2, &put("a")), entry(3, &put("b"))]);
         fixture.checkpoint();
@@ -93,7 +95,12 @@ impl ApplyFixture {
     fn checkpoint(&mut self) {
         self.stages.apply.step(ApplyInput::CheckpointNow);
         for output in self.work(0) {
-            if let StageOutput::ToStage(StageInput::Checkpoint(CheckpointInput { frozen, point, membership })) = output {
+            if let StageOutput::ToStage(StageInput::Checkpoint(CheckpointInput {
+                frozen,
+                point,
+                membership,
+            })) = output
+            {
                 let mut stage = CheckpointStage::new(self.stages.store.clone(), no_reserve(), no_reserve());
                 let mut outputs = Vec::new();
                 stage.step(CheckpointInput { frozen, point, membership }, &mut Unpaced, &mut outputs);
@@ -109,7 +116,8 @@ impl ApplyFixture {
 
     fn corrupt(&self, key: &str) -> BodyLocation {
         let store = &self.stages.store;
-        let at = store.read().get(KEYS, key.as_bytes()).and_then(|entry| entry.body).expect("the key has a value");
+        let at =
+            store.read().get(KEYS, key.as_bytes()).and_then(|entry| entry.body).expect("the key has a value");
         let path = format!("{}/segment-{:08x}", quorate_store::generation_dir(1), at.segment);
         let file = self.disk.open(&path, OpenMode::default()).expect("the segment exists");
         let (mut byte, offset) = ([0], u64::from(at.offset) + 100);
@@ -119,8 +127,14 @@ impl ApplyFixture {
     }
 
     fn repair_from(&mut self, peer: &Self, key: &str, location: BodyLocation) {
-        let copy = peer.stages.store.fetch_record(KEYS, key.as_bytes(), None).expect("the read succeeds").expect("the peer has the record");
-        let repaired = self.stages.store.repair(KEYS, key.as_bytes(), location, &copy).expect("the copy matches");
+        let copy = peer
+            .stages
+            .store
+            .fetch_record(KEYS, key.as_bytes(), None)
+            .expect("the read succeeds")
+            .expect("the peer has the record");
+        let repaired =
+            self.stages.store.repair(KEYS, key.as_bytes(), location, &copy).expect("the copy matches");
         assert!(repaired.is_some());
         self.stages.apply.step(ApplyInput::Repaired(location, RepairOutcome::Done));
     }
@@ -135,7 +149,9 @@ fn repair_requests(outputs: &[StageOutput]) -> Vec<BodyLocation> {
 }
 
 fn failed(outputs: &[StageOutput]) -> bool {
-    outputs.iter().any(|output| matches!(output, StageOutput::ToStage(StageInput::Log(LogInput::Failed { .. }))))
+    outputs
+        .iter()
+        .any(|output| matches!(output, StageOutput::ToStage(StageInput::Log(LogInput::Failed { .. }))))
 }
 
 #[test]
@@ -226,7 +242,9 @@ fn large_no_op_txn() -> Command {
 fn no_op_entries_trigger_checkpoint_to_release_log() {
     let mut fixture = ApplyFixture::new();
     let has_checkpoint = |outputs: &[StageOutput]| {
-        outputs.iter().any(|output| matches!(output, StageOutput::ToStage(StageInput::Checkpoint(CheckpointInput { .. }))))
+        outputs.iter().any(|output| {
+            matches!(output, StageOutput::ToStage(StageInput::Checkpoint(CheckpointInput { .. })))
+        })
     };
     for index in 4..9 {
         let outputs = fixture.apply(vec![entry(index, &large_no_op_txn())]);
@@ -250,7 +268,9 @@ fn lease_queries_of_one_member_share_one_response_frame() {
     });
     let outputs = fixture.work(0);
     let sent = outputs.iter().filter_map(|output| match output {
-        StageOutput::Effect(Effect::Send { to, priority: Priority::Control, frame }) => Some((*to, frame.clone())),
+        StageOutput::Effect(Effect::Send { to, priority: Priority::Control, frame }) => {
+            Some((*to, frame.clone()))
+        }
         _ => None,
     });
     let results = [7, 8, 9].map(|seq| (seq, QueryResult::Keys(LeaseStatus::NotFound))).to_vec();

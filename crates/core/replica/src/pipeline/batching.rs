@@ -63,7 +63,8 @@ impl RequestBatcher {
     /// Records that the batch in flight has completed. On a follower, this means that the leader is about to
     /// start its next batch.
     pub fn on_completed(&mut self, now: Monotonic) {
-        self.is_low_latency |= self.in_flight.take().is_some_and(|(since, _)| now.since(since) < self.linger_nanos / 2);
+        self.is_low_latency |=
+            self.in_flight.take().is_some_and(|(since, _)| now.since(since) < self.linger_nanos / 2);
         self.expected = None;
     }
 
@@ -93,7 +94,8 @@ impl RequestBatcher {
             (None, Some((expected, until))) if self.waiting < expected => until,
             (None, _) => return None,
         };
-        (self.is_low_latency && now < until && (1..BATCH_BYTES).contains(&self.waiting_bytes)).then_some(until)
+        (self.is_low_latency && now < until && (1..BATCH_BYTES).contains(&self.waiting_bytes))
+            .then_some(until)
     }
 }
 
@@ -158,7 +160,8 @@ impl MessageDelayer {
                 follower.awaited_commit.take_if(|index| *index <= message.commit());
                 let earlier = follower.commit_notice.take();
                 if message.entries_count() > 0 {
-                    let pause = follower.last_notice_at.take().map_or(0, |last_notice_at| now.since(last_notice_at));
+                    let pause =
+                        follower.last_notice_at.take().map_or(0, |last_notice_at| now.since(last_notice_at));
                     follower.penalty = follower.penalty.saturating_sub(earlier.is_some().into());
                     follower.streak =
                         if pause < self.linger_nanos { follower.streak.saturating_add(1) } else { 0 };
@@ -185,7 +188,8 @@ impl MessageDelayer {
             MessageKind::ReadIndexResponse => {
                 // The response carries the commit index itself, but only a follower that already has the
                 // entries can use it, so send the notice too.
-                let commit_notice = self.followers.get_mut(&message.to()).and_then(|delays| delays.commit_notice.as_mut());
+                let commit_notice =
+                    self.followers.get_mut(&message.to()).and_then(|delays| delays.commit_notice.as_mut());
                 commit_notice.into_iter().for_each(|commit_notice| commit_notice.until = now);
             }
             _ => {}
@@ -219,7 +223,12 @@ impl MessageDelayer {
     }
 
     pub fn next_due(&self) -> Option<Monotonic> {
-        self.followers.values().flat_map(|delays| [&delays.commit_notice, &delays.hedged_heartbeat]).flatten().map(|held| held.until).min()
+        self.followers
+            .values()
+            .flat_map(|delays| [&delays.commit_notice, &delays.hedged_heartbeat])
+            .flatten()
+            .map(|held| held.until)
+            .min()
     }
 
     /// Resets all state after a change of role or membership, and returns the held messages.

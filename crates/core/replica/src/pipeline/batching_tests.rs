@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk};
-use quorate_ids::{MemberIdentity, LogIndex, MemberId};
+use quorate_ids::{LogIndex, MemberId, MemberIdentity};
 use quorate_models::{ChangeFeeds, ModelId};
 
-use super::tests::{TICK_NANOS, at, config, bootstrap_spec, identity, put};
-use super::{ApplyInput, Effect, StageInput, LogInput, StageOutput};
+use super::tests::{TICK_NANOS, at, bootstrap_spec, config, identity, put};
+use super::{ApplyInput, Effect, LogInput, StageInput, StageOutput};
 use crate::opening::{BootstrapSpec, ReplicaStages, open};
 
 const LINGER_NANOS: u64 = TICK_NANOS / 10;
@@ -33,12 +33,16 @@ impl ThreeMembers {
         let mut cluster = Self::default();
         for id in 1..=3 {
             let BootstrapSpec::NewCluster { members, .. } = bootstrap_spec(3) else { unreachable!() };
-            let bootstrap =
-                BootstrapSpec::NewCluster { identity: MemberIdentity { member: MemberId(id), ..identity() }, members };
+            let bootstrap = BootstrapSpec::NewCluster {
+                identity: MemberIdentity { member: MemberId(id), ..identity() },
+                members,
+            };
             let (disk, mut config): (Arc<dyn Disk>, _) = (Arc::new(MemoryDisk::new()), config());
             config.log_loop.linger_nanos = LINGER_NANOS;
             config.log_loop.apply_lag_entries_max = u64::MAX;
-            cluster.members.push(open(&disk, &disk, config, Some(&bootstrap), ChangeFeeds::new(0), at(0)).unwrap());
+            cluster
+                .members
+                .push(open(&disk, &disk, config, Some(&bootstrap), ChangeFeeds::new(0), at(0)).unwrap());
         }
         (0..100).for_each(|_| cluster.advance(TICK_NANOS));
         let leader = cluster.members.iter().position(|member| member.log_loop.status().is_leader).unwrap();
@@ -54,7 +58,9 @@ impl ThreeMembers {
     fn advance(&mut self, nanos: u64) {
         self.nanos += nanos;
         for member_index in 0..3 {
-            if self.dead != Some(member_index) && self.members[member_index].log_loop.next_iteration_at().0 <= self.nanos {
+            if self.dead != Some(member_index)
+                && self.members[member_index].log_loop.next_iteration_at().0 <= self.nanos
+            {
                 self.run_iteration(member_index);
             }
         }
@@ -87,14 +93,17 @@ impl ThreeMembers {
                 StageOutput::ToStage(StageInput::Writer(batch)) => {
                     self.writes += 1;
                     self.nanos += self.write_nanos;
-                    self.in_flight.push_back((member_index, self.members[member_index].log_writer.step(batch)));
+                    self.in_flight
+                        .push_back((member_index, self.members[member_index].log_writer.step(batch)));
                 }
                 StageOutput::Effect(Effect::Send { to, frame, .. }) => {
                     self.frames += 1;
                     let from = MemberId(member_index as u64 + 1);
                     self.in_flight.push_back((to.0 as usize - 1, LogInput::Frame { from, frame }));
                 }
-                StageOutput::ToStage(StageInput::Apply(ApplyInput::Reads { seqs, .. })) => self.reads += seqs.len(),
+                StageOutput::ToStage(StageInput::Apply(ApplyInput::Reads { seqs, .. })) => {
+                    self.reads += seqs.len()
+                }
                 _ => {}
             }
         }
@@ -118,7 +127,11 @@ fn consecutive_puts_need_commit_notice_only_for_last() {
 
     cluster.put(leader);
     cluster.run();
-    assert_eq!(cluster.committed(follower), cluster.committed(leader), "after a pause, the commit is announced immediately");
+    assert_eq!(
+        cluster.committed(follower),
+        cluster.committed(leader),
+        "after a pause, the commit is announced immediately"
+    );
 }
 
 #[test]

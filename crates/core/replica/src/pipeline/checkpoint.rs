@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use quorate_consensus::Membership;
 use quorate_ids::LogIndex;
-use quorate_store::{FoldStep, PendingCheckpoint, BodyLocation, MergeStep, WritePacer, RewriteStep, Store, StoreError};
+use quorate_store::{
+    BodyLocation, FoldStep, MergeStep, PendingCheckpoint, RewriteStep, Store, StoreError, WritePacer,
+};
 
 use super::reserve::{DiskReserve, retry_with_space};
-use crate::frame::{SnapshotId, DiskSpace};
+use crate::frame::{DiskSpace, SnapshotId};
 use crate::pipeline::{ApplyInput, LogInput, StageOutput, TransferInput};
 
 /// The number of index entries processed in one merge step.
@@ -105,7 +107,8 @@ impl CheckpointStage {
         self.is_idle = false;
         let store = self.store.clone();
         let is_no_space = |error: &StoreError| matches!(error, StoreError::NoSpace { .. });
-        let written = retry_with_space(|| store.checkpoint(&input.frozen, pace), is_no_space, || self.free_space());
+        let written =
+            retry_with_space(|| store.checkpoint(&input.frozen, pace), is_no_space, || self.free_space());
         self.merge_blocked &= written.is_err();
         self.refresh_space();
         match written {
@@ -114,7 +117,9 @@ impl CheckpointStage {
                 out.push(ApplyInput::CheckpointDone(Some(point.index)).into());
                 out.push(LogInput::StoreNoSpace(false).into());
                 out.push(LogInput::Checkpointed { point, membership }.into());
-                out.extend(self.merge_excess_runs(pace).err().map(|error| failure_output("merging runs", &error)));
+                out.extend(
+                    self.merge_excess_runs(pace).err().map(|error| failure_output("merging runs", &error)),
+                );
             }
             Err(StoreError::NoSpace { .. }) => {
                 self.stuck = Some(input);
@@ -168,7 +173,9 @@ impl CheckpointStage {
             out.push(failure_output("background work on the store", &error));
             false
         });
-        out.extend(std::mem::take(&mut self.corrupt_records).into_iter().map(|at| TransferInput::Repair(at).into()));
+        out.extend(
+            std::mem::take(&mut self.corrupt_records).into_iter().map(|at| TransferInput::Repair(at).into()),
+        );
         if self.needs_checkpoint() {
             out.push(ApplyInput::CheckpointNow.into());
         }

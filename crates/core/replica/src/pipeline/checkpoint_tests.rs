@@ -3,7 +3,7 @@ use quorate_ids::{ClusterId, Incarnation, MemberId, Term};
 use quorate_store::{CheckpointMeta, MemberIdentity, RecordOwners, StoreConfig, TableId, Tables, Unpaced};
 
 use super::*;
-use crate::pipeline::{CheckpointInput, StageInput, LogInput, StageOutput};
+use crate::pipeline::{CheckpointInput, LogInput, StageInput, StageOutput};
 
 const CHUNK_BYTES: u64 = 1 << 20;
 const CHUNKS: u64 = 3;
@@ -26,7 +26,9 @@ fn frozen_at(tables: &mut Tables, index: u64) -> CheckpointInput {
 }
 
 fn is_durable(outputs: &[StageOutput]) -> bool {
-    outputs.iter().any(|output| matches!(output, StageOutput::ToStage(StageInput::Log(LogInput::Checkpointed { .. }))))
+    outputs
+        .iter()
+        .any(|output| matches!(output, StageOutput::ToStage(StageInput::Log(LogInput::Checkpointed { .. }))))
 }
 
 #[test]
@@ -34,7 +36,8 @@ fn checkpoint_may_use_entire_reserve_on_full_disk() {
     let small = MemoryDisk::new();
     let disk: Arc<dyn Disk> = Arc::new(small.clone());
     let identity = MemberIdentity { cluster: ClusterId(7), member: MemberId(1), incarnation: Incarnation(1) };
-    let store = Store::create(disk.clone(), StoreConfig::default(), identity, 1).expect("the store is created");
+    let store =
+        Store::create(disk.clone(), StoreConfig::default(), identity, 1).expect("the store is created");
     let reserve = DiskReserve::open(disk.clone(), CHUNKS * CHUNK_BYTES, CHUNK_BYTES, CHUNKS * CHUNK_BYTES);
     small.set_capacity(u64::MAX);
     let used = u64::MAX - disk.free_bytes().expect("the disk reports its free space");
@@ -73,13 +76,13 @@ fn constantly_overwritten_values_use_twice_their_size_plus_constant() {
         let mut tables = store.write();
         for n in 0..PUTS_PER_CHECKPOINT {
             draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            let key =
-                if checkpoint < 2 { checkpoint * PUTS_PER_CHECKPOINT + n } else { (draw >> 33) % KEYS };
+            let key = if checkpoint < 2 { checkpoint * PUTS_PER_CHECKPOINT + n } else { (draw >> 33) % KEYS };
             let (table, key) = (TableId(0x10), key.to_be_bytes());
             index += 1;
             tables.begin(LogIndex(index));
             let old = tables.get(table, &key).and_then(|entry| entry.body);
-            let at = tables.append(RecordOwners { first: (table, &key), second: None }, &[&vec![7; BODY_BYTES]]);
+            let at =
+                tables.append(RecordOwners { first: (table, &key), second: None }, &[&vec![7; BODY_BYTES]]);
             tables.put(table, &key, b"row", Some(at));
             old.into_iter().for_each(|old| tables.retire(old));
         }

@@ -36,7 +36,12 @@ impl TimestampAllocator {
 
     /// Starts leading `term`, unless that has already happened. Cluster time continues from the highest
     /// timestamp in the log, which `last` returns from the last entry that has one.
-    pub fn lead(&mut self, term: Term, now: CurrentTime, last: impl FnOnce() -> Option<(ClusterTime, WallTime)>) {
+    pub fn lead(
+        &mut self,
+        term: Term,
+        now: CurrentTime,
+        last: impl FnOnce() -> Option<(ClusterTime, WallTime)>,
+    ) {
         if self.lead_from.is_some_and(|(led, _, _)| led == term) {
             return;
         }

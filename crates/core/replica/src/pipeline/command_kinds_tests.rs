@@ -5,11 +5,11 @@ use quorate_models::{CommandKind, ModelId, keys};
 
 use super::leaving_tests::{IDS, TwoMembers};
 use super::tests::{TICK_NANOS, at};
-use crate::frame::Frame;
 use crate::command_kinds::{CommandKinds, FeatureVersion};
+use crate::frame::Frame;
+use crate::peering::feature_versions::UNSUPPORTED_KIND_MESSAGE;
 use crate::pipeline::LogInput;
 use crate::request::RequestError;
-use crate::peering::feature_versions::UNSUPPORTED_KIND_MESSAGE;
 
 const OLD: FeatureVersion = FeatureVersion::BASE;
 const NEW: FeatureVersion = FeatureVersion(2);
@@ -38,7 +38,9 @@ fn cluster_with_versions(versions: [FeatureVersion; 2]) -> TwoMembers {
 
 fn propose(cluster: &mut TwoMembers, member_index: usize, seq: u64, command: Bytes) {
     let now = at(cluster.ticks * TICK_NANOS);
-    cluster.members[member_index].log_loop.step(LogInput::Propose { seq, model: ModelId::KEYS, command }, now);
+    cluster.members[member_index]
+        .log_loop
+        .step(LogInput::Propose { seq, model: ModelId::KEYS, command }, now);
 }
 
 fn grant() -> Bytes {
@@ -58,11 +60,16 @@ fn kind_unsupported_by_one_member_is_rejected_on_any_member() {
             propose(&mut cluster, member_index, 10 + member_index as u64, grant());
             propose(&mut cluster, member_index, 20 + member_index as u64, revoke());
         }
-        cluster.run_until("the commands that both support are committed", |cluster| [0, 1].iter().all(|member_index| cluster.committed(*member_index) >= before + 2));
+        cluster.run_until("the commands that both support are committed", |cluster| {
+            [0, 1].iter().all(|member_index| cluster.committed(*member_index) >= before + 2)
+        });
         cluster.run_until("the unsupported commands are rejected", |cluster| cluster.rejected.len() == 2);
         let mut rejected = cluster.rejected.clone();
         rejected.sort_by_key(|(member_index, ..)| *member_index);
-        assert_eq!(rejected, [(0, 10, RequestError::UnsupportedCommand), (1, 11, RequestError::UnsupportedCommand)]);
+        assert_eq!(
+            rejected,
+            [(0, 10, RequestError::UnsupportedCommand), (1, 11, RequestError::UnsupportedCommand)]
+        );
         for _ in 0..50 {
             cluster.tick();
         }
@@ -92,14 +99,22 @@ fn member_stops_with_error_at_unsupported_command() {
     let leader = cluster.leader().expect("a leader was elected");
     let before = cluster.committed(leader);
     propose(&mut cluster, leader, 1, grant());
-    cluster.run_until("both members have committed the command", |cluster| (0..2).all(|member_index| cluster.committed(member_index) == before + 1));
+    cluster.run_until("both members have committed the command", |cluster| {
+        (0..2).all(|member_index| cluster.committed(member_index) == before + 1)
+    });
     // The follower restarts with an older binary. A kind that is already in the log remains allowed.
     let now = at(cluster.ticks * TICK_NANOS);
     let version_frame = Frame::FeatureVersion(OLD).encode();
-    cluster.members[leader].log_loop.step(LogInput::Frame { from: IDS[1 - leader], frame: version_frame }, now);
-    cluster.members[1 - leader].log_loop.set_command_kinds(CommandKinds { model_kinds: TABLE, local_version: OLD });
+    cluster.members[leader]
+        .log_loop
+        .step(LogInput::Frame { from: IDS[1 - leader], frame: version_frame }, now);
+    cluster.members[1 - leader]
+        .log_loop
+        .set_command_kinds(CommandKinds { model_kinds: TABLE, local_version: OLD });
     propose(&mut cluster, leader, 2, grant());
-    cluster.run_until("the follower stops", |cluster| cluster.members[1 - leader].log_loop.status().failed.is_some());
+    cluster.run_until("the follower stops", |cluster| {
+        cluster.members[1 - leader].log_loop.status().failed.is_some()
+    });
     let reason = cluster.members[1 - leader].log_loop.status().failed.clone().unwrap_or_default();
     assert!(reason.contains(UNSUPPORTED_KIND_MESSAGE), "{reason}");
     assert_eq!(cluster.rejected, []);

@@ -1,8 +1,8 @@
 //! Counters of the commands and operations that the apply stage has applied. They are used only for metrics.
 
 use quorate_models::accounts::UsersChange;
-use quorate_models::keys::{Command, LeaseStatus, LeaseQuery, Op, KeysResult, Txn, TxnResult};
-use quorate_models::{QueryResult, Query};
+use quorate_models::keys::{Command, KeysResult, LeaseQuery, LeaseStatus, Op, Txn, TxnResult};
+use quorate_models::{Query, QueryResult};
 
 /// The counters of one iteration of the apply stage.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -35,12 +35,14 @@ impl ApplyCounters {
     /// Counts a served query.
     pub(crate) fn count_query(&mut self, query: Query, result: QueryResult) {
         let renews = matches!(query, Query::Keys(LeaseQuery { renew: true, .. }));
-        self.leases_renewed += u64::from(renews && matches!(result, QueryResult::Keys(LeaseStatus::Alive { .. })));
+        self.leases_renewed +=
+            u64::from(renews && matches!(result, QueryResult::Keys(LeaseStatus::Alive { .. })));
     }
 
     /// Counts an applied command. etcd's metrics cover only the keys model.
     pub(crate) fn count(&mut self, command: &quorate_models::Command, reply: &quorate_models::CommandResult) {
-        if let (quorate_models::Command::Keys(command), quorate_models::CommandResult::Keys(reply)) = (command, reply)
+        if let (quorate_models::Command::Keys(command), quorate_models::CommandResult::Keys(reply)) =
+            (command, reply)
         {
             self.count_keys(command, reply);
         }

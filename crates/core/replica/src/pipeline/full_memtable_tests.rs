@@ -10,7 +10,9 @@ use crate::request::RequestError;
 fn propose(cluster: &mut TwoMembers, member_index: usize, seq: u64) {
     let command = keys::encode(&keys::Command::LeaseRevoke { id: 7 });
     let now = at(cluster.ticks * TICK_NANOS);
-    cluster.members[member_index].log_loop.step(LogInput::Propose { seq, model: ModelId::KEYS, command }, now);
+    cluster.members[member_index]
+        .log_loop
+        .step(LogInput::Propose { seq, model: ModelId::KEYS, command }, now);
 }
 
 fn set_memtable_pressure(cluster: &mut TwoMembers, member_index: usize, tight: bool) {
@@ -51,7 +53,10 @@ fn full_queue_rejects_immediately() {
         }
         cluster.tick();
         let rejected = std::mem::take(&mut cluster.rejected);
-        assert_eq!(rejected, [capacity + 1, capacity + 2].map(|seq| (member_index, seq, RequestError::Overloaded)));
+        assert_eq!(
+            rejected,
+            [capacity + 1, capacity + 2].map(|seq| (member_index, seq, RequestError::Overloaded))
+        );
     }
 }
 

@@ -9,7 +9,7 @@ use quorate_ids::{ClusterTime, LogIndex, MemberId, RequestOrigin, Term, WallTime
 use quorate_models::ModelId;
 
 use super::tests::{at, bootstrap_spec, open_stages, put};
-use super::{ApplyInput, CommittedEntry, Effect, StageInput, LogInput, StageOutput, envelope_of};
+use super::{ApplyInput, CommittedEntry, Effect, LogInput, StageInput, StageOutput, envelope_of};
 use crate::envelope::Envelope;
 use crate::frame::{Frame, SnapshotId};
 use crate::membership::{Member, MemberList, MembershipRequest};
@@ -53,7 +53,8 @@ impl InstallingMember {
         let mut next = Some(input);
         while let Some(input) = next.take() {
             log_loop.step(input, at(0));
-            for output in [log_loop.run_iteration(at(0)), log_loop.run_iteration(at(0))].into_iter().flatten() {
+            for output in [log_loop.run_iteration(at(0)), log_loop.run_iteration(at(0))].into_iter().flatten()
+            {
                 match output {
                     StageOutput::ToStage(StageInput::Writer(batch)) => {
                         self.written.extend(batch.entries.iter().filter_map(envelope_of).flatten());

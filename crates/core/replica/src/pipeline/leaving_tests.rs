@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk};
-use quorate_ids::{ClusterId, MemberIdentity, Incarnation, MemberId};
+use quorate_ids::{ClusterId, Incarnation, MemberId, MemberIdentity};
 use quorate_models::ChangeFeeds;
 
 use super::tests::{TICK_NANOS, at, config};
 use crate::joining::{JoinRequest, JoinResponse, MemberListReport};
 use crate::membership::{Member, MemberList, MembershipRequest};
 use crate::opening::{BootstrapSpec, OpenConfig, ReplicaStages, open};
-use crate::pipeline::{Effect, StageInput, LogInput, StageOutput};
+use crate::pipeline::{Effect, LogInput, StageInput, StageOutput};
 use crate::request::RequestError;
 
 pub(crate) const IDS: [MemberId; 2] = [MemberId(1), MemberId(2)];
@@ -38,13 +38,15 @@ impl TwoMembers {
         let list = MemberList::from_initial_members(IDS.map(|id| Member { id, ..Member::default() }));
         let members = IDS.map(|member| {
             let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-            let identity = MemberIdentity { cluster: ClusterId(7), member, incarnation: Incarnation(member.0) };
+            let identity =
+                MemberIdentity { cluster: ClusterId(7), member, incarnation: Incarnation(member.0) };
             let spec = BootstrapSpec::NewCluster { identity, members: list.clone() };
             let mut config = config();
             config.consensus.seed = member.0;
             config.log_loop.identity = identity;
             change(member, &mut config);
-            open(&disk, &disk, config, Some(&spec), ChangeFeeds::new(0), at(0)).expect("the bootstrap succeeds")
+            open(&disk, &disk, config, Some(&spec), ChangeFeeds::new(0), at(0))
+                .expect("the bootstrap succeeds")
         });
         Self {
             members,
@@ -77,7 +79,9 @@ impl TwoMembers {
                     StageOutput::ToStage(StageInput::Log(LogInput::Applied { index })) => {
                         self.members[member_index].log_loop.step(LogInput::Applied { index }, now);
                     }
-                    StageOutput::Effect(Effect::RespondRead { seq, .. }) => self.completed_reads.push((member_index, seq)),
+                    StageOutput::Effect(Effect::RespondRead { seq, .. }) => {
+                        self.completed_reads.push((member_index, seq))
+                    }
                     _ => {}
                 }
             }
@@ -99,16 +103,24 @@ impl TwoMembers {
             StageOutput::Effect(Effect::RequestMembers(_)) => {
                 self.requested_members = true;
                 if is_reachable {
-                    let request =
-                        LogInput::JoinRequest { request_id: 1, request: JoinRequest::Members, is_admitting: false };
+                    let request = LogInput::JoinRequest {
+                        request_id: 1,
+                        request: JoinRequest::Members,
+                        is_admitting: false,
+                    };
                     self.members[other].log_loop.step(request, now);
                 }
             }
-            StageOutput::Effect(Effect::JoinResponse { response: JoinResponse::Members(MemberListReport { by, members, .. }), .. }) => {
+            StageOutput::Effect(Effect::JoinResponse {
+                response: JoinResponse::Members(MemberListReport { by, members, .. }),
+                ..
+            }) => {
                 self.members[other].log_loop.step(LogInput::MembersReported { by, members }, now);
             }
             StageOutput::Effect(Effect::Removed) => self.exited[member_index] = true,
-            StageOutput::Effect(Effect::Respond { seq, outcome: Err(error) }) => self.rejected.push((member_index, seq, error)),
+            StageOutput::Effect(Effect::Respond { seq, outcome: Err(error) }) => {
+                self.rejected.push((member_index, seq, error))
+            }
             _ => {}
         }
     }
@@ -161,7 +173,10 @@ fn leader_that_removes_itself_stays_until_follower_knows() {
         cluster.tick();
     }
     assert_eq!(cluster.committed(other), before, "the follower has not learned of the commit");
-    assert!(cluster.requested_members && !cluster.exited[leader], "the removed leader keeps running while it is needed");
+    assert!(
+        cluster.requested_members && !cluster.exited[leader],
+        "the removed leader keeps running while it is needed"
+    );
     cluster.isolated = None;
     cluster.run_until("the follower leads alone and the removed member has exited", |cluster| {
         cluster.exited[leader] && cluster.leader() == Some(other) && cluster.committed(other) > before

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use quorate_consensus::{Entry, EntryKind};
 use quorate_ids::{LogIndex, MemberId, Term};
-use quorate_wal::{WalRecord, Wal, WalError};
+use quorate_wal::{Wal, WalError, WalRecord};
 
 use super::LogBatch;
 use super::reserve::{DiskReserve, retry_with_space};
@@ -39,13 +39,22 @@ pub struct LogWriter {
 impl LogWriter {
     #[must_use]
     pub fn new(wal: Wal, reserve: Arc<DiskReserve>) -> Self {
-        Self { wal, stuck: None, vote: None, marked: true, reserve, batches_without_spare: None, reported_space: DiskSpace::Enough }
+        Self {
+            wal,
+            stuck: None,
+            vote: None,
+            marked: true,
+            reserve,
+            batches_without_spare: None,
+            reported_space: DiskSpace::Enough,
+        }
     }
 
     /// Returns a notification if the free space of the WAL's disk has changed. Call it after every other
     /// method.
     pub fn poll_space_change(&mut self) -> Option<LogInput> {
-        let space = if self.stuck.is_some() || (self.batches_without_spare.is_some() && !self.wal.has_spare()) {
+        let space = if self.stuck.is_some() || (self.batches_without_spare.is_some() && !self.wal.has_spare())
+        {
             DiskSpace::Critical
         } else {
             self.reserve.space()
@@ -135,7 +144,8 @@ impl LogWriter {
     }
 
     fn write(&mut self, batch: LogBatch) -> LogInput {
-        match retry_with_space(|| append(&mut self.wal, &batch), is_no_space, || self.reserve.release_chunk()) {
+        match retry_with_space(|| append(&mut self.wal, &batch), is_no_space, || self.reserve.release_chunk())
+        {
             Ok(()) => {
                 self.marked = false;
                 self.maintain_spare();
@@ -169,7 +179,11 @@ impl LogWriter {
     }
 
     fn prepare(&mut self) {
-        let prepared = retry_with_space(|| self.wal.prepare_spare_in_step(), is_no_space, || self.reserve.release_chunk());
+        let prepared = retry_with_space(
+            || self.wal.prepare_spare_in_step(),
+            is_no_space,
+            || self.reserve.release_chunk(),
+        );
         // Other errors are reported when the segment is needed.
         self.batches_without_spare = prepared.is_err_and(|error| is_no_space(&error)).then_some(0);
     }

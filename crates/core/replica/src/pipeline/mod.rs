@@ -27,33 +27,33 @@ mod batching;
 mod batching_tests;
 pub(crate) mod checkpoint;
 pub(crate) mod clock;
+#[cfg(test)]
+mod command_kinds_tests;
+mod counters;
 pub(crate) mod divergence;
 #[cfg(test)]
 mod full_memtable_tests;
 #[cfg(test)]
 mod installing_tests;
 #[cfg(test)]
-mod command_kinds_tests;
-#[cfg(test)]
 pub(crate) mod leaving_tests;
 pub(crate) mod log_loop;
 pub(crate) mod log_writer;
-pub(crate) mod repair;
 mod offers;
 pub(crate) mod proposals;
 pub(crate) mod reads;
+pub(crate) mod repair;
 pub(crate) mod replay;
 pub(crate) mod reserve;
+mod routing;
 mod running_entry;
 pub(crate) mod snapshot_meta;
 #[cfg(test)]
 mod space_tests;
-mod counters;
 #[cfg(test)]
 pub(crate) mod tests;
 mod traffic;
 pub(crate) mod transfer;
-mod routing;
 
 use bytes::Bytes;
 use quorate_consensus::{Entry, HardState, Membership};
@@ -61,7 +61,7 @@ use quorate_ids::{ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, Reque
 use quorate_models::{ModelId, Query};
 use quorate_store::{BodyLocation, TableId};
 
-use crate::frame::{SnapshotId, DiskSpace};
+use crate::frame::{DiskSpace, SnapshotId};
 use crate::joining;
 use crate::membership::{MemberList, MembershipRequest};
 use crate::request::MembershipRejection;
@@ -72,13 +72,13 @@ pub const INBOX_MAX: usize = 16 * 1024;
 
 pub use apply::{ApplyStage, CheckpointThresholds};
 pub use checkpoint::{CheckpointInput, CheckpointStage};
+pub use counters::ApplyCounters;
 pub use divergence::COMPARE_EVERY;
 pub use log_loop::{LogLoop, LogLoopConfig, QueueLengths, envelope_of};
 pub use log_writer::LogWriter;
 pub use repair::{REPAIR_JOB_TIMEOUT_NANOS, RepairOutcome};
-pub use counters::ApplyCounters;
+pub use routing::{Effect, Stage, StageInput, StageOutput};
 pub use transfer::{TransferInput, TransferStage};
-pub use routing::{Effect, StageInput, StageOutput, Stage};
 
 /// The current time, as read once for an iteration of a stage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -56,6 +56,9 @@ mod tests {
             offers.last_activity(fetching, at(second));
         }
         assert_eq!(offers.take_timed_out([fetching, silent].into_iter(), at(6)), [silent]);
-        assert!(offers.take_timed_out([fetching, silent].into_iter(), at(7)).is_empty(), "the timeout restarts with the next offer");
+        assert!(
+            offers.take_timed_out([fetching, silent].into_iter(), at(7)).is_empty(),
+            "the timeout restarts with the next offer"
+        );
     }
 }

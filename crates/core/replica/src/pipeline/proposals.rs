@@ -61,7 +61,8 @@ impl PendingProposals {
         if fits {
             self.purge_completed();
             self.bytes += bytes;
-            let previous = self.pending.insert(seq, PendingProposal { request, since: now, sent_in_term: None });
+            let previous =
+                self.pending.insert(seq, PendingProposal { request, since: now, sent_in_term: None });
             assert!(previous.is_none(), "sequence numbers must be unique");
             self.waiting.push_back(seq);
         }
@@ -111,7 +112,10 @@ impl PendingProposals {
         let Some(completed) = self.pending.remove(&seq) else { return false };
         self.bytes -= completed.request.bytes();
         assert!(self.bytes <= self.bytes_max, "the byte count must not underflow");
-        assert!(self.bytes == 0 || !self.pending.is_empty(), "the byte count must be 0 when no requests are pending");
+        assert!(
+            self.bytes == 0 || !self.pending.is_empty(),
+            "the byte count must be 0 when no requests are pending"
+        );
         true
     }
 
@@ -170,7 +174,8 @@ impl PendingProposals {
     /// request was not outstanding at any leader.
     pub fn expire(&mut self, limit: Monotonic) -> Vec<(u64, bool)> {
         let old = self.pending.iter().take_while(|(_, pending)| pending.since < limit);
-        let old: Vec<(u64, bool)> = old.map(|(seq, pending)| (*seq, pending.sent_in_term.is_none())).collect();
+        let old: Vec<(u64, bool)> =
+            old.map(|(seq, pending)| (*seq, pending.sent_in_term.is_none())).collect();
         for (seq, _) in &old {
             self.complete(*seq);
         }

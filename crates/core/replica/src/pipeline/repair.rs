@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use quorate_ids::{LogIndex, MemberId, Monotonic};
-use quorate_store::{FetchedRecord, BodyLocation, RecordStamp, Store, TableId, UnreadableRecord};
+use quorate_store::{BodyLocation, FetchedRecord, RecordStamp, Store, TableId, UnreadableRecord};
 
 use crate::fields::{FieldDecoder, FieldWriter};
 use crate::frame::Frame;
@@ -149,7 +149,13 @@ impl RecordRepairer {
         }
     }
 
-    fn finish_job(&mut self, number: u32, outcome: RepairOutcome, store: &Store, progress: &mut RepairProgress) {
+    fn finish_job(
+        &mut self,
+        number: u32,
+        outcome: RepairOutcome,
+        store: &Store,
+        progress: &mut RepairProgress,
+    ) {
         let Some(RepairJob { at, .. }) = self.jobs.remove(&number) else { return };
         // A record that no peer has may no longer be needed locally either.
         let needed = || store.identify_by_rows(&[at]).iter().any(|unreadable| !unreadable.owners.is_empty());
@@ -184,7 +190,9 @@ impl RecordRepairer {
             let (table, key) = &job.unreadable.owners[job.owner];
             match store.repair(*table, key, job.at, &copy) {
                 Ok(_) => outcome = Some(RepairOutcome::Done),
-                Err(error) => tracing::debug!(peer = %from, %error, "a peer's copy of a record does not match the local one"),
+                Err(error) => {
+                    tracing::debug!(peer = %from, %error, "a peer's copy of a record does not match the local one")
+                }
             }
         }
         if let Some(outcome) = outcome.or_else(|| job.send_next_request(number, now, &mut progress)) {
@@ -196,8 +204,12 @@ impl RecordRepairer {
     /// Starts the rounds that are due, and skips peers that have timed out.
     pub fn tick(&mut self, store: &Store, now: Monotonic) -> RepairProgress {
         let mut progress = RepairProgress::default();
-        let unknown: Vec<u32> =
-            self.jobs.iter().filter(|(_, job)| job.state == RepairState::OwnersUnknown).map(|(n, _)| *n).collect();
+        let unknown: Vec<u32> = self
+            .jobs
+            .iter()
+            .filter(|(_, job)| job.state == RepairState::OwnersUnknown)
+            .map(|(n, _)| *n)
+            .collect();
         if !unknown.is_empty() {
             let locations: Vec<BodyLocation> = unknown.iter().map(|number| self.jobs[number].at).collect();
             for (number, unreadable) in unknown.iter().zip(store.identify_by_rows(&locations)) {
@@ -242,10 +254,16 @@ impl RepairJob {
     }
 
     /// Sends the next request. At the end of a round, returns an outcome if the record is lost.
-    fn send_next_request(&mut self, number: u32, now: Monotonic, progress: &mut RepairProgress) -> Option<RepairOutcome> {
+    fn send_next_request(
+        &mut self,
+        number: u32,
+        now: Monotonic,
+        progress: &mut RepairProgress,
+    ) -> Option<RepairOutcome> {
         let Some((peer, owner)) = self.remaining.pop_front() else {
             let denied = !self.had_timeout && self.rounds >= 2;
-            let late = self.first_request_at.is_some_and(|first| now.since(first) >= REPAIR_JOB_TIMEOUT_NANOS);
+            let late =
+                self.first_request_at.is_some_and(|first| now.since(first) >= REPAIR_JOB_TIMEOUT_NANOS);
             self.state = RepairState::Waiting(now.plus(ROUND_PAUSE_NANOS));
             return (denied || late).then_some(RepairOutcome::Lost);
         };

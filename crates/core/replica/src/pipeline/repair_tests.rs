@@ -3,7 +3,8 @@ use std::sync::Arc;
 use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_ids::{ClusterId, Incarnation};
 use quorate_store::{
-    BodyError, CheckpointMeta, MemberIdentity, RecordOwners, RewriteStep, StoreConfig, Unpaced, generation_dir,
+    BodyError, CheckpointMeta, MemberIdentity, RecordOwners, RewriteStep, StoreConfig, Unpaced,
+    generation_dir,
 };
 
 use super::*;
@@ -22,8 +23,11 @@ struct VersionedStore {
 impl VersionedStore {
     fn new(member: u64, versions: u64) -> Self {
         let disk = MemoryDisk::new();
-        let identity =
-            MemberIdentity { cluster: ClusterId(7), member: MemberId(member), incarnation: Incarnation(member) };
+        let identity = MemberIdentity {
+            cluster: ClusterId(7),
+            member: MemberId(member),
+            incarnation: Incarnation(member),
+        };
         let config = StoreConfig { body_cache_bytes: 0, ..StoreConfig::default() };
         let store = Store::create(Arc::new(disk.clone()), config, identity, 0).expect("the store is created");
         let local = Self { disk, store };
@@ -63,7 +67,10 @@ impl VersionedStore {
         let (mut byte, offset) = ([0], u64::from(at.offset) + within);
         file.read_at(&mut byte, offset).expect("the byte can be read");
         file.write_at(&[byte[0] ^ 4], offset).expect("the byte can be written");
-        assert!(matches!(self.store.load(at), Err(BodyError::Corrupt { .. })), "the corruption must be detected");
+        assert!(
+            matches!(self.store.load(at), Err(BodyError::Corrupt { .. })),
+            "the corruption must be detected"
+        );
         at
     }
 }
@@ -143,7 +150,8 @@ fn current_and_superseded_versions_are_repaired_and_redirected() {
         for version in [1, 3] {
             let at = local.corrupt(version, within);
             let progress = repairer.begin(at, &local.store, NOW);
-            let finished = run(&mut repairer, &local, progress, &mut |_, request| response_from(&peer.store, request));
+            let finished =
+                run(&mut repairer, &local, progress, &mut |_, request| response_from(&peer.store, request));
             assert_eq!(finished, [(at, RepairOutcome::Done)], "version {version}, corrupt at byte {within}");
             assert_eq!(local.store.load(at).expect("the record was repaired"), body(version));
             assert_ne!(local.at(version), at);
@@ -159,7 +167,8 @@ fn peer_with_compacted_history_is_asked_by_key() {
     peer.store.write().remove(HISTORY, &1u64.to_be_bytes());
     let mut repairer = repairer(&[2]);
     let progress = repairer.begin(at, &local.store, NOW);
-    let finished = run(&mut repairer, &local, progress, &mut |_, request| response_from(&peer.store, request));
+    let finished =
+        run(&mut repairer, &local, progress, &mut |_, request| response_from(&peer.store, request));
     assert_eq!(finished, [(at, RepairOutcome::Done)]);
 }
 
@@ -169,7 +178,8 @@ fn a_peer_that_is_ahead_has_the_version_in_its_history() {
     let at = local.corrupt(1, IN_BODY);
     let mut repairer = repairer(&[2]);
     let progress = repairer.begin(at, &local.store, NOW);
-    let finished = run(&mut repairer, &local, progress, &mut |_, request| response_from(&peer.store, request));
+    let finished =
+        run(&mut repairer, &local, progress, &mut |_, request| response_from(&peer.store, request));
     assert_eq!(finished, [(at, RepairOutcome::Done)]);
     assert_eq!(local.store.load(at).expect("the record was repaired"), body(1));
 }
@@ -181,7 +191,8 @@ fn key_overwritten_during_repair_keeps_old_version() {
     let mut repairer = repairer(&[2]);
     let progress = repairer.begin(at, &local.store, NOW);
     local.put(2);
-    let finished = run(&mut repairer, &local, progress, &mut |_, request| response_from(&peer.store, request));
+    let finished =
+        run(&mut repairer, &local, progress, &mut |_, request| response_from(&peer.store, request));
     assert_eq!(finished, [(at, RepairOutcome::Done)]);
     assert_eq!(local.store.load(local.at(1)).expect("the record was repaired"), body(1));
 }
@@ -212,7 +223,8 @@ fn unavailable_record_is_lost_unless_unneeded() {
     let mut repairer = repairer(&[2, 3]);
     let progress = repairer.begin(at, &local.store, NOW);
     assert!(repairer.begin(at, &local.store, NOW).requests.is_empty(), "the repair is already in progress");
-    let finished = run(&mut repairer, &local, progress, &mut |_, request| response_from(&empty.store, request));
+    let finished =
+        run(&mut repairer, &local, progress, &mut |_, request| response_from(&empty.store, request));
     assert_eq!(finished, [(at, RepairOutcome::Lost)]);
     // No peer responds at all.
     let progress = repairer.begin(at, &local.store, NOW);
@@ -258,7 +270,8 @@ fn repair_waits_for_first_member_list() {
     assert!(ticked.requests.is_empty() && ticked.finished.is_empty());
     repairer.set_peers(vec![MemberId(2)]);
     let progress = repairer.tick(&local.store, late);
-    let finished = run(&mut repairer, &local, progress, &mut |_, request| response_from(&peer.store, request));
+    let finished =
+        run(&mut repairer, &local, progress, &mut |_, request| response_from(&peer.store, request));
     assert_eq!(finished, [(at, RepairOutcome::Done)]);
 }
 

@@ -71,7 +71,8 @@ impl ReplayTracker {
         if has_leader {
             self.leaderless_since = now;
         }
-        let has_timed_out = now.since(self.leaderless_since) >= self.timeout_nanos && applied >= self.committed;
+        let has_timed_out =
+            now.since(self.leaderless_since) >= self.timeout_nanos && applied >= self.committed;
         self.done |= applied >= self.served_max || has_timed_out || planted!(ServeBeforeReplay);
         self.done
     }

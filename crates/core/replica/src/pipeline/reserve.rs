@@ -60,7 +60,8 @@ impl DiskReserve {
     #[must_use]
     pub fn open(disk: Arc<dyn Disk>, bytes: u64, chunk_bytes: u64, data_bytes: u64) -> Arc<Self> {
         let needed_bytes = required_bytes(data_bytes, chunk_bytes.max(1));
-        let state = if bytes == 0 { ReserveState::default() } else { load_state(disk.as_ref(), bytes, needed_bytes) };
+        let state =
+            if bytes == 0 { ReserveState::default() } else { load_state(disk.as_ref(), bytes, needed_bytes) };
         let this = Self {
             disk,
             chunk_bytes: chunk_bytes.max(1),
@@ -180,8 +181,7 @@ impl DiskReserve {
             DiskSpace::Critical
         } else if state.held_bytes < state.full_bytes {
             DiskSpace::Full
-        } else if state.full_bytes > 0
-            && self.disk.free_bytes().is_ok_and(|free| free < 2 * state.full_bytes)
+        } else if state.full_bytes > 0 && self.disk.free_bytes().is_ok_and(|free| free < 2 * state.full_bytes)
         {
             DiskSpace::Low
         } else {
@@ -224,7 +224,8 @@ fn load_state(disk: &dyn Disk, configured_bytes: u64, needed_bytes: u64) -> Rese
     };
     let held_bytes = recorded_size.map_or(0, |full_size| len.saturating_sub(HEADER_BYTES).min(full_size));
     let free = disk.free_bytes().unwrap_or(0).saturating_add(held_bytes);
-    let fits = (0..=HALVINGS_MAX).map(|halvings| configured_bytes >> halvings).find(|bytes| free / 2 >= *bytes);
+    let fits =
+        (0..=HALVINGS_MAX).map(|halvings| configured_bytes >> halvings).find(|bytes| free / 2 >= *bytes);
     let full_bytes_max = fits.unwrap_or(0);
     let fits = full_bytes_max.min(needed_bytes);
     let full_bytes = match recorded_size {
@@ -447,7 +448,8 @@ mod tests {
     #[test]
     fn invalid_reserve_file_is_rewritten() {
         let disk = SmallDisk::new(1 << 20);
-        let file = disk.open(FILE, OpenMode { create: true, ..OpenMode::default() }).expect("the file is created");
+        let file =
+            disk.open(FILE, OpenMode { create: true, ..OpenMode::default() }).expect("the file is created");
         file.write_at(&[7; 9000], 0).expect("the write succeeds");
         assert_eq!(disk.reserve(FULL, CHUNK).space(), DiskSpace::Enough);
         assert_eq!(disk.len(), Some(HEADER_BYTES + FULL));

@@ -22,11 +22,11 @@ use quorate_store::BodyLocation;
 use super::{ApplyInput, CheckpointInput, LogBatch, LogInput, RepairOutcome, TransferInput};
 use crate::event::MemberEvent;
 use crate::frame::Priority;
-use crate::joining::{MembershipOffer, JoinResponse};
+use crate::joining::{JoinResponse, MembershipOffer};
 use crate::log_view::LogView;
 use crate::membership::{Member, MemberList};
-use crate::request::{AppliedResult, RequestError, ReplicaStatus, VisibleState};
 use crate::peering::lost_log::LostLogError;
+use crate::request::{AppliedResult, ReplicaStatus, RequestError, VisibleState};
 use crate::statistics::ReplicationStatistics;
 
 /// A stage of the pipeline.

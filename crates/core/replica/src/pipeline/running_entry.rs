@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_models::staged::AssembledCommand;
-use quorate_models::{Command, ApplyCursor, ModelId};
+use quorate_models::{ApplyCursor, Command, ModelId};
 
 use super::{CommittedEntry, envelope_of};
 use crate::envelope::Envelope;

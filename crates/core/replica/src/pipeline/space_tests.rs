@@ -8,8 +8,8 @@ use quorate_models::{ModelId, keys};
 
 use super::leaving_tests::{IDS, TwoMembers};
 use super::tests::{TICK_NANOS, at, put};
-use crate::frame::{SnapshotId, DiskSpace};
-use crate::pipeline::{StageInput, LogInput, StageOutput};
+use crate::frame::{DiskSpace, SnapshotId};
+use crate::pipeline::{LogInput, StageInput, StageOutput};
 use crate::request::RequestError;
 
 fn delete() -> Bytes {
@@ -19,7 +19,9 @@ fn delete() -> Bytes {
 
 fn propose(cluster: &mut TwoMembers, member_index: usize, seq: u64, command: Bytes) {
     let now = at(cluster.ticks * TICK_NANOS);
-    cluster.members[member_index].log_loop.step(LogInput::Propose { seq, model: ModelId::KEYS, command }, now);
+    cluster.members[member_index]
+        .log_loop
+        .step(LogInput::Propose { seq, model: ModelId::KEYS, command }, now);
 }
 
 fn set_space(cluster: &mut TwoMembers, member_index: usize, space: DiskSpace) {
@@ -47,7 +49,11 @@ fn full_disk_rejects_puts_on_every_member_and_accepts_deletes() {
         set_space(&mut cluster, full, DiskSpace::Enough);
         propose(&mut cluster, follower, seq + 3, put());
         (0..20).for_each(|_| cluster.tick());
-        assert_eq!((cluster.committed(leader), cluster.rejected.len()), (before + 3, 0), "puts are accepted again");
+        assert_eq!(
+            (cluster.committed(leader), cluster.rejected.len()),
+            (before + 3, 0),
+            "puts are accepted again"
+        );
     }
 }
 
@@ -57,7 +63,9 @@ fn member_without_space_for_snapshot_counts_as_full_until_caught_up() {
     let next = LogIndex(cluster.committed(leader) + 1);
     let point = SnapshotId { index: next, term: cluster.members[leader].log_loop.status().term };
     let now = at(cluster.ticks * TICK_NANOS);
-    cluster.members[follower].log_loop.step(LogInput::SnapshotNoSpace { point, bytes: 2, free_bytes: 1 }, now);
+    cluster.members[follower]
+        .log_loop
+        .step(LogInput::SnapshotNoSpace { point, bytes: 2, free_bytes: 1 }, now);
     (0..20).for_each(|_| cluster.tick());
     assert!(cluster.members[follower].log_loop.status().no_space);
     propose(&mut cluster, leader, 1, put());
@@ -97,7 +105,10 @@ fn leader_retains_no_log_for_member_that_rejects_entries() {
     let leader = cluster.leader().expect("a leader was elected");
     (0..20).for_each(|_| cluster.tick());
     let released_through = released(&mut cluster, leader);
-    assert!(released_through.is_none_or(|through| through <= LogIndex(1)), "a small log is retained: {released_through:?}");
+    assert!(
+        released_through.is_none_or(|through| through <= LogIndex(1)),
+        "a small log is retained: {released_through:?}"
+    );
     let mut cluster = TwoMembers::bootstrap_with(|_, config| config.log_loop.log_retained_bytes = 1 << 20);
     cluster.run_until("a leader has committed an entry of its term", |cluster| {
         cluster.leader().is_some_and(|at| cluster.committed(at) > 1)
@@ -105,5 +116,9 @@ fn leader_retains_no_log_for_member_that_rejects_entries() {
     let leader = cluster.leader().expect("a leader was elected");
     set_space(&mut cluster, 1 - leader, DiskSpace::Critical);
     let released_through = released(&mut cluster, leader);
-    assert_eq!(released_through, Some(LogIndex(cluster.committed(leader))), "the full member can catch up only by snapshot");
+    assert_eq!(
+        released_through,
+        Some(LogIndex(cluster.committed(leader))),
+        "the full member can catch up only by snapshot"
+    );
 }

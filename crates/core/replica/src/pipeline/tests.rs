@@ -6,18 +6,18 @@ use bytes::Bytes;
 use quorate_consensus::{EntryKind, Message};
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{
-    ClusterId, ClusterTime, MemberIdentity, Incarnation, LogIndex, MemberId, Monotonic, Term, WallTime,
+    ClusterId, ClusterTime, Incarnation, LogIndex, MemberId, MemberIdentity, Monotonic, Term, WallTime,
 };
 use quorate_models::{ChangeFeeds, keys};
 use quorate_store::StoreConfig;
-use quorate_wal::{WalRecord, Wal};
+use quorate_wal::{Wal, WalRecord};
 
-use super::{CheckpointThresholds, LogLoopConfig, CurrentTime};
+use super::{CheckpointThresholds, CurrentTime, LogLoopConfig};
 use crate::envelope::Envelope;
 use crate::frame::{Frame, SnapshotId};
 use crate::membership::{Member, MemberList, MembershipRequest};
 use crate::opening::{BootstrapSpec, OpenConfig, OpenError, ReplicaStages, open};
-use crate::pipeline::{Effect, StageInput, LogInput, StageOutput, TransferInput};
+use crate::pipeline::{Effect, LogInput, StageInput, StageOutput, TransferInput};
 
 pub(crate) const TICK_NANOS: u64 = 10_000_000;
 
@@ -94,7 +94,10 @@ pub(crate) fn at(nanos: u64) -> CurrentTime {
     CurrentTime { monotonic: Monotonic(nanos), wall: WallTime(nanos) }
 }
 
-pub(crate) fn open_stages(disk: &Arc<dyn Disk>, bootstrap_spec: Option<&BootstrapSpec>) -> Result<ReplicaStages, OpenError> {
+pub(crate) fn open_stages(
+    disk: &Arc<dyn Disk>,
+    bootstrap_spec: Option<&BootstrapSpec>,
+) -> Result<ReplicaStages, OpenError> {
     open(disk, disk, config(), bootstrap_spec, ChangeFeeds::new(0), at(0))
 }
 
@@ -118,7 +121,10 @@ fn interrupted_single_member_bootstrap_uses_incarnation_of_wal() {
     // incarnation is wrong.
     let again = MemberIdentity { incarnation: Incarnation(10), ..identity() };
     let local_member = Member { id: again.member, incarnation: again.incarnation, ..Member::default() };
-    let bootstrap_spec = BootstrapSpec::NewCluster { identity: again, members: MemberList::from_initial_members([local_member]) };
+    let bootstrap_spec = BootstrapSpec::NewCluster {
+        identity: again,
+        members: MemberList::from_initial_members([local_member]),
+    };
     let stages = open_stages(&disk, Some(&bootstrap_spec)).expect("the bootstrap resumes");
     assert_eq!(stages.identity, identity());
     let listed = stages.members.get(identity().member).expect("the member is in its own list");
@@ -154,7 +160,8 @@ fn restarted_member_without_leader_serves_committed_state_after_timeout() {
     };
     let hard_state = quorate_wal::HardState { term: Term(1), vote: MemberId::ZERO, commit: LogIndex(3) };
     // An earlier run may also have applied and served the fourth entry.
-    wal.append(&[entry(2), entry(3), entry(4), WalRecord::HardState(hard_state)]).expect("the append succeeds");
+    wal.append(&[entry(2), entry(3), entry(4), WalRecord::HardState(hard_state)])
+        .expect("the append succeeds");
     drop(wal);
     let mut stages = open_stages(&disk, None).expect("the member starts");
     let mut serves_from = None;
@@ -179,7 +186,11 @@ fn restarted_member_without_leader_serves_committed_state_after_timeout() {
             }
         }
     }
-    assert_eq!(serves_from, Some((LogIndex(3), 100)), "reads must start after ten election timeouts of ten ticks each");
+    assert_eq!(
+        serves_from,
+        Some((LogIndex(3), 100)),
+        "reads must start after ten election timeouts of ten ticks each"
+    );
 }
 
 /// Ticks an isolated member until it requests votes, and returns that request.

@@ -14,7 +14,9 @@ use quorate_consensus::{AppendResult, AppendSpan, Message, MessageKind};
 use quorate_ids::{LogIndex, MemberId, Monotonic};
 
 use crate::membership::MemberList;
-use crate::statistics::{AppendStatistics, MessageFlow, FollowerStatistics, LatencyStatistics, MessageRate, ReplicationStatistics};
+use crate::statistics::{
+    AppendStatistics, FollowerStatistics, LatencyStatistics, MessageFlow, MessageRate, ReplicationStatistics,
+};
 
 /// The number of recent messages from which a rate is computed.
 const RATE_WINDOW_MESSAGES: usize = 200;
@@ -345,7 +347,11 @@ mod tests {
     fn rate_covers_recent_messages_and_expires() {
         let mut direction = DirectionCounters::default();
         direction.count(false, 100, at(0));
-        assert_eq!(direction.flow(false, at(0)), MessageFlow { count: 1, rate: None }, "one message has no rate");
+        assert_eq!(
+            direction.flow(false, at(0)),
+            MessageFlow { count: 1, rate: None },
+            "one message has no rate"
+        );
         for number in 1..=1000 {
             direction.count(number % 2 == 1, 100, at(number));
         }

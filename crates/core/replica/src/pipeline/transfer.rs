@@ -16,15 +16,16 @@ use bytes::Bytes;
 use quorate_disk::Disk;
 use quorate_ids::{MemberId, Monotonic};
 use quorate_store::{
-    FileChunk, CheckpointExport, MemberIdentity, IncomingCheckpoint, ReceiveError, BodyLocation, WritePacer, Store, StoreError, generation_dir,
+    BodyLocation, CheckpointExport, FileChunk, IncomingCheckpoint, MemberIdentity, ReceiveError, Store,
+    StoreError, WritePacer, generation_dir,
 };
 
 use super::CurrentTime;
 use super::repair::{self, RecordRepairer, RepairProgress};
 use super::reserve::{DiskReserve, retry_with_space};
 use crate::frame::{CHUNK_BYTES_MAX, Frame, Priority, SnapshotId};
-use crate::pipeline::{ApplyInput, Effect, LogInput, StageOutput};
 use crate::peering::feature_versions;
+use crate::pipeline::{ApplyInput, Effect, LogInput, StageOutput};
 
 /// The maximum number of chunks that a receiver has requested but not received.
 const CHUNKS_IN_FLIGHT_MAX: usize = 8;
@@ -172,7 +173,12 @@ impl TransferStage {
     }
 
     /// Processes one input. May block on disk I/O.
-    pub fn step(&mut self, input: TransferInput, now: CurrentTime, pace: &mut dyn WritePacer) -> Vec<StageOutput> {
+    pub fn step(
+        &mut self,
+        input: TransferInput,
+        now: CurrentTime,
+        pace: &mut dyn WritePacer,
+    ) -> Vec<StageOutput> {
         let now = now.monotonic;
         match input {
             TransferInput::Fetch { from, point } => self.fetch(from, point, now),
@@ -225,12 +231,18 @@ impl TransferStage {
     #[must_use]
     pub fn is_idle(&self) -> bool {
         let transfers = !self.sending.is_empty() || self.fetching.is_some() || self.space_wait.is_some();
-        !transfers && self.repairer.is_idle() && self.obsolete.is_empty() && self.versions_to_persist.is_none()
+        !transfers
+            && self.repairer.is_idle()
+            && self.obsolete.is_empty()
+            && self.versions_to_persist.is_none()
     }
 
     /// Persists the peers' feature versions. A failure, for example on a full disk, is retried later.
     fn persist_feature_versions(&mut self, now: Monotonic) {
-        let Some(versions) = self.versions_to_persist.as_ref().filter(|_| now >= self.persist_versions_at) else { return };
+        let Some(versions) = self.versions_to_persist.as_ref().filter(|_| now >= self.persist_versions_at)
+        else {
+            return;
+        };
         match feature_versions::save(self.disk.as_ref(), versions) {
             Ok(()) => self.versions_to_persist = None,
             Err(error) => {
@@ -377,8 +389,14 @@ impl TransferStage {
     fn fetch(&mut self, from: MemberId, point: SnapshotId, now: Monotonic) {
         self.space_wait = None;
         self.partial = PartialSnapshot::Unchecked;
-        self.fetching =
-            Some(SnapshotFetch { from, point, incoming: None, in_flight: 0, last_progress: now, last_request: now });
+        self.fetching = Some(SnapshotFetch {
+            from,
+            point,
+            incoming: None,
+            in_flight: 0,
+            last_progress: now,
+            last_request: now,
+        });
         self.send(from, Frame::SnapshotOpen { point });
     }
 
@@ -420,7 +438,9 @@ impl TransferStage {
     fn wait_for_space(&mut self, bytes: u64, started: bool, now: Monotonic) {
         let Some(SnapshotFetch { from, point, .. }) = self.fetching.take() else { return };
         self.space_wait = Some(SpaceWait { from, point, bytes, started, since: now });
-        self.out.push(LogInput::SnapshotNoSpace { point, bytes, free_bytes: self.reserve.available_bytes() }.into());
+        self.out.push(
+            LogInput::SnapshotNoSpace { point, bytes, free_bytes: self.reserve.available_bytes() }.into(),
+        );
     }
 
     fn check_space_wait(&mut self, now: Monotonic) {
@@ -456,7 +476,14 @@ impl TransferStage {
         }
     }
 
-    fn receive_chunk(&mut self, file: &str, offset: u64, bytes: Bytes, now: Monotonic, pace: &mut dyn WritePacer) {
+    fn receive_chunk(
+        &mut self,
+        file: &str,
+        offset: u64,
+        bytes: Bytes,
+        now: Monotonic,
+        pace: &mut dyn WritePacer,
+    ) {
         let Some(fetching) = &mut self.fetching else { return };
         let Some(incoming) = &mut fetching.incoming else { return };
         let (expected_offset, missing) = incoming.missing();
@@ -467,7 +494,9 @@ impl TransferStage {
         let crc = crc32c::crc32c(&bytes);
         match incoming.write_chunk(file, &FileChunk { offset, bytes, crc }, pace) {
             Ok(()) => {}
-            Err(error) if error.is_no_space() && self.reserve.release_chunk_except_last() => return self.request_chunks(now),
+            Err(error) if error.is_no_space() && self.reserve.release_chunk_except_last() => {
+                return self.request_chunks(now);
+            }
             Err(error) if error.is_no_space() => {
                 let bytes = missing_bytes(incoming);
                 return self.on_out_of_space(bytes, now);
@@ -498,8 +527,11 @@ impl TransferStage {
             return self.abandon_fetch();
         };
         let (from, point, generation) = (*from, *point, self.generation + 1);
-        match retry_with_space(|| incoming.finish(), ReceiveError::is_no_space, || self.reserve.release_chunk_except_last())
-        {
+        match retry_with_space(
+            || incoming.finish(),
+            ReceiveError::is_no_space,
+            || self.reserve.release_chunk_except_last(),
+        ) {
             Ok(()) => {
                 self.fetching = None;
                 // From here on, the log loop reports whether the snapshot is installed or discarded.

@@ -5,7 +5,7 @@ use quorate_ids::{ClusterId, Incarnation, LogIndex, Term, WallTime};
 use quorate_store::{CheckpointMeta, RecordOwners, StoreConfig, TableId, Unpaced};
 
 use super::*;
-use crate::pipeline::{Effect, StageInput, LogInput, StageOutput, TransferInput};
+use crate::pipeline::{Effect, LogInput, StageInput, StageOutput, TransferInput};
 
 const KEYS: TableId = TableId(0x10);
 const SENDER: MemberId = MemberId(1);
@@ -22,11 +22,13 @@ fn at(nanos: u64) -> CurrentTime {
 fn stage(id: MemberId, disk: &MemoryDisk, body_bytes: usize) -> TransferStage {
     let identity = MemberIdentity { cluster: ClusterId(7), member: id, incarnation: Incarnation(id.0) };
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let store = Store::create(shared.clone(), StoreConfig::default(), identity, 1).expect("the store is created");
+    let store =
+        Store::create(shared.clone(), StoreConfig::default(), identity, 1).expect("the store is created");
     let frozen = {
         let mut tables = store.write();
         tables.begin(POINT.index);
-        let body = tables.append(RecordOwners { first: (KEYS, b"key"), second: None }, &[&vec![7; body_bytes]]);
+        let body =
+            tables.append(RecordOwners { first: (KEYS, b"key"), second: None }, &[&vec![7; body_bytes]]);
         tables.put(KEYS, b"key", b"row", Some(body));
         let meta =
             CheckpointMeta { applied_index: POINT.index, applied_term: POINT.term, ..Default::default() };
@@ -41,7 +43,8 @@ fn stage(id: MemberId, disk: &MemoryDisk, body_bytes: usize) -> TransferStage {
 /// outputs.
 fn fetch(receiver: &mut TransferStage, sender: &mut TransferStage, now: u64) -> Vec<StageOutput> {
     let mut outputs = Vec::new();
-    let mut pending = receiver.step(TransferInput::Fetch { from: SENDER, point: POINT }, at(now), &mut Unpaced);
+    let mut pending =
+        receiver.step(TransferInput::Fetch { from: SENDER, point: POINT }, at(now), &mut Unpaced);
     while !pending.is_empty() {
         for output in std::mem::take(&mut pending) {
             let StageOutput::Effect(Effect::Send { frame, .. }) = output else {
@@ -49,7 +52,8 @@ fn fetch(receiver: &mut TransferStage, sender: &mut TransferStage, now: u64) -> 
                 continue;
             };
             let frame = Frame::decode(frame).expect("the frame decodes");
-            let responses = sender.step(TransferInput::Frame { from: RECEIVER, frame }, at(now), &mut Unpaced);
+            let responses =
+                sender.step(TransferInput::Frame { from: RECEIVER, frame }, at(now), &mut Unpaced);
             for response in responses {
                 let StageOutput::Effect(Effect::Send { frame, .. }) = response else {
                     panic!("unexpected output from the sender: {response:?}")
@@ -76,7 +80,10 @@ fn oversized_snapshot_is_not_started_and_is_retried_later() {
     small.set_capacity(used + (3 << 20));
     let outputs = fetch(&mut receiver, &mut sender, SECOND);
     assert!(
-        matches!(outputs[..], [StageOutput::ToStage(StageInput::Log(LogInput::SnapshotNoSpace { point: POINT, .. }))]),
+        matches!(
+            outputs[..],
+            [StageOutput::ToStage(StageInput::Log(LogInput::SnapshotNoSpace { point: POINT, .. }))]
+        ),
         "{outputs:?}"
     );
     assert_eq!(
@@ -87,12 +94,18 @@ fn oversized_snapshot_is_not_started_and_is_retried_later() {
     assert!(receiver.tick(at(2 * SECOND)).is_empty(), "the sender is not notified immediately");
     let outputs = receiver.tick(at(SECOND + SPACE_WAIT_NANOS));
     assert!(
-        matches!(outputs[..], [StageOutput::ToStage(StageInput::Log(LogInput::SnapshotFailed { point: POINT, .. }))]),
+        matches!(
+            outputs[..],
+            [StageOutput::ToStage(StageInput::Log(LogInput::SnapshotFailed { point: POINT, .. }))]
+        ),
         "{outputs:?}"
     );
 
     let outputs = fetch(&mut receiver, &mut sender, 10 * SECOND);
-    assert!(matches!(outputs[..], [StageOutput::ToStage(StageInput::Log(LogInput::SnapshotNoSpace { .. }))]), "{outputs:?}");
+    assert!(
+        matches!(outputs[..], [StageOutput::ToStage(StageInput::Log(LogInput::SnapshotNoSpace { .. }))]),
+        "{outputs:?}"
+    );
     small.set_capacity(used + (5 << 20));
     let outputs = receiver.tick(at(11 * SECOND));
     assert!(
@@ -101,7 +114,10 @@ fn oversized_snapshot_is_not_started_and_is_retried_later() {
     );
     let outputs = fetch(&mut receiver, &mut sender, 12 * SECOND);
     assert!(
-        matches!(outputs[..], [StageOutput::ToStage(StageInput::Log(LogInput::SnapshotFetched { generation: 2, .. }))]),
+        matches!(
+            outputs[..],
+            [StageOutput::ToStage(StageInput::Log(LogInput::SnapshotFetched { generation: 2, .. }))]
+        ),
         "{outputs:?}"
     );
     let space = receiver.reserve.space();
@@ -121,7 +137,11 @@ fn abandoned_partial_snapshot_is_eventually_deleted() {
     create_leftover(&disk, path);
     receiver.tick(at(SECOND));
     receiver.tick(at(30 * SECOND));
-    assert_eq!(disk.list("store-0000000000000002").expect("listed").len(), 1, "the partial snapshot is retained for the next attempt");
+    assert_eq!(
+        disk.list("store-0000000000000002").expect("listed").len(),
+        1,
+        "the partial snapshot is retained for the next attempt"
+    );
     receiver.tick(at(60 * SECOND));
     assert_eq!(disk.list("store-0000000000000002").expect("listed"), Vec::new());
 }
@@ -132,7 +152,8 @@ fn startup_deletes_all_earlier_generations() {
     let TransferStage { store, identity, reserve, .. } = stage(RECEIVER, &disk, 100);
     drop(store);
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let store = Store::create(shared.clone(), StoreConfig::default(), identity, 5).expect("the store is created");
+    let store =
+        Store::create(shared.clone(), StoreConfig::default(), identity, 5).expect("the store is created");
     create_leftover(&disk, "store-0000000000000003/manifest");
     let mut receiver = TransferStage::new(shared, store, identity, 5, reserve);
     receiver.tick(at(SECOND));
@@ -178,7 +199,8 @@ fn failed_deletion_of_old_generation_is_retried() {
     let TransferStage { store, identity, reserve, .. } = stage(RECEIVER, &disk, 100);
     drop(store);
     let failing_disk = Arc::new(FailingDisk { disk: disk.clone(), fail_next: AtomicBool::new(false) });
-    let store = Store::create(failing_disk.clone(), StoreConfig::default(), identity, 2).expect("the store is created");
+    let store = Store::create(failing_disk.clone(), StoreConfig::default(), identity, 2)
+        .expect("the store is created");
     let mut receiver = TransferStage::new(failing_disk.clone(), store, identity, 2, reserve);
     failing_disk.fail_next.store(true, Ordering::Relaxed);
     receiver.tick(at(SECOND));

@@ -1,7 +1,7 @@
 //! Bulk-loads an index: fills pages sequentially, then builds the nodes above them.
 
 use super::leaves::LeafPages;
-use super::node::{NodeChild, FANOUT, InnerNode};
+use super::node::{FANOUT, InnerNode, NodeChild};
 use super::page::{NewEntry, PAGE_BYTES, entry_bytes};
 use super::staging::{StagingBuffer, separator};
 use super::{OrderedIndex, OutOfOrderError};
@@ -59,7 +59,11 @@ impl IndexBuilder {
         let (staged, longs) = (self.staging.len(), &self.leaves.longs);
         // Keys ascend, so the prefix never grows.
         let prefix_is_unchanged = staged > 1 && new.key.starts_with(&self.last_key[..self.prefix_len]);
-        let prefix_len = if prefix_is_unchanged { self.prefix_len } else { self.staging.prefix(&(0..staged), longs).len() };
+        let prefix_len = if prefix_is_unchanged {
+            self.prefix_len
+        } else {
+            self.staging.prefix(&(0..staged), longs).len()
+        };
         if prefix_is_unchanged {
             self.staged_bytes += entry_bytes(new.key.len(), new.row.len(), new.long.is_some(), prefix_len);
         } else {
@@ -72,7 +76,8 @@ impl IndexBuilder {
     fn write(&mut self, count: usize) {
         let handle = self.leaves.pages.add();
         self.staging.write(0..count, self.leaves.pages.get_mut(handle), &self.leaves.longs);
-        let (_, child, keys) = self.level.last_mut().expect("a page is added to the level before it is written");
+        let (_, child, keys) =
+            self.level.last_mut().expect("a page is added to the level before it is written");
         *child = NodeChild::Page(handle);
         *keys = count as u64;
     }

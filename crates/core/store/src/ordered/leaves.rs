@@ -4,7 +4,7 @@
 //! key beyond either end of a full page starts a new page, so sequential inserts leave full pages behind.
 
 use super::long::LongEntries;
-use super::node::{NodeChild, InnerNode};
+use super::node::{InnerNode, NodeChild};
 use super::page::{INLINE_BYTES_MAX, NewEntry, PAGE_BYTES, Page};
 use super::pages::PageSlab;
 use super::staging::StagingBuffer;
@@ -116,7 +116,13 @@ impl LeafPages {
     /// Inserts an entry that sorts before (`first`) or after all entries of page `at` into the adjacent page,
     /// or into a new page if that one is full. The staging buffer must hold the entries of page `at` and the
     /// new one.
-    fn insert_into_adjacent_page(&mut self, node: &mut InnerNode, at: usize, first: bool, new: &NewEntry<'_>) {
+    fn insert_into_adjacent_page(
+        &mut self,
+        node: &mut InnerNode,
+        at: usize,
+        first: bool,
+        new: &NewEntry<'_>,
+    ) {
         let split_at = if first { 1 } else { self.staging.len() - 1 };
         let separator = self.staging.separator(split_at, &self.longs);
         let neighbor =

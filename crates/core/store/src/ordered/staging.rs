@@ -55,7 +55,12 @@ impl StagingBuffer {
             self.bytes.extend_from_slice(new.key);
             self.bytes.extend_from_slice(new.row);
         }
-        self.items.push(StagedEntry { start, key_len: new.key.len(), row_len: new.row.len(), long: new.long });
+        self.items.push(StagedEntry {
+            start,
+            key_len: new.key.len(),
+            row_len: new.row.len(),
+            long: new.long,
+        });
     }
 
     fn entry<'a>(&'a self, at: usize, longs: &'a LongEntries) -> NewEntry<'a> {

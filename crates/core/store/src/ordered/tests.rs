@@ -7,7 +7,7 @@ use std::ops::{Bound, ControlFlow};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::node::{NodeChild, InnerNode};
+use super::node::{InnerNode, NodeChild};
 use super::{IndexBuilder, OrderedIndex, OutOfOrderError};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -157,7 +157,8 @@ fn collect_reverse(index: &OrderedIndex, from: &[u8], to: Option<&[u8]>) -> Vec<
 }
 
 fn expect_reads(index: &OrderedIndex, model: &Model, from: &[u8], to: Option<&[u8]>) {
-    let mut expected: Vec<_> = range(model, from, to).map(|(key, row)| (key.to_vec(), row.to_vec())).collect();
+    let mut expected: Vec<_> =
+        range(model, from, to).map(|(key, row)| (key.to_vec(), row.to_vec())).collect();
     assert_eq!(index.count(from, to), expected.len());
     assert_eq!(index.rank(from), model.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(from))).count());
     assert_eq!(index.get(from), model.get(from).map(Vec::as_slice));
@@ -262,7 +263,8 @@ fn keys_in_random_order_take_less_than_52_bytes_each() {
     let binary = |number| [mixed(number).to_be_bytes(), mixed(!number).to_be_bytes()].concat();
     assert!(bytes_per_key(&build_index((0..60_000).map(binary))) < 52);
     assert!(
-        bytes_per_key(&build_index((0..60_000).map(|number| format!("{:016x}", mixed(number)).into_bytes()))) < 52
+        bytes_per_key(&build_index((0..60_000).map(|number| format!("{:016x}", mixed(number)).into_bytes())))
+            < 52
     );
 }
 
@@ -276,8 +278,9 @@ fn long_shared_prefix_uses_little_memory() {
 #[test]
 fn sequential_inserts_fill_pages_in_any_direction_and_position() {
     let key = |number: u64| format!("key-{number:012}").into_bytes();
-    let full =
-        bytes_per_key(&OrderedIndex::from_sorted((0..40_000).map(|number| (key(number), ROW))).expect("sorted"));
+    let full = bytes_per_key(
+        &OrderedIndex::from_sorted((0..40_000).map(|number| (key(number), ROW))).expect("sorted"),
+    );
     assert!(full < 25, "{full}");
     assert!(bytes_per_key(&build_index((0..40_000).map(key))) <= full + 1);
     assert!(bytes_per_key(&build_index((0..40_000).rev().map(key))) <= full + 1);

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use super::EntryVisitor;
 use super::leaves::{LeafPages, first_key};
-use super::node::{MERGE_CHILDREN_MIN, MERGED_CHILDREN_MAX, NodeChild, FANOUT, InnerNode};
+use super::node::{FANOUT, InnerNode, MERGE_CHILDREN_MIN, MERGED_CHILDREN_MAX, NodeChild};
 
 /// Stores `row` under `key`. Returns whether it replaced a row, which is appended to `old`.
 pub(super) fn insert(
@@ -28,7 +28,13 @@ pub(super) fn insert(
     insert_below(root, leaves, key, row, old)
 }
 
-fn insert_below(node: &mut InnerNode, leaves: &mut LeafPages, key: &[u8], row: &[u8], old: &mut Vec<u8>) -> bool {
+fn insert_below(
+    node: &mut InnerNode,
+    leaves: &mut LeafPages,
+    key: &[u8],
+    row: &[u8],
+    old: &mut Vec<u8>,
+) -> bool {
     let mut at = node.child_of(key);
     if split_if_full(node, at, key) {
         at = node.child_of(key);
@@ -57,13 +63,20 @@ fn split_if_full(node: &mut InnerNode, at: usize, key: &[u8]) -> bool {
 }
 
 /// Removes `key` and returns whether it existed. If so, its row is appended to `old`.
-pub(super) fn remove(root: &mut Box<InnerNode>, leaves: &mut LeafPages, key: &[u8], old: &mut Vec<u8>) -> bool {
+pub(super) fn remove(
+    root: &mut Box<InnerNode>,
+    leaves: &mut LeafPages,
+    key: &[u8],
+    old: &mut Vec<u8>,
+) -> bool {
     if root.children.is_empty() {
         return false;
     }
     let Some(freed) = remove_below(root, leaves, key, old) else { return false };
     while let [NodeChild::Node(_)] = &root.children[..] {
-        let Some(NodeChild::Node(only)) = root.children.pop() else { unreachable!("the root has exactly one child node") };
+        let Some(NodeChild::Node(only)) = root.children.pop() else {
+            unreachable!("the root has exactly one child node")
+        };
         *root = only;
     }
     if let Some(hole) = freed {
@@ -72,7 +85,12 @@ pub(super) fn remove(root: &mut Box<InnerNode>, leaves: &mut LeafPages, key: &[u
     true
 }
 
-fn remove_below(node: &mut InnerNode, leaves: &mut LeafPages, key: &[u8], old: &mut Vec<u8>) -> Option<Option<u32>> {
+fn remove_below(
+    node: &mut InnerNode,
+    leaves: &mut LeafPages,
+    key: &[u8],
+    old: &mut Vec<u8>,
+) -> Option<Option<u32>> {
     let at = node.child_of(key);
     let (freed, len) = match &mut node.children[at] {
         NodeChild::Page(_) => return leaves.remove(node, at, key, old),

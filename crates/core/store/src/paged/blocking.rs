@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use super::leaf::Leaf;
 use super::read::MissingLeaf;
-use super::{LoadedLeaves, OwnedRow, LeafRef};
-use crate::{BodyError, RowRef, BodyLocation, Store, TableId, Tables};
+use super::{LeafRef, LoadedLeaves, OwnedRow};
+use crate::{BodyError, BodyLocation, RowRef, Store, TableId, Tables};
 
 /// A record's first owner and its body. The owner is `None` if the segment has been deleted but the body is
 /// still in memory.
@@ -47,7 +47,10 @@ impl Store {
         while collected.len() < rows_max {
             let before = collected.len();
             let mut visit = |key: &[u8], entry: RowRef<'_>| {
-                collected.push((key.to_vec(), OwnedRow { row: Bytes::copy_from_slice(entry.row), body: entry.body }));
+                collected.push((
+                    key.to_vec(),
+                    OwnedRow { row: Bytes::copy_from_slice(entry.row), body: entry.body },
+                ));
                 if collected.len() < rows_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             };
             let walked = self.read().walk_with(table, (&from, to.as_deref()), reverse, &loaded, &mut visit);
@@ -96,7 +99,11 @@ impl Store {
 
     /// Loads a missing leaf into `loaded`. If the directory no longer lists it, the retried query finds its
     /// replacement.
-    pub(crate) fn load_leaf(&self, missing_leaf: MissingLeaf, loaded: &mut LoadedLeaves) -> Result<(), BodyError> {
+    pub(crate) fn load_leaf(
+        &self,
+        missing_leaf: MissingLeaf,
+        loaded: &mut LoadedLeaves,
+    ) -> Result<(), BodyError> {
         let (owner, body) = self.read_owner_and_body(missing_leaf.0)?;
         if let Some((at, leaf)) = self.cache_leaf(missing_leaf.0, owner, &body, false)? {
             loaded.insert(at, leaf);

@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::leaf::{LeafRow, LEAF_BYTES, Leaf, encode, row_bytes};
+use super::leaf::{LEAF_BYTES, Leaf, LeafRow, encode, row_bytes};
 use super::{LeafRef, directory_of, leaf_key};
 use crate::checkpoint::BackgroundWriter;
 use crate::hash::row_hash;
-use crate::rows::{encode_value, decode_trusted_value};
+use crate::rows::{decode_trusted_value, encode_value};
 use crate::{BodyError, CorruptRecord, Store, StoreError, TableId, Tables};
 
 /// The maximum number of pending rows per step. They are all updated under one acquisition of the write lock.
@@ -132,7 +132,8 @@ pub(super) fn build_leaves(rows: Vec<LeafRow>, is_end: bool) -> Vec<Arc<Leaf>> {
     let total: usize = rows.iter().map(row_bytes).sum();
     let bytes_each = if is_end { LEAF_BYTES } else { total.div_ceil(total.div_ceil(LEAF_BYTES).max(1)) };
     let (mut leaves, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
-    let build_leaf = |part: &[LeafRow]| Arc::new(Leaf::decode(encode(part).into()).expect("the rows are sorted"));
+    let build_leaf =
+        |part: &[LeafRow]| Arc::new(Leaf::decode(encode(part).into()).expect("the rows are sorted"));
     for row in rows {
         bytes += row_bytes(&row);
         part.push(row);
@@ -158,7 +159,9 @@ impl Tables {
         let leaf_ref = self.leaf_containing(table, &start).or_else(|| self.leaf_after(table, None));
         let next = leaf_ref.as_ref().and_then(|leaf_ref| self.leaf_after(table, Some(&leaf_ref.first)));
         let low = match &leaf_ref {
-            Some(leaf_ref) if self.leaf_before(table, Some(&leaf_ref.first)).is_some() => leaf_ref.first.clone(),
+            Some(leaf_ref) if self.leaf_before(table, Some(&leaf_ref.first)).is_some() => {
+                leaf_ref.first.clone()
+            }
             _ => Vec::new(),
         };
         let high = next.as_ref().map(|leaf_ref| leaf_ref.first.clone());
@@ -192,7 +195,12 @@ impl Tables {
 
     /// Returns the changes in a range, up to the limits of one step, and the key at which they were cut off,
     /// if any.
-    fn changes_in(&self, table: TableId, from: &[u8], to: Option<&[u8]>) -> (PendingChanges, Option<Vec<u8>>) {
+    fn changes_in(
+        &self,
+        table: TableId,
+        from: &[u8],
+        to: Option<&[u8]>,
+    ) -> (PendingChanges, Option<Vec<u8>>) {
         let (mut changes, mut cutoff, mut bytes) = (BTreeMap::new(), None, 0);
         if let Some(rows) = self.rows.get(&table) {
             rows.scan(from, to, &mut |key, body, row| {
@@ -219,13 +227,15 @@ impl Tables {
         let bytes_each = leaf_ref.at.len as usize / leaf_ref.rows as usize;
         let added: usize = plan.changes.values().flatten().map(|value| value.len() + 16).sum();
         let replaced_rows = plan.changes.len().min(leaf_ref.rows as usize);
-        (leaf_ref.rows as usize - replaced_rows) * bytes_each + added + next.at.len as usize <= LEAF_BYTES * 3 / 4
+        (leaf_ref.rows as usize - replaced_rows) * bytes_each + added + next.at.len as usize
+            <= LEAF_BYTES * 3 / 4
     }
 
     /// Installs the new leaves, unless the old ones have been replaced or moved in the meantime.
     fn install_fold(&mut self, plan: &FoldPlan, new: &[Arc<Leaf>]) {
         let table = plan.table;
-        let still_exists = |leaf_ref: &LeafRef| self.leaf_containing(table, &leaf_ref.first).as_ref() == Some(leaf_ref);
+        let still_exists =
+            |leaf_ref: &LeafRef| self.leaf_containing(table, &leaf_ref.first).as_ref() == Some(leaf_ref);
         if !plan.old.iter().all(still_exists) {
             return;
         }

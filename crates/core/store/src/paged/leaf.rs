@@ -25,10 +25,14 @@ pub(crate) fn row_bytes(row: &LeafRow) -> usize {
 
 /// Encodes a leaf from `rows`, which must be in strictly ascending order.
 pub(crate) fn encode(rows: &[LeafRow]) -> Vec<u8> {
-    let (Some(first), Some(last)) = (rows.first(), rows.last()) else { panic!("a leaf must have at least one row") };
+    let (Some(first), Some(last)) = (rows.first(), rows.last()) else {
+        panic!("a leaf must have at least one row")
+    };
     let shared = first.0.iter().zip(&last.0).take_while(|(a, b)| a == b).count();
     let mut out = Vec::with_capacity(LEAF_BYTES + LEAF_BYTES / 4);
-    out.extend_from_slice(&u16::try_from(rows.len()).expect("a leaf has fewer than 65,536 rows").to_le_bytes());
+    out.extend_from_slice(
+        &u16::try_from(rows.len()).expect("a leaf has fewer than 65,536 rows").to_le_bytes(),
+    );
     out.extend_from_slice(&u16::try_from(shared).expect("a key is shorter than 64 KiB").to_le_bytes());
     out.extend_from_slice(&first.0[..shared]);
     let offsets = out.len();

@@ -22,13 +22,13 @@
 //!   first row.
 //! - `sums` holds the row count of each leaf, in key order.
 
+mod blocking;
 pub(crate) mod cache;
 mod fold;
 pub(crate) mod leaf;
-pub(crate) mod repair;
 pub(crate) mod read;
+pub(crate) mod repair;
 mod sums;
-mod blocking;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -39,7 +39,7 @@ pub(crate) use fold::PreparedFold;
 pub use read::{MissingLeaf, OwnedRow};
 
 use crate::hash::row_hash;
-use crate::{BodyLocation, RecordOwners, ROW_BYTES_MAX, RecordStamp, TableId, Tables};
+use crate::{BodyLocation, ROW_BYTES_MAX, RecordOwners, RecordStamp, TableId, Tables};
 use cache::LeafCache;
 use leaf::Leaf;
 use quorate_codec::{ByteReader, put_varint};
@@ -163,7 +163,9 @@ impl Tables {
     pub(crate) fn leaf_ref_for_row(&self, table: TableId, key: &[u8]) -> Option<(TableId, LeafRef)> {
         let base = TableId(table.0 & !DIRECTORY);
         let first = key.strip_prefix(&[LEAF]).filter(|_| table.0 & DIRECTORY != 0 && self.is_paged(base))?;
-        self.leaf_containing(base, first).filter(|leaf_ref| leaf_ref.first == first).map(|leaf_ref| (base, leaf_ref))
+        self.leaf_containing(base, first)
+            .filter(|leaf_ref| leaf_ref.first == first)
+            .map(|leaf_ref| (base, leaf_ref))
     }
 
     /// Returns the number of rows in a paged table.
@@ -185,7 +187,11 @@ impl Tables {
         directory.scan(b"", None, &mut |key, body, row| {
             match LeafRef::decode(key, body, row) {
                 Some(leaf_ref) => hash = hash.wrapping_add(leaf_ref.hash),
-                None => hash = hash.wrapping_sub(superseded_hash(row).expect("the directory was validated when the store was opened")),
+                None => {
+                    hash = hash.wrapping_sub(
+                        superseded_hash(row).expect("the directory was validated when the store was opened"),
+                    )
+                }
             }
             ControlFlow::Continue(())
         });
@@ -213,7 +219,9 @@ impl Tables {
         assert!(key.len() <= PAGED_KEY_BYTES_MAX, "a key of a paged table is too long");
         if !self.is_pending(table, key) && !self.is_superseded(table, key) {
             let leaf_row = self.find_in_leaves(table, key, loaded);
-            if let Some((_, old)) = leaf_row.expect("the row was read before it is changed, so its leaf is loaded") {
+            if let Some((_, old)) =
+                leaf_row.expect("the row was read before it is changed, so its leaf is loaded")
+            {
                 self.set_superseded(table, key, Some(row_hash(key, &old)));
             }
         }
@@ -230,7 +238,10 @@ impl Tables {
             return true;
         }
         let leaf_row = self.find_in_leaves(table, key, &LoadedLeaves::new());
-        let Some((_, old)) = leaf_row.expect("the row was read before it is changed, so its leaf is loaded") else { return false };
+        let Some((_, old)) = leaf_row.expect("the row was read before it is changed, so its leaf is loaded")
+        else {
+            return false;
+        };
         self.set_superseded(table, key, Some(row_hash(key, &old)));
         true
     }
@@ -269,7 +280,10 @@ impl Tables {
     fn set_superseded(&mut self, table: TableId, key: &[u8], hash: Option<u128>) {
         let (directory, marker_key) = (directory_of(table), superseded_key(key));
         let before = if self.remove_in_memory(directory, &marker_key) {
-            Some(superseded_hash(crate::rows::decode_trusted_value(&self.old_value).1).expect("a superseded marker holds a hash"))
+            Some(
+                superseded_hash(crate::rows::decode_trusted_value(&self.old_value).1)
+                    .expect("a superseded marker holds a hash"),
+            )
         } else {
             None
         };
@@ -304,9 +318,16 @@ impl Tables {
         for leaf_ref in old {
             let position = self.leaf_position(table, &leaf_ref.first);
             let paged = self.paged.get_mut(&table).expect("the table is paged");
-            assert_eq!(paged.sums.remove(position), leaf_ref.rows, "the row count in `sums` must match the leaf");
+            assert_eq!(
+                paged.sums.remove(position),
+                leaf_ref.rows,
+                "the row count in `sums` must match the leaf"
+            );
             paged.leaf_rows_hash = paged.leaf_rows_hash.wrapping_sub(leaf_ref.hash);
-            assert!(self.remove_in_memory(directory, &leaf_key(&leaf_ref.first)), "an old leaf must be in the directory");
+            assert!(
+                self.remove_in_memory(directory, &leaf_key(&leaf_ref.first)),
+                "an old leaf must be in the directory"
+            );
             self.retire_internal(leaf_ref.at);
             cached = self.leaves().remove(leaf_ref.at).or(cached);
         }

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::leaf::Leaf;
-use super::{LEAF, LOST_SEGMENT, LoadedLeaves, SUPERSEDED, LeafRef, directory_of, leaf_key, superseded_key};
+use super::{LEAF, LOST_SEGMENT, LeafRef, LoadedLeaves, SUPERSEDED, directory_of, leaf_key, superseded_key};
 use crate::hash::row_hash;
 use crate::rows::{TableRows, decode_trusted_value};
-use crate::{RowRef, BodyLocation, TableId, Tables};
+use crate::{BodyLocation, RowRef, TableId, Tables};
 
 /// A leaf that must be loaded before a query can complete. In `apply`, the command requests it through
 /// [`crate::Store::load`]. Other readers use the methods of [`crate::Store`], which block on disk I/O.
@@ -76,7 +76,10 @@ impl Tables {
         let end = before.map_or_else(|| vec![LEAF + 1], leaf_key);
         let mut found = None;
         directory.scan_reverse(&[LEAF], Some(&end), &mut |key, body, row| {
-            found = Some(LeafRef::decode(key, body, row).expect("directory rows are validated on open or written by this store"));
+            found = Some(
+                LeafRef::decode(key, body, row)
+                    .expect("directory rows are validated on open or written by this store"),
+            );
             ControlFlow::Break(())
         });
         found
@@ -89,7 +92,10 @@ impl Tables {
         let start = key.map_or_else(|| vec![LEAF], |key| [&leaf_key(key)[..], &[0]].concat());
         let mut found = None;
         directory.scan(&start, Some(&[LEAF + 1]), &mut |key, body, row| {
-            found = Some(LeafRef::decode(key, body, row).expect("directory rows are validated on open or written by this store"));
+            found = Some(
+                LeafRef::decode(key, body, row)
+                    .expect("directory rows are validated on open or written by this store"),
+            );
             ControlFlow::Break(())
         });
         found
@@ -119,7 +125,10 @@ impl Tables {
         if !absent.is_empty() && absent.contains(key) {
             return Ok(None);
         }
-        let Some(leaf_ref) = self.leaf_containing(table, key).filter(|leaf_ref| *key <= *leaf_ref.last) else { return Ok(None) };
+        let Some(leaf_ref) = self.leaf_containing(table, key).filter(|leaf_ref| *key <= *leaf_ref.last)
+        else {
+            return Ok(None);
+        };
         let leaf = self.leaf(&leaf_ref, loaded)?;
         Ok(leaf.locate(key).ok().map(|at| {
             let (body, row) = decode_trusted_value(leaf.value(at));
@@ -129,14 +138,24 @@ impl Tables {
 
     /// Converts a row's body location to its external form. If the body is lost, records its owner so that it
     /// can be fetched from a peer.
-    pub(super) fn external_body_location(&self, table: TableId, key: &[u8], body: Option<BodyLocation>) -> Option<BodyLocation> {
+    pub(super) fn external_body_location(
+        &self,
+        table: TableId,
+        key: &[u8],
+        body: Option<BodyLocation>,
+    ) -> Option<BodyLocation> {
         if let Some(at) = body.filter(|at| at.segment == LOST_SEGMENT) {
             self.leaves().record_lost_body(at, table, key);
         }
         self.to_external(body)
     }
 
-    pub(crate) fn get_row_with(&self, table: TableId, key: &[u8], loaded: &LoadedLeaves) -> Result<Option<OwnedRow>, MissingLeaf> {
+    pub(crate) fn get_row_with(
+        &self,
+        table: TableId,
+        key: &[u8],
+        loaded: &LoadedLeaves,
+    ) -> Result<Option<OwnedRow>, MissingLeaf> {
         let pending = self.pending(table).and_then(|rows| rows.get(key));
         if let Some((body, row)) = pending {
             let body = self.external_body_location(table, key, body);
@@ -201,7 +220,10 @@ impl Tables {
         let pending = |position_in_list: u64| {
             let found = self.pending(table).and_then(|rows| rows.nth(position_in_list));
             let (key, body, row) = found.expect("the position is within the number of pending rows");
-            let row = OwnedRow { row: Bytes::copy_from_slice(row), body: self.external_body_location(table, &key, body) };
+            let row = OwnedRow {
+                row: Bytes::copy_from_slice(row),
+                body: self.external_body_location(table, &key, body),
+            };
             Ok(Some((key, row)))
         };
         if !self.is_paged(table) {
@@ -211,22 +233,31 @@ impl Tables {
         // Find the last leaf whose first row is at or before `position`.
         let directory = self.rows.get(&directory_of(table));
         let leaf_ref_at = |position_in_list: usize| {
-            let found = directory.and_then(|rows| rows.nth(position_in_list as u64)).expect("every row count has a leaf");
+            let found = directory
+                .and_then(|rows| rows.nth(position_in_list as u64))
+                .expect("every row count has a leaf");
             let (key, body, row) = found;
-            LeafRef::decode(&key, body, row).expect("directory rows are validated on open or written by this store")
+            LeafRef::decode(&key, body, row)
+                .expect("directory rows are validated on open or written by this store")
         };
         let position_in_list = last_where(sums.len(), |at| {
             self.rank_from_leaf_rows(table, sums.prefix_sum(at), &leaf_ref_at(at).first) <= position
         });
         let Some(position_in_list) = position_in_list else { return pending(position) };
         let leaf = self.leaf(&leaf_ref_at(position_in_list), loaded)?;
-        let rank = |at: usize| self.rank_from_leaf_rows(table, sums.prefix_sum(position_in_list) + at as u64, &leaf.key(at));
-        let at = last_where(leaf.rows(), |at| rank(at) <= position).expect("the leaf's first row is at or before the position");
+        let rank = |at: usize| {
+            self.rank_from_leaf_rows(table, sums.prefix_sum(position_in_list) + at as u64, &leaf.key(at))
+        };
+        let at = last_where(leaf.rows(), |at| rank(at) <= position)
+            .expect("the leaf's first row is at or before the position");
         let (key, distance) = (leaf.key(at), position - rank(at));
         let is_live = !self.is_superseded(table, &key);
         if is_live && distance == 0 {
             let (body, row) = decode_trusted_value(leaf.value(at));
-            let row = OwnedRow { row: Bytes::copy_from_slice(row), body: self.external_body_location(table, &key, body) };
+            let row = OwnedRow {
+                row: Bytes::copy_from_slice(row),
+                body: self.external_body_location(table, &key, body),
+            };
             return Ok(Some((key, row)));
         }
         // Only pending rows lie between this row of the leaf and the next.
@@ -288,7 +319,8 @@ impl Tables {
         loaded: &LoadedLeaves,
         visit: RowRefVisitor<'_>,
     ) -> Result<ControlFlow<()>, MissingLeaf> {
-        let mut cursor = LeafCursor { tables: self, table, leaf: None, remaining: 0..0, reverse, superseded: Vec::new() };
+        let mut cursor =
+            LeafCursor { tables: self, table, leaf: None, remaining: 0..0, reverse, superseded: Vec::new() };
         if let Some(leaf_ref) = leaf_ref.filter(|leaf_ref| *from <= *leaf_ref.last) {
             let leaf = self.leaf(leaf_ref, loaded)?;
             let position_of = |key: &[u8]| leaf.locate(key).unwrap_or_else(|at| at);
@@ -343,7 +375,10 @@ impl Tables {
         for key in self.superseded_in(table, b"", None) {
             let Ok(leaf_row) = self.find_in_leaves(table, &key, &LoadedLeaves::new()) else { continue };
             let (_, row) = leaf_row.expect("a superseded key is in a leaf");
-            let mark = self.rows[&directory_of(table)].get(&superseded_key(&key)).expect("the marker was just listed").1;
+            let mark = self.rows[&directory_of(table)]
+                .get(&superseded_key(&key))
+                .expect("the marker was just listed")
+                .1;
             assert_eq!(mark, row_hash(&key, &row).to_le_bytes());
         }
     }
@@ -394,7 +429,10 @@ impl LeafCursor<'_> {
             }
             if self.superseded.binary_search(&key).is_err() {
                 let (body, row) = decode_trusted_value(leaf.value(at));
-                visit(&key, RowRef { row, body: self.tables.external_body_location(self.table, &key, body) })?;
+                visit(
+                    &key,
+                    RowRef { row, body: self.tables.external_body_location(self.table, &key, body) },
+                )?;
             }
         }
         ControlFlow::Continue(())

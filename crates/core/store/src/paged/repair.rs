@@ -18,8 +18,8 @@ use super::leaf::LeafRow;
 use super::{DIRECTORY, LOST_SEGMENT, PAGED_KEY_BYTES_MAX, directory_of};
 use crate::fields::put_bytes;
 use crate::hash::row_hash;
-use crate::repair::RepairError;
 use crate::record::FetchedRecord;
+use crate::repair::RepairError;
 use crate::rows::encode_value;
 use crate::{BodyError, BodyLocation, ROW_BYTES_MAX, RecordStamp, Store, TableId, Tables};
 
@@ -122,14 +122,18 @@ impl Store {
         at: BodyLocation,
         copy: &FetchedRecord,
     ) -> Result<Option<BodyLocation>, RepairError> {
-        let Some((base, first, last)) = decode_range_request(table, key) else { return Err(RepairError::WrongOwner) };
+        let Some((base, first, last)) = decode_range_request(table, key) else {
+            return Err(RepairError::WrongOwner);
+        };
         let rows = read_rows(&copy.body).ok_or(RepairError::WrongVersion)?;
         let mut tables = self.write();
         let Some(internal) = tables.resolve_location(at) else { return Ok(None) };
         if !tables.is_paged(base) {
             return Ok(None);
         }
-        let leaf_ref = tables.leaf_containing(base, first).filter(|leaf_ref| leaf_ref.at == internal && leaf_ref.last == last);
+        let leaf_ref = tables
+            .leaf_containing(base, first)
+            .filter(|leaf_ref| leaf_ref.at == internal && leaf_ref.last == last);
         let Some(leaf_ref) = leaf_ref else { return Ok(None) };
         tables.replace_corrupt_leaf(base, &leaf_ref, rows)?;
         self.corrupt_files().awaiting_repair.remove(&internal.segment);
@@ -142,7 +146,10 @@ impl Tables {
     /// directory row, and otherwise `key` itself.
     pub(crate) fn repair_request_key(&self, table: TableId, key: &[u8]) -> Vec<u8> {
         let leaf_ref = self.leaf_ref_for_row(table, key);
-        leaf_ref.map_or_else(|| key.to_vec(), |(_, leaf_ref)| encode_range_request(&leaf_ref.first, &leaf_ref.last))
+        leaf_ref.map_or_else(
+            || key.to_vec(),
+            |(_, leaf_ref)| encode_range_request(&leaf_ref.first, &leaf_ref.last),
+        )
     }
 
     fn replace_corrupt_leaf(
@@ -159,9 +166,9 @@ impl Tables {
             let (_, row) = directory.get(&super::superseded_key(key)).expect("the marker was just listed");
             sum.wrapping_add(super::superseded_hash(row).expect("a superseded marker holds a hash"))
         });
-        let hash = rows
-            .iter()
-            .fold(0u128, |sum, (key, value)| sum.wrapping_add(row_hash(key, crate::rows::decode_trusted_value(value).1)));
+        let hash = rows.iter().fold(0u128, |sum, (key, value)| {
+            sum.wrapping_add(row_hash(key, crate::rows::decode_trusted_value(value).1))
+        });
         let count_matches = rows.len() + superseded.len() == leaf_ref.rows as usize;
         if !count_matches || hash != leaf_ref.hash.wrapping_sub(superseded_sum) {
             return Err(RepairError::WrongVersion);
@@ -170,7 +177,11 @@ impl Tables {
         self.replace_leaves(table, std::slice::from_ref(leaf_ref), &build_leaves(rows, false));
         superseded.iter().for_each(|key| self.set_superseded(table, key, None));
         self.paged.get_mut(&table).expect("the table is paged").absent.clear();
-        assert_eq!(before, (self.len(table), self.hash(table)), "repairing a leaf must not change the table's row count or hash");
+        assert_eq!(
+            before,
+            (self.len(table), self.hash(table)),
+            "repairing a leaf must not change the table's row count or hash"
+        );
         Ok(())
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_store::{
-    BodyError, IncomingCheckpoint, MergeStep, OpenError, RewriteStep, Store, StoreConfig, StoreError, Unpaced,
-    generation_dir,
+    BodyError, IncomingCheckpoint, MergeStep, OpenError, RewriteStep, Store, StoreConfig, StoreError,
+    Unpaced, generation_dir,
 };
 
 use crate::support::{HISTORY, KEYS, StoreFixture, body, check, identity, rows_of, small_config};
@@ -46,8 +46,10 @@ fn any_flipped_bit_of_the_manifest_is_repaired_from_its_copy() {
     let (path, len) = files(&disk, "/manifest").remove(0);
     for offset in 0..len {
         flip(&disk, &path, offset);
-        let open =
-            || Store::open(Arc::new(disk.clone()), uncached_config(), identity(1), 0).expect("the store opens from the manifest's copy");
+        let open = || {
+            Store::open(Arc::new(disk.clone()), uncached_config(), identity(1), 0)
+                .expect("the store opens from the manifest's copy")
+        };
         let (store, opened) = open();
         let repaired = opened.repaired.expect("the repair is reported");
         assert!(repaired.contains(&path), "{repaired}");
@@ -74,7 +76,8 @@ fn flipped_manifest_bit_fails_open_if_copy_is_corrupt_too() {
         }
         flip(&disk, path, offset);
     }
-    Store::open(Arc::new(disk), uncached_config(), identity(1), 0).expect("the store opens once the manifest is intact");
+    Store::open(Arc::new(disk), uncached_config(), identity(1), 0)
+        .expect("the store opens once the manifest is intact");
 }
 
 #[test]
@@ -83,11 +86,14 @@ fn flipped_run_bit_fails_open() {
     let subject = filled_store(&disk);
     let lengths: Vec<_> = subject.store.export().files();
     for (path, _) in files(&disk, "/run-") {
-        let len = lengths.iter().find(|file| path.ends_with(&file.name)).expect("the export lists the run").len;
+        let len =
+            lengths.iter().find(|file| path.ends_with(&file.name)).expect("the export lists the run").len;
         for offset in 0..len {
             flip(&disk, &path, offset);
             match Store::open(Arc::new(disk.clone()), uncached_config(), identity(1), 0).map(|_| ()) {
-                Err(OpenError::Store(StoreError::Corrupt { path: reported_path, .. })) => assert_eq!(reported_path, path),
+                Err(OpenError::Store(StoreError::Corrupt { path: reported_path, .. })) => {
+                    assert_eq!(reported_path, path)
+                }
                 other => panic!("byte {offset} of {path}: {other:?}"),
             }
             flip(&disk, &path, offset);
@@ -142,10 +148,14 @@ fn missing_or_truncated_file_fails_open() {
         let disk = MemoryDisk::new();
         filled_store(&disk);
         let (path, _) = files(&disk, kind).remove(0);
-        disk.open(&path, OpenMode::default()).and_then(|file| file.truncate(20)).expect("the file can be truncated");
+        disk.open(&path, OpenMode::default())
+            .and_then(|file| file.truncate(20))
+            .expect("the file can be truncated");
         let open = || Store::open(Arc::new(disk.clone()), uncached_config(), identity(1), 0).map(|_| ());
         let corrupt = |result: Result<(), OpenError>| match result {
-            Err(OpenError::Store(StoreError::Corrupt { path: reported_path, .. })) => assert_eq!(reported_path, path),
+            Err(OpenError::Store(StoreError::Corrupt { path: reported_path, .. })) => {
+                assert_eq!(reported_path, path)
+            }
             other => panic!("{path}: {other:?}"),
         };
         corrupt(open());
@@ -201,12 +211,15 @@ fn unread_corrupt_file_is_detected_on_export_and_rewritten() {
         assert!(export.files().iter().all(|file| file.name != name), "{name} still exists");
         let target = MemoryDisk::new();
         let mut incoming =
-            IncomingCheckpoint::begin(Arc::new(target.clone()), identity(2), 0, &export.manifest()).expect("the transfer starts");
+            IncomingCheckpoint::begin(Arc::new(target.clone()), identity(2), 0, &export.manifest())
+                .expect("the transfer starts");
         send(&export, &mut incoming).and_then(|()| incoming.finish()).expect("the snapshot is valid");
-        let (store, _) = Store::open(Arc::new(target), uncached_config(), identity(2), 0).expect("the store opens");
+        let (store, _) =
+            Store::open(Arc::new(target), uncached_config(), identity(2), 0).expect("the store opens");
         check(&store, &subject.expected);
         subject.check();
-        let (store, _) = Store::open(Arc::new(disk), uncached_config(), identity(1), 0).expect("the store opens");
+        let (store, _) =
+            Store::open(Arc::new(disk), uncached_config(), identity(1), 0).expect("the store opens");
         check(&store, &subject.expected);
     }
 }
@@ -233,7 +246,8 @@ fn corrupt_segment_is_rewritten_from_cached_records() {
         subject.store.collect_garbage().expect("obsolete files are deleted");
         assert!(files(&disk, "/segment-").iter().all(|(left, _)| *left != path), "{path} still exists");
         subject.check();
-        let (store, _) = Store::open(Arc::new(disk), uncached_config(), identity(1), 0).expect("the store opens");
+        let (store, _) =
+            Store::open(Arc::new(disk), uncached_config(), identity(1), 0).expect("the store opens");
         check(&store, &subject.expected);
     }
 }
@@ -250,9 +264,14 @@ fn runs_about_to_be_dropped_are_not_merged() {
     subject.store.mark_index_for_rebuild();
     while subject.store.reindex_step().expect("the reindex step succeeds") != MergeStep::Done {}
     for _ in 0..2 {
-        assert_eq!(subject.store.merge_step(1, &mut Unpaced).expect("the merge step succeeds"), MergeStep::Idle);
+        assert_eq!(
+            subject.store.merge_step(1, &mut Unpaced).expect("the merge step succeeds"),
+            MergeStep::Idle
+        );
         subject.checkpoint();
-        while subject.store.merge_step(1000, &mut Unpaced).expect("the merge step succeeds") != MergeStep::Idle {}
+        while subject.store.merge_step(1000, &mut Unpaced).expect("the merge step succeeds")
+            != MergeStep::Idle
+        {}
     }
     subject.check();
 }
@@ -280,7 +299,7 @@ fn index_is_rebuilt_while_rows_change() {
     assert!(steps > 1, "the rebuild spans more than one memtable");
     replace_corrupt_files(&mut subject);
     subject.check();
-    let (store, _) =
-        Store::open(Arc::new(disk), uncached_config(), identity(1), 0).expect("the store opens without the corrupt run");
+    let (store, _) = Store::open(Arc::new(disk), uncached_config(), identity(1), 0)
+        .expect("the store opens without the corrupt run");
     check(&store, &subject.expected);
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quorate_store::{MergeStep, RewriteStep, Store, StoreConfig, StoreError, TableId, Unpaced};
 
 use crate::fault_disk::FaultDisk;
-use crate::support::{KEYS, ExpectedRows, StoreFixture, body, check, identity};
+use crate::support::{ExpectedRows, KEYS, StoreFixture, body, check, identity};
 
 fn config() -> StoreConfig {
     StoreConfig {
@@ -92,7 +92,8 @@ fn state_opened_after_kill_survives_power_loss() {
         disk.crash_after(crash_after);
         let result = subject.try_checkpoint();
         let killed = disk.after_kill();
-        let (_, after_kill) = Store::open(Arc::new(killed.clone()), config(), identity(1), 0).expect("the store opens");
+        let (_, after_kill) =
+            Store::open(Arc::new(killed.clone()), config(), identity(1), 0).expect("the store opens");
         for seed in 1..=8 {
             let crashed_disk = Arc::new(killed.after_crash(seed));
             let (_, opened) = Store::open(crashed_disk, config(), identity(1), 0).expect("the store opens");

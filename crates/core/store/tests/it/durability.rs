@@ -118,7 +118,9 @@ fn merged_runs_hold_the_same_rows_and_no_tombstones() {
         }
         subject.remove(KEYS, format!("key/{:03}", (round * 13) % 90).as_bytes());
         subject.checkpoint();
-        while subject.store.merge_step(7, &mut Unpaced).expect("the merge step succeeds") != quorate_store::MergeStep::Idle {}
+        while subject.store.merge_step(7, &mut Unpaced).expect("the merge step succeeds")
+            != quorate_store::MergeStep::Idle
+        {}
         assert!(subject.store.runs() < 8, "{} runs", subject.store.runs());
     }
     subject.check();
@@ -131,7 +133,9 @@ fn merged_runs_hold_the_same_rows_and_no_tombstones() {
     subject.checkpoint();
     drop(subject);
     let (store, _) = Store::open(disk.clone(), aggressive, identity(1), 0).expect("the store opens");
-    while store.merge_step(1000, &mut Unpaced).expect("the merge step succeeds") != quorate_store::MergeStep::Idle {}
+    while store.merge_step(1000, &mut Unpaced).expect("the merge step succeeds")
+        != quorate_store::MergeStep::Idle
+    {}
     assert_eq!(store.runs(), 1);
     let runs = disk.list("store-0000000000000000").expect("the directory can be listed");
     let run = runs.iter().find(|file| file.path.contains("/run-")).expect("one run remains");
@@ -143,7 +147,8 @@ fn merged_runs_hold_the_same_rows_and_no_tombstones() {
 fn invalid_location_is_rejected() {
     let mut subject = StoreFixture::create(Arc::new(MemoryDisk::new()), small_config());
     subject.put(KEYS, b"a", b"row", &body(1, 100));
-    let mut at = subject.store.read().get(KEYS, b"a").and_then(|entry| entry.body).expect("the row has a body");
+    let mut at =
+        subject.store.read().get(KEYS, b"a").and_then(|entry| entry.body).expect("the row has a body");
     for _ in 0..3 {
         subject.put(KEYS, b"b", b"row", &body(2, 30_000));
         subject.checkpoint();

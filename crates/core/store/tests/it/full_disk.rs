@@ -49,7 +49,9 @@ fn partial_run_from_full_disk_is_not_left_behind() {
         subject.checkpoint();
     }
     let first = format!("{}/run-{:016x}", generation_dir(0), 0);
-    disk.open(&first, OpenMode::default()).and_then(|file| file.write_at(&[7; 9], 30)).expect("the run can be corrupted");
+    disk.open(&first, OpenMode::default())
+        .and_then(|file| file.write_at(&[7; 9], 30))
+        .expect("the run can be corrupted");
     (0..4000u64).for_each(|n| subject.put_row(KEYS, &n.to_be_bytes(), &[7; 50]));
     let meta = subject.meta();
     let frozen = subject.store.write().freeze(meta).expect("no memtable is frozen");
@@ -64,10 +66,14 @@ fn partial_run_from_full_disk_is_not_left_behind() {
     while subject.store.reindex_step().expect("the reindex step succeeds") != MergeStep::Done {}
     subject.checkpoint();
     subject.store.collect_garbage().expect("obsolete files are deleted");
-    let listed_names: Vec<String> = subject.store.export().files().into_iter().map(|file| file.name).collect();
+    let listed_names: Vec<String> =
+        subject.store.export().files().into_iter().map(|file| file.name).collect();
     for file in disk.list(&generation_dir(0)).expect("the directory can be listed") {
         let name = file.path.rsplit('/').next().expect("the path has a file name");
-        assert!(name.starts_with("manifest") || listed_names.iter().any(|n| n == name), "{name} is left behind");
+        assert!(
+            name.starts_with("manifest") || listed_names.iter().any(|n| n == name),
+            "{name} is left behind"
+        );
     }
     subject.check();
 }
@@ -103,7 +109,8 @@ fn restarts_do_not_leak_space() {
     let mut used = None;
     // After each restart, writes go to a new segment, which preallocates space.
     for start in 2..7 {
-        (subject.store, _) = Store::open(Arc::new(disk.clone()), small_config(), identity(1), 0).expect("the store opens");
+        (subject.store, _) =
+            Store::open(Arc::new(disk.clone()), small_config(), identity(1), 0).expect("the store opens");
         let before = used.replace(disk.used_bytes()).unwrap_or(0);
         assert!(disk.used_bytes() < before + 32 * 1024, "start {start}: {before}, then {used:?}");
         subject.put(KEYS, b"key", b"row", &body(start, 1000));

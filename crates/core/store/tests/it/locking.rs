@@ -8,7 +8,8 @@ use quorate_store::Store;
 use crate::support::{identity, small_config};
 
 fn new_store() -> Store {
-    Store::create(Arc::new(MemoryDisk::new()), small_config(), identity(1), 0).expect("a store can be created")
+    Store::create(Arc::new(MemoryDisk::new()), small_config(), identity(1), 0)
+        .expect("a store can be created")
 }
 
 #[test]

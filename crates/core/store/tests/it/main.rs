@@ -1,7 +1,7 @@
 //! Tests of the store's public interface: durability, corruption detection and space reclamation.
 
-mod crash;
 mod corruption;
+mod crash;
 mod durability;
 mod fault_disk;
 mod full_disk;

@@ -40,7 +40,11 @@ fn store_holds_200_mib_of_bodies_with_small_memtable_and_cache() {
         }
     }
     let check = |store: &Store, n: u64| {
-        let at = store.read().get(KEYS, &n.to_be_bytes()).and_then(|entry| entry.body).expect("the row has a body");
+        let at = store
+            .read()
+            .get(KEYS, &n.to_be_bytes())
+            .and_then(|entry| entry.body)
+            .expect("the row has a body");
         assert_eq!(store.load(at).expect("the body loads"), body(n, &pattern).concat(), "body {n}");
     };
     (0..BODIES).step_by(13).for_each(|n| check(&store, n));

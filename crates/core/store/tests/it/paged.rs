@@ -6,7 +6,8 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_store::{
-    BodyError, FoldStep, IncomingCheckpoint, MergeStep, OpenError, RewriteStep, Store, StoreConfig, StoreError, Unpaced,
+    BodyError, FoldStep, IncomingCheckpoint, MergeStep, OpenError, RewriteStep, Store, StoreConfig,
+    StoreError, Unpaced,
 };
 
 use crate::fault_disk::FaultDisk;
@@ -53,8 +54,8 @@ fn step() -> impl Strategy<Value = Operation> {
 /// Transfers the checkpoint of `from` into another generation.
 fn transfer_to_generation(from: &Store, disk: &Arc<dyn Disk>, generation: u64) {
     let export = from.export();
-    let mut incoming =
-        IncomingCheckpoint::begin(disk.clone(), identity(1), generation, &export.manifest()).expect("the transfer starts");
+    let mut incoming = IncomingCheckpoint::begin(disk.clone(), identity(1), generation, &export.manifest())
+        .expect("the transfer starts");
     send(&export, &mut incoming).and_then(|()| incoming.finish()).expect("the transfer succeeds");
 }
 
@@ -70,7 +71,9 @@ fn run(steps: Vec<Operation>) {
                     events.put(&key(number), &body(events.index, row), value.as_deref());
                 }
             }
-            Operation::Remove { from, keys } => (from..from + keys).for_each(|number| events.remove(&key(number))),
+            Operation::Remove { from, keys } => {
+                (from..from + keys).for_each(|number| events.remove(&key(number)))
+            }
             Operation::PutAgainAfterRemove { key: number } => {
                 // Within one command, a row that was read once may be changed any number of times.
                 let key = key(number);
@@ -97,14 +100,17 @@ fn run(steps: Vec<Operation>) {
                     }
                 }
             }
-            Operation::Merge => drop(events.store.merge_step(200, &mut Unpaced).expect("the merge step succeeds")),
+            Operation::Merge => {
+                drop(events.store.merge_step(200, &mut Unpaced).expect("the merge step succeeds"))
+            }
             Operation::Rewrite => {
                 let step = events.store.rewrite_step(20_000).expect("the rewrite step succeeds");
                 assert!(!matches!(step, RewriteStep::Corrupt { .. }), "unexpected corruption: {step:?}");
             }
             Operation::Open => {
                 events.checkpoint();
-                let opened = Store::open(disk.clone(), config(), identity(1), generation).expect("the store opens");
+                let opened =
+                    Store::open(disk.clone(), config(), identity(1), generation).expect("the store opens");
                 assert_eq!(
                     opened.1.hashes.get(&EVENTS).copied().unwrap_or(0),
                     events.unpaged.read().hash(EVENTS)
@@ -149,7 +155,8 @@ fn dead_body_is_returned_or_reported_deleted() {
         for number in 0..40 {
             let value = body(round * 100 + number, 1500);
             events.put(&key(number), b"row", Some(&value));
-            let row = events.store.get_row(EVENTS, &key(number)).expect("readable").expect("the row was just put");
+            let row =
+                events.store.get_row(EVENTS, &key(number)).expect("readable").expect("the row was just put");
             locations.push((row.body.expect("the row has a body"), value));
         }
         events.checkpoint();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_store::{BodyError, FoldStep, RewriteStep, Store, StoreConfig, generation_dir};
 
-use crate::paged_support::{EVENTS, PagedFixture, check, unreadable_leaf, config, repair_from_peer};
+use crate::paged_support::{EVENTS, PagedFixture, check, config, repair_from_peer, unreadable_leaf};
 use crate::support::{body, identity};
 
 fn uncached_config() -> StoreConfig {
@@ -162,5 +162,8 @@ fn scrub_detects_corrupt_leaf() {
     let export = local.store.export();
     let corrupt = export.files().iter().filter(|file| export.verify(&file.name).is_err()).count();
     assert_eq!(corrupt, 1);
-    assert!(local.store.verify(EVENTS, b"", 10_000).is_err(), "the rows of a corrupt leaf cannot be verified");
+    assert!(
+        local.store.verify(EVENTS, b"", 10_000).is_err(),
+        "the rows of a corrupt leaf cannot be verified"
+    );
 }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use quorate_disk::Disk;
 use quorate_ids::{LogIndex, Term};
 use quorate_store::{
-    BodyError, CheckpointMeta, MissingLeaf, DurableCheckpoint, FoldStep, MergeStep, RecordOwners, RewriteStep, Store, StoreConfig,
-    StoreError, TableId, Tables, Unpaced,
+    BodyError, CheckpointMeta, DurableCheckpoint, FoldStep, MergeStep, MissingLeaf, RecordOwners,
+    RewriteStep, Store, StoreConfig, StoreError, TableId, Tables, Unpaced,
 };
 
 use crate::support::{ExpectedRows, identity};
@@ -40,7 +40,10 @@ pub struct PagedFixture {
 }
 
 /// Runs `query` as a command would: loads each missing leaf and retries.
-pub fn query_with_loading<T>(store: &Store, mut query: impl FnMut(&mut Tables) -> Result<T, MissingLeaf>) -> T {
+pub fn query_with_loading<T>(
+    store: &Store,
+    mut query: impl FnMut(&mut Tables) -> Result<T, MissingLeaf>,
+) -> T {
     for _ in 0..100 {
         let result = query(&mut store.write());
         match result {
@@ -117,7 +120,8 @@ impl PagedFixture {
     /// Runs all of a member's background work to completion.
     pub fn run_background_work(&mut self) {
         self.fold();
-        while self.store.merge_step(1000, &mut Unpaced).expect("the merge step succeeds") != MergeStep::Idle {}
+        while self.store.merge_step(1000, &mut Unpaced).expect("the merge step succeeds") != MergeStep::Idle {
+        }
         loop {
             match self.store.rewrite_step(100_000).expect("the rewrite step succeeds") {
                 RewriteStep::Idle => return,
@@ -152,11 +156,17 @@ pub fn check(store: &Store, expected: &ExpectedRows) {
     assert!(reversed.iter().rev().eq(&found));
     let keys: Vec<&Vec<u8>> = expected.keys().collect();
     for (position, key) in keys.iter().enumerate().step_by(keys.len() / 23 + 1) {
-        let (nth, row) = store.nth(EVENTS, position as u64).expect("the read succeeds").expect("the position is in range");
+        let (nth, row) =
+            store.nth(EVENTS, position as u64).expect("the read succeeds").expect("the position is in range");
         assert_eq!((&nth, &row), (*key, &found[position].1));
         assert_eq!(store.get_row(EVENTS, key).expect("the read succeeds"), Some(row));
         check_range(store, expected, key, None);
-        check_range(store, expected, &[&key[..], b"\0"].concat(), Some(keys[(position * 7 + 3) % keys.len()]));
+        check_range(
+            store,
+            expected,
+            &[&key[..], b"\0"].concat(),
+            Some(keys[(position * 7 + 3) % keys.len()]),
+        );
     }
     assert_eq!(store.nth(EVENTS, keys.len() as u64).expect("the read succeeds"), None);
 }

@@ -110,7 +110,8 @@ fn corrupt_record_retains_segment_until_repaired() {
         let disk = MemoryDisk::new();
         let (mut subject, peer) = (sparse_store(&disk), sparse_store(&MemoryDisk::new()));
         let key = 20u64.to_be_bytes();
-        let at = subject.store.read().get(KEYS, &key).and_then(|entry| entry.body).expect("the row has a body");
+        let at =
+            subject.store.read().get(KEYS, &key).and_then(|entry| entry.body).expect("the row has a body");
         let path = format!("{}/segment-{:08x}", generation_dir(0), at.segment);
         let file = disk.open(&path, OpenMode::default()).expect("the segment exists");
         let mut byte = [0];
@@ -135,9 +136,17 @@ fn corrupt_record_retains_segment_until_repaired() {
         subject.checkpoint();
         assert!(subject.store.load(at).is_err(), "the segment must be retained");
 
-        let other = peer.store.fetch_record(KEYS, &30u64.to_be_bytes(), None).expect("the read succeeds").expect("the peer has the record");
+        let other = peer
+            .store
+            .fetch_record(KEYS, &30u64.to_be_bytes(), None)
+            .expect("the read succeeds")
+            .expect("the peer has the record");
         assert!(subject.store.repair(KEYS, &key, at, &other).is_err(), "another key's record was accepted");
-        let copy = peer.store.fetch_record(KEYS, &key, stamp).expect("the read succeeds").expect("the peer has the record");
+        let copy = peer
+            .store
+            .fetch_record(KEYS, &key, stamp)
+            .expect("the read succeeds")
+            .expect("the peer has the record");
         let mut wrong = copy.clone();
         match stamp {
             // An intact header identifies the correct body. Rows are not compared then, because members may
@@ -145,13 +154,17 @@ fn corrupt_record_retains_segment_until_repaired() {
             Some(_) => wrong.body = vec![1; copy.body.len()].into(),
             None => wrong.row = b"other".to_vec(),
         }
-        assert!(subject.store.repair(KEYS, &key, at, &wrong).is_err(), "another version's record was accepted");
+        assert!(
+            subject.store.repair(KEYS, &key, at, &wrong).is_err(),
+            "another version's record was accepted"
+        );
         assert!(subject.store.repair(KEYS, &key, at, &copy).expect("the copy matches").is_some());
         subject.check();
         assert!(rewrite(&mut subject).iter().all(|step| matches!(step, RewriteStep::Vacated { .. })));
         subject.checkpoint();
         subject.check();
-        let (store, _) = Store::open(Arc::new(disk), uncached_config(), identity(1), 0).expect("the store opens");
+        let (store, _) =
+            Store::open(Arc::new(disk), uncached_config(), identity(1), 0).expect("the store opens");
         check(&store, &subject.expected);
     }
 }
@@ -168,7 +181,10 @@ fn pinned_readers_load_every_body_during_rewriting() {
                 while !stop.load(Ordering::Relaxed) {
                     let _pin = subject.store.pin();
                     for (key, _, at) in rows_of(&subject.store, HISTORY) {
-                        let found = subject.store.load(at.expect("the row has a body")).expect("a pinned body can be loaded");
+                        let found = subject
+                            .store
+                            .load(at.expect("the row has a body"))
+                            .expect("a pinned body can be loaded");
                         assert_eq!(found[..8], key[..], "loaded the body of another key");
                         loaded.fetch_add(1, Ordering::Relaxed);
                     }

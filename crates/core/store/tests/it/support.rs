@@ -8,8 +8,8 @@ use bytes::Bytes;
 use quorate_disk::Disk;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 use quorate_store::{
-    CheckpointMeta, DurableCheckpoint, RowRef, MemberIdentity, BodyLocation, RecordOwners, Store, StoreConfig, StoreError, TableId,
-    Unpaced,
+    BodyLocation, CheckpointMeta, DurableCheckpoint, MemberIdentity, RecordOwners, RowRef, Store,
+    StoreConfig, StoreError, TableId, Unpaced,
 };
 
 pub const KEYS: TableId = TableId(0x10);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::ClusterId;
 use quorate_store::{
-    Backup, BodyError, CheckpointExport, MemberIdentity, IncomingCheckpoint, ReceiveError, OpenError, RewriteStep, Store, Unpaced,
-    generation_dir,
+    Backup, BodyError, CheckpointExport, IncomingCheckpoint, MemberIdentity, OpenError, ReceiveError,
+    RewriteStep, Store, Unpaced, generation_dir,
 };
 
 use crate::support::{HISTORY, KEYS, StoreFixture, body, check, identity, rows_of, small_config};
@@ -42,7 +42,9 @@ fn backup_installs_in_another_cluster_and_corruption_is_detected() {
     let mut file = export.backup_header().to_vec();
     let head = file.len();
     for exported in export.files() {
-        file.extend(export.read_chunk(&exported.name, 0, usize::MAX).expect("a pinned file can be read").bytes);
+        file.extend(
+            export.read_chunk(&exported.name, 0, usize::MAX).expect("a pinned file can be read").bytes,
+        );
     }
     let open = |bytes: &[u8]| Backup::open(std::io::Cursor::new(bytes.to_vec()));
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
@@ -50,7 +52,10 @@ fn backup_installs_in_another_cluster_and_corruption_is_detected() {
     open(&file)
         .and_then(|backup| backup.install(disk.clone(), other, 1, sender.meta()))
         .expect("the intact backup installs");
-    check(&Store::open(disk, small_config(), other, 1).expect("the installed store opens").0, &sender.expected);
+    check(
+        &Store::open(disk, small_config(), other, 1).expect("the installed store opens").0,
+        &sender.expected,
+    );
     for at in (0..head).step_by(3).chain((head..file.len()).step_by(9973)) {
         assert!(open(&file[..at]).and_then(Backup::verify).is_err(), "truncated at {at}");
         file[at] ^= 1;
@@ -73,7 +78,8 @@ fn a_snapshot_is_installed_while_its_sender_writes_rewrites_and_checkpoints() {
     let stale = receiver.read().get(KEYS, b"stale").and_then(|entry| entry.body).expect("the row has a body");
     let reader = receiver.clone();
 
-    let mut incoming = IncomingCheckpoint::begin(disk.clone(), identity(2), 5, &export.manifest()).expect("the transfer starts");
+    let mut incoming = IncomingCheckpoint::begin(disk.clone(), identity(2), 5, &export.manifest())
+        .expect("the transfer starts");
     // Meanwhile, the sender deletes nearly all of its data.
     for (key, _, at) in rows_of(&sender.store, HISTORY) {
         sender.store.write().remove(HISTORY, &key);
@@ -84,7 +90,8 @@ fn a_snapshot_is_installed_while_its_sender_writes_rewrites_and_checkpoints() {
             sender.store.write().retire(at.expect("the row has a body"));
         }
     }
-    while !matches!(sender.store.rewrite_step(100_000).expect("the rewrite step succeeds"), RewriteStep::Idle) {
+    while !matches!(sender.store.rewrite_step(100_000).expect("the rewrite step succeeds"), RewriteStep::Idle)
+    {
         sender.checkpoint();
     }
     sender.checkpoint();
@@ -115,7 +122,8 @@ fn a_transfer_resumes_after_a_restart_of_the_receiver() {
     let sender = filled_store(Arc::new(MemoryDisk::new()));
     let export = sender.store.export();
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-    let mut incoming = IncomingCheckpoint::begin(disk.clone(), identity(2), 1, &export.manifest()).expect("the transfer starts");
+    let mut incoming = IncomingCheckpoint::begin(disk.clone(), identity(2), 1, &export.manifest())
+        .expect("the transfer starts");
     let all = incoming.missing().1;
     for file in &all[..3] {
         let chunk = export.read_chunk(&file.name, 0, usize::MAX).expect("the file can be read");
@@ -126,7 +134,8 @@ fn a_transfer_resumes_after_a_restart_of_the_receiver() {
     assert_eq!(incoming.missing(), (100, all[3..].to_vec()));
     drop(incoming);
 
-    let mut incoming = IncomingCheckpoint::begin(disk.clone(), identity(2), 1, &export.manifest()).expect("the transfer resumes");
+    let mut incoming = IncomingCheckpoint::begin(disk.clone(), identity(2), 1, &export.manifest())
+        .expect("the transfer resumes");
     assert_eq!(incoming.missing(), (0, all[3..].to_vec()));
     assert!(matches!(incoming.finish(), Err(ReceiveError::Incomplete { .. })));
     let unfinished = Store::open(disk.clone(), small_config(), identity(2), 1).map(|_| ());
@@ -145,13 +154,18 @@ fn unused_received_generation_is_removed_despite_pins() {
     let export = sender.store.export();
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
     let receiver = Store::create(disk.clone(), small_config(), identity(2), 1).expect("the store is created");
-    let mut incoming = IncomingCheckpoint::begin(disk.clone(), identity(2), 2, &export.manifest()).expect("the transfer starts");
+    let mut incoming = IncomingCheckpoint::begin(disk.clone(), identity(2), 2, &export.manifest())
+        .expect("the transfer starts");
     send(&export, &mut incoming).expect("the transfer succeeds");
     incoming.finish().expect("the transfer is committed");
     let _reader = receiver.pin();
-    assert!(receiver.remove_generation(2).expect("the generation is removed"), "an unused generation has no readers");
+    assert!(
+        receiver.remove_generation(2).expect("the generation is removed"),
+        "an unused generation has no readers"
+    );
     assert!(disk.list(&generation_dir(2)).expect("the directory can be listed").is_empty());
-    IncomingCheckpoint::begin(disk, identity(2), 2, &export.manifest()).expect("the generation can be received again");
+    IncomingCheckpoint::begin(disk, identity(2), 2, &export.manifest())
+        .expect("the generation can be received again");
 }
 
 #[test]
@@ -164,7 +178,8 @@ fn invalid_manifests_and_chunks_are_rejected() {
     assert!(matches!(other, Err(ReceiveError::WrongCluster { found: 7, expected: 8 })));
     assert!(IncomingCheckpoint::begin(disk.clone(), identity(2), 1, &export.manifest()[..50]).is_err());
 
-    let mut incoming = IncomingCheckpoint::begin(disk, identity(2), 1, &export.manifest()).expect("the transfer starts");
+    let mut incoming =
+        IncomingCheckpoint::begin(disk, identity(2), 1, &export.manifest()).expect("the transfer starts");
     let file = incoming.missing().1.remove(0);
     let chunk = export.read_chunk(&file.name, 0, 50).expect("the chunk can be read");
     let mut corrupt = chunk.clone();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_disk::{Disk, MemoryDisk, RealDisk};
 use quorate_ids::{Incarnation, LogIndex, Term};
-use quorate_wal::{Config, MemberIdentity, WalPosition, WalRecord, Wal, WalError};
+use quorate_wal::{Config, MemberIdentity, Wal, WalError, WalPosition, WalRecord};
 
 use crate::fault_disk::FaultDisk;
 use crate::model::{IDENTITY, WalModel, entry, restart, small_config, vote};

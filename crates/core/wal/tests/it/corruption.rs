@@ -3,9 +3,9 @@
 
 use quorate_disk::{Disk, OpenMode};
 use quorate_ids::{ClusterId, LogIndex, MemberId, Term};
-use quorate_wal::{Config, MemberIdentity, WalRecord, RecoveredWal, Wal, WalError};
+use quorate_wal::{Config, MemberIdentity, RecoveredWal, Wal, WalError, WalRecord};
 
-use crate::fault_disk::{SeededRng, FaultDisk};
+use crate::fault_disk::{FaultDisk, SeededRng};
 use crate::model::{IDENTITY, WalModel, create_with_spare, entry, restart, small_config, vote};
 
 const MARK_BYTES: usize = 40;
@@ -26,7 +26,8 @@ fn marked_log() -> (FaultDisk, Vec<WalRecord>, LogIndex, (String, usize)) {
     wal.mark().unwrap();
     let stats = wal.stats();
     assert!(stats.segments >= 3 && stats.first_index > LogIndex(1), "{stats:?}");
-    let end = Wal::open(disk.shared(), small_config(), None).unwrap().1.end.0 % small_config().segment_size_bytes;
+    let end =
+        Wal::open(disk.shared(), small_config(), None).unwrap().1.end.0 % small_config().segment_size_bytes;
     let mark = end as usize - MARK_BYTES;
     // The active segment is the one that has a mark followed by zeros at this offset.
     let is_active = |path: &String| {
@@ -43,10 +44,19 @@ fn open(disk: &FaultDisk) -> Result<RecoveredWal, WalError> {
 
 /// Opens a tampered log and asserts that either no record is missing or the error names a file. Returns true
 /// for an error.
-fn assert_complete_or_rejected(disk: &FaultDisk, records: &[WalRecord], released: LogIndex, context: &str) -> bool {
+fn assert_complete_or_rejected(
+    disk: &FaultDisk,
+    records: &[WalRecord],
+    released: LogIndex,
+    context: &str,
+) -> bool {
     match open(disk) {
         Ok(recovered) => {
-            assert_eq!(WalModel::from_records(1, records).difference(&recovered, released), None, "{context}");
+            assert_eq!(
+                WalModel::from_records(1, records).difference(&recovered, released),
+                None,
+                "{context}"
+            );
             false
         }
         Err(WalError::Corrupt { file, .. } | WalError::UnknownFile { file }) => {

@@ -3,10 +3,12 @@
 
 use proptest::prelude::*;
 use quorate_ids::LogIndex;
-use quorate_wal::{Config, WalRecord, Wal, WalError};
+use quorate_wal::{Config, Wal, WalError, WalRecord};
 
-use crate::fault_disk::{SeededRng, FaultDisk, SECTOR_BYTES, UnsyncedWrite};
-use crate::model::{IDENTITY, WalModel, assert_prefix, create_with_spare, entry, restart, small_config, vote};
+use crate::fault_disk::{FaultDisk, SECTOR_BYTES, SeededRng, UnsyncedWrite};
+use crate::model::{
+    IDENTITY, WalModel, assert_prefix, create_with_spare, entry, restart, small_config, vote,
+};
 
 fn open(disk: &FaultDisk) -> (Wal, quorate_wal::RecoveredWal) {
     Wal::open(disk.shared(), small_config(), Some(IDENTITY)).expect("a crash is not reported as corruption")
@@ -28,7 +30,11 @@ fn lose_power_during_batch(direct: bool, last: &[WalRecord]) -> (FaultDisk, Vec<
 
 /// Asserts that recovery returns a prefix of `records` and that later appends are durable. Returns the length
 /// of the prefix.
-fn assert_recovers_and_accepts_appends(disk: &FaultDisk, records: &[WalRecord], acknowledged: usize) -> usize {
+fn assert_recovers_and_accepts_appends(
+    disk: &FaultDisk,
+    records: &[WalRecord],
+    acknowledged: usize,
+) -> usize {
     let (mut wal, recovered) = open(disk);
     let prefix_len = assert_prefix(&recovered, 1, records, acknowledged, LogIndex::ZERO);
     let mut model = records[..prefix_len].to_vec();
@@ -118,7 +124,11 @@ fn power_fails_at_every_byte_of_a_segment_header() {
             let crashed = disk.copy();
             crashed.patch(&write.path, 0, &write.data[..bytes]);
             let (mut wal, recovered) = open(&crashed);
-            assert_eq!(WalModel::from_records(1, &records).difference(&recovered, released), None, "{bytes} bytes");
+            assert_eq!(
+                WalModel::from_records(1, &records).difference(&recovered, released),
+                None,
+                "{bytes} bytes"
+            );
             wal.append(&batch).unwrap();
             assert_eq!(open(&crashed).1.last_index, LogIndex(last + 1), "{bytes} bytes");
         }
@@ -254,7 +264,12 @@ fn crash_repeatedly(seed: u64, direct: bool, starts: usize) {
     // A mark frees all released segments, and no other files may remain.
     wal.mark().unwrap();
     let stats = wal.stats();
-    assert_eq!(history.disk.paths().len(), stats.segments + stats.spare_segments, "{:?}", history.disk.paths());
+    assert_eq!(
+        history.disk.paths().len(),
+        stats.segments + stats.spare_segments,
+        "{:?}",
+        history.disk.paths()
+    );
 }
 
 proptest! {
@@ -329,18 +344,30 @@ fn process_crash_at_every_operation_then_power_failure() {
             let (mut wal, recovered) = Wal::open(disk.shared(), small_config(), Some(IDENTITY)).unwrap();
             records.truncate(recovered.last_index.0 as usize);
             let reported = open(&disk.durable()).1;
-            assert_eq!(WalModel::from_records(1, &records).difference(&reported, LogIndex::ZERO), None, "change {at}");
+            assert_eq!(
+                WalModel::from_records(1, &records).difference(&reported, LogIndex::ZERO),
+                None,
+                "change {at}"
+            );
             for index in records.len() as u64 + 1..=50 {
                 let segments = wal.stats().segments;
                 records.push(entry(index, 2, 1000));
                 wal.append(&records[index as usize - 1..]).unwrap();
                 if wal.stats().segments > segments {
                     let after_power_loss = open(&disk.durable()).1;
-                    assert_eq!(WalModel::from_records(1, &records).difference(&after_power_loss, LogIndex::ZERO), None, "change {at}");
+                    assert_eq!(
+                        WalModel::from_records(1, &records).difference(&after_power_loss, LogIndex::ZERO),
+                        None,
+                        "change {at}"
+                    );
                 }
             }
             let after_power_loss = open(&disk.durable()).1;
-            assert_eq!(WalModel::from_records(1, &records).difference(&after_power_loss, LogIndex::ZERO), None, "change {at}");
+            assert_eq!(
+                WalModel::from_records(1, &records).difference(&after_power_loss, LogIndex::ZERO),
+                None,
+                "change {at}"
+            );
             if !died {
                 break;
             }

@@ -207,7 +207,11 @@ impl FaultDisk {
         let unsynced_writes_of = |(path, id): (&String, &u64)| {
             let writes = inner.contents[id].unsynced.iter();
             writes
-                .map(|(offset, data)| UnsyncedWrite { path: path.clone(), offset: *offset, data: data.clone() })
+                .map(|(offset, data)| UnsyncedWrite {
+                    path: path.clone(),
+                    offset: *offset,
+                    data: data.clone(),
+                })
                 .collect::<Vec<_>>()
         };
         inner.names.iter().flat_map(unsynced_writes_of).collect()
@@ -396,7 +400,8 @@ impl File for FaultFile {
         }
         drop(inner);
         self.with(|contents| {
-            let source = contents.visible.get(start..start + buf.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+            let source =
+                contents.visible.get(start..start + buf.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
             buf.copy_from_slice(source);
             Ok(())
         })

@@ -1,7 +1,7 @@
 //! Tests with a full disk and with a failing disk.
 
 use quorate_ids::LogIndex;
-use quorate_wal::{WalRecord, Wal, WalError};
+use quorate_wal::{Wal, WalError, WalRecord};
 
 use crate::fault_disk::FaultDisk;
 use crate::model::{IDENTITY, WalModel, entry, small_config, vote};

@@ -3,10 +3,10 @@
 #![allow(clippy::disallowed_methods, reason = "tests do not run in the simulator")]
 
 mod basics;
-mod crashes;
 mod corruption;
-mod tail_copies;
+mod crashes;
 mod fault_disk;
 mod full_disk;
 mod misdirected_io;
 mod model;
+mod tail_copies;

@@ -1,7 +1,7 @@
 //! Tests with misdirected writes and bad reads. If the log opens at all, no record may be missing.
 
 use quorate_ids::LogIndex;
-use quorate_wal::{WalRecord, Wal, WalError};
+use quorate_wal::{Wal, WalError, WalRecord};
 
 use crate::fault_disk::FaultDisk;
 use crate::model::{IDENTITY, WalModel, create_with_spare, entry, small_config, vote};
@@ -30,7 +30,11 @@ fn unmarked_log() -> (FaultDisk, FaultDisk, Vec<WalRecord>, LogIndex) {
 fn open_fails(disk: &FaultDisk, records: &[WalRecord], released: LogIndex, context: &str) -> bool {
     match Wal::open(disk.shared(), small_config(), Some(IDENTITY)) {
         Ok((_, recovered)) => {
-            assert_eq!(WalModel::from_records(1, records).difference(&recovered, released), None, "{context}");
+            assert_eq!(
+                WalModel::from_records(1, records).difference(&recovered, released),
+                None,
+                "{context}"
+            );
             false
         }
         Err(WalError::Corrupt { file, .. } | WalError::InconsistentRead { file, .. }) => {
@@ -60,7 +64,8 @@ fn misdirected_last_batch_is_detected() {
             }
             let misdirected = before.copy();
             misdirected.patch(&path, offset, written);
-            rejections += usize::from(open_fails(&misdirected, &records, released, &format!("{path} at {offset}")));
+            rejections +=
+                usize::from(open_fails(&misdirected, &records, released, &format!("{path} at {offset}")));
         }
     }
     assert!(rejections >= 8, "{rejections}");

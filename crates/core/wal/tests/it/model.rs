@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
-use quorate_wal::{Config, HardState, MemberIdentity, WalRecord, RecoveredWal, RestartPoint, Wal, WalError};
+use quorate_wal::{Config, HardState, MemberIdentity, RecoveredWal, RestartPoint, Wal, WalError, WalRecord};
 
 use crate::fault_disk::FaultDisk;
 

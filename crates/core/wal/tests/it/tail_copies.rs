@@ -2,9 +2,9 @@
 //! without a mark.
 
 use quorate_ids::LogIndex;
-use quorate_wal::{WalRecord, Wal, WalError};
+use quorate_wal::{Wal, WalError, WalRecord};
 
-use crate::fault_disk::{SeededRng, FaultDisk};
+use crate::fault_disk::{FaultDisk, SeededRng};
 use crate::model::{IDENTITY, WalModel, entry, small_config, vote};
 
 const BLOCK_BYTES: usize = 4096;

@@ -1,6 +1,6 @@
 //! Tests that an allocation is charged to the thread's current owner until it is freed.
 
-use quorate_sim_allocator::{TrackingAllocator, MemoryOwner, is_installed};
+use quorate_sim_allocator::{MemoryOwner, TrackingAllocator, is_installed};
 
 #[global_allocator]
 static ALLOCATOR: TrackingAllocator = TrackingAllocator;
@@ -23,7 +23,11 @@ fn allocation_is_charged_to_its_first_owner_until_freed() {
         assert!(buffer.iter().all(|byte| *byte == 7));
         buffer
     };
-    assert_eq!((FIRST.live_bytes(), SECOND.live_bytes()), (5000, 0), "a reallocation keeps its original owner");
+    assert_eq!(
+        (FIRST.live_bytes(), SECOND.live_bytes()),
+        (5000, 0),
+        "a reallocation keeps its original owner"
+    );
     let _scope = SECOND.enter();
     drop(buffer);
     assert_eq!((FIRST.live_bytes(), SECOND.live_bytes()), (0, 0));

@@ -1,7 +1,7 @@
 //! Bit rot: flips bits in stored data.
 
 use super::state::InodeId;
-use super::{SimDisk, DiskState};
+use super::{DiskState, SimDisk};
 use crate::rng::Rng;
 
 /// The bytes of a file that are candidates for a bit flip.
@@ -24,7 +24,11 @@ pub struct BitLocation {
 impl SimDisk {
     /// Flips a bit in a file whose path `path_filter` accepts. Returns the path and offset if a bit was
     /// flipped.
-    pub fn flip_random_bit(&self, target: BitRotTarget, path_filter: &dyn Fn(&str) -> bool) -> Option<(String, u64)> {
+    pub fn flip_random_bit(
+        &self,
+        target: BitRotTarget,
+        path_filter: &dyn Fn(&str) -> bool,
+    ) -> Option<(String, u64)> {
         let location = self.choose_bit(target, path_filter)?;
         self.flip(&location).then_some((location.path, location.offset))
     }
@@ -37,7 +41,11 @@ impl SimDisk {
     }
 
     /// Chooses a bit in a file whose path `path_filter` accepts.
-    pub fn choose_bit(&self, target: BitRotTarget, path_filter: &dyn Fn(&str) -> bool) -> Option<BitLocation> {
+    pub fn choose_bit(
+        &self,
+        target: BitRotTarget,
+        path_filter: &dyn Fn(&str) -> bool,
+    ) -> Option<BitLocation> {
         let mut state = self.lock();
         let DiskState { names, inodes, rng, .. } = &mut *state;
         let candidates: Vec<(&String, InodeId)> =

@@ -5,7 +5,7 @@ use std::io;
 use quorate_disk::{DIRECT_ALIGN_BYTES, File};
 
 use super::state::{FileChange, InodeId, SECTOR_BYTES};
-use super::{DiskLatency, DiskStateGuard, SimDisk, DiskState};
+use super::{DiskLatency, DiskState, DiskStateGuard, SimDisk};
 
 /// An open file of a [`SimDisk`].
 pub(super) struct SimFile {
@@ -137,7 +137,11 @@ impl File for SimFile {
         let durable_at = if result.is_ok() { durable_at } else { u64::MAX };
         let inode = state.inodes.get_mut(&self.inode).expect("an open inode exists");
         if written_len > 0 {
-            inode.change(FileChange::Write { data: data[..written_len].to_vec(), offset: at }, issued, durable_at);
+            inode.change(
+                FileChange::Write { data: data[..written_len].to_vec(), offset: at },
+                issued,
+                durable_at,
+            );
         }
         result
     }

@@ -63,8 +63,9 @@ impl FileImage {
     /// Returns the offset of a random non-zero byte. `below(n)` supplies a random number less than `n`.
     pub(super) fn random_nonzero_offset(&self, below: &mut dyn FnMut(u64) -> u64) -> Option<u64> {
         let has_data = |page: &&Arc<Page>| page.iter().any(|byte| *byte != 0);
-        let pages: Vec<usize> =
-            (0..self.pages.len()).filter(|&page_index| self.pages[page_index].as_ref().filter(has_data).is_some()).collect();
+        let pages: Vec<usize> = (0..self.pages.len())
+            .filter(|&page_index| self.pages[page_index].as_ref().filter(has_data).is_some())
+            .collect();
         let mut pick = |count: usize| (count > 0).then(|| below(count as u64) as usize);
         let page_index = pages[pick(pages.len())?];
         let page = self.pages[page_index].as_ref().expect("the chosen page has data");

@@ -12,12 +12,12 @@
 //!
 //! See `state` for what survives a crash.
 
+mod bit_rot;
 mod faults;
 mod file;
 mod image;
 mod silent_faults;
 mod snapshot;
-mod bit_rot;
 mod state;
 
 use std::collections::BTreeMap;
@@ -29,11 +29,11 @@ use quorate_disk::{Disk, File, FileInfo, OpenMode};
 use quorate_sim_allocator::{MemoryOwner, OwnerScope};
 
 use crate::rng::{Ppm, Rng};
+pub use bit_rot::{BitLocation, BitRotTarget};
 pub use faults::{DiskCounts, DiskFaults, DiskLatency};
 use file::SimFile;
 pub use silent_faults::SilentFault;
 pub use snapshot::DiskSnapshot;
-pub use bit_rot::{BitRotTarget, BitLocation};
 use state::{Inode, InodeId, NameChange, Namespace, parent};
 
 /// The way in which a member crashes.

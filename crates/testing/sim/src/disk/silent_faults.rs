@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use super::image::FileImage;
 use super::state::{FileChange, Inode, InodeId, PendingChange};
-use super::{SimDisk, DiskState};
+use super::{DiskState, SimDisk};
 use crate::rng::Rng;
 
 const BLOCK_BYTES: u64 = 4096;
@@ -96,7 +96,9 @@ impl SimDisk {
             SilentFault::MisdirectedWrite => (0, SKIPPED_CALLS_MAX),
             _ if rng.one_in(4) => (0, SKIPPED_CALLS_MAX),
             SilentFault::LostWrite => (BLOCK_BYTES + 1, SKIPPED_LARGE_CALLS_MAX),
-            SilentFault::MisdirectedRead | SilentFault::StaleRead => (2 * BLOCK_BYTES + 1, SKIPPED_LARGE_CALLS_MAX),
+            SilentFault::MisdirectedRead | SilentFault::StaleRead => {
+                (2 * BLOCK_BYTES + 1, SKIPPED_LARGE_CALLS_MAX)
+            }
         };
         let calls_to_skip = rng.below(skip_max);
         state.lies.armed = Some(ArmedFault { fault, bytes_min, calls_to_skip, stale_images, rng });
@@ -202,7 +204,10 @@ impl DiskState {
         let change = FileChange::Write { data: data.to_vec(), offset: rng.between(1, last) * BLOCK_BYTES };
         self.lies.injected = Some(fault);
         self.counts.misdirected_writes += 1;
-        self.inodes.get_mut(&target).expect("every directory entry has an inode").change(change, issued_at, done);
+        self.inodes
+            .get_mut(&target)
+            .expect("every directory entry has an inode")
+            .change(change, issued_at, done);
         true
     }
 
@@ -214,12 +219,16 @@ impl DiskState {
         buf: &mut [u8],
         offset: u64,
     ) -> bool {
-        let Some(ArmedFault { fault, stale_images, mut rng, .. }) = self.lies.take_if_due(path, buf.len(), true) else {
+        let Some(ArmedFault { fault, stale_images, mut rng, .. }) =
+            self.lies.take_if_due(path, buf.len(), true)
+        else {
             return false;
         };
         let end = offset + buf.len() as u64;
         if fault == SilentFault::StaleRead {
-            let Some(image) = stale_images.get(&inode).filter(|image| image.len() >= end) else { return false };
+            let Some(image) = stale_images.get(&inode).filter(|image| image.len() >= end) else {
+                return false;
+            };
             self.counts.stale_reads += 1;
             image.read(buf, offset);
             return true;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::image::FileImage;
-use super::state::{Inode, InodeId, Namespace, DirTree};
-use super::{SimDisk, DiskState};
+use super::state::{DirTree, Inode, InodeId, Namespace};
+use super::{DiskState, SimDisk};
 
 /// All files of a disk at one point in time.
 #[derive(Clone, PartialEq)]
@@ -44,7 +44,8 @@ impl SimDisk {
     pub fn restore(&self, snapshot: &DiskSnapshot) {
         let mut state = self.lock();
         state.names = Namespace::from_tree(snapshot.tree.clone());
-        let inode = |image: &FileImage| Inode { view: image.clone(), durable: image.clone(), ..Inode::default() };
+        let inode =
+            |image: &FileImage| Inode { view: image.clone(), durable: image.clone(), ..Inode::default() };
         state.inodes = snapshot.images.iter().map(|(id, image)| (*id, inode(image))).collect();
         state.epoch += 1;
     }

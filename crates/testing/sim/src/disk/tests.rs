@@ -4,7 +4,8 @@ fn disk(seed: u64) -> SimDisk {
     SimDisk::new(Rng::new(seed), DiskLatency::default(), true)
 }
 
-const CREATE: OpenMode = OpenMode { create: true, create_new: false, read_only: false, direct: false, sync: false };
+const CREATE: OpenMode =
+    OpenMode { create: true, create_new: false, read_only: false, direct: false, sync: false };
 
 fn contents(disk: &SimDisk, path: &str) -> Option<Vec<u8>> {
     let file = disk.open(path, OpenMode::default()).ok()?;

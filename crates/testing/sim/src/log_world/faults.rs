@@ -71,7 +71,8 @@ impl LogWorld {
                     let status = node.replica.as_ref()?.consensus.status();
                     (status.role == Role::Leader).then_some(status.term)
                 };
-                let terms = self.nodes.iter().enumerate().filter_map(|(index, m)| Some((leader_term(m)?, index)));
+                let terms =
+                    self.nodes.iter().enumerate().filter_map(|(index, m)| Some((leader_term(m)?, index)));
                 let Some((_, member)) = terms.max() else { return };
                 PartitionShape::Isolated { member }.apply(&mut self.network, self.plan.members);
                 self.events.after(nanos, LogWorldEvent::HealNetwork);
@@ -84,7 +85,8 @@ impl LogWorld {
     /// Returns the single member of this run whose disk may be corrupted.
     fn choose_corruptible_member(&mut self) -> Option<usize> {
         let members = self.plan.members;
-        (members >= 3).then(|| *self.corruptible_member.get_or_insert_with(|| self.rng.below(members as u64) as usize))
+        (members >= 3)
+            .then(|| *self.corruptible_member.get_or_insert_with(|| self.rng.below(members as u64) as usize))
     }
 
     /// Flips a stored bit.
@@ -114,7 +116,12 @@ impl LogWorld {
 
     /// Schedules a crash of the member after a silent fault at `injected_at`. The member must detect the
     /// fault when it restarts.
-    pub(super) fn schedule_crash_after_silent_fault(&mut self, member: usize, injected_at: u64, fault: SilentFault) {
+    pub(super) fn schedule_crash_after_silent_fault(
+        &mut self,
+        member: usize,
+        injected_at: u64,
+        fault: SilentFault,
+    ) {
         let at = injected_at + 1 + fault.crash_delay_nanos(&mut self.rng);
         let kind = if self.rng.one_in(2) { CrashKind::Power } else { CrashKind::Process };
         let epoch = self.nodes[member].epoch;

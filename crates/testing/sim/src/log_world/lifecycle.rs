@@ -87,11 +87,13 @@ impl LogWorld {
             *self.counts.entry("member: corruption detected and reported").or_default() += 1;
             return Ok(());
         }
-        let is_inconsistent_read = node.has_silent_fault && matches!(error, WalError::InconsistentRead { .. });
+        let is_inconsistent_read =
+            node.has_silent_fault && matches!(error, WalError::InconsistentRead { .. });
         if is_inconsistent_read {
             *self.counts.entry("member: inconsistent read detected").or_default() += 1;
         }
-        let is_expected = node.has_io_errors || is_inconsistent_read || matches!(error, WalError::NoSpace { .. });
+        let is_expected =
+            node.has_io_errors || is_inconsistent_read || matches!(error, WalError::NoSpace { .. });
         ensure!(is_expected, "member {member} failed to start: {error}");
         self.events.after(500_000_000, LogWorldEvent::Restart { member });
         Ok(())
@@ -102,7 +104,8 @@ impl LogWorld {
         let identity =
             MemberIdentity { cluster: ClusterId(7), member: member_id(member), incarnation: Incarnation(9) };
         let voters: Vec<MemberId> = (0..self.plan.members).map(member_id).collect();
-        let membership = Membership::new(voters, Vec::new()).expect("the number of voters is within the limit");
+        let membership =
+            Membership::new(voters, Vec::new()).expect("the number of voters is within the limit");
         let mut restored = RestoredState::bootstrap(membership);
         let wal_config = self.wal_config();
         let exists = Wal::exists(&*disk, &wal_config)
@@ -153,7 +156,11 @@ impl LogWorld {
 
     /// Handles a member that has less than the leader knows it acknowledged. The member stays down, so that
     /// the loss cannot affect the cluster.
-    pub(super) fn on_lost_entries(&mut self, member: usize, error: &quorate_consensus::StepError) -> CheckResult {
+    pub(super) fn on_lost_entries(
+        &mut self,
+        member: usize,
+        error: &quorate_consensus::StepError,
+    ) -> CheckResult {
         let now = self.events.now();
         self.trace(|| format!("m{member} lost acknowledged entries: {error}"));
         let node = &mut self.nodes[member];

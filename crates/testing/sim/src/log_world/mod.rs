@@ -23,7 +23,7 @@ use quorate_consensus::{
     Config, Consensus, Entry, EntryKind, HardState, Membership, Message, RestoredState, Role,
 };
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
-use quorate_wal::{MemberIdentity, WalRecord, Wal, WalError};
+use quorate_wal::{MemberIdentity, Wal, WalError, WalRecord};
 
 use crate::disk::{CrashKind, DiskFaults, DiskLatency, SilentFault, SimDisk};
 use crate::events::{EventHash, EventQueue};

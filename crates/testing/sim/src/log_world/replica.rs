@@ -92,7 +92,11 @@ impl LogWorld {
             }
             if let Some(change) = ready.role_change.filter(|change| change.role == Role::Leader) {
                 let first = *self.leaders.entry(change.term).or_insert(member);
-                ensure!(first == member, "members {first} and {member} are both leader in term {}", change.term);
+                ensure!(
+                    first == member,
+                    "members {first} and {member} are both leader in term {}",
+                    change.term
+                );
             }
             replica.next.ready = Some(ready.number);
             replica.next.must_sync |= ready.must_sync;
@@ -172,7 +176,8 @@ impl LogWorld {
                 self.events.at(at, LogWorldEvent::Crash { member, epoch, kind, down_nanos });
             }
         }
-        self.events.at(done, LogWorldEvent::Written { member, epoch, ready, term, end, messages: batch.messages });
+        self.events
+            .at(done, LogWorldEvent::Written { member, epoch, ready, term, end, messages: batch.messages });
         Ok(())
     }
 
@@ -207,7 +212,8 @@ impl LogWorld {
             );
             replica.applied = entry.index;
             replica.consensus.applied(entry.index);
-            let previous = self.committed.entry(entry.index).or_insert_with(|| (entry.term, entry.data.clone()));
+            let previous =
+                self.committed.entry(entry.index).or_insert_with(|| (entry.term, entry.data.clone()));
             ensure!(
                 *previous == (entry.term, entry.data.clone()),
                 "committed prefixes disagree: member {member} has an entry at index {} (term {}) that \

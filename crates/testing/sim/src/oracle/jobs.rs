@@ -10,8 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_models::EntryTimestamps;
 use quorate_models::jobs::import::{ImportBatch, ImportedObject};
 use quorate_models::jobs::{
-    JobsAction, AssignAttempt, Command, AccessDenied, HistoryItem, Identity, JobSpec, ProcessLimits, Name, NewCron, ObjectNumber, ProcessOutcome, JobsPolicy,
-    JobsRejection, JobsResult, ProcessState, ObjectKind, Selection,
+    AccessDenied, AssignAttempt, Command, HistoryItem, Identity, JobSpec, JobsAction, JobsPolicy,
+    JobsRejection, JobsResult, Name, NewCron, ObjectKind, ObjectNumber, ProcessLimits, ProcessOutcome,
+    ProcessState, Selection,
 };
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
@@ -118,7 +119,8 @@ impl JobsOracle {
     }
 
     fn next_number(&mut self) -> ObjectNumber {
-        self.last_number = self.last_number.max(quorate_models::jobs::number_at(quorate_ids::WallTime(self.now)).0);
+        self.last_number =
+            self.last_number.max(quorate_models::jobs::number_at(quorate_ids::WallTime(self.now)).0);
         self.last_number += 1;
         ObjectNumber(self.last_number)
     }
@@ -128,7 +130,11 @@ impl JobsOracle {
         self.execute(command, stamps).unwrap_or_else(JobsResult::Rejected)
     }
 
-    fn execute(&mut self, Command { sender: caller, action }: &Command, stamps: &EntryTimestamps) -> Result<JobsResult, JobsRejection> {
+    fn execute(
+        &mut self,
+        Command { sender: caller, action }: &Command,
+        stamps: &EntryTimestamps,
+    ) -> Result<JobsResult, JobsRejection> {
         if let JobsAction::Bootstrap { .. } = action {
             self.has_owner = true;
             return Ok(JobsResult::Done);
@@ -151,14 +157,17 @@ impl JobsOracle {
                 }
                 let number = self.next_number();
                 let (id, kind) = (executor.id, executor.kind.clone());
-                let executor =
-                    (executor.name.clone(), ReferenceExecutor { number, id, kind, approved: false, lease_expiry: None });
+                let executor = (
+                    executor.name.clone(),
+                    ReferenceExecutor { number, id, kind, approved: false, lease_expiry: None },
+                );
                 self.executors.extend([executor]);
                 Ok(JobsResult::Stored(number))
             }
             JobsAction::SetExecutorApproval { name, approved, .. } => {
                 self.require_owner(*caller)?;
-                let executor = self.executors.get_mut(name).ok_or(JobsRejection::NotFound(ObjectKind::Executor))?;
+                let executor =
+                    self.executors.get_mut(name).ok_or(JobsRejection::NotFound(ObjectKind::Executor))?;
                 executor.approved = *approved;
                 Ok(JobsResult::Done)
             }
@@ -202,7 +211,10 @@ impl JobsOracle {
             JobsAction::AddCron(new) => {
                 self.require_member(*caller)?;
                 let number = self.next_number();
-                self.crons.insert(number, ReferenceCron { spec: new.clone(), next: new.next_run_ns, previous: None });
+                self.crons.insert(
+                    number,
+                    ReferenceCron { spec: new.clone(), next: new.next_run_ns, previous: None },
+                );
                 Ok(JobsResult::Stored(number))
             }
             JobsAction::FireCron { cron, planned, next: next_number } => {
@@ -217,7 +229,12 @@ impl JobsOracle {
         }
     }
 
-    fn execute_maintenance(&mut self, caller: Identity, action: &JobsAction, stamps: &EntryTimestamps) -> Result<JobsResult, JobsRejection> {
+    fn execute_maintenance(
+        &mut self,
+        caller: Identity,
+        action: &JobsAction,
+        stamps: &EntryTimestamps,
+    ) -> Result<JobsResult, JobsRejection> {
         match action {
             JobsAction::SetPolicy(policy) => {
                 self.policy = *policy;
@@ -229,8 +246,9 @@ impl JobsOracle {
                 self.written = (*through as usize).clamp(self.written, self.history.len())
             }
             JobsAction::RenewLease => {
-                let is_busy =
-                    |executor: &ReferenceExecutor| executor.id == caller && !self.processes_running_on(executor.number).is_empty();
+                let is_busy = |executor: &ReferenceExecutor| {
+                    executor.id == caller && !self.processes_running_on(executor.number).is_empty()
+                };
                 if let Some((name, _)) = self.executors.iter().find(|(_, executor)| is_busy(executor)) {
                     self.renew(&name.clone(), stamps);
                 }
@@ -268,7 +286,9 @@ impl JobsOracle {
         self.imported = batch.after + batch.items.len() as u64;
         let has_colony = self.colony.is_some();
         for item in batch.items.iter().flatten().filter(|_| has_colony) {
-            let ImportedObject::Process(run) = &item.object else { unreachable!("simulated clients import only processes") };
+            let ImportedObject::Process(run) = &item.object else {
+                unreachable!("simulated clients import only processes")
+            };
             let number = self.add_process(&run.job, None, Vec::new(), stamps);
             let executor = self.executors.get(&run.executor).map(|executor| executor.number);
             let process = self.processes.get_mut(&number).expect("the process was just added");
@@ -291,8 +311,9 @@ impl JobsOracle {
 
     /// Returns the processes that `executor` is running, in the order in which they started.
     fn processes_running_on(&self, executor: ObjectNumber) -> Vec<ObjectNumber> {
-        let mut numbers =
-            self.find_processes(|process| process.state == ProcessState::Running && process.executor == Some(executor));
+        let mut numbers = self.find_processes(|process| {
+            process.state == ProcessState::Running && process.executor == Some(executor)
+        });
         numbers.sort_by_key(|number| self.processes[number].started);
         numbers
     }
@@ -320,7 +341,10 @@ impl JobsOracle {
 
     fn require_owner(&self, caller: Identity) -> Result<(), JobsRejection> {
         match self.colony {
-            None => Err(AccessDenied::NoColony(Name::try_from("colony").expect("the name is short enough")).into()),
+            None => {
+                Err(AccessDenied::NoColony(Name::try_from("colony").expect("the name is short enough"))
+                    .into())
+            }
             Some(owner) if owner == caller => Ok(()),
             Some(_) => Err(AccessDenied::NotColonyOwner.into()),
         }
@@ -338,11 +362,25 @@ impl JobsOracle {
         }
     }
 
-    fn require_process_and_member(&self, process: ObjectNumber, caller: Identity) -> Result<Name, JobsRejection> {
-        if self.processes.contains_key(&process) { self.require_member(caller) } else { Err(JobsRejection::NoProcess) }
+    fn require_process_and_member(
+        &self,
+        process: ObjectNumber,
+        caller: Identity,
+    ) -> Result<Name, JobsRejection> {
+        if self.processes.contains_key(&process) {
+            self.require_member(caller)
+        } else {
+            Err(JobsRejection::NoProcess)
+        }
     }
 
-    fn add_process(&mut self, job: &JobSpec, graph: Option<ObjectNumber>, parents: Vec<ObjectNumber>, stamps: &EntryTimestamps) -> ObjectNumber {
+    fn add_process(
+        &mut self,
+        job: &JobSpec,
+        graph: Option<ObjectNumber>,
+        parents: Vec<ObjectNumber>,
+        stamps: &EntryTimestamps,
+    ) -> ObjectNumber {
         let number = self.next_number();
         let day = 86_400 * NANOS_PER_SECOND as i64;
         let process = ReferenceProcess {
@@ -438,7 +476,9 @@ impl JobsOracle {
         let graph = self.processes[&number].graph;
         let has_children = self.processes.values().any(|process| process.parents.contains(&number));
         if state == ProcessState::Failed && has_children {
-            for require_member in self.find_processes(|process| process.graph == graph && process.state == ProcessState::Waiting) {
+            for require_member in self
+                .find_processes(|process| process.graph == graph && process.state == ProcessState::Waiting)
+            {
                 self.end(require_member, ProcessState::Failed);
             }
         }
@@ -457,7 +497,8 @@ impl JobsOracle {
 
     fn fire(&mut self, number: ObjectNumber, planned: u64, next_number: u64, stamps: &EntryTimestamps) {
         let Some(cron) = self.crons.get(&number).filter(|cron| cron.next == planned).cloned() else { return };
-        let waits = cron.spec.waits_for_previous && cron.previous.is_some_and(|graph| !self.is_graph_finished(graph));
+        let waits =
+            cron.spec.waits_for_previous && cron.previous.is_some_and(|graph| !self.is_graph_finished(graph));
         let (next_number, previous) = if waits {
             (0, cron.previous)
         } else {
@@ -470,7 +511,8 @@ impl JobsOracle {
     fn expire(&mut self, stamps: &EntryTimestamps) {
         for _ in 0..EXPIRED_MAX {
             let timed = self.processes.iter().filter(|(_, process)| process.deadline != 0);
-            let processes = timed.map(|(number, process)| (process.deadline, DeadlineKind::ReferenceProcess, *number));
+            let processes =
+                timed.map(|(number, process)| (process.deadline, DeadlineKind::ReferenceProcess, *number));
             let leases = self
                 .executors
                 .values()
@@ -491,7 +533,9 @@ impl JobsOracle {
                         .filter(|executor| executor.number == number)
                         .for_each(|executor| executor.lease_expiry = None);
                     if self.policy.lease_secs > 0 {
-                        self.processes_running_on(number).into_iter().for_each(|process| self.time_out(process, stamps));
+                        self.processes_running_on(number)
+                            .into_iter()
+                            .for_each(|process| self.time_out(process, stamps));
                     }
                 }
             }

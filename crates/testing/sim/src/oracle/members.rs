@@ -82,7 +82,8 @@ impl MembersOracle {
     fn execute(&mut self, index: LogIndex, request: &MembershipRequest) -> bool {
         match request {
             MembershipRequest::Add { id, name, peer_urls, is_learner } => {
-                let is_duplicate = self.members.values().any(|m| m.urls.iter().any(|url| peer_urls.contains(url)));
+                let is_duplicate =
+                    self.members.values().any(|m| m.urls.iter().any(|url| peer_urls.contains(url)));
                 if self.members.contains_key(id) || self.removed.contains(id) || is_duplicate {
                     return false;
                 }
@@ -98,7 +99,9 @@ impl MembersOracle {
                 self.members.insert(*id, entry);
                 true
             }
-            MembershipRequest::Join { id, name, incarnation, peer_urls, auto_promote: wants_vote, .. } => {
+            MembershipRequest::Join {
+                id, name, incarnation, peer_urls, auto_promote: wants_vote, ..
+            } => {
                 let is_duplicate = self
                     .members
                     .values()
@@ -172,7 +175,13 @@ impl MembersOracle {
 
     /// Checks the member list and Raft membership that node `node` reports after applying the log up to
     /// `index`.
-    pub fn compare(&mut self, node: usize, index: LogIndex, list: &MemberList, membership: &Membership) -> CheckResult {
+    pub fn compare(
+        &mut self,
+        node: usize,
+        index: LogIndex,
+        list: &MemberList,
+        membership: &Membership,
+    ) -> CheckResult {
         let after = self.history.partition_point(|(changed, _)| *changed <= index);
         let Some((_, expected)) = after.checked_sub(1).and_then(|last| self.history.get(last)) else {
             return Ok(());
@@ -182,17 +191,24 @@ impl MembersOracle {
             list.iter().map(|member| (member.id, (member.is_learner, member.incarnation))).collect();
         let expected_members: BTreeMap<MemberId, (bool, Incarnation)> =
             expected.iter().map(|(id, entry)| (*id, (entry.is_learner, entry.incarnation))).collect();
-        ensure!(actual == expected_members, "m{node} has the members {actual:?} at index {index}, but the log implies {expected_members:?}");
+        ensure!(
+            actual == expected_members,
+            "m{node} has the members {actual:?} at index {index}, but the log implies {expected_members:?}"
+        );
         let ids = |learners: bool| {
             expected.iter().filter(move |(_, entry)| entry.is_learner == learners).map(|(id, _)| *id)
         };
         ensure!(
-            membership.voters.iter().copied().eq(ids(false)) && membership.learners.iter().copied().eq(ids(true)),
+            membership.voters.iter().copied().eq(ids(false))
+                && membership.learners.iter().copied().eq(ids(true)),
             "m{node} has the Raft membership {membership:?} at index {index}, but the log implies \
              {expected_members:?}"
         );
         for (id, removed_at) in self.removed_at.iter().filter(|(_, removed_at)| **removed_at <= index) {
-            ensure!(list.was_removed(*id), "at index {index}, m{node} does not know that {id} was removed at {removed_at}");
+            ensure!(
+                list.was_removed(*id),
+                "at index {index}, m{node} does not know that {id} was removed at {removed_at}"
+            );
         }
         Ok(())
     }

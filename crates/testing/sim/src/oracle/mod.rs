@@ -33,8 +33,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_consensus::{Entry, EntryKind, MembershipEntry};
 use quorate_ids::{LogIndex, RequestOrigin, Revision, Term};
-use quorate_models::keys::{self, Command, KeyEvent, KeysError, OpResult, RangeQuery, RangeResult, KeysResult};
-use quorate_models::{ModelId, EntryTimestamps};
+use quorate_models::keys::{
+    self, Command, KeyEvent, KeysError, KeysResult, OpResult, RangeQuery, RangeResult,
+};
+use quorate_models::{EntryTimestamps, ModelId};
 use quorate_replica::envelope::Envelope;
 use quorate_replica::{MemberList, MembershipRequest};
 
@@ -274,8 +276,10 @@ impl Oracle {
                 if let KeysResult::LeaseExpire { expired, .. } = &reply {
                     self.expired(expired, now)?;
                 }
-                let imported =
-                    matches!((&command, &reply), (keys::Command::EndImport { .. }, KeysResult::Import { .. }));
+                let imported = matches!(
+                    (&command, &reply),
+                    (keys::Command::EndImport { .. }, KeysResult::Import { .. })
+                );
                 self.counts.imports += u64::from(imported);
                 quorate_models::CommandResult::Keys(reply)
             }
@@ -303,14 +307,21 @@ impl Oracle {
             }
             quorate_models::Command::Staged(command) => match self.staged.apply(command, timestamps) {
                 StagingOutcome::Reply(reply) => quorate_models::CommandResult::Staged(reply),
-                StagingOutcome::Complete(model, command) => return self.expected(model, &command, timestamps, now),
+                StagingOutcome::Complete(model, command) => {
+                    return self.expected(model, &command, timestamps, now);
+                }
             },
         }))
     }
 
     /// Records the start of a client's command.
     pub fn started(&mut self, origin: RequestOrigin) {
-        let request = TrackedRequest { floor: self.floor, status: RequestStatus::Pending, is_in_log: false, expected: None };
+        let request = TrackedRequest {
+            floor: self.floor,
+            status: RequestStatus::Pending,
+            is_in_log: false,
+            expected: None,
+        };
         let old = self.started.insert(origin, request);
         assert!(old.is_none(), "the simulator used {origin:?} twice");
     }
@@ -332,7 +343,10 @@ impl Oracle {
                 "{origin:?} was acknowledged at index {index}, but no member committed it"
             )));
         };
-        ensure!(*log_index == index, "{origin:?} was acknowledged at index {index}, but is in the log at index {log_index}");
+        ensure!(
+            *log_index == index,
+            "{origin:?} was acknowledged at index {index}, but is in the log at index {log_index}"
+        );
         if let Some(reply) = reply {
             let (actual, expected_result) = (normalize(reply.clone()), normalize(expected.clone()));
             ensure!(
@@ -437,10 +451,15 @@ impl Oracle {
         }
         let actual = match actual {
             Ok(actual) => actual,
-            Err(KeysError::Compacted { requested, .. }) if requested.0 < self.reference.compacted() => return Ok(()),
+            Err(KeysError::Compacted { requested, .. }) if requested.0 < self.reference.compacted() => {
+                return Ok(());
+            }
             Err(KeysError::FutureRevision { requested, current }) if requested > current => {
                 let stale = floor.filter(|floor| current < floor.revision);
-                ensure!(stale.is_none(), "member {member} reports {current} as the newest revision after {stale:?} was observed");
+                ensure!(
+                    stale.is_none(),
+                    "member {member} reports {current} as the newest revision after {stale:?} was observed"
+                );
                 return Ok(());
             }
             Err(error) => return Err(Violation(format!("member {member} rejected {query:?}: {error}"))),
@@ -478,7 +497,10 @@ impl Oracle {
     pub fn hash(&mut self, member: usize, index: LogIndex, hash: u128) -> CheckResult {
         let (first, first_member) = *self.hashes.entry(index).or_insert((hash, member));
         self.counts.hashes_compared += u64::from(first_member != member);
-        ensure!(first == hash, "members {first_member} and {member} have different tables at applied index {index}");
+        ensure!(
+            first == hash,
+            "members {first_member} and {member} have different tables at applied index {index}"
+        );
         Ok(())
     }
 

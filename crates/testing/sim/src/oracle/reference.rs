@@ -12,9 +12,9 @@ use quorate_ids::{Revision, Term};
 use quorate_models::AuthRevision;
 use quorate_models::accounts::UsersChange;
 use quorate_models::keys::{
-    Command, Compare, CompareOp, CompareTarget, DeleteRange, DeleteResult, KeyEvent, EventKind, ImportedChange,
-    KeyMeta, KeyValue, KeysError, MovePrefix, Op, OpResult, Put, PutResult, RangeEnd, RangeQuery, RangeResult, KeysResult,
-    SortOrder, SortTarget, Txn, TxnResult, Value,
+    Command, Compare, CompareOp, CompareTarget, DeleteRange, DeleteResult, EventKind, ImportedChange,
+    KeyEvent, KeyMeta, KeyValue, KeysError, KeysResult, MovePrefix, Op, OpResult, Put, PutResult, RangeEnd,
+    RangeQuery, RangeResult, SortOrder, SortTarget, Txn, TxnResult, Value,
 };
 
 #[derive(Clone)]
@@ -209,7 +209,9 @@ impl KeysReference {
             KeysResult::Txn(reply) => KeysResult::Txn(TxnResult { revision, ..reply }),
             KeysResult::Move { moved, replaced, .. } => KeysResult::Move { revision, moved, replaced },
             KeysResult::Compact { .. } => KeysResult::Compact { revision },
-            KeysResult::LeaseGrant { id, ttl_seconds, .. } => KeysResult::LeaseGrant { revision, id, ttl_seconds },
+            KeysResult::LeaseGrant { id, ttl_seconds, .. } => {
+                KeysResult::LeaseGrant { revision, id, ttl_seconds }
+            }
             KeysResult::LeaseRevoke { .. } => KeysResult::LeaseRevoke { revision },
             KeysResult::LeaseExpire { expired, .. } => KeysResult::LeaseExpire { revision, expired },
             KeysResult::Alarm { .. } => KeysResult::Alarm { revision },
@@ -256,7 +258,9 @@ impl KeysReference {
     }
 
     fn validate_put(&self, put: &Put) -> Option<KeysError> {
-        if (put.ignore_value || put.ignore_lease) && self.version_at(&put.key, self.write_revision()).is_none() {
+        if (put.ignore_value || put.ignore_lease)
+            && self.version_at(&put.key, self.write_revision()).is_none()
+        {
             return Some(KeysError::KeyNotFound);
         }
         (put.lease != 0 && !self.leases.contains_key(&put.lease))
@@ -288,7 +292,9 @@ impl KeysReference {
                 KeysResult::LeaseExpire { revision, expired }
             }
             Command::Alarm { .. } => KeysResult::Alarm { revision },
-            Command::Import(_) | Command::EndImport { .. } => unreachable!("import commands are handled earlier"),
+            Command::Import(_) | Command::EndImport { .. } => {
+                unreachable!("import commands are handled earlier")
+            }
             Command::ChangeUsers { change: execute, .. } => {
                 self.auth_revision.0 += 1;
                 match execute {
@@ -426,14 +432,17 @@ impl KeysReference {
     }
 
     fn previous(&self, key: &Bytes, is_requested: bool) -> Option<KeyValue> {
-        (is_requested && self.version_at(key, self.write_revision()).is_some()).then(|| self.kv(key, self.write_revision(), false))
+        (is_requested && self.version_at(key, self.write_revision()).is_some())
+            .then(|| self.kv(key, self.write_revision(), false))
     }
 
     fn put(&mut self, put: &Put) -> PutResult {
         let reply = PutResult { revision: Revision::ZERO, previous: self.previous(&put.key, put.prev_kv) };
         let old = self.version_at(&put.key, self.write_revision()).cloned();
         let meta = KeyMeta {
-            create_revision: old.as_ref().map_or(Revision(self.write_revision()), |old| old.meta.create_revision),
+            create_revision: old
+                .as_ref()
+                .map_or(Revision(self.write_revision()), |old| old.meta.create_revision),
             mod_revision: Revision(self.write_revision()),
             version: old.as_ref().map_or(1, |old| old.meta.version + 1),
             lease: if put.ignore_lease { old.as_ref().map_or(0, |old| old.meta.lease) } else { put.lease },
@@ -445,7 +454,11 @@ impl KeysReference {
         let previous = self.previous(&put.key, true);
         self.keys.entry(put.key.clone()).or_default().push(KeyVersion { meta, value: Some(value.clone()) });
         let kv = KeyValue { key: put.key.clone(), meta, value: Value::Inline(value) };
-        self.events.entry(self.pending_revision).or_default().push(KeyEvent { kind: EventKind::Put, kv, previous });
+        self.events.entry(self.pending_revision).or_default().push(KeyEvent {
+            kind: EventKind::Put,
+            kv,
+            previous,
+        });
         reply
     }
 
@@ -454,7 +467,11 @@ impl KeysReference {
         let meta = KeyMeta { mod_revision: Revision(self.write_revision()), ..KeyMeta::default() };
         self.keys.entry(key.clone()).or_default().push(KeyVersion { meta, value: None });
         let kv = KeyValue { key: key.clone(), meta, value: Value::Absent };
-        self.events.entry(self.pending_revision).or_default().push(KeyEvent { kind: EventKind::Delete, kv, previous });
+        self.events.entry(self.pending_revision).or_default().push(KeyEvent {
+            kind: EventKind::Delete,
+            kv,
+            previous,
+        });
     }
 
     fn delete(&mut self, delete: &DeleteRange) -> DeleteResult {
@@ -476,7 +493,9 @@ impl KeysReference {
                 Op::DeleteRange(delete) => OpResult::DeleteRange(self.delete(delete)),
                 Op::Txn(txn) => OpResult::Txn(self.txn(txn)),
                 Op::Range(query) => {
-                    let reply = self.range(query, self.write_revision()).expect("invalid ranges are rejected before any change");
+                    let reply = self
+                        .range(query, self.write_revision())
+                        .expect("invalid ranges are rejected before any change");
                     OpResult::Range(RangeResult { revision: Revision::ZERO, ..reply })
                 }
             })
@@ -541,7 +560,8 @@ mod tests {
             panic!("a put returns a put result")
         };
         assert_eq!(second.previous.unwrap().meta.version, 1);
-        let KeysResult::DeleteRange(deletion) = reference.apply(&Command::DeleteRange(delete("b")), Term(1)) else {
+        let KeysResult::DeleteRange(deletion) = reference.apply(&Command::DeleteRange(delete("b")), Term(1))
+        else {
             panic!()
         };
         assert_eq!((deletion.revision, deletion.deleted), (Revision(3), 0));
@@ -549,7 +569,10 @@ mod tests {
         assert_eq!(reference.revision(), 4);
         assert_eq!(reference.events_at(4)[0].kind, EventKind::Delete);
         reference.apply(&put("a", "3"), Term(1));
-        assert_eq!(reference.version_at(&Bytes::from_static(b"a"), 5).unwrap().meta.create_revision, Revision(5));
+        assert_eq!(
+            reference.version_at(&Bytes::from_static(b"a"), 5).unwrap().meta.create_revision,
+            Revision(5)
+        );
         assert!(reference.version_at(&Bytes::from_static(b"a"), 4).is_none());
     }
 

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_ids::LogIndex;
 use quorate_models::staged::{
-    BLOBS_MAX, COMMAND_BYTES_MAX, Command, IDLE_TIMEOUT_NANOS, CHUNKS_MAX, StagedResult, STAGED_BYTES_MAX,
+    BLOBS_MAX, CHUNKS_MAX, COMMAND_BYTES_MAX, Command, IDLE_TIMEOUT_NANOS, STAGED_BYTES_MAX, StagedResult,
 };
-use quorate_models::{ModelId, EntryTimestamps};
+use quorate_models::{EntryTimestamps, ModelId};
 
 /// The outcome of applying a log entry of the staged model.
 pub enum StagingOutcome {
@@ -49,7 +49,10 @@ impl StagedReference {
                 if !is_within_limit || self.blobs.len() == BLOBS_MAX || reserved + bytes > STAGED_BYTES_MAX {
                     StagedResult::Full
                 } else {
-                    self.blobs.insert(stamps.index, PartialCommand { bytes, chunks: BTreeMap::new(), last_activity: now });
+                    self.blobs.insert(
+                        stamps.index,
+                        PartialCommand { bytes, chunks: BTreeMap::new(), last_activity: now },
+                    );
                     StagedResult::Begun
                 }
             }
@@ -71,14 +74,18 @@ impl StagedReference {
                 let chunks = self.blobs.remove(&commit.blob).map(|blob| blob.chunks).unwrap_or_default();
                 let is_gapless = chunks.keys().copied().eq(0..chunks.len() as u32);
                 let completed = chunks.into_values().collect::<Vec<_>>().concat();
-                if is_gapless && completed.len() as u64 == commit.bytes && crc32c::crc32c(&completed) == commit.crc {
+                if is_gapless
+                    && completed.len() as u64 == commit.bytes
+                    && crc32c::crc32c(&completed) == commit.crc
+                {
                     self.completed += 1;
                     return StagingOutcome::Complete(commit.model, completed.into());
                 }
                 StagedResult::Lost
             }
             Command::Expire => {
-                let stale = self.blobs.iter().find(|(_, blob)| blob.last_activity + IDLE_TIMEOUT_NANOS <= now);
+                let stale =
+                    self.blobs.iter().find(|(_, blob)| blob.last_activity + IDLE_TIMEOUT_NANOS <= now);
                 if let Some(name) = stale.map(|(name, _)| *name) {
                     self.blobs.remove(&name);
                     self.expired += 1;

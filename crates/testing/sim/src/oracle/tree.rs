@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use quorate_ids::{LogIndex, TreeIndex};
 use quorate_models::EntryTimestamps;
-use quorate_models::tree::{TreeAction, Command, TreeEvent, GetQuery, Node, TreeResult, TreeError, Watch};
+use quorate_models::tree::{Command, GetQuery, Node, TreeAction, TreeError, TreeEvent, TreeResult, Watch};
 
 use super::tree_reference::Reference;
 use super::{CheckResult, Violation, ensure};
@@ -57,7 +57,12 @@ impl TreeOracle {
     }
 
     /// Applies a tree command that was committed at virtual time `now`.
-    pub fn apply(&mut self, command: &Command, stamps: &EntryTimestamps, now: u64) -> CheckResult<TreeResult> {
+    pub fn apply(
+        &mut self,
+        command: &Command,
+        stamps: &EntryTimestamps,
+        now: u64,
+    ) -> CheckResult<TreeResult> {
         if self.states.is_empty() {
             self.states.insert(0, self.reference.clone());
         }
@@ -166,7 +171,12 @@ impl TreeOracle {
     }
 
     /// Checks that `events` are exactly the events that the watcher is due up to and including `through`.
-    pub fn check_events(&mut self, cursor: &mut TreeWatchCursor, events: &[TreeEvent], through: TreeIndex) -> CheckResult {
+    pub fn check_events(
+        &mut self,
+        cursor: &mut TreeWatchCursor,
+        events: &[TreeEvent],
+        through: TreeIndex,
+    ) -> CheckResult {
         ensure!(
             through <= self.reference.index(),
             "a tree watch reached index {through}, which is not committed"

@@ -29,7 +29,12 @@ impl KeyWatchCursor {
     }
 
     /// Checks that `events` are exactly the events that the watcher is due up to and including `through`.
-    pub fn check_events(&mut self, oracle: &mut Oracle, events: &[KeyEvent], through: Revision) -> CheckResult {
+    pub fn check_events(
+        &mut self,
+        oracle: &mut Oracle,
+        events: &[KeyEvent],
+        through: Revision,
+    ) -> CheckResult {
         ensure!(
             through.0 <= oracle.reference().revision(),
             "a watch reached revision {through}, which is not committed"
@@ -55,7 +60,10 @@ impl KeyWatchCursor {
             }
         }
         if let Some(extra) = received.next() {
-            return Err(super::Violation(format!("a watch from {} received the unexpected event {extra:?}", self.next)));
+            return Err(super::Violation(format!(
+                "a watch from {} received the unexpected event {extra:?}",
+                self.next
+            )));
         }
         oracle.counts.watch_events += events.len() as u64;
         self.next = self.next.max(through.next());

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_models::accounts::{self, UsersChange, users_state};
 use quorate_models::keys;
 use quorate_models::tree::{
-    AuthChange, AuthRevision, Authorization, Command, Path, TreeResult, Role, User, NodeWrite, auth_state,
+    AuthChange, AuthRevision, Authorization, Command, NodeWrite, Path, Role, TreeResult, User, auth_state,
 };
 
 use super::Scenario;
@@ -33,7 +33,12 @@ fn change(s: &mut Script, member: usize, change: AuthChange) -> CheckResult {
     Ok(())
 }
 
-fn write(s: &mut Script, member: usize, revision: AuthRevision, value: &'static str) -> CheckResult<TreeResult> {
+fn write(
+    s: &mut Script,
+    member: usize,
+    revision: AuthRevision,
+    value: &'static str,
+) -> CheckResult<TreeResult> {
     let path = Path::clean(b"/a/b").expect("the path is valid");
     let value = Bytes::from_static(value.as_bytes());
     let write = NodeWrite { path, value, dir: false, ttl_seconds: None, refresh: false };
@@ -140,7 +145,10 @@ fn stale_keys_auth(s: &mut Script) -> CheckResult {
     change_users(s, leader, UsersChange::Enable { secret: Bytes::from_static(b"secret") })?;
     s.heal();
     let reply = put(s, isolated, None, "by nobody")?;
-    ensure!(matches!(reply, keys::KeysResult::StaleAuth { .. }), "an unauthenticated command took effect: {reply:?}");
+    ensure!(
+        matches!(reply, keys::KeysResult::StaleAuth { .. }),
+        "an unauthenticated command took effect: {reply:?}"
+    );
     s.wait_until("all members have applied the log", Script::all_applied)?;
     let stale_revision = users_revision(s, isolated);
     let reply = put(s, isolated, Some(stale_revision), "allowed")?;

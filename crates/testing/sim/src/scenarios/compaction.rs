@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use quorate_ids::Revision;
 use quorate_models::keys::{
-    Command, DeleteRange, RangeEnd, RangeQuery, compacted_revision, current_revision, physically_compacted_revision,
-    hash_kv,
+    Command, DeleteRange, RangeEnd, RangeQuery, compacted_revision, current_revision, hash_kv,
+    physically_compacted_revision,
 };
 
 use super::Scenario;
 use crate::disk::CrashKind;
 use crate::oracle::{CheckResult, ensure};
-use crate::world::script::{Script, RequestOutcome};
+use crate::world::script::{RequestOutcome, Script};
 
 pub const ALL: &[Scenario] = &[
     Scenario::new("the-revision-goes-back-at-compaction", revision),
@@ -74,7 +74,9 @@ fn interrupted_compaction(s: &mut Script) -> CheckResult {
     let others: Vec<usize> = (0..s.members()).filter(|member| *member != leader).collect();
     let compaction = s.send_command(leader, &Command::Compact { revision: compacted })?;
     for (&member, kind) in others.iter().zip([CrashKind::Power, CrashKind::Process]) {
-        s.wait_until("the member is in the middle of the compaction", |s| has_started_compaction(s, member) && !s.is_compacted(member))?;
+        s.wait_until("the member is in the middle of the compaction", |s| {
+            has_started_compaction(s, member) && !s.is_compacted(member)
+        })?;
         // On one of the two members, part of the progress is also on disk.
         if kind == CrashKind::Process {
             s.checkpoint(member)?;
@@ -101,14 +103,20 @@ fn interrupted_compaction(s: &mut Script) -> CheckResult {
             let everything =
                 RangeQuery { revision, ..RangeQuery::new(Bytes::from_static(b"\0"), RangeEnd::Unbounded) };
             let outcome = s.query(member, &everything)?;
-            ensure!(matches!(outcome, RequestOutcome::Read(_)), "reading revision {revision} on m{member} returned {outcome:?}");
+            ensure!(
+                matches!(outcome, RequestOutcome::Read(_)),
+                "reading revision {revision} on m{member} returned {outcome:?}"
+            );
         }
         let before = RangeQuery {
             revision: Revision(compacted.0 - 1),
             ..RangeQuery::new(Bytes::from_static(b"\0"), RangeEnd::Unbounded)
         };
         let outcome = s.query(member, &before)?;
-        ensure!(matches!(outcome, RequestOutcome::ReadRejected(_)), "reading a compacted revision on m{member} returned {outcome:?}");
+        ensure!(
+            matches!(outcome, RequestOutcome::ReadRejected(_)),
+            "reading a compacted revision on m{member} returned {outcome:?}"
+        );
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use quorate_consensus::MessageKind;
 use super::{Scenario, has_value};
 use crate::disk::{CrashKind, DiskSnapshot};
 use crate::oracle::{CheckResult, ensure};
-use crate::world::script::{Script, RequestOutcome, put};
+use crate::world::script::{RequestOutcome, Script, put};
 
 pub const ALL: &[Scenario] = &[
     Scenario::new("a-lone-member-acknowledges-before-its-disk-has-it", single_member)
@@ -220,7 +220,9 @@ fn too_many_corrupt_disks(s: &mut Script) -> CheckResult {
             ensure!(!outcome.is_success(), "one member of three served a request alone: {outcome:?}");
         }
     }
-    s.wait_until("both members have failed permanently", |s| others.iter().all(|member| s.has_failed_permanently(*member)))?;
+    s.wait_until("both members have failed permanently", |s| {
+        others.iter().all(|member| s.has_failed_permanently(*member))
+    })?;
     for (&member, bit) in others.iter().zip(&bits) {
         s.undo_corruption(bit)?;
         s.start(member)?;
@@ -230,7 +232,10 @@ fn too_many_corrupt_disks(s: &mut Script) -> CheckResult {
         let reply = s.read(leader, &format!("k{number}"))?;
         // The puts sent without a quorum have an unknown outcome, so the first key may have either value.
         let is_intact = has_value(&reply, "kept") || number == 0 && has_value(&reply, "alone");
-        ensure!(is_intact, "k{number} was acknowledged, but with all disks restored the read returned {reply:?}");
+        ensure!(
+            is_intact,
+            "k{number} was acknowledged, but with all disks restored the read returned {reply:?}"
+        );
     }
     Ok(())
 }

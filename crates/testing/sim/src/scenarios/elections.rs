@@ -16,9 +16,12 @@ pub const ALL: &[Scenario] = &[
         votes_twice(s, CrashKind::Process)
     })
     .detects(&["forget-vote"]),
-    Scenario::new("an-entry-of-an-earlier-term-is-committed-by-counting-copies", commits_by_counting_replicas)
-        .members(5)
-        .detects(&["commit-without-quorum"]),
+    Scenario::new(
+        "an-entry-of-an-earlier-term-is-committed-by-counting-copies",
+        commits_by_counting_replicas,
+    )
+    .members(5)
+    .detects(&["commit-without-quorum"]),
     Scenario::new("a-member-that-comes-back-unseats-the-leader", returning_member_keeps_leader).load(2),
 ];
 
@@ -40,7 +43,9 @@ fn votes_twice(s: &mut Script, kind: CrashKind) -> CheckResult {
             let term = |position: usize| s.captured()[position].message.term();
             (term(first) == term(second)).then_some((first, second))
         };
-        s.wait_until("two candidates request a vote in the same term", |s| pair(s).is_some() || s.is_leader(voter))?;
+        s.wait_until("two candidates request a vote in the same term", |s| {
+            pair(s).is_some() || s.is_leader(voter)
+        })?;
         let Some((first, second)) = pair(s) else {
             s.stop_intercepting();
             s.heal();
@@ -49,13 +54,17 @@ fn votes_twice(s: &mut Script, kind: CrashKind) -> CheckResult {
         let caught = s.stop_intercepting();
         s.deliver(&caught[first])?;
         let term = caught[first].message.term();
-        s.wait_until("the vote is counted or the term ends", |s| s.is_leader(candidate_a) || s.term(candidate_a) > term)?;
+        s.wait_until("the vote is counted or the term ends", |s| {
+            s.is_leader(candidate_a) || s.term(candidate_a) > term
+        })?;
         if s.is_leader(candidate_a) && s.term(candidate_a) == term && s.term(candidate_b) == term {
             s.crash(voter, kind);
             s.start(voter)?;
             s.deliver(&caught[second])?;
             s.wait_until("a new term begins or the leader remains", |s| {
-                s.is_leader(candidate_b) || s.term(voter) > term || s.applied(voter) == s.oracle().committed_index()
+                s.is_leader(candidate_b)
+                    || s.term(voter) > term
+                    || s.applied(voter) == s.oracle().committed_index()
             })?;
             s.advance(s.election_timeout_nanos())?;
             s.heal();
@@ -77,9 +86,13 @@ fn commits_by_counting_replicas(s: &mut Script) -> CheckResult {
     let entry = LogIndex(s.oracle().committed_index().0 + 1);
     let last = entry.next();
     s.partition(&PartitionShape::Split((0..5).map(|member| others.contains(&member)).collect()));
-    let pending =
-        [s.send_command(first, &put("k", &"x".repeat(200_000)))?, s.send_command(first, &put("k", &"y".repeat(200_000)))?];
-    s.wait_until("the follower has the entries", |s| s.status(follower).is_some_and(|status| status.last_index >= last))?;
+    let pending = [
+        s.send_command(first, &put("k", &"x".repeat(200_000)))?,
+        s.send_command(first, &put("k", &"y".repeat(200_000)))?,
+    ];
+    s.wait_until("the follower has the entries", |s| {
+        s.status(follower).is_some_and(|status| status.last_index >= last)
+    })?;
     s.advance(20_000_000)?;
     s.crash(first, CrashKind::Power);
     // (b) The other members elect a new leader, whose own entry reaches no one.
@@ -103,8 +116,9 @@ fn commits_by_counting_replicas(s: &mut Script) -> CheckResult {
     });
     s.heal();
     s.start(first)?;
-    let find_leader =
-        |s: &Script| [first, follower].into_iter().find(|member| s.is_leader(*member) && s.term(*member) > term);
+    let find_leader = |s: &Script| {
+        [first, follower].into_iter().find(|member| s.is_leader(*member) && s.term(*member) > term)
+    };
     s.wait_until("one of the first two members becomes the leader", |s| find_leader(s).is_some())?;
     let third_leader = find_leader(s).expect("one of the first two members is the leader");
     s.wait_until("the leader knows that the old entry is on a majority", |s| {
@@ -113,7 +127,8 @@ fn commits_by_counting_replicas(s: &mut Script) -> CheckResult {
     })?;
     s.advance(s.election_timeout_nanos() / 2)?;
     ensure!(
-        s.oracle().committed_index() < entry && s.status(third_leader).is_none_or(|status| status.committed < entry),
+        s.oracle().committed_index() < entry
+            && s.status(third_leader).is_none_or(|status| status.committed < entry),
         "the entry at {entry} from an earlier term was committed by counting replicas"
     );
     // (d) The second leader returns and overwrites the entry.
@@ -127,7 +142,10 @@ fn commits_by_counting_replicas(s: &mut Script) -> CheckResult {
     s.start(first)?;
     s.start(follower)?;
     for pending in pending {
-        ensure!(!s.wait_for_outcome(pending)?.is_success(), "a put was acknowledged although no majority had it in its term");
+        ensure!(
+            !s.wait_for_outcome(pending)?.is_success(),
+            "a put was acknowledged although no majority had it in its term"
+        );
     }
     let reply = s.read(first, "k")?;
     ensure!(has_value(&reply, "after"), "{reply:?}");
@@ -143,7 +161,10 @@ fn returning_member_keeps_leader(s: &mut Script) -> CheckResult {
     s.isolate(isolated);
     s.advance(20 * s.election_timeout_nanos())?;
     s.put(leader, "k", "2")?;
-    ensure!(s.status(isolated).is_some_and(|status| status.leader.is_none()), "the partitioned member still reports a leader");
+    ensure!(
+        s.status(isolated).is_some_and(|status| status.leader.is_none()),
+        "the partitioned member still reports a leader"
+    );
     s.heal();
     s.wait_until("the member catches up", |s| s.applied(isolated) == s.oracle().committed_index())?;
     s.advance(5 * s.election_timeout_nanos())?;

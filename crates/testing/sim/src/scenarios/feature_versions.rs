@@ -16,10 +16,15 @@ use crate::oracle::{CheckResult, ensure};
 use crate::world::script::Script;
 
 pub const ALL: &[Scenario] = &[
-    Scenario::new("a-dead-member-stops-writes-where-users-are-on", crashed_member_does_not_block_writes).with_vacant_nodes(1).detects(&["forget-levels"]),
-    Scenario::new("a-dead-member-keeps-users-from-being-turned-on", crashed_member_does_not_block_enabling_auth)
+    Scenario::new("a-dead-member-stops-writes-where-users-are-on", crashed_member_does_not_block_writes)
         .with_vacant_nodes(1)
         .detects(&["forget-levels"]),
+    Scenario::new(
+        "a-dead-member-keeps-users-from-being-turned-on",
+        crashed_member_does_not_block_enabling_auth,
+    )
+    .with_vacant_nodes(1)
+    .detects(&["forget-levels"]),
     // With three clients, some initial members start with an older binary.
     Scenario::new("members-of-two-versions-compare-what-they-have", two_versions)
         .tune(|plan, _| plan.clients = 3)
@@ -55,7 +60,9 @@ fn put_through_each(s: &mut Script, members: &[usize]) -> CheckResult {
 fn crashed_member_does_not_block_writes(s: &mut Script) -> CheckResult {
     let leader = s.leader()?;
     let (crashed, remaining) = ((leader + 1) % 3, (leader + 2) % 3);
-    s.wait_until("all members have registered", |s| s.all_applied() && (0..3).all(|member| s.is_incarnation_recorded(member)))?;
+    s.wait_until("all members have registered", |s| {
+        s.all_applied() && (0..3).all(|member| s.is_incarnation_recorded(member))
+    })?;
     enable_auth(s, leader)?;
     s.wait_until("all members have applied the change", Script::all_applied)?;
     s.crash(crashed, CrashKind::Power);
@@ -90,7 +97,9 @@ fn two_versions(s: &mut Script) -> CheckResult {
 fn crashed_member_does_not_block_enabling_auth(s: &mut Script) -> CheckResult {
     let leader = s.leader()?;
     let (crashed, remaining) = ((leader + 1) % 3, (leader + 2) % 3);
-    s.wait_until("all members have registered", |s| s.all_applied() && (0..3).all(|member| s.is_incarnation_recorded(member)))?;
+    s.wait_until("all members have registered", |s| {
+        s.all_applied() && (0..3).all(|member| s.is_incarnation_recorded(member))
+    })?;
     s.advance(s.election_timeout_nanos())?;
     s.crash(crashed, CrashKind::Power);
     s.advance(8 * s.election_timeout_nanos())?;

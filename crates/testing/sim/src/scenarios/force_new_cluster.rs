@@ -3,17 +3,19 @@
 
 use quorate_ids::{LogIndex, MemberId};
 
-use super::{Scenario, put_many, has_value};
+use super::{Scenario, has_value, put_many};
 use crate::disk::CrashKind;
 use crate::oracle::{CheckResult, ensure};
 use crate::world::script::{OnDiskState, Script};
 
-pub const ALL: &[Scenario] =
-    &[Scenario::new("a-survivor-loses-its-power-while-it-becomes-a-cluster-of-one", power_loss_during_recovery)
-        .with_vacant_nodes(1)
-        // Use small segments, because every start reads them completely.
-        .tune(|_, settings| settings.wal_segment_bytes = 512 << 10)
-        .detects(&["commit-before-entries", "forget-the-survivor"])];
+pub const ALL: &[Scenario] = &[Scenario::new(
+    "a-survivor-loses-its-power-while-it-becomes-a-cluster-of-one",
+    power_loss_during_recovery,
+)
+.with_vacant_nodes(1)
+// Use small segments, because every start reads them completely.
+.tune(|_, settings| settings.wal_segment_bytes = 512 << 10)
+.detects(&["commit-before-entries", "forget-the-survivor"])];
 
 /// Two of three members lose their disks permanently. The third has every acknowledged write but does not
 /// know that all of them are committed. It is recovered with force-new-cluster, and loses power before the
@@ -27,7 +29,9 @@ fn power_loss_during_recovery(s: &mut Script) -> CheckResult {
     let bytes = s.random_below(512) as usize;
     put_many(s, leader, 1, bytes)?;
     s.put(leader, "k", "old")?;
-    s.wait_until("all members have registered and applied the put", |s| s.all_applied() && (0..3).all(|member| s.is_incarnation_recorded(member)))?;
+    s.wait_until("all members have registered and applied the put", |s| {
+        s.all_applied() && (0..3).all(|member| s.is_incarnation_recorded(member))
+    })?;
     s.isolate(other);
     s.put(leader, "last", "kept")?;
     let lost = [leader, other].map(|node| (node, s.id(node)));
@@ -39,7 +43,9 @@ fn power_loss_during_recovery(s: &mut Script) -> CheckResult {
     s.interrupt_force_new_cluster(recovered, |state| !state.has_marker && state.log.last_index == end)?;
     check_not_recovered(s, recovered)?;
     finish_recovery(s, recovered, end)?;
-    s.wait_until("the recovered member is the only voter and the leader", |s| s.is_leader(recovered) && s.oracle().members.voters() == [s.id(recovered)])?;
+    s.wait_until("the recovered member is the only voter and the leader", |s| {
+        s.is_leader(recovered) && s.oracle().members.voters() == [s.id(recovered)]
+    })?;
     check_acknowledged_writes(s, recovered)?;
     check_lost_ids_are_retired(s, recovered, &lost)?;
 
@@ -71,15 +77,22 @@ fn check_not_recovered(s: &mut Script, recovered: usize) -> CheckResult {
 fn finish_recovery(s: &mut Script, recovered: usize, end: LogIndex) -> CheckResult {
     let is_committed = |state: &OnDiskState| state.log.hard_state.commit > end;
     match s.random_below(4) {
-        0 => s.interrupt_force_new_cluster(recovered, |state| state.has_marker && state.log.last_index == end)?,
-        1 => s.interrupt_force_new_cluster(recovered, |state| state.log.last_index > end && !is_committed(state))?,
+        0 => {
+            s.interrupt_force_new_cluster(recovered, |state| state.has_marker && state.log.last_index == end)?
+        }
+        1 => s.interrupt_force_new_cluster(recovered, |state| {
+            state.log.last_index > end && !is_committed(state)
+        })?,
         2 => s.interrupt_force_new_cluster(recovered, is_committed)?,
         _ => {
             s.force_new_cluster(recovered)?;
             s.wait_until("the member has finished starting", |s| s.is_open(recovered))?;
             s.crash(recovered, CrashKind::Power);
             let state = s.on_disk_state(recovered)?;
-            ensure!(is_committed(&state) && !state.has_marker, "the member had finished starting, but its disk holds {state:?}");
+            ensure!(
+                is_committed(&state) && !state.has_marker,
+                "the member had finished starting, but its disk holds {state:?}"
+            );
         }
     }
     if s.random_below(2) == 0 { s.force_new_cluster(recovered) } else { s.start(recovered) }

@@ -6,16 +6,23 @@ use quorate_models::keys;
 use quorate_models::tree::{self, AuthChange, auth_state};
 use quorate_replica::MembershipRequest;
 
-use super::{Scenario, put_many, has_value};
+use super::{Scenario, has_value, put_many};
 use crate::disk::CrashKind;
 use crate::oracle::{CheckResult, ensure};
 use crate::world::script::Script;
 
 pub const ALL: &[Scenario] = &[
-    Scenario::new("a-wiped-member-comes-back-under-its-name", wiped_member_returns).with_vacant_nodes(1).detects(&["count-a-wiped-vote"]),
-    Scenario::new("a-joiner-has-the-data-of-another-life", joiner_with_old_data_dir).with_vacant_nodes(1).detects(&["forget-removed"]),
-    Scenario::new("initial-members-are-killed-during-bootstrap", killed_during_bootstrap).with_vacant_nodes(1).initially_stopped(),
-    Scenario::new("a-single-member-is-killed-during-bootstrap", single_member_killed_during_bootstrap).with_standalone_nodes(1),
+    Scenario::new("a-wiped-member-comes-back-under-its-name", wiped_member_returns)
+        .with_vacant_nodes(1)
+        .detects(&["count-a-wiped-vote"]),
+    Scenario::new("a-joiner-has-the-data-of-another-life", joiner_with_old_data_dir)
+        .with_vacant_nodes(1)
+        .detects(&["forget-removed"]),
+    Scenario::new("initial-members-are-killed-during-bootstrap", killed_during_bootstrap)
+        .with_vacant_nodes(1)
+        .initially_stopped(),
+    Scenario::new("a-single-member-is-killed-during-bootstrap", single_member_killed_during_bootstrap)
+        .with_standalone_nodes(1),
     Scenario::new("two-clusters-merge", clusters_merge).with_standalone_nodes(3),
     Scenario::new("an-unknown-node-requests-admission", unknown_node_requests_admission)
         .with_standalone_nodes(1)
@@ -39,7 +46,9 @@ fn wiped_member_returns(s: &mut Script) -> CheckResult {
     let leader = s.leader()?;
     let wiped_member = (leader + 1) % 3;
     let third = (leader + 2) % 3;
-    s.wait_until("all members have registered", |s| s.all_applied() && s.is_incarnation_recorded(wiped_member))?;
+    s.wait_until("all members have registered", |s| {
+        s.all_applied() && s.is_incarnation_recorded(wiped_member)
+    })?;
     // The acknowledged put is stored only on this member's disk and the leader's.
     s.capture_and_drop(move |_, to, message| to == third && message.entries_count() > 0);
     s.put(leader, "k", "1")?;
@@ -119,7 +128,9 @@ fn single_member_killed_during_bootstrap(s: &mut Script) -> CheckResult {
     }
     s.wait_until_leads_own_cluster(3)?;
     s.merge(host, 3)?;
-    s.wait_until("the node is a voter in the original cluster", |s| s.is_in_original_cluster(3) && s.oracle().members.is_voter(s.id(3)))?;
+    s.wait_until("the node is a voter in the original cluster", |s| {
+        s.is_in_original_cluster(3) && s.oracle().members.is_voter(s.id(3))
+    })?;
     s.wait_until("the node has caught up", |s| s.applied(3) == s.oracle().committed_index())
 }
 
@@ -156,9 +167,14 @@ fn clusters_merge(s: &mut Script) -> CheckResult {
     s.wait_until("the log lists the node", |s| s.listed_member(late).is_some())?;
     s.write_to_own_cluster(late)?;
     s.wait_for_merge()?;
-    s.wait_until("the node rejects connections from the original cluster", |s| s.counter(CLUSTER_MISMATCH_COUNTER) > rejections_before)?;
+    s.wait_until("the node rejects connections from the original cluster", |s| {
+        s.counter(CLUSTER_MISMATCH_COUNTER) > rejections_before
+    })?;
     s.heal();
-    ensure!(!s.is_in_original_cluster(late), "a cluster was abandoned although it had stored a key in the meantime");
+    ensure!(
+        !s.is_in_original_cluster(late),
+        "a cluster was abandoned although it had stored a key in the meantime"
+    );
     s.wait_until("the node's admission is rolled back", |s| s.listed_member(late).is_none())?;
     s.merge(host, empty)?;
     s.wait_until("the empty node is a voter in the original cluster", |s| {
@@ -167,7 +183,10 @@ fn clusters_merge(s: &mut Script) -> CheckResult {
     s.crash(with_key, CrashKind::Power);
     s.start(with_key)?;
     s.wait_until_leads_own_cluster(with_key)?;
-    ensure!(s.cluster(with_key) == cluster && s.listed_member(with_key).is_none(), "two clusters with data were merged");
+    ensure!(
+        s.cluster(with_key) == cluster && s.listed_member(with_key).is_none(),
+        "two clusters with data were merged"
+    );
     Ok(())
 }
 
@@ -196,7 +215,10 @@ fn merged_into_unknown_cluster(s: &mut Script) -> CheckResult {
     s.merge(unknown, fresh)?;
     s.merge(host, fresh)?;
     s.advance(5 * s.election_timeout_nanos())?;
-    ensure!(s.cluster(fresh) == cluster && s.listed_member(fresh).is_none(), "the member was merged into another cluster");
+    ensure!(
+        s.cluster(fresh) == cluster && s.listed_member(fresh).is_none(),
+        "the member was merged into another cluster"
+    );
     Ok(())
 }
 
@@ -212,7 +234,8 @@ fn join_while_auth_is_enabled(s: &mut Script) -> CheckResult {
         for enable in [true, false] {
             if round == 0 {
                 let change = if enable { AuthChange::Enable { role: None } } else { AuthChange::Disable };
-                let reply = s.execute_tree(host, &tree::Command::ChangeAuth { auth_revision: at(s), change })?;
+                let reply =
+                    s.execute_tree(host, &tree::Command::ChangeAuth { auth_revision: at(s), change })?;
                 ensure!(matches!(reply, tree::TreeResult::AuthChanged { .. }), "{reply:?}");
             } else {
                 let secret = Bytes::from_static(b"secret");
@@ -224,10 +247,15 @@ fn join_while_auth_is_enabled(s: &mut Script) -> CheckResult {
             if enable {
                 // Use a different member, which may lag behind.
                 s.merge((host + 1) % 3, 3)?;
-                ensure!(s.listed_member(3).is_none(), "an unknown node joined while authentication was enabled");
+                ensure!(
+                    s.listed_member(3).is_none(),
+                    "an unknown node joined while authentication was enabled"
+                );
             }
         }
     }
     s.merge(host, 3)?;
-    s.wait_until("the node is a voter in the original cluster", |s| s.is_in_original_cluster(3) && s.oracle().members.is_voter(s.id(3)))
+    s.wait_until("the node is a voter in the original cluster", |s| {
+        s.is_in_original_cluster(3) && s.oracle().members.is_voter(s.id(3))
+    })
 }

@@ -1,10 +1,10 @@
 //! Scenarios in which a former leader could wrongly revoke or renew a lease.
 
-use quorate_models::keys::{Command, LeaseStatus, Put, KeysResult};
+use quorate_models::keys::{Command, KeysResult, LeaseStatus, Put};
 
 use super::{Scenario, has_value};
 use crate::oracle::{CheckResult, Violation, ensure};
-use crate::world::script::{Script, RequestOutcome, put};
+use crate::world::script::{RequestOutcome, Script, put};
 
 const SECOND: u64 = 1_000_000_000;
 const TTL_SECONDS: i64 = 12;
@@ -13,14 +13,20 @@ const LEASE: i64 = 7;
 pub const ALL: &[Scenario] = &[
     Scenario::new("an-old-leader-revokes-a-lease-that-was-renewed", old_leader_revokes_renewed_lease)
         .detects(&["revoke-in-a-later-term"]),
-    Scenario::new("a-leader-of-the-past-keeps-a-lease-alive", deposed_leader_renews_lease).detects(&["confirm-lease-alone"]),
-    Scenario::new("a-leader-comes-back-with-the-lease-clock-of-its-last-term", reelected_leader_resets_lease_clock)
-        .detects(&["keep-lease-clock"]),
+    Scenario::new("a-leader-of-the-past-keeps-a-lease-alive", deposed_leader_renews_lease)
+        .detects(&["confirm-lease-alone"]),
+    Scenario::new(
+        "a-leader-comes-back-with-the-lease-clock-of-its-last-term",
+        reelected_leader_resets_lease_clock,
+    )
+    .detects(&["keep-lease-clock"]),
 ];
 
 fn grant(s: &mut Script, leader: usize, lease: i64) -> CheckResult {
     s.execute(leader, &Command::LeaseGrant { id: lease, ttl_seconds: TTL_SECONDS })?;
-    let Command::Put(put) = put("k", "leased") else { return Err(Violation("the command is not a put".to_owned())) };
+    let Command::Put(put) = put("k", "leased") else {
+        return Err(Violation("the command is not a put".to_owned()));
+    };
     let reply = s.execute(leader, &Command::Put(Put { lease, ..put }))?;
     ensure!(matches!(reply, KeysResult::Put(_)), "{reply:?}");
     Ok(())
@@ -56,13 +62,19 @@ fn old_leader_revokes_renewed_lease(s: &mut Script) -> CheckResult {
         s.elect_without_waiting(new)?;
         while s.now() < until {
             let outcome = renew(s, new, lease)?;
-            ensure!(is_alive(&outcome), "the new leader returned {outcome:?} for a lease that is being renewed");
+            ensure!(
+                is_alive(&outcome),
+                "the new leader returned {outcome:?} for a lease that is being renewed"
+            );
             s.advance(SECOND)?;
         }
         if leads_again {
             s.elect_without_waiting(old)?;
         }
-        ensure!(s.applied(old) <= committed && s.term(old) > term, "the old leader applied the term change before the lease expired");
+        ensure!(
+            s.applied(old) <= committed && s.term(old) > term,
+            "the old leader applied the term change before the lease expired"
+        );
         s.resume_applying(old);
         s.advance(s.election_timeout_nanos())?;
         s.wait_for_outcome(request)?;

@@ -4,7 +4,7 @@ use quorate_consensus::MessageKind;
 use quorate_ids::{LogIndex, Term};
 use quorate_replica::MembershipRequest;
 
-use super::{Scenario, put_many, has_value};
+use super::{Scenario, has_value, put_many};
 use crate::disk::CrashKind;
 use crate::oracle::{CheckResult, ensure};
 use crate::world::script::Script;
@@ -18,12 +18,17 @@ pub const ALL: &[Scenario] = &[
         .members(2)
         .with_vacant_nodes(1)
         .detects(&["leave-at-once"]),
-    Scenario::new("a-removed-server-disrupts", removed_member_does_not_disrupt).with_vacant_nodes(1).tune(|plan, _| plan.pre_vote = false),
+    Scenario::new("a-removed-server-disrupts", removed_member_does_not_disrupt)
+        .with_vacant_nodes(1)
+        .tune(|plan, _| plan.pre_vote = false),
     Scenario::new("a-learner-without-the-log-becomes-a-voter", early_promotion)
         .with_vacant_nodes(1)
         .detects(&["promote-too-early"]),
-    Scenario::new("a-majority-loses-its-disks-and-bootstraps-again", wiped_majority_bootstraps_again).with_vacant_nodes(1),
-    Scenario::new("a-cluster-is-bootstrapped-twice", bootstrapped_twice).with_vacant_nodes(1).detects(&["overlook-founding"]),
+    Scenario::new("a-majority-loses-its-disks-and-bootstraps-again", wiped_majority_bootstraps_again)
+        .with_vacant_nodes(1),
+    Scenario::new("a-cluster-is-bootstrapped-twice", bootstrapped_twice)
+        .with_vacant_nodes(1)
+        .detects(&["overlook-founding"]),
     Scenario::new("all-others-are-replaced-while-a-member-is-away", all_others_replaced).with_vacant_nodes(2),
 ];
 
@@ -33,13 +38,17 @@ pub const ALL: &[Scenario] = &[
 fn overlapping_changes(s: &mut Script) -> CheckResult {
     let first = s.leader()?;
     let holders = [(first + 1) % 5, (first + 2) % 5];
-    s.wait_until("all members have registered", |s| s.all_applied() && (0..5).all(|member| s.is_incarnation_recorded(member)))?;
+    s.wait_until("all members have registered", |s| {
+        s.all_applied() && (0..5).all(|member| s.is_incarnation_recorded(member))
+    })?;
     let before = s.oracle().committed_index();
     s.capture_and_drop(move |_, to, message| {
         message.entries_count() > 0 && !holders.contains(&to) || message.kind() == MessageKind::AppendResponse
     });
     s.begin_membership_change(first, s.add_request(201, 5))?;
-    s.wait_until("two followers have the addition in their logs", |s| holders.iter().all(|member| last_index(s, *member) > before))?;
+    s.wait_until("two followers have the addition in their logs", |s| {
+        holders.iter().all(|member| last_index(s, *member) > before)
+    })?;
     s.advance(20_000_000)?;
     s.crash(first, CrashKind::Power);
     s.wait_for_membership_change()?;
@@ -56,7 +65,10 @@ fn overlapping_changes(s: &mut Script) -> CheckResult {
     s.advance(3 * s.election_timeout_nanos() / 4)?;
     ensure!(s.is_leader(second), "the next leader has lost its leadership");
     let last = last_index(s, second);
-    ensure!(last == at_start, "a second change was appended at index {last} before the inherited one was committed");
+    ensure!(
+        last == at_start,
+        "a second change was appended at index {last} before the inherited one was committed"
+    );
     s.stop_intercepting();
     s.wait_for_membership_change()?;
     s.start(first)?;
@@ -109,7 +121,9 @@ fn leader_of_two(s: &mut Script) -> CheckResult {
     s.advance(4 * s.election_timeout_nanos())?;
     s.stop_intercepting();
     s.wait_for_membership_change()?;
-    s.wait_until("the other member is the only voter and the leader", |s| s.is_leader(other) && s.oracle().members.voters() == [s.id(other)])?;
+    s.wait_until("the other member is the only voter and the leader", |s| {
+        s.is_leader(other) && s.oracle().members.voters() == [s.id(other)]
+    })?;
     s.put(other, "k", "2")?;
     s.wait_until("the removed member has exited", |s| s.has_failed_permanently(old))
 }
@@ -164,7 +178,9 @@ fn check_leader_unchanged(s: &Script, leader: usize, term: Term) -> CheckResult 
 fn all_others_replaced(s: &mut Script) -> CheckResult {
     let leader = s.leader()?;
     s.put(leader, "k", "1")?;
-    s.wait_until("all members have registered", |s| s.all_applied() && (0..3).all(|member| s.is_incarnation_recorded(member)))?;
+    s.wait_until("all members have registered", |s| {
+        s.all_applied() && (0..3).all(|member| s.is_incarnation_recorded(member))
+    })?;
     let absent = (leader + 1) % 3;
     s.crash(absent, CrashKind::Process);
     for (id, node) in [(201, 3), (202, 4)] {
@@ -191,7 +207,9 @@ fn all_others_replaced(s: &mut Script) -> CheckResult {
 fn wiped_majority_bootstraps_again(s: &mut Script) -> CheckResult {
     let leader = s.leader()?;
     s.put(leader, "k", "old")?;
-    s.wait_until("all members have registered and applied the put", |s| s.all_applied() && (0..3).all(|member| s.is_incarnation_recorded(member)))?;
+    s.wait_until("all members have registered and applied the put", |s| {
+        s.all_applied() && (0..3).all(|member| s.is_incarnation_recorded(member))
+    })?;
     let intact_member = (leader + 1) % 3;
     let lost: Vec<usize> = (0..3).filter(|member| *member != intact_member).collect();
     let committed = s.oracle().committed_index();
@@ -202,10 +220,14 @@ fn wiped_majority_bootstraps_again(s: &mut Script) -> CheckResult {
         s.start(*member)?;
     }
     let stopped = |s: &Script| s.counter("member: stopped, a peer knows it with a different data directory");
-    s.wait_until("both wiped members have stopped, and have stopped again after a restart", |s| stopped(s) >= 4)?;
+    s.wait_until("both wiped members have stopped, and have stopped again after a restart", |s| {
+        stopped(s) >= 4
+    })?;
     ensure!(s.oracle().committed_index() == committed, "an empty cluster was bootstrapped");
     s.force_new_cluster(intact_member)?;
-    s.wait_until("the recovered member is the only voter and the leader", |s| s.is_leader(intact_member) && s.oracle().members.voters() == [s.id(intact_member)])?;
+    s.wait_until("the recovered member is the only voter and the leader", |s| {
+        s.is_leader(intact_member) && s.oracle().members.voters() == [s.id(intact_member)]
+    })?;
     let reply = s.read(intact_member, "k")?;
     ensure!(has_value(&reply, "old"), "{reply:?}");
     s.put(intact_member, "k", "new")?;
@@ -221,7 +243,9 @@ fn bootstrapped_twice(s: &mut Script) -> CheckResult {
     let leader = s.leader_among(&[0, 1])?;
     s.put(leader, "k", "old")?;
     s.wait_until("both members have applied the put", |s| {
-        (0..2).all(|member| s.is_incarnation_recorded(member) && s.applied(member) == s.oracle().committed_index())
+        (0..2).all(|member| {
+            s.is_incarnation_recorded(member) && s.applied(member) == s.oracle().committed_index()
+        })
     })?;
     let (intact_member, lost) = (leader, 1 - leader);
     s.crash(intact_member, CrashKind::Process);
@@ -234,13 +258,18 @@ fn bootstrapped_twice(s: &mut Script) -> CheckResult {
     while s.now() < alone_until {
         let request = s.send_read(intact_member, "k")?;
         let outcome = s.wait_for_outcome(request)?;
-        ensure!(!outcome.is_success(), "the member formed a quorum with a member that has a different history and responded with \
-             {outcome:?}");
+        ensure!(
+            !outcome.is_success(),
+            "the member formed a quorum with a member that has a different history and responded with \
+             {outcome:?}"
+        );
     }
     let stopped = "member: stopped, a peer knows it with a different data directory";
     ensure!(s.counter(stopped) > 0, "the wiped member did not stop");
     s.force_new_cluster(intact_member)?;
-    s.wait_until("the recovered member is the only voter and the leader", |s| s.is_leader(intact_member) && s.oracle().members.voters() == [s.id(intact_member)])?;
+    s.wait_until("the recovered member is the only voter and the leader", |s| {
+        s.is_leader(intact_member) && s.oracle().members.voters() == [s.id(intact_member)]
+    })?;
     let reply = s.read(intact_member, "k")?;
     ensure!(has_value(&reply, "old"), "{reply:?}");
     s.wait_until("the third member has learned of its removal", |s| s.has_failed_permanently(late))

@@ -10,14 +10,14 @@ mod auth;
 mod compaction;
 mod durability;
 mod elections;
+mod feature_versions;
+mod force_new_cluster;
 mod joins;
 mod leases;
-mod feature_versions;
 mod members;
 mod queues;
 mod reads;
 mod snapshots;
-mod force_new_cluster;
 mod watches;
 
 use quorate_models::keys::{RangeResult, Value};
@@ -27,7 +27,7 @@ use crate::nemesis::FaultPlan;
 use crate::oracle::CheckResult;
 use crate::report::{Mutant, RunOptions, RunOutcome};
 use crate::world::script::{self, Script, ScriptConfig};
-use crate::world::{WorldKind, MemberSettings, JoinMethod};
+use crate::world::{JoinMethod, MemberSettings, WorldKind};
 
 /// A scripted simulation run.
 #[derive(Clone, Copy)]

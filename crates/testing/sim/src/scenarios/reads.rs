@@ -2,11 +2,12 @@
 
 use super::{Scenario, has_value};
 use crate::oracle::{CheckResult, ensure};
-use crate::world::script::{Script, RequestOutcome};
+use crate::world::script::{RequestOutcome, Script};
 
 pub const ALL: &[Scenario] = &[
     Scenario::new("a-paused-leader-answers-with-old-data", paused_leader).detects(&["skip-read-round"]),
-    Scenario::new("a-read-overtakes-the-writes-that-it-must-show", read_on_lagging_follower).detects(&["read-before-apply"]),
+    Scenario::new("a-read-overtakes-the-writes-that-it-must-show", read_on_lagging_follower)
+        .detects(&["read-before-apply"]),
 ];
 
 /// A leader is paused, or its whole host is suspended, while another member is elected and commits a write.
@@ -26,7 +27,10 @@ fn paused_leader(s: &mut Script) -> CheckResult {
         s.isolate(old);
         let new = s.leader_among(&others)?;
         s.put(new, "k", "new")?;
-        ensure!(s.is_leader(old) && s.term(old) < s.term(new), "the old leader already knows that it was deposed");
+        ensure!(
+            s.is_leader(old) && s.term(old) < s.term(new),
+            "the old leader already knows that it was deposed"
+        );
         let late = s.send_read(old, "k")?;
         s.resume(old);
         // Keep the old leader isolated until it steps down.

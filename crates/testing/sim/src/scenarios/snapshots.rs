@@ -17,10 +17,14 @@ pub const ALL: &[Scenario] = &[
     Scenario::new("two-snapshots-in-a-row-across-a-change-of-leader", |s| two_in_a_row(s, true))
         .members(5)
         .tune(small_log),
-    Scenario::new("a-snapshot-outlives-the-compactions-of-its-sender", |s| snapshot_outlives_sender_state(s, false))
-        .tune(large_snapshots),
-    Scenario::new("a-snapshot-outlives-the-leadership-of-its-sender", |s| snapshot_outlives_sender_state(s, true))
-        .tune(large_snapshots),
+    Scenario::new("a-snapshot-outlives-the-compactions-of-its-sender", |s| {
+        snapshot_outlives_sender_state(s, false)
+    })
+    .tune(large_snapshots),
+    Scenario::new("a-snapshot-outlives-the-leadership-of-its-sender", |s| {
+        snapshot_outlives_sender_state(s, true)
+    })
+    .tune(large_snapshots),
     Scenario::new("a-stale-snapshot-takes-the-place-of-newer-data", stale_snapshot_offer).tune(small_log),
 ];
 
@@ -74,7 +78,9 @@ fn snapshot_outlives_sender_state(s: &mut Script, resigns: bool) -> CheckResult 
         first.iter().all(|name| !now.contains(name))
     })?;
     ensure!(s.counter("snapshot: installed") == 0, "the snapshot was installed too early for this scenario");
-    s.wait_until("the snapshot is installed", |s| s.counter("snapshot: installed after a newer checkpoint") > 0)?;
+    s.wait_until("the snapshot is installed", |s| {
+        s.counter("snapshot: installed after a newer checkpoint") > 0
+    })?;
     s.wait_until("the member has caught up", |s| s.applied(lagging) == s.oracle().committed_index())
 }
 
@@ -94,7 +100,10 @@ fn two_in_a_row(s: &mut Script, leader_changes: bool) -> CheckResult {
     if leader_changes {
         s.elect(next)?;
     }
-    ensure!(s.counter("snapshot: installed") == installed, "the first snapshot was installed too early for this scenario");
+    ensure!(
+        s.counter("snapshot: installed") == installed,
+        "the first snapshot was installed too early for this scenario"
+    );
     // Keep writing and checkpointing until a second snapshot is offered, regardless of the first one's
     // progress.
     let fetches_before = s.counter("snapshot: fetch started");
@@ -142,7 +151,10 @@ fn stale_snapshot_offer(s: &mut Script) -> CheckResult {
         put_many(s, leader, 2, 100)?;
         s.wait_until("the member has applied more entries", |s| s.applied(lagging) > applied)?;
         s.advance(s.election_timeout_nanos() / 2)?;
-        ensure!(s.counter("snapshot: fetch started") == fetches_before, "the member fetched a stale snapshot");
+        ensure!(
+            s.counter("snapshot: fetch started") == fetches_before,
+            "the member fetched a stale snapshot"
+        );
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_ids::LogIndex;
-use quorate_store::{MissingLeaf, BodyLocation, RecordOwners, Store, TableId, Tables};
+use quorate_store::{BodyLocation, MissingLeaf, RecordOwners, Store, TableId, Tables};
 
 use crate::rng::Rng;
 
@@ -196,7 +196,10 @@ pub struct StoreReference {
 
 impl StoreReference {
     pub fn new() -> Self {
-        Self { rows: TABLES.iter().map(|&table| (table, Rows::new())).collect(), in_memory_store: Store::in_memory() }
+        Self {
+            rows: TABLES.iter().map(|&table| (table, Rows::new())).collect(),
+            in_memory_store: Store::in_memory(),
+        }
     }
 
     /// Returns the expected result of the command at `index`, and the expected table hashes after it.

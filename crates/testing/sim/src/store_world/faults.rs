@@ -54,9 +54,9 @@ impl StoreWorld {
                     disk.flip_random_bit(BitRotTarget::WrittenByte, &|path| path.contains("/segment-"));
                 }
             }
-            5 => drop(
-                disk.flip_random_bit(BitRotTarget::WrittenByte, &|path| path.contains("/run-") || path.ends_with("/manifest")),
-            ),
+            5 => drop(disk.flip_random_bit(BitRotTarget::WrittenByte, &|path| {
+                path.contains("/run-") || path.ends_with("/manifest")
+            })),
             6 => {
                 disk.set_faults(DiskFaults { misdirected_read: chance, misdirected_write: chance, ..faults })
             }
@@ -66,12 +66,20 @@ impl StoreWorld {
 
     /// Handles an unreadable record or leaf. Returns true once it is readable again, and false if the member
     /// went down or was replaced.
-    pub(super) fn handle_unreadable(&mut self, member: usize, at: BodyLocation, error: &BodyError) -> CheckResult<bool> {
+    pub(super) fn handle_unreadable(
+        &mut self,
+        member: usize,
+        at: BodyLocation,
+        error: &BodyError,
+    ) -> CheckResult<bool> {
         self.trace(|| format!("m{member}: {error}"));
         let node = &self.nodes[member];
         match error {
             BodyError::Io { .. } => {
-                ensure!(node.has_io_errors, "member {member} reported an I/O error although none was injected: {error}");
+                ensure!(
+                    node.has_io_errors,
+                    "member {member} reported an I/O error although none was injected: {error}"
+                );
                 let now = self.now.max(node.disk.busy_until());
                 self.crash(member, now);
                 return Ok(false);
@@ -81,7 +89,10 @@ impl StoreWorld {
             }
             BodyError::Corrupt { .. } => {}
         }
-        ensure!(node.is_corrupted, "member {member} reported corruption although its disk is intact: {error}");
+        ensure!(
+            node.is_corrupted,
+            "member {member} reported corruption although its disk is intact: {error}"
+        );
         self.count("member: corruption detected");
         for _ in 0..REPAIR_ATTEMPTS {
             let Some(store) = self.nodes[member].store.clone() else { return Ok(false) };
@@ -113,8 +124,9 @@ impl StoreWorld {
         let stamp = request.stamp.filter(|stamp| stamp.index > LogIndex::ZERO);
         for (table, key) in &request.owners {
             let copy = peer.fetch_record(*table, key, stamp);
-            let copy =
-                copy.map_err(|error| Violation(format!("member {other} reported corruption although its disk is intact: {error}")))?;
+            let copy = copy.map_err(|error| {
+                Violation(format!("member {other} reported corruption although its disk is intact: {error}"))
+            })?;
             if let Some(good) = copy
                 && store.repair(*table, key, at, &good).is_ok()
             {

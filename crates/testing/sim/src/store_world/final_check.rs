@@ -105,7 +105,11 @@ impl StoreWorld {
     }
 
     /// Repairs the first unreadable leaf of a table.
-    fn repair_first_unreadable_leaf(&mut self, member: usize, table: quorate_store::TableId) -> CheckResult<bool> {
+    fn repair_first_unreadable_leaf(
+        &mut self,
+        member: usize,
+        table: quorate_store::TableId,
+    ) -> CheckResult<bool> {
         let Some(store) = self.nodes[member].store.clone() else { return Ok(false) };
         store.write().begin(LogIndex(self.nodes[member].applied));
         for _ in 0..LEAF_REQUESTS_MAX {
@@ -123,15 +127,21 @@ impl StoreWorld {
         let store = self.nodes[member].store.clone().expect("the member has settled");
         for table in TABLES {
             let rows = store.rows(table, (b"", None), false, usize::MAX);
-            let rows = rows.map_err(|error| Violation(format!("member {member} failed in the final check: {error}")))?;
+            let rows = rows
+                .map_err(|error| Violation(format!("member {member} failed in the final check: {error}")))?;
             let expected = &self.reference.rows[&table];
             let mut actual = BTreeMap::new();
             for (key, row) in rows {
                 let body = row.body.map(|at| store.load(at)).transpose();
-                let body = body.map_err(|error| Violation(format!("member {member} failed in the final check: {error}")))?;
+                let body = body.map_err(|error| {
+                    Violation(format!("member {member} failed in the final check: {error}"))
+                })?;
                 actual.insert(key, (row.row.to_vec(), body));
             }
-            ensure!(actual == *expected, "the rows of {table:?} on member {member} differ from those that the log implies");
+            ensure!(
+                actual == *expected,
+                "the rows of {table:?} on member {member} differ from those that the log implies"
+            );
             let tables = store.read();
             ensure!(
                 tables.hash(table) == tables.rehash(table),
@@ -144,7 +154,10 @@ impl StoreWorld {
         }
         store.write().begin(LogIndex(self.nodes[member].applied));
         let memory = store.read().memory();
-        ensure!(memory.leaves <= self.config.leaf_cache_bytes, "member {member} exceeds its leaf cache limit: {memory:?}");
+        ensure!(
+            memory.leaves <= self.config.leaf_cache_bytes,
+            "member {member} exceeds its leaf cache limit: {memory:?}"
+        );
         self.check_files(member, &store)
     }
 

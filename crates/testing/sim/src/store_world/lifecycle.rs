@@ -11,7 +11,8 @@ impl StoreWorld {
 
     pub(super) fn create_store(&mut self, member: usize) -> CheckResult {
         let created = Store::create(self.disk(member), self.config.clone(), identity(member), 0);
-        let created = created.map_err(|error| Violation(format!("member {member} cannot create its store: {error}")))?;
+        let created = created
+            .map_err(|error| Violation(format!("member {member} cannot create its store: {error}")))?;
         self.nodes[member].store = Some(created);
         self.wait_for_disk(member);
         Ok(())
@@ -95,7 +96,8 @@ impl StoreWorld {
         self.corrupted_member = None;
         let generation = self.nodes[member].generation;
         let export = self.nodes[other].store.as_ref().expect("the other member was just started").export();
-        let incoming = IncomingCheckpoint::begin(self.disk(member), identity(member), generation, &export.manifest());
+        let incoming =
+            IncomingCheckpoint::begin(self.disk(member), identity(member), generation, &export.manifest());
         let incoming = incoming.map_err(|error| Violation(format!("the snapshot was rejected: {error}")))?;
         let mut receiving = SnapshotReceipt::new(export, incoming, generation);
         while !self.receive(member, &mut receiving)? {}
@@ -124,7 +126,8 @@ impl StoreWorld {
         }
         let generation = self.nodes[member].generation + 1;
         let export = sender.export();
-        let result = IncomingCheckpoint::begin(self.disk(member), identity(member), generation, &export.manifest());
+        let result =
+            IncomingCheckpoint::begin(self.disk(member), identity(member), generation, &export.manifest());
         match result {
             Ok(incoming) => {
                 self.nodes[member].receiving = Some(SnapshotReceipt::new(export, incoming, generation));

@@ -21,7 +21,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_disk::Disk;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
-use quorate_store::{BodyError, MissingLeaf, CheckpointExport, PendingCheckpoint, MemberIdentity, IncomingCheckpoint, BodyLocation, Store, StoreConfig};
+use quorate_store::{
+    BodyError, BodyLocation, CheckpointExport, IncomingCheckpoint, MemberIdentity, MissingLeaf,
+    PendingCheckpoint, Store, StoreConfig,
+};
 
 use crate::disk::{CrashKind, DiskFaults, DiskLatency, SimDisk};
 use crate::events::EventHash;
@@ -35,7 +38,7 @@ mod final_check;
 mod lifecycle;
 mod work;
 
-use commands::{StoreCommandResult, Command, PAGED, StoreReference, TABLES};
+use commands::{Command, PAGED, StoreCommandResult, StoreReference, TABLES};
 
 const MEMBERS: usize = 2;
 /// The range of the number of steps that a seed runs before the faults end.
@@ -289,7 +292,8 @@ impl StoreWorld {
         self.nodes.iter().for_each(|node| tally(&mut faults, node.disk.counts().faults()));
         RunOutcome {
             seed: self.options.seed,
-            violation: violation.map(|Violation(message)| format!("at {:.6} ms: {message}", self.now as f64 / 1e6)),
+            violation: violation
+                .map(|Violation(message)| format!("at {:.6} ms: {message}", self.now as f64 / 1e6)),
             events: self.steps_taken,
             virtual_nanos: self.now,
             hash: self.hash.value(),

@@ -2,7 +2,7 @@
 
 use quorate_ids::Term;
 use quorate_store::{
-    CheckpointMeta, CorruptRecord, FoldStep, ReceiveError, MergeStep, RewriteStep, StoreError, Unpaced,
+    CheckpointMeta, CorruptRecord, FoldStep, MergeStep, ReceiveError, RewriteStep, StoreError, Unpaced,
 };
 
 use super::*;
@@ -14,8 +14,8 @@ impl StoreWorld {
                 for _ in 0..self.rng.between(1, 12) {
                     // Admit no commands while the memtables are too large.
                     let store = self.nodes[member].store.as_ref();
-                    let is_full =
-                        store.is_some_and(|store| store.memtable_bytes() > 2 * self.config.memtable_bytes_max);
+                    let is_full = store
+                        .is_some_and(|store| store.memtable_bytes() > 2 * self.config.memtable_bytes_max);
                     if is_full || !self.apply(member)? {
                         break;
                     }
@@ -77,13 +77,19 @@ impl StoreWorld {
                 );
             }
             StoreError::Corrupt { .. } => {
-                ensure!(node.is_corrupted, "member {member} reported corruption although its disk is intact: {error}");
+                ensure!(
+                    node.is_corrupted,
+                    "member {member} reported corruption although its disk is intact: {error}"
+                );
                 if let Some(store) = &node.store {
                     store.mark_index_for_rebuild();
                 }
             }
             StoreError::Io { .. } | StoreError::Stopped => {
-                ensure!(node.has_io_errors, "member {member} reported an I/O error although none was injected: {error}");
+                ensure!(
+                    node.has_io_errors,
+                    "member {member} reported an I/O error although none was injected: {error}"
+                );
                 let at = self.now.max(node.disk.busy_until());
                 self.crash(member, at);
             }
@@ -206,7 +212,10 @@ impl StoreWorld {
                 self.count("member: snapshot installed");
                 self.trace(|| format!("m{member}: installed a snapshot at {index}"));
                 // It does not matter whether the old generation is removed now or later.
-                store.remove_generation(before).map(|_| ()).or_else(|error| self.handle_background_error(member, &error))
+                store
+                    .remove_generation(before)
+                    .map(|_| ())
+                    .or_else(|error| self.handle_background_error(member, &error))
             }
             Err(error) => {
                 let node = &self.nodes[member];

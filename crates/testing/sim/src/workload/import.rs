@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorate_ids::Revision;
-use quorate_models::keys::{Command, Import, ImportedChange, ImportedLease, ImportedPut, KeysError, KeysResult};
+use quorate_models::keys::{
+    Command, Import, ImportedChange, ImportedLease, ImportedPut, KeysError, KeysResult,
+};
 
 use crate::rng::Rng;
 
@@ -65,7 +67,9 @@ impl ImportWorkload {
             KeysResult::Import { .. } => true,
             KeysResult::Rejected { error, .. } => matches!(
                 error,
-                KeysError::ImportOrder { .. } | KeysError::ImportIntoUsedStore { .. } | KeysError::LeaseExists { .. }
+                KeysError::ImportOrder { .. }
+                    | KeysError::ImportIntoUsedStore { .. }
+                    | KeysError::LeaseExists { .. }
             ),
             _ => false,
         };

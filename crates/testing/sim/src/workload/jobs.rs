@@ -1,9 +1,10 @@
 //! The workload for the jobs model. It uses few processes and few executors, so that their requests conflict.
 
-use quorate_models::jobs::import::{ImportBatch, ImportItem, ImportedProcess, ImportedObject};
+use quorate_models::jobs::import::{ImportBatch, ImportItem, ImportedObject, ImportedProcess};
 use quorate_models::jobs::{
-    JobsAction, AssignAttempt, Command, Executor, ObjectId, Identity, JobSpec, ProcessLimits, Name, Resources, NewCron, Nonce, ObjectNumber,
-    ProcessOutcome, Placement, JobsPolicy, WorkflowTemplate, JobsResult, Salt, Schedule, ProcessState, Selection,
+    AssignAttempt, Command, Executor, Identity, JobSpec, JobsAction, JobsPolicy, JobsResult, Name, NewCron,
+    Nonce, ObjectId, ObjectNumber, Placement, ProcessLimits, ProcessOutcome, ProcessState, Resources, Salt,
+    Schedule, Selection, WorkflowTemplate,
 };
 
 use crate::rng::Rng;
@@ -109,12 +110,18 @@ impl JobsWorkload {
                     kind: self.kind.clone(),
                     ..Executor::default()
                 };
-                command_by(OWNER, JobsAction::AddExecutor { colony: colony(), executor, document: Default::default() })
+                command_by(
+                    OWNER,
+                    JobsAction::AddExecutor { colony: colony(), executor, document: Default::default() },
+                )
             }
-            3 => {
-                command_by(OWNER, JobsAction::SetExecutorApproval { colony: colony(), name: self.name.clone(), approved: true })
+            3 => command_by(
+                OWNER,
+                JobsAction::SetExecutorApproval { colony: colony(), name: self.name.clone(), approved: true },
+            ),
+            _ if self.mix.maintenance && self.mix.guards && self.rng.one_in(5) => {
+                command_by(self.identity, self.guard_action())
             }
-            _ if self.mix.maintenance && self.mix.guards && self.rng.one_in(5) => command_by(self.identity, self.guard_action()),
             _ if self.mix.maintenance && self.rng.one_in(5) => Some(self.maintenance_command()),
             _ => {
                 let action = self.action();
@@ -124,14 +131,18 @@ impl JobsWorkload {
     }
 
     fn guard_action(&mut self) -> JobsAction {
-        let attempt = AssignAttempt(u128::from(self.attempts.saturating_sub(self.rng.below(4))).to_be_bytes());
+        let attempt =
+            AssignAttempt(u128::from(self.attempts.saturating_sub(self.rng.below(4))).to_be_bytes());
         match self.rng.below(5) {
             0 => JobsAction::SetSpace { bytes_max: *self.rng.pick(&[0, 1, 1]) },
             1 => {
                 let (issued, forget_before) = (self.rng.below(8), self.rng.below(4));
                 JobsAction::UseNonce(Nonce { issued, digest: [0; 16], attempt, forget_before })
             }
-            2 => JobsAction::Unassign { process: self.running_processes.first().copied().unwrap_or_default(), attempt },
+            2 => JobsAction::Unassign {
+                process: self.running_processes.first().copied().unwrap_or_default(),
+                attempt,
+            },
             _ => JobsAction::Assign { colony: colony(), attempt, offer: Resources::default() },
         }
     }
@@ -161,7 +172,8 @@ impl JobsWorkload {
                     ..ImportedProcess::default()
                 };
                 let id = Some(ObjectId([self.rng.below(256) as u8; 32]));
-                let item = ImportItem { colony: colony(), id, object: ImportedObject::Process(Box::new(run)) };
+                let item =
+                    ImportItem { colony: colony(), id, object: ImportedObject::Process(Box::new(run)) };
                 JobsAction::Import(ImportBatch {
                     source: Name::default(),
                     after: self.rng.below(3),

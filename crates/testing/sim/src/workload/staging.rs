@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_ids::LogIndex;
 use quorate_models::ModelId;
-use quorate_models::staged::{COMMAND_BYTES_MAX, Command, ChunkedCommand, IDLE_TIMEOUT_NANOS, StagedResult, encode};
+use quorate_models::staged::{
+    COMMAND_BYTES_MAX, ChunkedCommand, Command, IDLE_TIMEOUT_NANOS, StagedResult, encode,
+};
 
 use crate::rng::Rng;
 
@@ -44,7 +46,9 @@ impl StagingWorkload {
     pub fn generate(seed: u64, clients: usize) -> Vec<Self> {
         let mut rng = Rng::new(seed ^ 0x0073_7461_6765);
         let per_mille = *rng.pick(&[0, 20, 200]);
-        (0..clients).map(|client| Self { rng: rng.fork(client as u64), per_mille, in_progress: None }).collect()
+        (0..clients)
+            .map(|client| Self { rng: rng.fork(client as u64), per_mille, in_progress: None })
+            .collect()
     }
 
     /// Returns the state of a client that never splits a command.
@@ -65,10 +69,12 @@ impl StagingWorkload {
             return false;
         }
         let chunks = self.rng.between(1, CHUNKS_MAX) as usize;
-        let cut = ChunkedCommand::with_chunk_size(command.len().div_ceil(chunks).max(1), model, command.clone());
+        let cut =
+            ChunkedCommand::with_chunk_size(command.len().div_ceil(chunks).max(1), model, command.clone());
         let mut remaining: Vec<u32> = (0..cut.chunk_count()).rev().collect();
         if self.rng.one_in(3) {
-            let (first, second) = (self.rng.below(remaining.len() as u64), self.rng.below(remaining.len() as u64));
+            let (first, second) =
+                (self.rng.below(remaining.len() as u64), self.rng.below(remaining.len() as u64));
             remaining.swap(first as usize, second as usize);
             remaining.push(remaining[second as usize]);
         }
@@ -78,7 +84,16 @@ impl StagingWorkload {
         }
         let abandons_reservation = self.rng.one_in(12);
         let (blob, accepted, since, last_progress_at) = (None, BTreeSet::new(), now, now);
-        self.in_progress = Some(ChunkedCommand { cut, abandons_reservation, blob, remaining, skipped_chunk, accepted, since, last_progress_at });
+        self.in_progress = Some(ChunkedCommand {
+            cut,
+            abandons_reservation,
+            blob,
+            remaining,
+            skipped_chunk,
+            accepted,
+            since,
+            last_progress_at,
+        });
         true
     }
 

@@ -4,11 +4,12 @@
 use bytes::Bytes;
 use quorate_ids::LogIndex;
 use quorate_models::streams::subscriptions::{
-    self, SubscriptionStart, Dispatch, Delivery, SubscriptionCommand, SubscriptionName, SubscriptionResult, DeliverySource, DeliveryOutcome, DeliveryPosition, SubscriptionSettings, Settlement,
+    self, Delivery, DeliveryOutcome, DeliveryPosition, DeliverySource, Dispatch, Settlement,
+    SubscriptionCommand, SubscriptionName, SubscriptionResult, SubscriptionSettings, SubscriptionStart,
 };
 use quorate_models::streams::{
-    AppendCommand, StreamCheck, Command, DELETED, NewEvent, ExpectedState, StreamsImport, ImportedEvent, StreamLimits, LimitsUpdate, StreamsResult, UploadCommand,
-    UploadResult, StreamWrite, import_progress,
+    AppendCommand, Command, DELETED, ExpectedState, ImportedEvent, LimitsUpdate, NewEvent, StreamCheck,
+    StreamLimits, StreamWrite, StreamsImport, StreamsResult, UploadCommand, UploadResult, import_progress,
 };
 use quorate_store::Tables;
 
@@ -98,8 +99,12 @@ impl StreamsWorkload {
         }
         self.pending_command = None;
         match reply {
-            StreamsResult::Done { revisions, .. } => self.last_revision = revisions.last().copied().flatten().unwrap_or(0),
-            StreamsResult::Rejected { .. } | StreamsResult::Reclaimed { .. } | StreamsResult::StaleAuth { .. } => {}
+            StreamsResult::Done { revisions, .. } => {
+                self.last_revision = revisions.last().copied().flatten().unwrap_or(0)
+            }
+            StreamsResult::Rejected { .. }
+            | StreamsResult::Reclaimed { .. }
+            | StreamsResult::StaleAuth { .. } => {}
             StreamsResult::Upload(UploadResult::Begun(upload)) => self.plan_upload(*upload),
             StreamsResult::Upload(_) => {}
             StreamsResult::Subscription(reply) => self.on_subscription_result(*reply),
@@ -109,8 +114,10 @@ impl StreamsWorkload {
     /// Queues the commands of an upload. Occasionally one is omitted or duplicated.
     fn plan_upload(&mut self, upload: LogIndex) {
         let Some(mut append) = self.to_upload.take() else { return };
-        let chunks =
-            append.take_chunks(CHUNK_BYTES).into_iter().map(|chunks| UploadCommand::Chunks { upload, chunks });
+        let chunks = append
+            .take_chunks(CHUNK_BYTES)
+            .into_iter()
+            .map(|chunks| UploadCommand::Chunks { upload, chunks });
         for command in std::iter::once(UploadCommand::Append { upload, append }).chain(chunks) {
             let times = *self.rng.pick(&[0, 1, 1, 1, 1, 1, 1, 1, 1, 2]);
             self.uploading.extend(std::iter::repeat_n(command, times));
@@ -126,7 +133,11 @@ impl StreamsWorkload {
         let id = (u128::from(self.client) << 64) | u128::from(self.events);
         let len = self.rng.below(RECORD_BYTES_MAX) as usize;
         let lists = vec![Bytes::from(format!("$et-t{}", self.rng.below(2))), Bytes::from_static(b"$ce-s")];
-        NewEvent { id: id.to_be_bytes(), virtual_streams: lists, record: Bytes::from(vec![self.events as u8; len]) }
+        NewEvent {
+            id: id.to_be_bytes(),
+            virtual_streams: lists,
+            record: Bytes::from(vec![self.events as u8; len]),
+        }
     }
 
     fn expected(&mut self) -> ExpectedState {
@@ -153,7 +164,8 @@ impl StreamsWorkload {
     fn metadata_write(&mut self) -> StreamWrite {
         let stream = self.name();
         let before = if self.rng.one_in(3) { DELETED } else { self.last_revision };
-        let limits = StreamLimits { truncate_before: before, max_count: self.rng.below(3) * 10, max_age_secs: 0 };
+        let limits =
+            StreamLimits { truncate_before: before, max_count: self.rng.below(3) * 10, max_age_secs: 0 };
         StreamWrite {
             stream: [b"$$", &stream[..]].concat().into(),
             expected: ExpectedState::Any,
@@ -196,13 +208,21 @@ impl StreamsWorkload {
         consumer.next = group.next[0];
         consumer.held = row.in_flight.iter().map(|held| held.position).collect();
         let waiting = subscriptions::waiting(tables, consumer.subscription, 8).into_iter();
-        consumer.waiting =
-            waiting.filter(|(_, waiting)| waiting.park_reason.is_none()).map(|(position, _)| position).collect();
+        consumer.waiting = waiting
+            .filter(|(_, waiting)| waiting.park_reason.is_none())
+            .map(|(position, _)| position)
+            .collect();
     }
 
     fn on_subscription_result(&mut self, reply: SubscriptionResult) {
         if let SubscriptionResult::Connected { subscription: group, consumer: number } = reply {
-            self.consumer = Some(SubscriptionConsumer { subscription: group, number, next: 0, held: Vec::new(), waiting: Vec::new() });
+            self.consumer = Some(SubscriptionConsumer {
+                subscription: group,
+                number,
+                next: 0,
+                held: Vec::new(),
+                waiting: Vec::new(),
+            });
         }
     }
 
@@ -213,23 +233,45 @@ impl StreamsWorkload {
         let session = [self.client as u8; 16];
         let Some(consumer) = &mut self.consumer else {
             return match self.rng.below(3) {
-                0 => SubscriptionCommand::Create { subscription: name, settings: rules, start: SubscriptionStart::At(0) },
-                _ => SubscriptionCommand::Connect { subscription: name, session, capacity: 3, description: String::new() },
+                0 => SubscriptionCommand::Create {
+                    subscription: name,
+                    settings: rules,
+                    start: SubscriptionStart::At(0),
+                },
+                _ => SubscriptionCommand::Connect {
+                    subscription: name,
+                    session,
+                    capacity: 3,
+                    description: String::new(),
+                },
             };
         };
         let (group, number, next) = (consumer.subscription, consumer.number, consumer.next);
         let assign = |position, to| {
             let assignments = vec![Delivery { position, consumer: number }];
-            SubscriptionCommand::Dispatch(Dispatch { subscription: group, from: [next, 0], next: [to, 0], deliveries: assignments })
+            SubscriptionCommand::Dispatch(Dispatch {
+                subscription: group,
+                from: [next, 0],
+                next: [to, 0],
+                deliveries: assignments,
+            })
         };
         match self.rng.below(40) {
-            0 => SubscriptionCommand::Update { subscription: name, settings: rules, start: SubscriptionStart::At(0) },
+            0 => SubscriptionCommand::Update {
+                subscription: name,
+                settings: rules,
+                start: SubscriptionStart::At(0),
+            },
             1 => SubscriptionCommand::Leave { consumers: vec![(group, number)] },
             2..6 => SubscriptionCommand::Renew { session },
             6..26 if !consumer.held.is_empty() => {
                 let position = *self.rng.pick(&consumer.held);
                 let outcome = if self.rng.one_in(4) { DeliveryOutcome::Retry } else { DeliveryOutcome::Ack };
-                SubscriptionCommand::Settle { subscription: group, consumer: number, settled: vec![Settlement { position, outcome }] }
+                SubscriptionCommand::Settle {
+                    subscription: group,
+                    consumer: number,
+                    settled: vec![Settlement { position, outcome }],
+                }
             }
             26..32 if !consumer.waiting.is_empty() => assign(*self.rng.pick(&consumer.waiting), next),
             _ => assign(DeliveryPosition { source: DeliverySource::Subscribed, offset: next }, next + 1),
@@ -260,7 +302,9 @@ impl StreamsWorkload {
             10..13 => Command::Import(self.import()),
             13..17 => {
                 let append = AppendCommand { writes: vec![self.write()], checks: Vec::new() };
-                Command::Upload(UploadCommand::Begin { bytes: self.to_upload.insert(append).record_bytes() as u64 })
+                Command::Upload(UploadCommand::Begin {
+                    bytes: self.to_upload.insert(append).record_bytes() as u64,
+                })
             }
             _ => append(vec![self.write()], Vec::new()),
         }

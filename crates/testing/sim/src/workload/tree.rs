@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use quorate_ids::TreeIndex;
 use quorate_models::tree::{
-    AuthChange, AuthRevision, Authorization, Command, Conditions, GetQuery, ImportedNode, NameStyle, Node, Path, Role,
-    User, Value, NodeWrite,
+    AuthChange, AuthRevision, Authorization, Command, Conditions, GetQuery, ImportedNode, NameStyle, Node,
+    NodeWrite, Path, Role, User, Value,
 };
 
 use crate::rng::Rng;
@@ -181,7 +181,8 @@ impl TreeWorkload {
             return (path, Conditions { value: Some("never".into()), index: None });
         };
         let variant = self.rng.below(3);
-        let conditions = Conditions { value: (variant != 0).then_some(value), index: (variant != 1).then_some(index) };
+        let conditions =
+            Conditions { value: (variant != 0).then_some(value), index: (variant != 1).then_some(index) };
         (last_path, conditions)
     }
 

@@ -23,7 +23,8 @@ impl UsersWorkload {
     pub fn generate(seed: u64, clients: usize) -> Option<Vec<Self>> {
         let mut rng = Rng::new(seed ^ 0x7773_6572);
         let changes_per_mille = *rng.pick(&[0, 0, 10, 100]);
-        let workload = |client| Self { rng: rng.fork(client as u64), changes_per_mille, last_revision: AuthRevision(1) };
+        let workload =
+            |client| Self { rng: rng.fork(client as u64), changes_per_mille, last_revision: AuthRevision(1) };
         (changes_per_mille > 0).then(|| (0..clients).map(workload).collect())
     }
 

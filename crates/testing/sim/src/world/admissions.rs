@@ -14,15 +14,15 @@ use quorate_ids::{Incarnation, MemberId, Monotonic};
 use quorate_replica::RequestError;
 use quorate_replica::frame::Priority;
 use quorate_replica::joining::{
-    Admission, JoinPolicy, JoinAttempt, JoinAction, AdmissionInput, JoinError, JoiningMember, MembershipOffer, AdmissionTimeouts, JoinRequest, JoinResponse,
-    HostView, AdmissionAction,
+    Admission, AdmissionAction, AdmissionInput, AdmissionTimeouts, HostView, JoinAction, JoinAttempt,
+    JoinError, JoinPolicy, JoinRequest, JoinResponse, JoiningMember, MembershipOffer,
 };
 use quorate_replica::opening::{record_merge, respond_to_offer};
-use quorate_replica::pipeline::{StageInput, LogInput};
+use quorate_replica::pipeline::{LogInput, StageInput};
 
-use super::clients::ClientResponse;
 use super::bootstrap::url;
-use super::{WorldEvent, MILLI, SECOND, World};
+use super::clients::ClientResponse;
+use super::{MILLI, SECOND, World, WorldEvent};
 use crate::disk::{CrashKind, DiskFaults};
 use crate::network::FrameOutcome;
 use crate::oracle::{CheckResult, ensure};
@@ -125,10 +125,19 @@ impl World {
 
     fn join_timeouts(&self) -> AdmissionTimeouts {
         let election_timeout_nanos = self.settings.tick_nanos * self.settings.election_ticks as u64;
-        AdmissionTimeouts { request_timeout_nanos: 3 * SECOND + 2 * election_timeout_nanos, election_timeout_nanos }
+        AdmissionTimeouts {
+            request_timeout_nanos: 3 * SECOND + 2 * election_timeout_nanos,
+            election_timeout_nanos,
+        }
     }
 
-    pub(super) fn begin_merge(&mut self, host: usize, name: &str, node: usize, wants_vote: bool) -> CheckResult {
+    pub(super) fn begin_merge(
+        &mut self,
+        host: usize,
+        name: &str,
+        node: usize,
+        wants_vote: bool,
+    ) -> CheckResult {
         let now = self.nodes[host].now(self.events.now());
         let join_timeouts = self.join_timeouts();
         let (admission, action) = Admission::for_merge(name, &url(node), wants_vote, join_timeouts, now);
@@ -154,10 +163,15 @@ impl World {
         let Some(active) = self.admissions_mut().admissions.get(&id) else { return Ok(()) };
         let (host, epoch) = (active.host, active.epoch);
         match action {
-            AdmissionAction::Confirm => self.submit_for_admission(host, id, true, |seq| LogInput::Read { seq }),
+            AdmissionAction::Confirm => {
+                self.submit_for_admission(host, id, true, |seq| LogInput::Read { seq })
+            }
             AdmissionAction::Change(submit_for_admission) => {
                 self.record_joiner(&submit_for_admission);
-                self.submit_for_admission(host, id, false, |seq| LogInput::ChangeMembership { seq, request: submit_for_admission })
+                self.submit_for_admission(host, id, false, |seq| LogInput::ChangeMembership {
+                    seq,
+                    request: submit_for_admission,
+                })
             }
             AdmissionAction::Send { url, request } => {
                 if matches!(request, JoinRequest::Merge(_)) {
@@ -203,15 +217,26 @@ impl World {
         self.admissions_mut().log_requests.insert(operation, (id, is_read));
         self.pending_requests.insert((host, epoch, seq), (ADMISSION_CLIENT, operation));
         let timeout = self.join_timeouts().request_timeout_nanos;
-        self.events.after(timeout, WorldEvent::ClientOutcome { client: ADMISSION_CLIENT, operation, delivery: ClientResponse::TimedOut });
+        self.events.after(
+            timeout,
+            WorldEvent::ClientOutcome {
+                client: ADMISSION_CLIENT,
+                operation,
+                delivery: ClientResponse::TimedOut,
+            },
+        );
         self.push(host, StageInput::Log(input(seq)))
     }
 
     /// Passes the outcome of a log request to its admission.
     pub(super) fn on_admission_response(&mut self, operation: u64, delivery: ClientResponse) -> CheckResult {
-        let Some((id, is_read)) = self.admissions_mut().log_requests.remove(&operation) else { return Ok(()) };
+        let Some((id, is_read)) = self.admissions_mut().log_requests.remove(&operation) else {
+            return Ok(());
+        };
         self.pending_requests.retain(|_, pending| *pending != (ADMISSION_CLIENT, operation));
-        let failed = |error| if is_read { AdmissionInput::Confirmed(Err(error)) } else { AdmissionInput::Changed(Err(error)) };
+        let failed = |error| {
+            if is_read { AdmissionInput::Confirmed(Err(error)) } else { AdmissionInput::Changed(Err(error)) }
+        };
         let event = match delivery {
             ClientResponse::Applied(_) => AdmissionInput::Changed(Ok(())),
             ClientResponse::ReadIndex { .. } => AdmissionInput::Confirmed(Ok(())),
@@ -227,7 +252,8 @@ impl World {
     }
 
     pub(super) fn on_admission_pause_over(&mut self, id: u64, epoch: u64) -> CheckResult {
-        let is_current = self.admissions_mut().admissions.get(&id).is_some_and(|active| active.epoch == epoch);
+        let is_current =
+            self.admissions_mut().admissions.get(&id).is_some_and(|active| active.epoch == epoch);
         if is_current { self.step_admission(id, AdmissionInput::Paused) } else { Ok(()) }
     }
 
@@ -243,7 +269,13 @@ impl World {
         };
         let members = running.members.to_vec();
         let is_open = admission_policy.is_open(&running.stages.store.read());
-        let view = HostView { identity: node.identity, members: &members, now: node.now(now), join_policy: admission_policy, is_open };
+        let view = HostView {
+            identity: node.identity,
+            members: &members,
+            now: node.now(now),
+            join_policy: admission_policy,
+            is_open,
+        };
         let action = active.admission.step(event, view);
         self.run_admission_action(id, action)
     }
@@ -262,8 +294,13 @@ impl World {
             return;
         }
         let is_hosted_here = |active: &ActiveAdmission| active.host == node;
-        let ended: Vec<u64> =
-            self.admissions_mut().admissions.iter().filter(|(_, active)| is_hosted_here(active)).map(|(id, _)| *id).collect();
+        let ended: Vec<u64> = self
+            .admissions_mut()
+            .admissions
+            .iter()
+            .filter(|(_, active)| is_hosted_here(active))
+            .map(|(id, _)| *id)
+            .collect();
         for id in ended {
             self.end_admission(id);
         }
@@ -300,11 +337,15 @@ impl World {
         let now = self.events.now();
         let Some(to) = self.node_at(url) else { return };
         let id = JOIN_REQUEST_BIT | self.admissions_mut().next_id();
-        self.admissions_mut().join_requests.insert(id, PendingJoinRequest { sender, from, to, request, received_in_epoch: None });
+        self.admissions_mut()
+            .join_requests
+            .insert(id, PendingJoinRequest { sender, from, to, request, received_in_epoch: None });
         self.count("request: join");
         self.events.after(RESPONSE_TIMEOUT_NANOS, WorldEvent::JoinConnectionLost { request_id: id });
         match self.network.send(now, from, to, Priority::Bulk as u8, false, REQUEST_BYTES) {
-            FrameOutcome::Arrives { at, .. } => self.events.at(at, WorldEvent::JoinRequest { request_id: id }),
+            FrameOutcome::Arrives { at, .. } => {
+                self.events.at(at, WorldEvent::JoinRequest { request_id: id })
+            }
             FrameOutcome::Broken { .. } | FrameOutcome::Corrupt { .. } | FrameOutcome::Lost => {
                 self.events.after(50 * MILLI, WorldEvent::JoinConnectionLost { request_id: id })
             }
@@ -329,7 +370,13 @@ impl World {
                 let (members, is_open) =
                     (running.members.to_vec(), admission_policy.is_open(&running.stages.store.read()));
                 let now = node.now(now);
-                let view = HostView { identity: node.identity, members: &members, now, join_policy: admission_policy, is_open };
+                let view = HostView {
+                    identity: node.identity,
+                    members: &members,
+                    now,
+                    join_policy: admission_policy,
+                    is_open,
+                };
                 let join_timeouts = self.join_timeouts();
                 let (admission, action) = Admission::for_request(&joiner, join_timeouts, view);
                 self.begin_admission(to, admission, None, AdmissionInitiator::JoinRequest(request_id), action)
@@ -350,7 +397,9 @@ impl World {
         let Some(pending) = self.admissions_mut().join_requests.get(&request_id) else { return };
         let (from, to) = (pending.to, pending.from);
         match self.network.send(now, from, to, Priority::Bulk as u8, false, REQUEST_BYTES) {
-            FrameOutcome::Arrives { at, .. } => self.events.at(at, WorldEvent::JoinResponse { request_id, reply }),
+            FrameOutcome::Arrives { at, .. } => {
+                self.events.at(at, WorldEvent::JoinResponse { request_id, reply })
+            }
             FrameOutcome::Broken { .. } | FrameOutcome::Corrupt { .. } | FrameOutcome::Lost => {
                 self.events.after(50 * MILLI, WorldEvent::JoinConnectionLost { request_id })
             }
@@ -361,9 +410,16 @@ impl World {
         request_id & JOIN_REQUEST_BIT != 0
     }
 
-    pub(super) fn on_join_response(&mut self, request_id: u64, response: Result<JoinResponse, String>) -> CheckResult {
+    pub(super) fn on_join_response(
+        &mut self,
+        request_id: u64,
+        response: Result<JoinResponse, String>,
+    ) -> CheckResult {
         let now = self.events.now();
-        let Some(PendingJoinRequest { sender, .. }) = self.admissions_mut().join_requests.remove(&request_id) else { return Ok(()) };
+        let Some(PendingJoinRequest { sender, .. }) = self.admissions_mut().join_requests.remove(&request_id)
+        else {
+            return Ok(());
+        };
         match sender {
             JoinRequestSender::Admission(id) => self.step_admission(id, AdmissionInput::Response(response)),
             JoinRequestSender::Joiner { node, epoch } => {
@@ -399,7 +455,13 @@ impl World {
 
     // ---- Abandoning a cluster to merge into another ----
 
-    pub(super) fn abandon_cluster(&mut self, member: usize, at: u64, request_id: u64, offer: MembershipOffer) -> CheckResult {
+    pub(super) fn abandon_cluster(
+        &mut self,
+        member: usize,
+        at: u64,
+        request_id: u64,
+        offer: MembershipOffer,
+    ) -> CheckResult {
         let cluster = self.nodes[member].identity.cluster;
         let oracle = self.oracle_at(member);
         ensure!(
@@ -410,12 +472,8 @@ impl World {
         self.maybe_crash_soon(member);
         if self.faults_active && self.plan.disk_errors && self.joiners_random_below(2) == 0 {
             let rate = Ppm(300_000);
-            let faults = DiskFaults {
-                write_error: rate,
-                sync_error: rate,
-                error_budget: 1,
-                ..DiskFaults::default()
-            };
+            let faults =
+                DiskFaults { write_error: rate, sync_error: rate, error_budget: 1, ..DiskFaults::default() };
             self.nodes[member].has_io_errors = true;
             self.nodes[member].disk.set_faults(faults);
             self.events.after(100 * MILLI, WorldEvent::HealDisk { member });
@@ -446,7 +504,10 @@ impl World {
                 self.count("joins: own cluster abandoned");
                 self.nodes[member].accepted_offer = Some(offer);
                 self.send_reply(request_id, JoinResponse::Merged);
-                self.admissions_mut().join_requests.entry(request_id).and_modify(|pending| pending.received_in_epoch = None);
+                self.admissions_mut()
+                    .join_requests
+                    .entry(request_id)
+                    .and_modify(|pending| pending.received_in_epoch = None);
                 let down_nanos = self.joiners_random_below(20) * MILLI;
                 self.crash(member, CrashKind::Process, down_nanos);
                 Ok(())
@@ -529,7 +590,9 @@ impl World {
 
     pub(super) fn retry_join(&mut self, node: usize, epoch: u64) -> CheckResult {
         let state = &mut self.nodes[node];
-        let Some(attempt) = state.admission_request.as_mut().filter(|_| state.epoch == epoch) else { return Ok(()) };
+        let Some(attempt) = state.admission_request.as_mut().filter(|_| state.epoch == epoch) else {
+            return Ok(());
+        };
         let action = attempt.on_pause_elapsed();
         self.run_join_action(node, action)
     }

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use quorate_disk::Disk;
 use quorate_ids::{ClusterId, Incarnation, MemberId};
-use quorate_replica::joining::{MembershipOffer, MemberListReport, select_trusted_report};
-use quorate_replica::opening::{BootstrapSpec, record_merge, pending_move};
-use quorate_replica::pipeline::{StageInput, LogInput};
-use quorate_replica::{MemberIdentity, Member, MemberList};
+use quorate_replica::joining::{MemberListReport, MembershipOffer, select_trusted_report};
+use quorate_replica::opening::{BootstrapSpec, pending_move, record_merge};
+use quorate_replica::pipeline::{LogInput, StageInput};
+use quorate_replica::{Member, MemberIdentity, MemberList};
 use quorate_wal::Wal;
 
-use super::{WorldEvent, WorldKind, World, member_id};
+use super::{World, WorldEvent, WorldKind, member_id};
 use crate::oracle::CheckResult;
 
 pub(super) const CLUSTER: ClusterId = ClusterId(77);
@@ -26,7 +26,11 @@ pub(super) const VACANT_IDENTITY: MemberIdentity =
 
 /// Returns the identity of the initial member on this node.
 pub(super) fn identity(member: usize) -> MemberIdentity {
-    MemberIdentity { cluster: CLUSTER, member: member_id(member), incarnation: Incarnation(1_000 + member as u64) }
+    MemberIdentity {
+        cluster: CLUSTER,
+        member: member_id(member),
+        incarnation: Incarnation(1_000 + member as u64),
+    }
 }
 
 pub(super) fn url(member: usize) -> String {
@@ -48,7 +52,9 @@ fn members(count: usize) -> MemberList {
 pub(super) fn initial_members(kind: WorldKind, count: usize) -> MemberList {
     match kind {
         WorldKind::Members | WorldKind::Joins => members(count),
-        WorldKind::Fixed | WorldKind::Full => members(count).with_incarnations(|id| Some(Incarnation(999 + id.0))),
+        WorldKind::Fixed | WorldKind::Full => {
+            members(count).with_incarnations(|id| Some(Incarnation(999 + id.0)))
+        }
     }
 }
 
@@ -105,16 +111,24 @@ impl World {
             .filter_map(|other| {
                 let node = &self.nodes[other];
                 node.running.as_ref()?;
-                Some(MemberListReport { cluster: CLUSTER, by: node.identity.member, members: (*node.durable_members).clone() })
+                Some(MemberListReport {
+                    cluster: CLUSTER,
+                    by: node.identity.member,
+                    members: (*node.durable_members).clone(),
+                })
             })
             .collect();
         let own_urls = [url(member)];
-        let Some(MemberListReport { members: list, .. }) = select_trusted_report(&peers, &own_urls) else { return StartDecision::Later };
+        let Some(MemberListReport { members: list, .. }) = select_trusted_report(&peers, &own_urls) else {
+            return StartDecision::Later;
+        };
         let Some(me) = list.iter().find(|peer| peer.peer_urls.contains(&own_urls[0])) else {
             return StartDecision::Later;
         };
         if me.incarnation != Incarnation::ZERO {
-            self.trace(|| format!("m{member} was {} with a different data directory; it does not start", me.id));
+            self.trace(|| {
+                format!("m{member} was {} with a different data directory; it does not start", me.id)
+            });
             self.count("members: wiped, rejected at startup");
             self.nodes[member].failed_permanently = true;
             return StartDecision::Never;

@@ -7,23 +7,26 @@ use bytes::Bytes;
 use quorate_ids::{LogIndex, RequestOrigin, Revision};
 use quorate_models::accounts::users_state;
 use quorate_models::keys::{
-    self, Command, KeysError, LeaseStatus, LeaseQuery, RangeEnd, RangeQuery, KeysResult,
+    self, Command, KeysError, KeysResult, LeaseQuery, LeaseStatus, RangeEnd, RangeQuery,
 };
 use quorate_models::tree::GetQuery;
-use quorate_models::{Authorization, ModelId, Query, CommandResult as ModelReply, streams};
-use quorate_replica::pipeline::{StageInput, LogInput};
+use quorate_models::{Authorization, CommandResult as ModelReply, ModelId, Query, streams};
+use quorate_replica::pipeline::{LogInput, StageInput};
 use quorate_replica::{AppliedResult, ProposalResult as Replied, RequestError};
 use quorate_store::Pin;
 
 use super::bootstrap::CLUSTER;
 use super::loading::{load_range, load_reply};
-use super::script::{ScriptedClient, RequestOutcome};
+use super::script::{RequestOutcome, ScriptedClient};
 use super::stages::hash_tables;
 use super::tree::TreeClient;
-use super::{WorldEvent, HEAL_NANOS_MAX, WorldKind, LEASES_END_NANOS_MAX, MILLI, SECOND, World, memory};
-use crate::oracle::{CheckResult, ObservedFloor, Violation, KeyWatchCursor, ensure};
+use super::{HEAL_NANOS_MAX, LEASES_END_NANOS_MAX, MILLI, SECOND, World, WorldEvent, WorldKind, memory};
+use crate::oracle::{CheckResult, KeyWatchCursor, ObservedFloor, Violation, ensure};
 use crate::rng::Rng;
-use crate::workload::{JobsMix, JobsWorkload, WorkloadMix, StagingWorkload, StreamsWorkload, TreeMix, UsersWorkload, ClientRequest, RequestGenerator};
+use crate::workload::{
+    ClientRequest, JobsMix, JobsWorkload, RequestGenerator, StagingWorkload, StreamsWorkload, TreeMix,
+    UsersWorkload, WorkloadMix,
+};
 
 /// The clients' request timeout. Members time out sooner.
 const REQUEST_TIMEOUT_NANOS: u64 = 12 * SECOND;
@@ -195,7 +198,8 @@ impl World {
             }
             ClientRequest::KeepAlive { lease } => {
                 let (seq, _) = self.next_seq(member);
-                self.clients[client].pending = Some(PendingOperation::Lease { id: lease, since: self.events.now() });
+                self.clients[client].pending =
+                    Some(PendingOperation::Lease { id: lease, since: self.events.now() });
                 self.track_request(client, operation, member, seq);
                 self.push(member, StageInput::Log(LogInput::Query { seq, query: keep_alive(lease) }))
             }
@@ -230,7 +234,13 @@ impl World {
         }
         let command = self.clients[client].streams.next_command()?;
         let command = self.with_streams_auth(client, member, command);
-        Some(self.propose_maybe_chunked(client, operation, member, ModelId::STREAMS, streams::encode(&command)))
+        Some(self.propose_maybe_chunked(
+            client,
+            operation,
+            member,
+            ModelId::STREAMS,
+            streams::encode(&command),
+        ))
     }
 
     /// Enables the authentication workload, except in worlds where other clients change keys without
@@ -245,7 +255,9 @@ impl World {
     fn on_users_result(&mut self, client: usize, reply: &KeysResult) {
         let (counter, current) = match reply {
             KeysResult::UsersChanged { current, .. } => ("users: changed", current),
-            KeysResult::StaleAuth { current, .. } => ("users: command with an outdated auth revision", current),
+            KeysResult::StaleAuth { current, .. } => {
+                ("users: command with an outdated auth revision", current)
+            }
             _ => return,
         };
         self.count(counter);
@@ -255,8 +267,7 @@ impl World {
     /// Adds the current auth revision for two clients in three. The others send bare commands, as a member
     /// does for itself.
     fn with_streams_auth(&self, client: usize, member: usize, command: streams::Command) -> streams::Command {
-        let Some(running) = self.nodes[member].running.as_ref().filter(|_| !client.is_multiple_of(3))
-        else {
+        let Some(running) = self.nodes[member].running.as_ref().filter(|_| !client.is_multiple_of(3)) else {
             return command;
         };
         let revision = users_state(&running.stages.store.read()).revision;
@@ -268,7 +279,8 @@ impl World {
     /// finished.
     fn with_keys_auth(&mut self, client: usize, member: usize, command: Command) -> Command {
         let is_importing = self.is_importing();
-        let running = self.nodes[member].running.as_ref().expect("clients only send requests to running members");
+        let running =
+            self.nodes[member].running.as_ref().expect("clients only send requests to running members");
         match &mut self.clients[client].users {
             Some(users) if !is_importing => {
                 users.with_auth(command, users_state(&running.stages.store.read()).revision)
@@ -307,9 +319,11 @@ impl World {
     ) -> CheckResult {
         let (seq, start) = self.next_seq(member);
         let origin = RequestOrigin { member: self.id_of(member), start, seq };
-        let running = self.nodes[member].running.as_ref().expect("clients only send requests to running members");
+        let running =
+            self.nodes[member].running.as_ref().expect("clients only send requests to running members");
         let pin = running.stages.store.pin();
-        self.clients[client].pending = Some(PendingOperation::Command { origin, since: self.events.now(), pin });
+        self.clients[client].pending =
+            Some(PendingOperation::Command { origin, since: self.events.now(), pin });
         self.oracle.started(origin);
         self.track_request(client, operation, member, seq);
         let command = memory::copy_into_member(member, &command);
@@ -317,7 +331,8 @@ impl World {
     }
 
     pub(super) fn next_seq(&mut self, member: usize) -> (u64, u64) {
-        let running = self.nodes[member].running.as_mut().expect("clients only send requests to running members");
+        let running =
+            self.nodes[member].running.as_mut().expect("clients only send requests to running members");
         running.next_seq += 1;
         (running.next_seq, running.start)
     }
@@ -325,7 +340,10 @@ impl World {
     pub(super) fn track_request(&mut self, client: usize, operation: u64, member: usize, seq: u64) {
         let epoch = self.nodes[member].epoch;
         self.pending_requests.insert((member, epoch, seq), (client, operation));
-        self.events.after(REQUEST_TIMEOUT_NANOS, WorldEvent::ClientOutcome { client, operation, delivery: ClientResponse::TimedOut });
+        self.events.after(
+            REQUEST_TIMEOUT_NANOS,
+            WorldEvent::ClientOutcome { client, operation, delivery: ClientResponse::TimedOut },
+        );
     }
 
     pub(super) fn schedule_next_request(&mut self, client: usize) {
@@ -333,7 +351,12 @@ impl World {
         self.events.after(wait, WorldEvent::Client { client });
     }
 
-    pub(super) fn on_response(&mut self, client: usize, operation: u64, delivery: ClientResponse) -> CheckResult {
+    pub(super) fn on_response(
+        &mut self,
+        client: usize,
+        operation: u64,
+        delivery: ClientResponse,
+    ) -> CheckResult {
         if let Some(number) = client.checked_sub(super::locks::FIRST_LOCK_CLIENT) {
             return self.on_lock_response(number, operation, delivery);
         }
@@ -350,7 +373,10 @@ impl World {
         }
         let state = &mut self.clients[client];
         let member = state.member;
-        let switches_member = matches!(delivery, ClientResponse::Rejected(_) | ClientResponse::MemberCrashed | ClientResponse::TimedOut);
+        let switches_member = matches!(
+            delivery,
+            ClientResponse::Rejected(_) | ClientResponse::MemberCrashed | ClientResponse::TimedOut
+        );
         if let Some(script) = &mut state.script {
             script.outcome = RequestOutcome::from_delivery(&delivery);
         }
@@ -369,7 +395,10 @@ impl World {
                     self.oracle.lease_confirmed(id, since, ttl_seconds);
                 }
             }
-            (PendingOperation::Lease { .. }, ClientResponse::Rejected(_) | ClientResponse::MemberCrashed | ClientResponse::TimedOut) => {
+            (
+                PendingOperation::Lease { .. },
+                ClientResponse::Rejected(_) | ClientResponse::MemberCrashed | ClientResponse::TimedOut,
+            ) => {
                 self.on_keep_alive_failed(client);
             }
             (PendingOperation::Command { origin, .. }, ClientResponse::Rejected(error)) => {
@@ -385,9 +414,10 @@ impl World {
                 }
                 self.oracle.check_failure(origin, is_definite)?;
             }
-            (PendingOperation::Command { origin, .. }, ClientResponse::MemberCrashed | ClientResponse::TimedOut) => {
-                self.oracle.check_failure(origin, false)?
-            }
+            (
+                PendingOperation::Command { origin, .. },
+                ClientResponse::MemberCrashed | ClientResponse::TimedOut,
+            ) => self.oracle.check_failure(origin, false)?,
             (PendingOperation::Read { query, floor }, ClientResponse::ReadIndex { index }) => {
                 self.oracle.read_index(floor, index)?;
                 self.read(client, member, Some(floor), &query)?;
@@ -432,7 +462,11 @@ impl World {
         if let Replied::Model(ModelReply::Staged(reply)) = applied.reply {
             let now = self.events.now();
             let is_tolerated = self.clients[client].staging.on_result(&reply, applied.index, now);
-            ensure!(is_tolerated, "{origin:?} was lost at index {} although all of its chunks were accepted", applied.index);
+            ensure!(
+                is_tolerated,
+                "{origin:?} was lost at index {} although all of its chunks were accepted",
+                applied.index
+            );
             self.nodes[member].served += u64::from(!self.faults_active);
             return self.oracle.check_response(origin, applied.index, Some(&ModelReply::Staged(reply)));
         }
@@ -461,7 +495,9 @@ impl World {
         };
         self.on_users_result(client, &reply);
         let Some(running) = &self.nodes[member].running else {
-            return Err(Violation(format!("{origin:?} received a response from a member that is not running")));
+            return Err(Violation(format!(
+                "{origin:?} received a response from a member that is not running"
+            )));
         };
         if let KeysResult::LeaseGrant { id, ttl_seconds, .. } = &reply {
             self.oracle.lease_confirmed(*id, since, *ttl_seconds);
@@ -476,9 +512,11 @@ impl World {
             self.oracle.revision_at(applied.index).max(self.clients[client].workload.seen_revision);
         self.nodes[member].served += u64::from(!self.faults_active);
         match loaded {
-            Ok(reply) => {
-                self.oracle.check_response(origin, applied.index, Some(&quorate_models::CommandResult::Keys(reply)))
-            }
+            Ok(reply) => self.oracle.check_response(
+                origin,
+                applied.index,
+                Some(&quorate_models::CommandResult::Keys(reply)),
+            ),
             Err(error) => {
                 let is_tolerated = self.nodes[member].is_corrupted || self.nodes[member].has_io_errors;
                 self.count("client: previous value unreadable");
@@ -495,7 +533,13 @@ impl World {
 
     /// Reads from a member's tables as an API does: after the read index is applied, or immediately for a
     /// serializable read.
-    fn read(&mut self, client: usize, member: usize, floor: Option<ObservedFloor>, query: &RangeQuery) -> CheckResult {
+    fn read(
+        &mut self,
+        client: usize,
+        member: usize,
+        floor: Option<ObservedFloor>,
+        query: &RangeQuery,
+    ) -> CheckResult {
         let Some(running) = &self.nodes[member].running else { return Ok(()) };
         let store = &running.stages.store;
         let _pin = store.pin();
@@ -554,7 +598,8 @@ impl World {
         // Do not wait for the lock clients in two cases. Locks need transactions, which stay disabled if a
         // permanently failed member's feature version is unknown. And if a queue has only one or two slots,
         // other clients may always fill it first.
-        let unknown_version = self.plan.is_rolling_upgrade() && self.nodes.iter().any(|node| node.failed_permanently);
+        let unknown_version =
+            self.plan.is_rolling_upgrade() && self.nodes.iter().any(|node| node.failed_permanently);
         let locks_done = unknown_version
             || self.settings.has_tiny_queues()
             || self.lock_clients.as_ref().is_none_or(super::locks::LockClients::all_acquired);

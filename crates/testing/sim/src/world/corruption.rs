@@ -15,8 +15,8 @@ use quorate_ids::MemberId;
 use quorate_replica::MembershipRequest;
 
 use super::joiners::JoinMethod;
-use super::{WorldEvent, MILLI, World};
-use crate::disk::{CrashKind, DiskFaults, SilentFault, BitRotTarget, BitLocation};
+use super::{MILLI, World, WorldEvent};
+use crate::disk::{BitLocation, BitRotTarget, CrashKind, DiskFaults, SilentFault};
 use crate::nemesis::CorruptionKind;
 use crate::rng::{Ppm, Rng};
 
@@ -47,7 +47,9 @@ impl World {
             return;
         }
         if kind == CorruptionKind::BitInLog {
-            let spot = self.nodes[member].disk.choose_bit(BitRotTarget::WrittenByte, &|path| path.starts_with("wal/"));
+            let spot = self.nodes[member]
+                .disk
+                .choose_bit(BitRotTarget::WrittenByte, &|path| path.starts_with("wal/"));
             self.nodes[member].log_rot = spot.map(|spot| PendingLogBitFlip { spot, batches: 0 });
             self.corrupted_member = Some(member);
             self.nodes[member].is_corrupted = true;
@@ -63,10 +65,13 @@ impl World {
         node.is_corrupted = true;
         let disk = node.disk.clone();
         let chance = Ppm(10_000);
-        let mut faults = DiskFaults { corruption_budget: 1, corruption_exempt: EXEMPT_PATHS, ..disk.faults() };
+        let mut faults =
+            DiskFaults { corruption_budget: 1, corruption_exempt: EXEMPT_PATHS, ..disk.faults() };
         match kind {
             CorruptionKind::AnyBit => {
-                disk.flip_random_bit(BitRotTarget::AnyByte, &|path| path.starts_with("store-") || dynamic_membership && path == "peers");
+                disk.flip_random_bit(BitRotTarget::AnyByte, &|path| {
+                    path.starts_with("store-") || dynamic_membership && path == "peers"
+                });
                 return;
             }
             CorruptionKind::BitsInRecords => {
@@ -76,11 +81,15 @@ impl World {
                 return;
             }
             CorruptionKind::BitInIndex => {
-                disk.flip_random_bit(BitRotTarget::WrittenByte, &|path| path.contains("/run-") || path.contains("/manifest"));
+                disk.flip_random_bit(BitRotTarget::WrittenByte, &|path| {
+                    path.contains("/run-") || path.contains("/manifest")
+                });
                 return;
             }
             CorruptionKind::BitInLog => unreachable!("handled above"),
-            CorruptionKind::Misdirect => (faults.misdirected_write, faults.misdirected_read) = (chance, chance),
+            CorruptionKind::Misdirect => {
+                (faults.misdirected_write, faults.misdirected_read) = (chance, chance)
+            }
             CorruptionKind::StaleRead => faults.stale_read = chance,
         }
         disk.set_faults(faults);
@@ -181,13 +190,16 @@ impl World {
     /// Returns whether, without member `id`, every remaining member still knows another member with an intact
     /// disk through which it can reconnect.
     pub(super) fn all_can_reconnect_without(&self, id: MemberId) -> bool {
-        let remaining: Vec<MemberId> = [self.oracle.members.voters(), self.oracle.members.learners()].concat();
+        let remaining: Vec<MemberId> =
+            [self.oracle.members.voters(), self.oracle.members.learners()].concat();
         let remaining: Vec<MemberId> = remaining.into_iter().filter(|other| *other != id).collect();
         let corrupted_member = self.corrupted_member().map(|member| self.id_of(member));
         (0..self.plan.members).all(|member| {
             let me = self.id_of(member);
             let known_members = &self.nodes[member].durable_members;
-            let knows = |id: &MemberId| *id != me && Some(*id) != corrupted_member && known_members.get(*id).is_some();
+            let knows = |id: &MemberId| {
+                *id != me && Some(*id) != corrupted_member && known_members.get(*id).is_some()
+            };
             let is_new = known_members.iter().next().is_none();
             let alone = remaining == [me];
             !remaining.contains(&me) || is_new || alone || remaining.iter().any(knows)
@@ -254,7 +266,10 @@ impl World {
     /// Wipes and restarts a node that has failed permanently with a corrupt disk. Used in worlds where nodes
     /// join by request.
     pub(super) fn wipe_failed_node(&mut self) {
-        let Some(member) = self.corrupted_member().filter(|member| self.nodes[*member].failed_permanently) else { return };
+        let Some(member) = self.corrupted_member().filter(|member| self.nodes[*member].failed_permanently)
+        else {
+            return;
+        };
         if self.faults_active && !self.joiners_rng().one_in(8) {
             return;
         }
@@ -269,7 +284,8 @@ impl World {
 
     /// Returns whether joining nodes must use their own names, and may not take over another node's name.
     pub(super) fn forbids_name_takeover(&self) -> bool {
-        self.joiners.as_ref().is_none_or(|joiners| joiners.method == JoinMethod::Merge) || self.corrupted_member().is_some()
+        self.joiners.as_ref().is_none_or(|joiners| joiners.method == JoinMethod::Merge)
+            || self.corrupted_member().is_some()
     }
 }
 

@@ -7,16 +7,16 @@ use quorate_ids::LogIndex;
 use quorate_models::ChangeFeeds;
 use quorate_replica::ReplicaStatus;
 use quorate_replica::opening::{OpenConfig, OpenError, open};
-use quorate_replica::pipeline::{CheckpointThresholds, StageInput, LogLoopConfig, Stage};
 use quorate_replica::peering::feature_versions::UNSUPPORTED_KIND_MESSAGE;
 use quorate_replica::peering::{LOST_DATA_DIR_MESSAGE, PeerRegistry};
+use quorate_replica::pipeline::{CheckpointThresholds, LogLoopConfig, Stage, StageInput};
 
-use super::clients::ClientResponse;
 use super::bootstrap::StartDecision;
+use super::clients::ClientResponse;
 use super::member::SimMember;
-use super::{WorldEvent, MILLI, SECOND, World, memory};
+use super::{MILLI, SECOND, World, WorldEvent, memory};
 use crate::disk::{CrashKind, DiskFaults};
-use crate::nemesis::{SnapshotInterruption, Fault, PartitionShape};
+use crate::nemesis::{Fault, PartitionShape, SnapshotInterruption};
 use crate::network::NetworkFaults;
 use crate::oracle::{CheckResult, ensure};
 
@@ -237,12 +237,18 @@ impl World {
         }
         self.network.break_all(member);
         self.drop_admissions_of(member);
-        let abandoned: Vec<_> =
-            self.pending_requests.range((member, epoch, 0)..=(member, epoch, u64::MAX)).map(|(k, v)| (*k, *v)).collect();
+        let abandoned: Vec<_> = self
+            .pending_requests
+            .range((member, epoch, 0)..=(member, epoch, u64::MAX))
+            .map(|(k, v)| (*k, *v))
+            .collect();
         for (key, (client, operation)) in abandoned {
             self.pending_requests.remove(&key);
             let wait = self.rng.below(20 * MILLI);
-            self.events.after(wait, WorldEvent::ClientOutcome { client, operation, delivery: ClientResponse::MemberCrashed });
+            self.events.after(
+                wait,
+                WorldEvent::ClientOutcome { client, operation, delivery: ClientResponse::MemberCrashed },
+            );
         }
         self.restart_after(member, down_nanos);
     }
@@ -336,7 +342,9 @@ impl World {
                 self.events.after(nanos, WorldEvent::HealNetwork);
                 self.count("network: leader isolated");
             }
-            Fault::InterruptSnapshot { target, kind, down_nanos } => self.snapshot_interruption = Some((target, kind, down_nanos)),
+            Fault::InterruptSnapshot { target, kind, down_nanos } => {
+                self.snapshot_interruption = Some((target, kind, down_nanos))
+            }
             Fault::Transfer { to } => {
                 for member in 0..self.plan.members {
                     let epoch = self.nodes[member].epoch;
@@ -413,7 +421,10 @@ impl World {
             return Ok(());
         }
         if reason.contains(UNSUPPORTED_KIND_MESSAGE) {
-            ensure!(self.runs_older_binary(member), "member {member} runs the newest version, but reports: {reason}");
+            ensure!(
+                self.runs_older_binary(member),
+                "member {member} runs the newest version, but reports: {reason}"
+            );
             self.trace(|| format!("m{member} needs an upgrade: {reason}"));
             self.count("versions: an older member stopped");
             self.crash(member, CrashKind::Process, 300 * MILLI);

@@ -57,7 +57,14 @@ pub(super) fn settings(rng: &mut Rng, base: MemberSettings) -> MemberSettings {
 
 /// Returns a workload with many puts of large values and no compaction.
 pub(super) fn mix(base: WorkloadMix) -> WorkloadMix {
-    WorkloadMix { put: 60, delete: base.delete.min(1), compact: 0, keys: 200, value_bytes_max: 120_000, ..base }
+    WorkloadMix {
+        put: 60,
+        delete: base.delete.min(1),
+        compact: 0,
+        keys: 200,
+        value_bytes_max: 120_000,
+        ..base
+    }
 }
 
 /// Returns the capacity of each disk. Either all are about the same size, or one is small and the others are

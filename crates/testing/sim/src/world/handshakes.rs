@@ -9,15 +9,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_ids::{Incarnation, MemberId};
-use quorate_replica::frame::{Hello, Priority, PROTOCOL_VERSION};
-use quorate_replica::joining::{MembershipOffer, JoinRequest, JoinResponse, MemberListReport};
-use quorate_replica::pipeline::{StageInput, LogInput};
+use quorate_replica::frame::{Hello, PROTOCOL_VERSION, Priority};
+use quorate_replica::joining::{JoinRequest, JoinResponse, MemberListReport, MembershipOffer};
 use quorate_replica::peering::PeerToken;
 use quorate_replica::peering::handshake::{self, HandshakeRejection};
-use quorate_replica::{MemberIdentity, Member, MemberList};
+use quorate_replica::pipeline::{LogInput, StageInput};
+use quorate_replica::{Member, MemberIdentity, MemberList};
 
 use super::member::PeerConnection;
-use super::{WorldEvent, MILLI, FrameOrigin, World, member_id};
+use super::{FrameOrigin, MILLI, World, WorldEvent, member_id};
 use crate::network::FrameOutcome;
 use crate::oracle::{CheckResult, Violation, ensure};
 
@@ -27,27 +27,40 @@ const REQUEST_BYTES: usize = 400;
 impl World {
     /// Returns whether a frame from `from` to `to` can be delivered now, which requires a completed handshake
     /// that is still valid. A frame that has to wait for the handshake to become durable is rescheduled.
-    pub(super) fn is_connected(&mut self, from: usize, to: usize, sent: FrameOrigin, bytes: &Bytes) -> CheckResult<bool> {
+    pub(super) fn is_connected(
+        &mut self,
+        from: usize,
+        to: usize,
+        sent: FrameOrigin,
+        bytes: &Bytes,
+    ) -> CheckResult<bool> {
         let now = self.events.now();
         let id = sent.from_id;
         let incarnation = self.nodes[from].identity.incarnation;
         let Some(running) = &mut self.nodes[to].running else { return Ok(false) };
-        if let Some(connection) = running.connections.get(&from).copied().filter(|connection| connection.epoch == sent.from_epoch) {
+        if let Some(connection) =
+            running.connections.get(&from).copied().filter(|connection| connection.epoch == sent.from_epoch)
+        {
             if connection.open_at > now {
                 let retry = WorldEvent::Frame { from, to, origin: sent, bytes: bytes.clone() };
                 self.events.at(connection.open_at, retry);
                 return Ok(false);
             }
             let is_rejected = running.members.was_removed(id)
-                || handshake::check_incarnation(&running.members, &running.provisional_peers, id, incarnation).is_err();
+                || handshake::check_incarnation(
+                    &running.members,
+                    &running.provisional_peers,
+                    id,
+                    incarnation,
+                )
+                .is_err();
             if is_rejected {
                 running.connections.remove(&from);
                 self.report_unreachable(from, sent.to_id, MILLI);
             }
             return Ok(!is_rejected);
         }
-        let alive =
-            self.nodes[from].epoch == sent.from_epoch && self.nodes[from].serving(now).is_some();
+        let alive = self.nodes[from].epoch == sent.from_epoch && self.nodes[from].serving(now).is_some();
         if !alive {
             return Ok(false);
         }
@@ -75,7 +88,12 @@ impl World {
             to,
         };
         let running = self.nodes[to].running.as_ref().expect("the member is running");
-        let validation = handshake::validate_incoming(listener, &running.members, &running.provisional_peers, &hello(dialer, sent.to_id));
+        let validation = handshake::validate_incoming(
+            listener,
+            &running.members,
+            &running.provisional_peers,
+            &hello(dialer, sent.to_id),
+        );
         if let Err(rejection) = validation {
             self.trace(|| format!("m{to} rejects m{from}: {rejection}"));
             self.deliver_soon(from, LogInput::RejectedByPeer { by: listener.member });
@@ -92,8 +110,12 @@ impl World {
             return Ok(None);
         }
         let running = self.nodes[from].running.as_ref().expect("the member is running");
-        let validation =
-            handshake::validate_response(dialer, &running.members, &running.provisional_peers, &hello(listener, dialer.member));
+        let validation = handshake::validate_response(
+            dialer,
+            &running.members,
+            &running.provisional_peers,
+            &hello(listener, dialer.member),
+        );
         if let Err(rejection) = validation {
             self.trace(|| format!("m{from} rejects the response of m{to}: {rejection}"));
             return self.on_handshake_rejected(from, listener, &rejection);
@@ -115,7 +137,9 @@ impl World {
         let (now, listener) = (self.events.now(), self.id_of(to));
         let (dialer, epoch) = (self.id_of(from), self.nodes[from].epoch);
         let caller = self.nodes[from].running.as_mut().expect("the member is running");
-        let pass = caller.passes.issued_for(listener, || PeerToken(u128::from(epoch) << 64 | u128::from(listener.0)));
+        let pass = caller
+            .passes
+            .issued_for(listener, || PeerToken(u128::from(epoch) << 64 | u128::from(listener.0)));
         let is_own = caller.passes.is_own(listener, pass);
         let cut = self.network.is_cut(now, to, from);
         let passes = &mut self.nodes[to].running.as_mut().expect("the member is running").passes;
@@ -130,7 +154,12 @@ impl World {
         self.events.after(MILLI, WorldEvent::HandOff { member, epoch, input: StageInput::Log(input) });
     }
 
-    fn on_handshake_rejected(&mut self, member: usize, other: MemberIdentity, rejection: &HandshakeRejection) -> CheckResult<Option<u64>> {
+    fn on_handshake_rejected(
+        &mut self,
+        member: usize,
+        other: MemberIdentity,
+        rejection: &HandshakeRejection,
+    ) -> CheckResult<Option<u64>> {
         match rejection {
             HandshakeRejection::Unknown { .. } => {
                 self.count("handshake: peer not known yet");
@@ -143,11 +172,18 @@ impl World {
             }
             HandshakeRejection::Removed { .. } => self.count("handshake: rejected, removed"),
             HandshakeRejection::WrongRecipient { .. } => self.count("handshake: rejected, wrong recipient"),
-            HandshakeRejection::Cluster { peer_cluster, local: me, .. } if peer_cluster != &me.cluster && self.joiners.is_some() => {
+            HandshakeRejection::Cluster { peer_cluster, local: me, .. }
+                if peer_cluster != &me.cluster && self.joiners.is_some() =>
+            {
                 self.count("handshake: rejected, different cluster");
             }
-            HandshakeRejection::Version { .. } | HandshakeRejection::Cluster { .. } | HandshakeRejection::Impostor { .. } | HandshakeRejection::Unverified { .. } => {
-                return Err(Violation(format!("all members belong to one cluster, but m{member} reports: {rejection}")));
+            HandshakeRejection::Version { .. }
+            | HandshakeRejection::Cluster { .. }
+            | HandshakeRejection::Impostor { .. }
+            | HandshakeRejection::Unverified { .. } => {
+                return Err(Violation(format!(
+                    "all members belong to one cluster, but m{member} reports: {rejection}"
+                )));
             }
         }
         Ok(None)
@@ -160,7 +196,8 @@ impl World {
         let node = &mut self.nodes[member];
         node.disk.begin(now);
         let running = node.running.as_ref().expect("the member is running");
-        let registry = running.peer_registry.as_ref().expect("a peer registry exists when membership can change");
+        let registry =
+            running.peer_registry.as_ref().expect("a peer registry exists when membership can change");
         let admitted = registry.admit(peer.member, peer.incarnation);
         let open_at = node.disk.busy_until();
         node.registry_durable_at = node.registry_durable_at.max(open_at);
@@ -179,7 +216,8 @@ impl World {
             }
         }
         self.check_first_incarnation(member, peer)?;
-        let input = StageInput::Log(LogInput::PeerSeen { member: peer.member, incarnation: peer.incarnation });
+        let input =
+            StageInput::Log(LogInput::PeerSeen { member: peer.member, incarnation: peer.incarnation });
         self.events.at(open_at, WorldEvent::HandOff { member, epoch, input });
         Ok(Some(open_at))
     }
@@ -218,7 +256,8 @@ impl World {
     pub(super) fn has_registered(&self, member: usize, id: MemberId, incarnation: Incarnation) -> bool {
         let node = &self.nodes[member];
         let registry = node.running.as_ref().and_then(|running| running.peer_registry.as_ref());
-        node.registry_durable_at <= self.events.now() && registry.is_some_and(|registry| registry.known(id) == Some(incarnation))
+        node.registry_durable_at <= self.events.now()
+            && registry.is_some_and(|registry| registry.known(id) == Some(incarnation))
     }
 
     /// Connects a starting initial member to the other initial members before it has anything to send, as a
@@ -247,7 +286,11 @@ impl World {
             return Ok(());
         }
         let connected = |connection: &PeerConnection| connection.epoch == epoch;
-        if self.nodes[to].running.as_ref().is_some_and(|peer| peer.connections.get(&from).is_some_and(connected)) {
+        if self.nodes[to]
+            .running
+            .as_ref()
+            .is_some_and(|peer| peer.connections.get(&from).is_some_and(connected))
+        {
             return Ok(());
         }
         let sent = FrameOrigin {
@@ -277,7 +320,8 @@ impl World {
         if let FrameOutcome::Arrives { at, .. } = fate {
             let request = JoinRequest::Merge(offer);
             // The sender does not wait for the response.
-            let input = StageInput::Log(LogInput::JoinRequest { request_id: 0, request, is_admitting: false });
+            let input =
+                StageInput::Log(LogInput::JoinRequest { request_id: 0, request, is_admitting: false });
             let epoch = self.nodes[to].epoch;
             self.events.at(at, WorldEvent::HandOff { member: to, epoch, input });
         }
@@ -296,14 +340,27 @@ impl World {
         }
     }
 
-    pub(super) fn on_member_list_request(&mut self, from: usize, from_epoch: u64, to: usize, target: MemberId) -> CheckResult {
+    pub(super) fn on_member_list_request(
+        &mut self,
+        from: usize,
+        from_epoch: u64,
+        to: usize,
+        target: MemberId,
+    ) -> CheckResult {
         let is_reachable = self.nodes[to].serving(self.events.now()).is_some() && self.id_of(to) == target;
         if !is_reachable {
             return Ok(());
         }
         let request_id = self.events_processed;
         self.peer_requests.insert(request_id, (from, from_epoch));
-        self.push(to, StageInput::Log(LogInput::JoinRequest { request_id, request: JoinRequest::Members, is_admitting: false }))
+        self.push(
+            to,
+            StageInput::Log(LogInput::JoinRequest {
+                request_id,
+                request: JoinRequest::Members,
+                is_admitting: false,
+            }),
+        )
     }
 
     pub(super) fn on_reply(&mut self, to: usize, request_id: u64, reply: JoinResponse) {

@@ -4,7 +4,7 @@
 //! are injected throughout. The importing client retries until all data is stored, and the other clients
 //! begin after the members have been restarted.
 
-use super::{WorldEvent, WorldKind, MILLI, World, locks};
+use super::{MILLI, World, WorldEvent, WorldKind, locks};
 use crate::disk::CrashKind;
 use crate::rng::Rng;
 

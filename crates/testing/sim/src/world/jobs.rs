@@ -48,13 +48,23 @@ impl World {
             }
             let backlog: Vec<_> =
                 jobs::backlog(&tables, 0, usize::MAX).iter().map(|entry| entry.item).collect();
-            let (actual, expected_backlog) = ((jobs::written_position(&tables), &backlog[..]), self.oracle.jobs.backlog());
-            ensure!(actual == expected_backlog, "member {member} has the history backlog {actual:?}, but the log implies \
-                 {expected_backlog:?}");
-            let running = expected.values().filter(|process| process.state == ProcessState::Running).count() as u64;
+            let (actual, expected_backlog) =
+                ((jobs::written_position(&tables), &backlog[..]), self.oracle.jobs.backlog());
+            ensure!(
+                actual == expected_backlog,
+                "member {member} has the history backlog {actual:?}, but the log implies \
+                 {expected_backlog:?}"
+            );
+            let running =
+                expected.values().filter(|process| process.state == ProcessState::Running).count() as u64;
             let listed = jobs::find::<jobs::Colony>(&tables, jobs::ObjectNumber(0), b"\x06colony")
-                .map_or(0, |colony| jobs::counts(&tables, colony.number).processes[ProcessState::Running as usize]);
-            ensure!(listed == running, "member {member} counts {listed} running processes, but has {running}");
+                .map_or(0, |colony| {
+                    jobs::counts(&tables, colony.number).processes[ProcessState::Running as usize]
+                });
+            ensure!(
+                listed == running,
+                "member {member} counts {listed} running processes, but has {running}"
+            );
         }
         Ok(())
     }

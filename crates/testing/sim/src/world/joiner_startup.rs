@@ -44,7 +44,8 @@ impl World {
         sim_node.durable_members = Arc::new(MemberList::default());
         if identity != VACANT_IDENTITY {
             self.node_by_member_id.insert(identity.member, node);
-            self.other_oracles.insert(identity.cluster, Oracle::bootstrapped(&single_member_list(node, identity)));
+            self.other_oracles
+                .insert(identity.cluster, Oracle::bootstrapped(&single_member_list(node, identity)));
         }
         self.trace(|| format!("m{node} is set up as {:?}", identity.member));
     }
@@ -82,11 +83,19 @@ impl World {
 
     /// Checks the identity that a member reports at startup. It must be its previous identity, or the one to
     /// which it reported to have moved.
-    pub(super) fn check_restart_identity(&mut self, node: usize, identity: MemberIdentity, list: &MemberList) -> CheckResult {
+    pub(super) fn check_restart_identity(
+        &mut self,
+        node: usize,
+        identity: MemberIdentity,
+        list: &MemberList,
+    ) -> CheckResult {
         let sim_node = &mut self.nodes[node];
         if let Some(offer) = &sim_node.accepted_offer {
-            let expected =
-                MemberIdentity { cluster: offer.cluster, member: offer.member, incarnation: offer.incarnation };
+            let expected = MemberIdentity {
+                cluster: offer.cluster,
+                member: offer.member,
+                incarnation: offer.incarnation,
+            };
             ensure!(
                 identity == expected,
                 "m{node} reported a move to {expected:?} but restarted as {identity:?}"
@@ -110,19 +119,23 @@ impl World {
         }
         // A bootstrap that a crash interrupted either starts over or continues with the incarnation that the
         // log recorded.
-        let is_own_cluster = sim_node.own_cluster.is_some_and(|is_own_cluster| is_own_cluster.cluster == identity.cluster);
+        let is_own_cluster =
+            sim_node.own_cluster.is_some_and(|is_own_cluster| is_own_cluster.cluster == identity.cluster);
         let has_commits = self.oracle_at(node).committed_index() > LogIndex::ZERO;
         ensure!(is_own_cluster && !has_commits, "m{node} restarted as {identity:?}, expected {before:?}");
-        self.other_oracles.insert(identity.cluster, Oracle::bootstrapped(&single_member_list(node, identity)));
+        self.other_oracles
+            .insert(identity.cluster, Oracle::bootstrapped(&single_member_list(node, identity)));
         Ok(())
     }
 
     /// Returns whether a peer reports that a starting node's member was removed while it was down.
     pub(super) fn peer_reports_removal(&self, node: usize) -> bool {
-        let requests_admission = self.joiners.as_ref().is_some_and(|joiners| joiners.method == JoinMethod::RequestAdmission);
+        let requests_admission =
+            self.joiners.as_ref().is_some_and(|joiners| joiners.method == JoinMethod::RequestAdmission);
         let now = self.events.now();
         let id = self.id_of(node);
-        requests_admission && id != MemberId::ZERO
+        requests_admission
+            && id != MemberId::ZERO
             && (0..self.plan.members)
                 .filter(|other| *other != node && self.nodes[*other].serving(now).is_some())
                 .filter(|other| !self.network.is_cut(now, *other, node))

@@ -21,14 +21,14 @@ use quorate_models::accounts::{UsersChange, users_state};
 use quorate_models::keys::{self, Command, Put, RangeEnd, RangeQuery};
 use quorate_models::{ModelId, tree};
 use quorate_replica::joining::JoinPolicy;
-use quorate_replica::pipeline::{StageInput, LogInput};
 use quorate_replica::peering::votes;
-use quorate_replica::{MemberIdentity, Member, MemberList, MembershipRequest, ProposalResult, RequestError};
+use quorate_replica::pipeline::{LogInput, StageInput};
+use quorate_replica::{Member, MemberIdentity, MemberList, MembershipRequest, ProposalResult, RequestError};
 
-use super::clients::ClientResponse;
-use super::bootstrap::{CLUSTER, VACANT_IDENTITY, url};
 use super::admissions::Admissions;
-use super::{WorldEvent, MILLI, SECOND, World};
+use super::bootstrap::{CLUSTER, VACANT_IDENTITY, url};
+use super::clients::ClientResponse;
+use super::{MILLI, SECOND, World, WorldEvent};
 use crate::disk::CrashKind;
 use crate::oracle::{CheckResult, Oracle};
 use crate::rng::Rng;
@@ -143,8 +143,7 @@ impl World {
     fn nodes_in_other_clusters(&self) -> Vec<usize> {
         let now = self.events.now();
         let other = |member: &usize| {
-            self.nodes[*member].serving(now).is_some()
-                && self.nodes[*member].identity.cluster != CLUSTER
+            self.nodes[*member].serving(now).is_some() && self.nodes[*member].identity.cluster != CLUSTER
         };
         (0..self.plan.members).filter(other).collect()
     }
@@ -168,7 +167,8 @@ impl World {
 
     fn take_random_join_action(&mut self) -> CheckResult {
         let now = self.events.now();
-        let (nodes_in_other_clusters, serving) = (self.nodes_in_other_clusters(), self.serving_in_original_cluster());
+        let (nodes_in_other_clusters, serving) =
+            (self.nodes_in_other_clusters(), self.serving_in_original_cluster());
         let vacant: Vec<usize> = (0..self.plan.members)
             .filter(|m| self.id_of(*m) == MemberId::ZERO && self.nodes[*m].failed_permanently)
             .collect();
@@ -225,7 +225,11 @@ impl World {
         let uses_other_name = !keeps_own_name && joiners.rng.one_in(4) && other != node;
         self.set_up_joiner(node);
         self.nodes[node].configured_name = uses_other_name.then(|| default_name(other));
-        self.count(if uses_other_name { "joins: started under another node's name" } else { "joins: set up" });
+        self.count(if uses_other_name {
+            "joins: started under another node's name"
+        } else {
+            "joins: set up"
+        });
         self.restart_after(node, MILLI);
     }
 
@@ -267,12 +271,15 @@ impl World {
         let (keys_auth, tree_auth) = (users_state(&tables), tree::auth_state(&tables));
         drop(tables);
         if keys_auth.enabled {
-            let change = Command::ChangeUsers { auth_revision: keys_auth.revision, change: UsersChange::Disable };
+            let change =
+                Command::ChangeUsers { auth_revision: keys_auth.revision, change: UsersChange::Disable };
             self.send_operator_command(node, ModelId::KEYS, keys::encode(&change))?;
         }
         if tree_auth.enabled {
-            let change =
-                tree::Command::ChangeAuth { auth_revision: tree_auth.revision, change: tree::AuthChange::Disable };
+            let change = tree::Command::ChangeAuth {
+                auth_revision: tree_auth.revision,
+                change: tree::AuthChange::Disable,
+            };
             self.send_operator_command(node, ModelId::TREE, tree::encode(&change))?;
         }
         Ok(keys_auth.enabled || tree_auth.enabled)
@@ -289,7 +296,11 @@ impl World {
         self.oracle_at(node).started(origin);
         let epoch = self.nodes[node].epoch;
         self.pending_requests.insert((node, epoch, seq), (OPERATOR_WRITE_CLIENT, operation));
-        let timed_out = WorldEvent::ClientOutcome { client: OPERATOR_WRITE_CLIENT, operation, delivery: ClientResponse::TimedOut };
+        let timed_out = WorldEvent::ClientOutcome {
+            client: OPERATOR_WRITE_CLIENT,
+            operation,
+            delivery: ClientResponse::TimedOut,
+        };
         self.events.after(REQUEST_TIMEOUT_NANOS, timed_out);
         self.push(node, StageInput::Log(LogInput::Propose { seq, model, command }))
     }
@@ -378,7 +389,8 @@ impl World {
     fn turn_off_removed_members(&mut self) {
         let now = self.events.now();
         for node in 0..self.plan.members {
-            let is_removed = self.is_in_original_cluster(node) && self.oracle.members.was_removed(self.id_of(node));
+            let is_removed =
+                self.is_in_original_cluster(node) && self.oracle.members.was_removed(self.id_of(node));
             if !is_removed {
                 continue;
             }
@@ -467,7 +479,9 @@ impl World {
                 matches!(request, MembershipRequest::Demote { silent_nanos: 0, .. })
             };
             // The simulator does not demote a live voter while a dead one still counts towards the quorum.
-            changes.retain(|request| !(demotes_live_voter(request) && dead) && super::corruption::is_safe_for(corrupted, request));
+            changes.retain(|request| {
+                !(demotes_live_voter(request) && dead) && super::corruption::is_safe_for(corrupted, request)
+            });
             if changes.is_empty() {
                 continue;
             }
@@ -500,7 +514,8 @@ impl World {
             let holder = self.oracle.members.named(&self.member_name(node));
             // A name that is registered for another node is never reassigned, whether or not that node is
             // running.
-            let is_taken = |holder| self.is_member_running(holder) || self.node_by_member_id.get(&holder) != Some(&node);
+            let is_taken =
+                |holder| self.is_member_running(holder) || self.node_by_member_id.get(&holder) != Some(&node);
             if self.nodes[node].admission_request.is_some() && holder.is_some_and(is_taken) {
                 self.nodes[node].configured_name = Some(format!("another-{node}"));
             }
@@ -543,11 +558,17 @@ impl World {
             // No other voter is demoted while a disk is corrupt (see `corruption::is_safe_for`).
             JoinMethod::RequestAdmission => {
                 let has_corruption = self.corrupted_member().is_some();
-                has_corruption || members.learners().is_empty() || members.voters().len() == joiners.active_size
+                has_corruption
+                    || members.learners().is_empty()
+                    || members.voters().len() == joiners.active_size
             }
         };
         let is_joining = self.nodes.iter().any(|node| node.admission_request.is_some());
-        idle && all_running && has_target_voters && !is_joining && members.pending_count() == 0 && joiners.hosting.is_idle()
+        idle && all_running
+            && has_target_voters
+            && !is_joining
+            && members.pending_count() == 0
+            && joiners.hosting.is_idle()
     }
 
     /// Returns whether each node in a cluster other than the original one has applied that cluster's entire

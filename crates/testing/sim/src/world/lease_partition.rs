@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{WorldEvent, SECOND, World};
+use super::{SECOND, World, WorldEvent};
 use crate::nemesis::PartitionShape;
 
 /// The maximum TTL of these clients' leases (see [`crate::workload::WorkloadMix::leases_only`]).
@@ -29,7 +29,8 @@ impl World {
         let election_timeout_nanos = self.settings.tick_nanos * self.settings.election_ticks as u64;
         let nanos = 3 * election_timeout_nanos + LEASE_TTL_NANOS_MAX + SECOND;
         let until = self.events.now() + nanos;
-        let pinned_clients = (0..self.clients.len()).filter(|client| self.clients[*client].only_renews_leases()).collect();
+        let pinned_clients =
+            (0..self.clients.len()).filter(|client| self.clients[*client].only_renews_leases()).collect();
         self.lease_partition = Some(LeasePartition { leader, until, pinned_clients });
         PartitionShape::Isolated { member: leader }.apply(&mut self.network, self.plan.members);
         self.events.after(nanos, WorldEvent::HealNetwork);

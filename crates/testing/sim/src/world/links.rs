@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use quorate_ids::MemberId;
 use quorate_replica::frame::{FRAME_HEADER_BYTES, Frame, Priority};
-use quorate_replica::pipeline::{StageInput, LogInput};
+use quorate_replica::pipeline::{LogInput, StageInput};
 
-use super::{WorldEvent, MILLI, FrameOrigin, World, memory};
+use super::{FrameOrigin, MILLI, World, WorldEvent, memory};
 use crate::network::FrameOutcome;
 use crate::oracle::CheckResult;
 
@@ -66,7 +66,8 @@ impl World {
             FrameOutcome::Corrupt { at, bit } => {
                 let mut corrupted = bytes.to_vec();
                 corrupted[(bit / 8) as usize] ^= 1 << (bit % 8);
-                self.events.at(at, WorldEvent::Frame { from, to, origin: sent, bytes: Bytes::from(corrupted) });
+                self.events
+                    .at(at, WorldEvent::Frame { from, to, origin: sent, bytes: Bytes::from(corrupted) });
             }
             FrameOutcome::Lost => {}
             FrameOutcome::Broken { known_at } => self.report_unreachable(from, to_id, known_at - now),
@@ -85,7 +86,13 @@ impl World {
         self.events.after(after, WorldEvent::HandOff { member: from, epoch, input });
     }
 
-    pub(super) fn on_frame_arrived(&mut self, from: usize, to: usize, sent: FrameOrigin, bytes: Bytes) -> CheckResult {
+    pub(super) fn on_frame_arrived(
+        &mut self,
+        from: usize,
+        to: usize,
+        sent: FrameOrigin,
+        bytes: Bytes,
+    ) -> CheckResult {
         let current = self.nodes[to].epoch == sent.to_epoch;
         let unbroken = self.network.breaks(from, to, sent.priority) == sent.breaks;
         if self.nodes[to].serving(self.events.now()).is_none() || (sent.strict && !(current && unbroken)) {

@@ -1,6 +1,6 @@
 //! Loads the values that results and events reference by location from a member's store.
 
-use quorate_models::keys::{self, KeyEvent as KeyEvent, KeyValue, KeysError, OpResult, RangeResult, KeysResult, Value};
+use quorate_models::keys::{self, KeyEvent, KeyValue, KeysError, KeysResult, OpResult, RangeResult, Value};
 use quorate_store::Store;
 
 fn load_value(store: &Store, value: Value) -> Result<Value, KeysError> {

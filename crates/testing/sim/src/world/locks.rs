@@ -12,16 +12,16 @@
 use bytes::Bytes;
 use quorate_ids::{RequestOrigin, Revision};
 use quorate_models::keys::{
-    self, Command, Compare, CompareOp, CompareTarget, DeleteRange, LeaseStatus, Op, OpResult, Put, RangeEnd,
-    RangeQuery, KeysResult, Txn,
+    self, Command, Compare, CompareOp, CompareTarget, DeleteRange, KeysResult, LeaseStatus, Op, OpResult,
+    Put, RangeEnd, RangeQuery, Txn,
 };
-use quorate_models::{ModelId, CommandResult as ModelReply};
-use quorate_replica::pipeline::{StageInput, LogInput};
+use quorate_models::{CommandResult as ModelReply, ModelId};
+use quorate_replica::pipeline::{LogInput, StageInput};
 use quorate_replica::{AppliedResult, ProposalResult as Replied, RequestError};
 
 use super::clients::ClientResponse;
 use super::loading::{load_range, load_reply};
-use super::{WorldEvent, MILLI, SECOND, World};
+use super::{MILLI, SECOND, World, WorldEvent};
 use crate::oracle::{CheckResult, ObservedFloor, ensure};
 use crate::rng::Rng;
 use crate::world::clients::keep_alive;
@@ -109,7 +109,11 @@ impl LockClients {
                 acquisitions: 0,
             }
         });
-        Some(Self { clients: clients.collect(), latest_token: 0, guarded_writes: std::collections::BTreeMap::new() })
+        Some(Self {
+            clients: clients.collect(),
+            latest_token: 0,
+            guarded_writes: std::collections::BTreeMap::new(),
+        })
     }
 
     pub fn len(&self) -> usize {
@@ -131,14 +135,23 @@ impl LockClient {
         (self.lease, self.alive_until, self.queue_revision, self.holds_lock) = (0, 0, None, false);
     }
 
-    fn next_request(&mut self, latest_token: i64, new_lease_id: Option<i64>) -> (LockRequest, Option<Command>) {
+    fn next_request(
+        &mut self,
+        latest_token: i64,
+        new_lease_id: Option<i64>,
+    ) -> (LockRequest, Option<Command>) {
         if let Some(id) = new_lease_id {
             let grant = Command::LeaseGrant { id, ttl_seconds: self.rng.between(2, 5) as i64 };
             return (LockRequest::Grant, Some(grant));
         }
-        let Some(token) = self.queue_revision else { return (LockRequest::Enqueue, Some(enqueue(self.key(), self.lease))) };
+        let Some(token) = self.queue_revision else {
+            return (LockRequest::Enqueue, Some(enqueue(self.key(), self.lease)));
+        };
         if let Some((key, token)) = self.stale.first().cloned().filter(|_| self.rng.one_in(6)) {
-            return (LockRequest::Fenced { token, latest_token }, Some(guarded_write(key, token, self.value())));
+            return (
+                LockRequest::Fenced { token, latest_token },
+                Some(guarded_write(key, token, self.value())),
+            );
         }
         if self.rng.one_in(3) {
             return (LockRequest::KeepAlive, None);
@@ -245,7 +258,11 @@ impl World {
         let since = self.events.now();
         let (seq, start) = self.next_seq(member);
         let origin = command.is_some().then(|| RequestOrigin { member: self.id_of(member), start, seq });
-        let request = if matches!(request, LockRequest::ReadQueue(_)) { LockRequest::ReadQueue(self.oracle.floor()) } else { request };
+        let request = if matches!(request, LockRequest::ReadQueue(_)) {
+            LockRequest::ReadQueue(self.oracle.floor())
+        } else {
+            request
+        };
         if let Some(origin) = origin {
             self.oracle.started(origin);
         }
@@ -263,11 +280,19 @@ impl World {
         let epoch = self.nodes[member].epoch;
         let client = FIRST_LOCK_CLIENT + number;
         self.pending_requests.insert((member, epoch, seq), (client, operation));
-        self.events.after(REQUEST_TIMEOUT_NANOS, WorldEvent::ClientOutcome { client, operation, delivery: ClientResponse::TimedOut });
+        self.events.after(
+            REQUEST_TIMEOUT_NANOS,
+            WorldEvent::ClientOutcome { client, operation, delivery: ClientResponse::TimedOut },
+        );
         self.push(member, StageInput::Log(input))
     }
 
-    pub(super) fn on_lock_response(&mut self, number: usize, operation: u64, delivery: ClientResponse) -> CheckResult {
+    pub(super) fn on_lock_response(
+        &mut self,
+        number: usize,
+        operation: u64,
+        delivery: ClientResponse,
+    ) -> CheckResult {
         let members = self.plan.members as u64;
         let Some(lock_clients) = &mut self.lock_clients else { return Ok(()) };
         let state = &mut lock_clients.clients[number];
@@ -277,16 +302,24 @@ impl World {
         let Some(PendingLockRequest { request, since, origin }) = state.pending.take() else { return Ok(()) };
         let member = state.member;
         self.pending_requests.retain(|_, request| *request != (FIRST_LOCK_CLIENT + number, operation));
-        self.trace(|| format!("lock client {number} receives the result of {request:?}: {}", describe_delivery(&delivery)));
+        self.trace(|| {
+            format!(
+                "lock client {number} receives the result of {request:?}: {}",
+                describe_delivery(&delivery)
+            )
+        });
         match delivery {
-            ClientResponse::Applied(applied) => self.on_lock_command_applied(number, member, request, since, origin, *applied),
+            ClientResponse::Applied(applied) => {
+                self.on_lock_command_applied(number, member, request, since, origin, *applied)
+            }
             ClientResponse::ReadIndex { index } => {
                 let LockRequest::ReadQueue(floor) = request else { return Ok(()) };
                 self.oracle.read_index(floor, index)?;
                 self.read_lock_queue(number, member, floor)
             }
             ClientResponse::Lease(result) => {
-                let state = &mut self.lock_clients.as_mut().expect("the world has lock clients").clients[number];
+                let state =
+                    &mut self.lock_clients.as_mut().expect("the world has lock clients").clients[number];
                 match result {
                     LeaseStatus::Alive { ttl_seconds, .. } => {
                         state.alive_until = state.alive_until.max(guaranteed_alive_until(since, ttl_seconds));
@@ -298,7 +331,8 @@ impl World {
                 Ok(())
             }
             ClientResponse::Rejected(_) | ClientResponse::MemberCrashed | ClientResponse::TimedOut => {
-                let state = &mut self.lock_clients.as_mut().expect("the world has lock clients").clients[number];
+                let state =
+                    &mut self.lock_clients.as_mut().expect("the world has lock clients").clients[number];
                 state.member = state.rng.below(members) as usize;
                 // A grant, put or delete with an unknown outcome may have been applied. A grant is never
                 // retried with the same ID.
@@ -343,7 +377,9 @@ impl World {
                 state.alive_until = guaranteed_alive_until(since, ttl_seconds);
                 self.oracle.lease_confirmed(id, since, ttl_seconds);
             }
-            (LockRequest::Enqueue, KeysResult::Txn(txn)) if txn.succeeded => state.queue_revision = Some(txn.revision.0 as i64),
+            (LockRequest::Enqueue, KeysResult::Txn(txn)) if txn.succeeded => {
+                state.queue_revision = Some(txn.revision.0 as i64)
+            }
             (LockRequest::Enqueue, KeysResult::Txn(txn)) => {
                 // The key was already created by a request whose response was lost.
                 let own = txn.responses.first().and_then(|response| match response {
@@ -377,7 +413,13 @@ impl World {
 
     /// Checks that the tokens of guarded writes increase with their revisions, and that no write succeeds
     /// after a later holder acquired the lock.
-    fn check_guarded_write(&mut self, number: usize, revision: Revision, token: i64, latest_token: i64) -> CheckResult {
+    fn check_guarded_write(
+        &mut self,
+        number: usize,
+        revision: Revision,
+        token: i64,
+        latest_token: i64,
+    ) -> CheckResult {
         self.count("locks: guarded write");
         ensure!(
             token >= latest_token,
@@ -424,13 +466,19 @@ impl World {
         }
         state.holds_lock = true;
         let token = own_entry.1;
-        for (other, lock_client) in lock_clients.clients.iter().enumerate().filter(|(other, _)| *other != number) {
+        for (other, lock_client) in
+            lock_clients.clients.iter().enumerate().filter(|(other, _)| *other != number)
+        {
             ensure!(
                 !lock_client.holds_lock || lock_client.alive_until <= now || lock_client.is_releasing(),
                 "lock client {number} acquired the lock while lock client {other} definitely holds it"
             );
         }
-        ensure!(token > lock_clients.latest_token, "token {token} was issued after token {}", lock_clients.latest_token);
+        ensure!(
+            token > lock_clients.latest_token,
+            "token {token} was issued after token {}",
+            lock_clients.latest_token
+        );
         lock_clients.latest_token = token;
         self.count("locks: acquired");
         Ok(())

@@ -11,15 +11,15 @@ use std::sync::Arc;
 
 use quorate_ids::{ClusterId, LogIndex, MemberId, Monotonic, WallTime};
 use quorate_models::ChangeFeeds;
-use quorate_replica::joining::{JoinAttempt, MembershipOffer};
 use quorate_replica::command_kinds::CommandKinds;
+use quorate_replica::joining::{JoinAttempt, MembershipOffer};
 use quorate_replica::opening::ReplicaStages;
-use quorate_replica::pipeline::{StageInput, CurrentTime, Stage};
-use quorate_replica::peering::{PeerTokens, PeerRegistry};
-use quorate_replica::{MemberIdentity, Member, MemberList, ReplicaStatus, VisibleState};
+use quorate_replica::peering::{PeerRegistry, PeerTokens};
+use quorate_replica::pipeline::{CurrentTime, Stage, StageInput};
+use quorate_replica::{Member, MemberIdentity, MemberList, ReplicaStatus, VisibleState};
 
-use super::corruption::PendingLogBitFlip;
 use super::bootstrap::REBOOTSTRAPPED_CLUSTER;
+use super::corruption::PendingLogBitFlip;
 use super::monotonic_reads::ReadWatermark;
 use crate::clock::SimClock;
 use crate::disk::{CrashKind, SimDisk};
@@ -160,7 +160,10 @@ impl SimNode {
 
     /// Returns whether the member, starting with this member list, was removed and requests admission again.
     pub fn requests_readmission(&self, list: &MemberList) -> bool {
-        self.joined_existing_cluster && self.own_cluster.is_none() && self.requests_admission && list.was_removed(self.identity.member)
+        self.joined_existing_cluster
+            && self.own_cluster.is_none()
+            && self.requests_admission
+            && list.was_removed(self.identity.member)
     }
 
     /// Returns the cluster against whose log, membership and tables the member is checked. A second bootstrap

@@ -108,11 +108,14 @@ impl World {
     pub(super) fn check_idle_memory(&self) -> CheckResult {
         for (member, node) in self.nodes.iter().enumerate() {
             let Some(running) = &node.running else { continue };
-            let (bytes_by_owner, accounted) = (allocated_bytes(member), accounted_bytes(member, running, &self.settings)?);
+            let (bytes_by_owner, accounted) =
+                (allocated_bytes(member), accounted_bytes(member, running, &self.settings)?);
             let sum: i64 = bytes_by_owner.iter().sum();
             self.trace(|| {
-                format!("m{member} holds {sum} bytes when idle, {bytes_by_owner:?} by stage, and accounts \
-                     for {accounted}")
+                format!(
+                    "m{member} holds {sum} bytes when idle, {bytes_by_owner:?} by stage, and accounts \
+                     for {accounted}"
+                )
             });
             ensure!(
                 sum <= (accounted + IDLE_BYTES_MAX) as i64,

@@ -5,28 +5,29 @@
 //! on once the step's disk operations are complete in virtual time, after a seeded random delay, so stages
 //! interleave as threads would. A crash drops the structs and everything that was in flight.
 
-mod joiner_startup;
+mod admissions;
+mod bootstrap;
 mod clients;
 mod corruption;
-mod handshakes;
 mod faults;
-mod bootstrap;
 mod full_disk;
-mod admissions;
+mod handshakes;
 mod importing;
 mod jobs;
+mod joiner_startup;
+mod joiners;
+mod lease_partition;
 mod leftovers;
 mod links;
 mod loading;
 mod locks;
 mod member;
 mod memory;
-mod joiners;
+mod monotonic_reads;
 mod operator;
 pub mod script;
 mod scrub;
 mod settings;
-mod monotonic_reads;
 mod snapshot_rot;
 mod stages;
 mod statistics;
@@ -34,25 +35,24 @@ mod streams;
 mod summary;
 mod tree;
 mod versions;
-mod lease_partition;
 mod watching;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use clients::{SimClient, ClientResponse};
+use clients::{ClientResponse, SimClient};
 use member::SimNode;
 use quorate_ids::{ClusterId, LogIndex, MemberId};
 use quorate_replica::MemberList;
 use quorate_replica::frame::Priority;
-use quorate_replica::joining::{MembershipOffer, JoinResponse};
-use quorate_replica::pipeline::{StageInput, LogInput, Stage};
+use quorate_replica::joining::{JoinResponse, MembershipOffer};
+use quorate_replica::pipeline::{LogInput, Stage, StageInput};
 
 use crate::clock::SimClock;
 use crate::disk::{CrashKind, DiskLatency, SimDisk};
 use crate::events::{EventHash, EventQueue};
-use crate::nemesis::{SnapshotInterruption, TransferEnd, FaultPlan};
+use crate::nemesis::{FaultPlan, SnapshotInterruption, TransferEnd};
 use crate::network::SimNetwork;
 use crate::oracle::{CheckResult, Oracle, Violation, ensure};
 use crate::report::{RunOptions, RunOutcome};
@@ -309,7 +309,13 @@ impl World {
         world
     }
 
-    fn from_parts(options: RunOptions, kind: WorldKind, plan: FaultPlan, settings: MemberSettings, mut rng: Rng) -> Self {
+    fn from_parts(
+        options: RunOptions,
+        kind: WorldKind,
+        plan: FaultPlan,
+        settings: MemberSettings,
+        mut rng: Rng,
+    ) -> Self {
         let has_small_disks = kind == WorldKind::Full;
         let mut network = SimNetwork::new(rng.fork(1), rng.between(50_000, 2 * MILLI));
         network.faults = plan.network_faults(&mut rng);
@@ -321,7 +327,11 @@ impl World {
                 let wall_nanos = if plan.clock_jumps { rng.below(60 * SECOND) as i64 } else { 0 };
                 let is_initial_member = member < plan.initial_members;
                 SimNode {
-                    identity: if is_initial_member { bootstrap::identity(member) } else { bootstrap::VACANT_IDENTITY },
+                    identity: if is_initial_member {
+                        bootstrap::identity(member)
+                    } else {
+                        bootstrap::VACANT_IDENTITY
+                    },
                     joined_existing_cluster: !is_initial_member,
                     own_cluster: None,
                     accepted_offer: None,
@@ -405,7 +415,11 @@ impl World {
             other_oracles: BTreeMap::new(),
             disk_fill: has_small_disks.then(full_disk::FullDiskState::new),
             // The lock keys would have to be deleted too in order to free space.
-            lock_clients: if has_small_disks { None } else { locks::LockClients::generate(options.seed, plan.members) },
+            lock_clients: if has_small_disks {
+                None
+            } else {
+                locks::LockClients::generate(options.seed, plan.members)
+            },
             peer_requests: BTreeMap::new(),
             clients,
             pending_requests: BTreeMap::new(),
@@ -507,21 +521,36 @@ impl World {
                 Ok(())
             }
             WorldEvent::Frame { from, to, origin, bytes } => self.on_frame_arrived(from, to, origin, bytes),
-            WorldEvent::Respond { member, epoch, seq, delivery } => match self.pending_requests.remove(&(member, epoch, seq)) {
+            WorldEvent::Respond { member, epoch, seq, delivery } => match self
+                .pending_requests
+                .remove(&(member, epoch, seq))
+            {
                 Some((operator::OPERATOR_CLIENT, operation)) => self.on_change_outcome(operation, delivery),
-                Some((joiners::OPERATOR_WRITE_CLIENT, operation)) => self.on_operator_response(operation, delivery),
-                Some((admissions::ADMISSION_CLIENT, operation)) => self.on_admission_response(operation, delivery),
+                Some((joiners::OPERATOR_WRITE_CLIENT, operation)) => {
+                    self.on_operator_response(operation, delivery)
+                }
+                Some((admissions::ADMISSION_CLIENT, operation)) => {
+                    self.on_admission_response(operation, delivery)
+                }
                 Some((client, operation)) => self.on_response(client, operation, delivery),
                 None => Ok(()),
             },
             WorldEvent::Dial { from, epoch, to } => self.on_dial(from, epoch, to),
-            WorldEvent::MemberListRequest { from, from_epoch, to, of } => self.on_member_list_request(from, from_epoch, to, of),
+            WorldEvent::MemberListRequest { from, from_epoch, to, of } => {
+                self.on_member_list_request(from, from_epoch, to, of)
+            }
             WorldEvent::JoinRequest { request_id } => self.on_join_request(request_id),
             WorldEvent::JoinResponse { request_id, reply } => self.on_join_response(request_id, Ok(reply)),
-            WorldEvent::JoinConnectionLost { request_id } => self.on_join_response(request_id, Err("the connection broke".to_owned())),
-            WorldEvent::AdmissionResumed { admission, epoch } => self.on_admission_pause_over(admission, epoch),
+            WorldEvent::JoinConnectionLost { request_id } => {
+                self.on_join_response(request_id, Err("the connection broke".to_owned()))
+            }
+            WorldEvent::AdmissionResumed { admission, epoch } => {
+                self.on_admission_pause_over(admission, epoch)
+            }
             WorldEvent::RetryJoin { node, epoch } => self.retry_join(node, epoch),
-            WorldEvent::Moved { member, epoch, request_id, offer, reply } => self.on_move_recorded(member, epoch, request_id, offer, reply),
+            WorldEvent::Moved { member, epoch, request_id, offer, reply } => {
+                self.on_move_recorded(member, epoch, request_id, offer, reply)
+            }
             WorldEvent::Maintenance => self.run_member_maintenance(),
             WorldEvent::Operator if self.joiners.is_some() => self.step_joiners(),
             WorldEvent::Operator => self.step_operator(),
@@ -535,7 +564,9 @@ impl World {
             WorldEvent::ClientOutcome { client: admissions::ADMISSION_CLIENT, operation, delivery } => {
                 self.on_admission_response(operation, delivery)
             }
-            WorldEvent::ClientOutcome { client, operation, delivery } => self.on_response(client, operation, delivery),
+            WorldEvent::ClientOutcome { client, operation, delivery } => {
+                self.on_response(client, operation, delivery)
+            }
             WorldEvent::LockClient { number } => self.step_lock_client(number),
             WorldEvent::Client { client } => self.step_client(client),
             WorldEvent::Watch { client } => self.run_watch_iteration(client),

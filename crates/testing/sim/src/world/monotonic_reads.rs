@@ -27,7 +27,13 @@ pub struct ReadWatermark {
 impl SimMember {
     /// Tracks how long the member has had no leader, and whether that is the reason why it starts serving
     /// reads.
-    pub fn track_leaderless_time(&mut self, status: &ReplicaStatus, now: u64, log_end: LogIndex, election_timeout_nanos: u64) {
+    pub fn track_leaderless_time(
+        &mut self,
+        status: &ReplicaStatus,
+        now: u64,
+        log_end: LogIndex,
+        election_timeout_nanos: u64,
+    ) {
         if self.status.leader.is_some() && status.leader.is_none() {
             self.leaderless_since = now;
         }
@@ -65,7 +71,8 @@ impl World {
             before = ReadWatermark { member: id, incarnation, epoch: node.epoch, ..ReadWatermark::default() };
         }
         let restarted = before.epoch != node.epoch;
-        let is_exempt = restarted && node.running.as_ref().is_some_and(|running| running.may_serve_older_data);
+        let is_exempt =
+            restarted && node.running.as_ref().is_some_and(|running| running.may_serve_older_data);
         let current = ReadWatermark {
             member: id,
             incarnation,
@@ -91,7 +98,11 @@ impl World {
         }
         // After the exception applies, tracking restarts from what the leaderless member served.
         self.nodes[member].read_watermark = if is_exempt {
-            ReadWatermark { revision: revision.unwrap_or_default(), index: index.unwrap_or_default(), ..current }
+            ReadWatermark {
+                revision: revision.unwrap_or_default(),
+                index: index.unwrap_or_default(),
+                ..current
+            }
         } else {
             current
         };

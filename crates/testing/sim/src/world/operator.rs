@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_ids::{Incarnation, LogIndex, MemberId, RequestOrigin};
-use quorate_replica::pipeline::{StageInput, LogInput};
+use quorate_replica::pipeline::{LogInput, StageInput};
 use quorate_replica::{MemberList, MembershipRequest, RequestError};
 
-use super::clients::ClientResponse;
 use super::bootstrap::{VACANT_IDENTITY, url};
+use super::clients::ClientResponse;
 use super::joiners::JoinMethod;
-use super::{WorldEvent, MILLI, SECOND, World};
+use super::{MILLI, SECOND, World, WorldEvent};
 use crate::disk::CrashKind;
 use crate::nemesis::FaultPlan;
 use crate::oracle::{CheckResult, ensure};
@@ -100,7 +100,11 @@ impl World {
         if let Some(wiped) = (0..self.plan.members).find(|m| self.nodes[*m].wiped && self.is_member(*m)) {
             let id = self.id_of(wiped);
             let soon = self.operator.as_mut().is_some_and(|operator| operator.rng.one_in(3));
-            return if soon || !self.faults_active { self.request_change(MembershipRequest::Remove { id }) } else { Ok(()) };
+            return if soon || !self.faults_active {
+                self.request_change(MembershipRequest::Remove { id })
+            } else {
+                Ok(())
+            };
         }
         // The same applies to a member that cannot start because its disk is corrupt.
         if let Some(dead) = self.corrupted_member().filter(|member| self.nodes[*member].failed_permanently) {
@@ -122,7 +126,8 @@ impl World {
         let corrupted = self.corrupted_member().map(|member| self.id_of(member));
         // The corrupt member may stop at any time, so all other voters must have received entries before
         // another voter is added.
-        let must_wait = corrupted.is_some_and(|corrupted| voters.iter().any(|id| *id != corrupted && !self.has_log_entries(*id)));
+        let must_wait = corrupted
+            .is_some_and(|corrupted| voters.iter().any(|id| *id != corrupted && !self.has_log_entries(*id)));
         let Some(operator) = &mut self.operator else { return Ok(()) };
         let rng = &mut operator.rng;
         match rng.below(12) {
@@ -220,14 +225,18 @@ impl World {
         self.oracle.started(origin);
         let epoch = self.nodes[member].epoch;
         self.pending_requests.insert((member, epoch, seq), (OPERATOR_CLIENT, operation));
-        self.events.after(REQUEST_TIMEOUT_NANOS, WorldEvent::ChangeOutcome { operation, delivery: ClientResponse::TimedOut });
+        self.events.after(
+            REQUEST_TIMEOUT_NANOS,
+            WorldEvent::ChangeOutcome { operation, delivery: ClientResponse::TimedOut },
+        );
         self.push(member, StageInput::Log(LogInput::ChangeMembership { seq, request }))
     }
 
     /// Handles the outcome of a membership change.
     pub(super) fn on_change_outcome(&mut self, operation: u64, delivery: ClientResponse) -> CheckResult {
         let Some(operator) = &mut self.operator else { return Ok(()) };
-        let Some(PendingChange { origin, .. }) = operator.pending.take_if(|pending| pending.operation == operation)
+        let Some(PendingChange { origin, .. }) =
+            operator.pending.take_if(|pending| pending.operation == operation)
         else {
             return Ok(());
         };
@@ -345,9 +354,12 @@ impl World {
         let others: Vec<MemberId> = [voters, self.oracle.members.learners()].concat();
         let is_known_to_all = others.iter().filter(|other| **other != id).all(|other| {
             let at = self.node_by_member_id.get(other).copied().filter(|at| self.id_of(*at) == *other);
-            at.is_some_and(|at| self.nodes[at].serving(now).is_some() && self.has_registered(at, id, incarnation))
+            at.is_some_and(|at| {
+                self.nodes[at].serving(now).is_some() && self.has_registered(at, id, incarnation)
+            })
         });
-        let is_recorded = self.oracle.members.incarnation(id) == incarnation && incarnation != Incarnation::ZERO;
+        let is_recorded =
+            self.oracle.members.incarnation(id) == incarnation && incarnation != Incarnation::ZERO;
         if !is_known_to_all || !is_recorded || self.nodes[member].failed_permanently {
             return;
         }
@@ -384,7 +396,8 @@ impl World {
         self.count("members: exited after removal");
         self.crash(member, CrashKind::Process, 300 * MILLI);
         // A node that joins by requesting admission is restarted and requests it again.
-        let requests_admission = self.joiners.as_ref().is_some_and(|joiners| joiners.method == JoinMethod::RequestAdmission);
+        let requests_admission =
+            self.joiners.as_ref().is_some_and(|joiners| joiners.method == JoinMethod::RequestAdmission);
         self.nodes[member].failed_permanently = !requests_admission;
         Ok(())
     }

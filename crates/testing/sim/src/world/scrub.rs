@@ -9,7 +9,7 @@ use quorate_models::tree::tables::{TREE, TREE_VALUES};
 use quorate_replica::pipeline::{StageInput, TransferInput};
 use quorate_store::{BodyLocation, Store};
 
-use super::{WorldEvent, MILLI, World};
+use super::{MILLI, World, WorldEvent};
 use crate::oracle::{CheckResult, Violation, ensure};
 
 /// The interval between two scrubs of a disk while its records are being repaired.
@@ -49,7 +49,8 @@ impl World {
         self.scrub_due_at = now + SCRUB_INTERVAL_NANOS;
         self.scrubs += 1;
         let is_relevant = |member: &usize| self.operator.is_none() || self.is_member(*member);
-        let corrupted_members = (0..self.nodes.len()).filter(is_relevant).filter(|&member| self.nodes[member].is_corrupted);
+        let corrupted_members =
+            (0..self.nodes.len()).filter(is_relevant).filter(|&member| self.nodes[member].is_corrupted);
         for member in corrupted_members.collect::<Vec<_>>() {
             let remaining = self.scrub(member);
             ensure!(
@@ -70,12 +71,18 @@ impl World {
     /// the sender's disk must not spread.
     pub(super) fn check_installed_snapshot(&self, member: usize) -> CheckResult {
         let node = &self.nodes[member];
-        if (self.corrupted_member.is_none() && !self.rot_was_received) || node.is_corrupted || node.has_io_errors {
+        if (self.corrupted_member.is_none() && !self.rot_was_received)
+            || node.is_corrupted
+            || node.has_io_errors
+        {
             return Ok(());
         }
         let Some(running) = &node.running else { return Ok(()) };
         let corrupt_count = find_corrupt_records(&running.stages.store).len();
-        ensure!(corrupt_count == 0, "member {member} installed a snapshot with {corrupt_count} corrupt records");
+        ensure!(
+            corrupt_count == 0,
+            "member {member} installed a snapshot with {corrupt_count} corrupt records"
+        );
         Ok(())
     }
 }

@@ -12,7 +12,10 @@ impl World {
     /// Corrupts the sender's files. Called when a snapshot's manifest has been sent and its files are about
     /// to be read.
     pub(super) fn rot_at_sender(&mut self, member: usize) {
-        if self.rot_in_snapshot != Some(TransferEnd::Sender) || !self.faults_active || !self.may_corrupt(member) {
+        if self.rot_in_snapshot != Some(TransferEnd::Sender)
+            || !self.faults_active
+            || !self.may_corrupt(member)
+        {
             return;
         }
         self.rot_in_snapshot = None;

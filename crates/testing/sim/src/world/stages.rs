@@ -3,11 +3,13 @@
 use quorate_ids::LogIndex;
 use quorate_models::{QueryResult, table_hashes};
 use quorate_replica::VisibleState;
-use quorate_replica::pipeline::{ApplyInput, Effect, StageInput, LogInput, RepairOutcome, StageOutput, Stage, TransferInput};
+use quorate_replica::pipeline::{
+    ApplyInput, Effect, LogInput, RepairOutcome, Stage, StageInput, StageOutput, TransferInput,
+};
 use quorate_store::{Tables, Unpaced};
 
 use super::clients::ClientResponse;
-use super::{WorldEvent, MILLI, World, memory};
+use super::{MILLI, World, WorldEvent, memory};
 use crate::oracle::{CheckResult, ensure};
 
 /// The interval between checks for background work, retries on a full disk and transfer timeouts.
@@ -43,7 +45,10 @@ impl World {
         let queue = running.queue(stage);
         queue.waiting.push_back(input);
         let limit = memory::inputs_max(stage);
-        ensure!(queue.waiting.len() <= limit, "more than {limit} inputs are queued for {stage:?} of member {member}");
+        ensure!(
+            queue.waiting.len() <= limit,
+            "more than {limit} inputs are queued for {stage:?} of member {member}"
+        );
         self.wake_at(member, epoch, stage, now);
         Ok(())
     }
@@ -143,7 +148,13 @@ impl World {
     // ---- Routing between stages ----
 
     /// Routes the outputs of a stage's step, which ends at time `at`.
-    fn route_outputs(&mut self, member: usize, at: u64, from: Stage, outputs: Vec<StageOutput>) -> CheckResult {
+    fn route_outputs(
+        &mut self,
+        member: usize,
+        at: u64,
+        from: Stage,
+        outputs: Vec<StageOutput>,
+    ) -> CheckResult {
         let epoch = self.nodes[member].epoch;
         for output in outputs {
             match output {
@@ -226,7 +237,9 @@ impl World {
             }
             LogInput::SnapshotNoSpace { point, bytes, free_bytes } => {
                 self.count("snapshot: not enough space");
-                self.trace(|| format!("m{member}: snapshot at {}: {bytes} bytes, {free_bytes} free", point.index));
+                self.trace(|| {
+                    format!("m{member}: snapshot at {}: {bytes} bytes, {free_bytes} free", point.index)
+                });
             }
             LogInput::SnapshotFailed { from, point } => {
                 self.count("snapshot: abandoned");
@@ -254,7 +267,8 @@ impl World {
                 if let Ok(index) = outcome {
                     self.check_visible(member, index)?;
                 }
-                let delivery = outcome.map_or_else(ClientResponse::Rejected, |index| ClientResponse::ReadIndex { index });
+                let delivery = outcome
+                    .map_or_else(ClientResponse::Rejected, |index| ClientResponse::ReadIndex { index });
                 self.deliver_to_client(member, at, seq, delivery);
             }
             Effect::RespondQuery { seq, outcome } => {
@@ -276,7 +290,10 @@ impl World {
             Effect::RequestMembers(members) => self.request_member_lists(member, &members),
             Effect::ProvisionalPeers(peers) => {
                 self.trace(|| {
-                    format!("m{member} admits the provisional peers {:?}", peers.iter().map(|g| g.id).collect::<Vec<_>>())
+                    format!(
+                        "m{member} admits the provisional peers {:?}",
+                        peers.iter().map(|g| g.id).collect::<Vec<_>>()
+                    )
                 });
                 self.count("handshake: provisional peer admitted");
                 if let Some(running) = &mut self.nodes[member].running {
@@ -322,7 +339,10 @@ impl World {
             "member {member} published {visible:?} after {before:?}"
         );
         let applied = running.stages.apply.applied_index();
-        ensure!(visible.index <= applied, "member {member} published {visible:?} but has only applied {applied}");
+        ensure!(
+            visible.index <= applied,
+            "member {member} published {visible:?} but has only applied {applied}"
+        );
         Ok(())
     }
 
@@ -410,11 +430,14 @@ impl World {
         for report in report.into_iter().chain(space_report) {
             self.hand_off(member, at, StageInput::Log(report));
         }
-        let has_more_work = self.nodes[member]
-            .running
-            .as_mut()
-            .is_some_and(|r| !r.queue(Stage::Writer).waiting.is_empty());
-        self.wake_at(member, epoch, Stage::Writer, if has_more_work { at } else { now + BACKGROUND_INTERVAL_NANOS });
+        let has_more_work =
+            self.nodes[member].running.as_mut().is_some_and(|r| !r.queue(Stage::Writer).waiting.is_empty());
+        self.wake_at(
+            member,
+            epoch,
+            Stage::Writer,
+            if has_more_work { at } else { now + BACKGROUND_INTERVAL_NANOS },
+        );
         Ok(())
     }
 
@@ -468,7 +491,8 @@ impl World {
             oracle.members.compare(member, applied, stage.members(), stage.membership())?;
             oracle.hash(member, applied, hash)?;
         }
-        let memtable_bytes = self.nodes[member].running.as_ref().map_or(0, |r| r.stages.store.memtable_bytes());
+        let memtable_bytes =
+            self.nodes[member].running.as_ref().map_or(0, |r| r.stages.store.memtable_bytes());
         ensure!(
             memtable_bytes <= 2 * self.settings.memtable_bytes_max + MEMTABLE_OVERSHOOT_BYTES,
             "member {member} has {memtable_bytes} bytes in memtables waiting for a checkpoint"
@@ -481,7 +505,9 @@ impl World {
         } else if background {
             now + MILLI
         } else {
-            now + due.map_or(BACKGROUND_INTERVAL_NANOS, |due| (due + due / 500).clamp(MILLI, BACKGROUND_INTERVAL_NANOS))
+            now + due.map_or(BACKGROUND_INTERVAL_NANOS, |due| {
+                (due + due / 500).clamp(MILLI, BACKGROUND_INTERVAL_NANOS)
+            })
         };
         self.wake_at(member, epoch, Stage::Apply, next);
         Ok(())

@@ -40,7 +40,10 @@ impl World {
                 };
                 let actual = read(store, |tables| streams::read_stream(tables, &row, 0, u64::MAX, false));
                 let Some(actual) = actual else {
-                    ensure!(node.is_corrupted || node.has_io_errors, "member {member} cannot read stream {name:?}");
+                    ensure!(
+                        node.is_corrupted || node.has_io_errors,
+                        "member {member} cannot read stream {name:?}"
+                    );
                     continue;
                 };
                 for event in &actual {

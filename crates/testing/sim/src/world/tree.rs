@@ -3,9 +3,9 @@
 use quorate_ids::TreeIndex;
 use quorate_models::ModelId;
 use quorate_models::tree::{
-    self, Command, TreeEvent as TreeEvent, HistorySearch, GetQuery, Node, Path, TreeResult, TreeError, Value, Watch,
+    self, Command, GetQuery, HistorySearch, Node, Path, TreeError, TreeEvent, TreeResult, Value, Watch,
 };
-use quorate_replica::pipeline::{StageInput, LogInput};
+use quorate_replica::pipeline::{LogInput, StageInput};
 use quorate_store::Store;
 
 use super::World;
@@ -47,7 +47,10 @@ impl World {
     ) -> CheckResult {
         match request {
             TreeRequest::Command(command) => {
-                let running = self.nodes[member].running.as_ref().expect("clients only send requests to running members");
+                let running = self.nodes[member]
+                    .running
+                    .as_ref()
+                    .expect("clients only send requests to running members");
                 let current = tree::auth_state(&running.stages.store.read()).revision;
                 let command = self.clients[client].tree.generator.with_auth(command, current);
                 let bytes = tree::encode(&command);
@@ -126,7 +129,8 @@ impl World {
             Ok(reply) => {
                 let descendants: Result<Vec<_>, _> =
                     reply.descendants.into_iter().map(|node| load_node(store, node)).collect();
-                let read = load_node(store, reply.node).and_then(|node| Ok((reply.index, node, descendants?)));
+                let read =
+                    load_node(store, reply.node).and_then(|node| Ok((reply.index, node, descendants?)));
                 match read {
                     Err(error) => return self.tolerate_unreadable_value(member, &error),
                     Ok(read) => Ok(read),
@@ -169,7 +173,9 @@ impl World {
                 self.oracle.tree.check_cleared(&mut watched, oldest)?;
                 self.count("client: tree watch fell behind the history");
             }
-            Err(error @ TreeError::Unreadable { .. }) => return self.tolerate_unreadable_value(member, &error),
+            Err(error @ TreeError::Unreadable { .. }) => {
+                return self.tolerate_unreadable_value(member, &error);
+            }
             Err(error) => {
                 return Err(Violation(format!(
                     "member {member} rejected a tree watch from {}: {error}",
@@ -237,8 +243,10 @@ impl World {
                     continue;
                 }
                 let node = &self.nodes[member];
-                let is_tolerated =
-                    node.is_corrupted || node.has_io_errors || node.running.is_none() || !self.is_checked(member);
+                let is_tolerated = node.is_corrupted
+                    || node.has_io_errors
+                    || node.running.is_none()
+                    || !self.is_checked(member);
                 ensure!(
                     is_tolerated,
                     "the tree watch of client {client} receives nothing from index {before} onwards on \

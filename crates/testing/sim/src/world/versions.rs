@@ -21,7 +21,7 @@ use quorate_replica::command_kinds::CommandKinds;
 use quorate_replica::pipeline::{LogBatch, envelope_of};
 
 use super::member::SimMember;
-use super::{WorldEvent, MILLI, SECOND, World};
+use super::{MILLI, SECOND, World, WorldEvent};
 use crate::disk::CrashKind;
 use crate::oracle::{CheckResult, ensure};
 
@@ -65,18 +65,23 @@ impl World {
     }
 
     pub(super) fn runs_older_binary(&self, member: usize) -> bool {
-        let is_old = |running: &SimMember| running.kinds.local_version == OLD_VERSION && self.plan.is_rolling_upgrade();
+        let is_old = |running: &SimMember| {
+            running.kinds.local_version == OLD_VERSION && self.plan.is_rolling_upgrade()
+        };
         self.nodes[member].running.as_deref().is_some_and(is_old)
     }
 
     /// Upgrades the members that still run the older binary, one at a time, after the faults have ended.
     pub(super) fn finish_upgrade(&mut self) {
         let mut wait = 0;
-        for member in (0..self.nodes.len()).filter(|member| self.runs_older_binary(*member)).collect::<Vec<_>>() {
+        for member in
+            (0..self.nodes.len()).filter(|member| self.runs_older_binary(*member)).collect::<Vec<_>>()
+        {
             wait += SECOND;
             let epoch = self.nodes[member].epoch;
             let down_nanos = 50 * MILLI;
-            self.events.after(wait, WorldEvent::Crash { member, epoch, kind: CrashKind::Process, down_nanos });
+            self.events
+                .after(wait, WorldEvent::Crash { member, epoch, kind: CrashKind::Process, down_nanos });
         }
     }
 
@@ -94,7 +99,9 @@ impl World {
     /// Records that a member noticed a broken connection. What it learned over that connection says nothing
     /// about the peer's next binary.
     pub(super) fn on_connection_lost(&mut self, receiver: usize, to: MemberId) {
-        if let (Some(running), Some(other)) = (&mut self.nodes[receiver].running, self.node_by_member_id.get(&to)) {
+        if let (Some(running), Some(other)) =
+            (&mut self.nodes[receiver].running, self.node_by_member_id.get(&to))
+        {
             running.older_peers_since.remove(other);
         }
     }
@@ -122,7 +129,8 @@ impl World {
         }
         let known_older = running.older_peers_since.iter().filter(|(_, since)| **since < before);
         for (&older, _) in known_older {
-            let is_present = running.members.get(self.id_of(older)).is_some() && self.runs_older_binary(older);
+            let is_present =
+                running.members.get(self.id_of(older)).is_some() && self.runs_older_binary(older);
             ensure!(
                 !is_present,
                 "member {member} appended a new command kind although member {older} announced that it \

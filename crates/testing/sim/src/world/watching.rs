@@ -2,11 +2,11 @@
 //! members.
 
 use quorate_ids::Revision;
-use quorate_models::keys::{self, KeyEvent as KeyEvent, HistoryResume, KeysError};
+use quorate_models::keys::{self, HistoryResume, KeyEvent, KeysError};
 use quorate_store::Store;
 
 use super::loading::load_event;
-use super::{WorldEvent, MILLI, World};
+use super::{MILLI, World, WorldEvent};
 use crate::oracle::{CheckResult, Violation, ensure};
 
 /// The maximum number of revisions that a watcher receives at a time.
@@ -89,7 +89,9 @@ impl World {
                 self.clients[client].watched = watched;
                 Ok(())
             }
-            Err(KeysError::Compacted { requested, .. }) if requested.0 < self.oracle.reference().compacted() => {
+            Err(KeysError::Compacted { requested, .. })
+                if requested.0 < self.oracle.reference().compacted() =>
+            {
                 // The watch is cancelled, and the client starts a new one at the oldest retained revision.
                 watched.next = Revision(self.oracle.reference().compacted());
                 self.clients[client].watched = watched;

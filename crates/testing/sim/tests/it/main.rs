@@ -2,7 +2,7 @@
 
 mod scenarios;
 
-use quorate_sim::report::{RunOptions, RunOutcome, run_catching_panics, regressions};
+use quorate_sim::report::{RunOptions, RunOutcome, regressions, run_catching_panics};
 use quorate_sim::{log_world, run_joins, run_members, store_world, world};
 
 /// The allocator that tracks how much memory each simulated member holds.

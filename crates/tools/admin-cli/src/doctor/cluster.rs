@@ -19,8 +19,7 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 /// The age of the history backlog above which a warning is reported. A working export lags by about 0.1 s.
 const HISTORY_SECONDS_MAX: f64 = 30.0;
 pub(super) const DISK_IS_FULL: &str = "the disk is full";
-const NO_QUORUM_ADVICE: &str =
-    "start the members that are down; if they are permanently lost, see 'Disaster recovery' in \
+const NO_QUORUM_ADVICE: &str = "start the members that are down; if they are permanently lost, see 'Disaster recovery' in \
      docs/operations.md";
 
 /// A member with its status and metrics, or the errors from fetching them.
@@ -37,7 +36,9 @@ pub(super) async fn examine(settings: &ConnectionSettings) -> anyhow::Result<Doc
         Ok(list) => list.members,
         Err(error) => {
             let scheme = if settings.tls.is_some() { "https" } else { "http" };
-            let url = |endpoint: String| if endpoint.contains("://") { endpoint } else { format!("{scheme}://{endpoint}") };
+            let url = |endpoint: String| {
+                if endpoint.contains("://") { endpoint } else { format!("{scheme}://{endpoint}") }
+            };
             let urls: Vec<String> = client.endpoints().into_iter().map(url).collect();
             if let Some(nodes) = super::nodes::query_nodes(&urls, settings).await {
                 check_nodes(&nodes, &mut findings);
@@ -53,10 +54,13 @@ pub(super) async fn examine(settings: &ConnectionSettings) -> anyhow::Result<Doc
             return Ok(findings);
         }
     };
-    let mut reports = ctl::query_concurrently(members, |member| query_member(client.clone(), settings.clone(), member)).await;
+    let mut reports =
+        ctl::query_concurrently(members, |member| query_member(client.clone(), settings.clone(), member))
+            .await;
     reports.sort_by_key(MemberReport::name);
     let quorum_error = client.member_list().await.err();
-    let observed = quorum_error.as_ref().map_or("a majority follows a leader".to_owned(), ToString::to_string);
+    let observed =
+        quorum_error.as_ref().map_or("a majority follows a leader".to_owned(), ToString::to_string);
     findings.add(Problem.when(quorum_error.is_some()), "quorum", observed, NO_QUORUM_ADVICE);
     check_members(&reports, &mut findings);
     Ok(findings)
@@ -66,14 +70,19 @@ fn check_nodes(all: &[MemberReport], findings: &mut DoctorReport) {
     let voters = || all.iter().filter(|report| !report.member.is_learner);
     let following = voters().flat_map(|report| &report.status).filter(|status| status.leader != 0).count();
     let observed = format!("{following} of {} report a leader", voters().count());
-    let advice = "start the nodes that are down; if they respond with status 401, set --user to a member of $ops";
+    let advice =
+        "start the nodes that are down; if they respond with status 401, set --user to a member of $ops";
     findings.add(Problem.when(2 * following <= voters().count()), "quorum", observed, advice);
     check_members(all, findings);
 }
 
 /// Reports the endpoints that do not even serve metrics. Returns true if other endpoints do and none of them
 /// has a leader.
-async fn check_endpoints(urls: Vec<String>, settings: &ConnectionSettings, findings: &mut DoctorReport) -> bool {
+async fn check_endpoints(
+    urls: Vec<String>,
+    settings: &ConnectionSettings,
+    findings: &mut DoctorReport,
+) -> bool {
     let responses = ctl::query_concurrently(urls, |url| {
         let settings = settings.clone();
         async move { MetricsPage::fetch_from_member(&url, &settings).await.map_err(|error| error.context(url)) }
@@ -82,9 +91,12 @@ async fn check_endpoints(urls: Vec<String>, settings: &ConnectionSettings, findi
     for response in responses.await {
         match response {
             Ok(metrics) => leaders.extend(metrics.value("etcd_server_has_leader")),
-            Err(error) => {
-                findings.add(Problem, "endpoint", error_chain(&error), "check that the member is running, and read its log")
-            }
+            Err(error) => findings.add(
+                Problem,
+                "endpoint",
+                error_chain(&error),
+                "check that the member is running, and read its log",
+            ),
         }
     }
     leaders.contains(&0.0) && !leaders.contains(&1.0)
@@ -92,7 +104,8 @@ async fn check_endpoints(urls: Vec<String>, settings: &ConnectionSettings, findi
 
 async fn query_member(client: Client, settings: ConnectionSettings, member: Member) -> MemberReport {
     let url = member.client_ur_ls.first().map_or("", String::as_str);
-    let (status, metrics) = tokio::join!(status(&client, &member), MetricsPage::fetch_from_member(url, &settings));
+    let (status, metrics) =
+        tokio::join!(status(&client, &member), MetricsPage::fetch_from_member(url, &settings));
     MemberReport { member, status, metrics }
 }
 
@@ -155,7 +168,8 @@ fn check_placement(all: &[MemberReport], findings: &mut DoctorReport) {
     }
     let voters: usize = hosts.values().map(Vec::len).sum();
     let item = format!("{voters}, of which {} form a quorum", voters / 2 + 1);
-    let advice = "run three or five voters: an even number tolerates no more failures than the odd number below it";
+    let advice =
+        "run three or five voters: an even number tolerates no more failures than the odd number below it";
     findings.add(Warning.when(voters < 3 || voters.is_multiple_of(2)), "voters", item, advice);
     for (host, names) in hosts.iter().filter(|(_, names)| names.len() > 1) {
         let item = format!("{} share {host}", names.join(", "));
@@ -177,8 +191,10 @@ fn check_status(name: &str, status: &StatusResponse, newest: u64, findings: &mut
             DISK_IS_FULL => super::FULL_DISK,
             // This is not an alarm; the quorum and port checks report it.
             "etcdserver: no leader" => continue,
-            _ => "see its log for the cause; after fixing the cause of an alarm, run 'quorate ctl alarm \
-                 disarm'",
+            _ => {
+                "see its log for the cause; after fixing the cause of an alarm, run 'quorate ctl alarm \
+                 disarm'"
+            }
         };
         findings.add(Problem, "alarm", format!("{name}: {error}"), advice);
     }
@@ -191,7 +207,12 @@ fn check_status(name: &str, status: &StatusResponse, newest: u64, findings: &mut
 }
 
 /// Reports each running peer that this member cannot reach.
-fn check_peers(report: &MemberReport, metrics: &MetricsPage, all: &[MemberReport], findings: &mut DoctorReport) {
+fn check_peers(
+    report: &MemberReport,
+    metrics: &MetricsPage,
+    all: &[MemberReport],
+    findings: &mut DoctorReport,
+) {
     let active = metrics.series_by_label("etcd_network_active_peers", "Remote");
     let reaches = |peer| active.iter().any(|(id, up)| *up > 0.0 && u64::from_str_radix(id, 16) == Ok(peer));
     for peer in all.iter().filter(|peer| peer.status.is_ok() && peer.member.id != report.member.id) {
@@ -219,7 +240,10 @@ fn check_metrics(name: &str, metrics: &MetricsPage, findings: &mut DoctorReport)
         findings.add(Warning.when(skew > CLOCK_SKEW_MAX), "clock", observed, advice);
     }
     if let Some(expires_at) = metrics.certificate_expiry {
-        findings.certificate(&format!("the client port certificate of {name} (check others with 'doctor machine')"), expires_at);
+        findings.certificate(
+            &format!("the client port certificate of {name} (check others with 'doctor machine')"),
+            expires_at,
+        );
     }
     if let Some((open, limit)) = metrics.value("process_open_fds").zip(metrics.value("process_max_fds"))
         && open > limit * USED_SHARE_MAX
@@ -228,7 +252,8 @@ fn check_metrics(name: &str, metrics: &MetricsPage, findings: &mut DoctorReport)
         findings.add(Warning, "open files", observed, "raise its limit (ulimit -n, LimitNOFILE)");
     }
     if let Some(waited) = metrics.value("quorate_colonies_history_backlog_age_seconds") {
-        let observed = format!("{name}: the oldest history entry has waited {waited} s for export to PostgreSQL");
+        let observed =
+            format!("{name}: the oldest history entry has waited {waited} s for export to PostgreSQL");
         let advice = "check the database; the leader's log shows its error";
         findings.add(Warning.when(waited > HISTORY_SECONDS_MAX), "history", observed, advice);
     }
@@ -276,10 +301,17 @@ mod tests {
     fn each_fault_is_reported_without_false_positives() {
         assert_eq!(flagged_topics(|_| ()), [""; 0]);
         assert_eq!(flagged_topics(|report| report.member.is_learner = true), ["voters"]);
-        assert_eq!(flagged_topics(|report| report.member.peer_ur_ls[0] = "http://host2:1".to_owned()), ["hosts"]);
-        assert_eq!(flagged_topics(|report| report.status.as_mut().expect("the member responded").db_size = 90), ["quota"]);
         assert_eq!(
-            flagged_topics(|report| report.metrics.as_mut().expect("the member responded").clock_skew = Some(2 * CLOCK_SKEW_MAX)),
+            flagged_topics(|report| report.member.peer_ur_ls[0] = "http://host2:1".to_owned()),
+            ["hosts"]
+        );
+        assert_eq!(
+            flagged_topics(|report| report.status.as_mut().expect("the member responded").db_size = 90),
+            ["quota"]
+        );
+        assert_eq!(
+            flagged_topics(|report| report.metrics.as_mut().expect("the member responded").clock_skew =
+                Some(2 * CLOCK_SKEW_MAX)),
             ["clock"]
         );
         assert_eq!(flagged_topics(|report| report.metrics = Err(anyhow::anyhow!("404"))), ["metrics"]);
@@ -291,8 +323,12 @@ mod tests {
             ("lost_total 0", "lost_total 1", "disk"),
             ("open_fds 10", "open_fds 90", "open files"),
         ] {
-            let topics =
-                flagged_topics(|report| report.metrics.iter_mut().for_each(|metrics| metrics.text = metrics.text.replace(healthy, unhealthy)));
+            let topics = flagged_topics(|report| {
+                report
+                    .metrics
+                    .iter_mut()
+                    .for_each(|metrics| metrics.text = metrics.text.replace(healthy, unhealthy))
+            });
             assert_eq!(topics, [topic]);
         }
     }

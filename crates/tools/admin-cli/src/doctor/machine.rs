@@ -50,7 +50,8 @@ impl MachineArgs {
             findings.add(Problem, "disk", observed, advice);
         }
         let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
-        let advice = "each client connection needs a file descriptor: raise the limit (ulimit -n, LimitNOFILE)";
+        let advice =
+            "each client connection needs a file descriptor: raise the limit (ulimit -n, LimitNOFILE)";
         findings.add(Warning.when(files < OPEN_FILES_MIN), "open files", format!("up to {files}"), advice);
         for address in &self.listen {
             let error = TcpListener::bind(address).err();
@@ -109,7 +110,8 @@ fn disk(dir: &Path, findings: &mut DoctorReport) -> io::Result<()> {
 /// Measures the p99 sync latency by writing as the WAL does: block by block, into a preallocated file.
 fn sync_p99(disk: &RealDisk) -> io::Result<Duration> {
     let path = format!(".quorate-doctor-{}", std::process::id());
-    let file = disk.open(&path, OpenMode { create_new: true, direct: true, sync: true, ..OpenMode::default() })?;
+    let file =
+        disk.open(&path, OpenMode { create_new: true, direct: true, sync: true, ..OpenMode::default() })?;
     // Unlink the file immediately, so that it disappears however this process exits.
     disk.remove(&path)?;
     let mut blocks = AlignedBuf::zeroed(SYNC_SAMPLES * DIRECT_ALIGN_BYTES);

@@ -78,14 +78,22 @@ impl Severity {
 
 impl DoctorReport {
     fn add(&mut self, severity: Severity, topic: &'static str, observed: String, advice: &'static str) {
-        self.0.push(Finding { severity, topic, observed, advice: (severity != Severity::Ok).then_some(advice) });
+        self.0.push(Finding {
+            severity,
+            topic,
+            observed,
+            advice: (severity != Severity::Ok).then_some(advice),
+        });
     }
 
     fn certificate(&mut self, subject: &str, expires_at: SystemTime) {
         let (severity, observed) = match expires_at.duration_since(SystemTime::now()) {
             Ok(remaining) => {
                 let days = remaining.as_secs() / DAY.as_secs();
-                (Severity::Warning.when(days < CERTIFICATE_DAYS_MIN), format!("{subject} expires in {days} days"))
+                (
+                    Severity::Warning.when(days < CERTIFICATE_DAYS_MIN),
+                    format!("{subject} expires in {days} days"),
+                )
             }
             Err(_) => (Severity::Problem, format!("{subject} has expired")),
         };
@@ -99,7 +107,8 @@ impl DoctorReport {
 
     fn syncs(&mut self, subject: &str, p99: Duration) {
         let observed = format!("{subject}: p99 latency is at most {p99:.1?}");
-        let advice = "every write waits for a sync: put the WAL on a dedicated disk (--wal-dir), or use a faster disk";
+        let advice =
+            "every write waits for a sync: put the WAL on a dedicated disk (--wal-dir), or use a faster disk";
         self.add(Severity::Warning.when(p99 > SYNC_SLOW), "syncs", observed, advice);
     }
 

@@ -30,7 +30,10 @@ pub(super) async fn query_nodes(urls: &[String], settings: &ConnectionSettings) 
         let Ok(page) = MetricsPage::fetch(url, "/gossip", settings).await else { continue };
         let Ok(GossipResponse { members }) = serde_json::from_str(&page.text) else { continue };
         let scheme = url.split("://").next().unwrap_or_default();
-        return Some(ctl::query_concurrently(members, |node| query_node(node, scheme.to_owned(), settings.clone())).await);
+        return Some(
+            ctl::query_concurrently(members, |node| query_node(node, scheme.to_owned(), settings.clone()))
+                .await,
+        );
     }
     None
 }
@@ -38,7 +41,8 @@ pub(super) async fn query_nodes(urls: &[String], settings: &ConnectionSettings) 
 async fn query_node(node: GossipNode, scheme: String, settings: ConnectionSettings) -> MemberReport {
     let name = format!("{}:{}", node.http_end_point_ip, node.http_end_point_port);
     let metrics = MetricsPage::fetch(&format!("{scheme}://{name}"), "/metrics", &settings).await;
-    let local_series = metrics.iter().flat_map(|page| page.series_by_label("etcd_network_active_peers", "Local")).next();
+    let local_series =
+        metrics.iter().flat_map(|page| page.series_by_label("etcd_network_active_peers", "Local")).next();
     let member = Member {
         id: local_series.and_then(|(id, _)| u64::from_str_radix(id, 16).ok()).unwrap_or_default(),
         name,
@@ -51,7 +55,8 @@ async fn query_node(node: GossipNode, scheme: String, settings: ConnectionSettin
 }
 
 fn status(metrics: &MetricsPage) -> anyhow::Result<StatusResponse> {
-    let value = |name| metrics.value(name).map(|value| value as u64).context("the server is not a Quorate node");
+    let value =
+        |name| metrics.value(name).map(|value| value as u64).context("the server is not a Quorate node");
     let is_full = metrics.value("quorate_disk_full").is_some_and(|full| full > 0.0);
     Ok(StatusResponse {
         leader: value("etcd_server_has_leader")?,

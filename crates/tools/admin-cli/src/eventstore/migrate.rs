@@ -91,8 +91,10 @@ fn is_retryable(error: &anyhow::Error) -> bool {
 
 impl EventStoreMigrateArgs {
     pub fn run(&self) -> anyhow::Result<ExitCode> {
-        let (from, to) =
-            (RemoteCluster::parse(&self.from).context("--from")?, RemoteCluster::parse(&self.to).context("--to")?);
+        let (from, to) = (
+            RemoteCluster::parse(&self.from).context("--from")?,
+            RemoteCluster::parse(&self.to).context("--to")?,
+        );
         let mut migration = Migration { from, to, attempts_left: 0, last_report_at: Instant::now() };
         let runtime = process::runtime()?;
         loop {
@@ -124,12 +126,17 @@ impl Migration {
     async fn attempt(&mut self, with_subscriptions: bool) -> anyhow::Result<String> {
         let source = self.from.connect().await.context("--from")?;
         let target = self.to.connect().await.context("--to")?;
-        let Bookmark { brought, left_out, commit_position, .. } = self.import_events(&source, &target).await?;
+        let Bookmark { brought, left_out, commit_position, .. } =
+            self.import_events(&source, &target).await?;
         let report = format!(
             "done     imported {brought} events, up to source position {commit_position}; skipped \
              {left_out} of the source's internal events\n"
         );
-        Ok(if with_subscriptions { report + &super::subscriptions::migrate_subscriptions(&mut self.from, target).await? } else { report })
+        Ok(if with_subscriptions {
+            report + &super::subscriptions::migrate_subscriptions(&mut self.from, target).await?
+        } else {
+            report
+        })
     }
 
     async fn import_events(&mut self, source: &Channel, target: &Channel) -> anyhow::Result<Bookmark> {
@@ -181,7 +188,9 @@ impl Migration {
         let Bookmark { commit_position, prepare_position, .. } = *bookmark;
         let position = AllOption::Position(Position { commit_position, prepare_position });
         let is_resuming = bookmark.id.is_some();
-        let mut events = AllStreamReader::read(source, if is_resuming { position } else { AllOption::Start(Empty {}) }).await?;
+        let mut events =
+            AllStreamReader::read(source, if is_resuming { position } else { AllOption::Start(Empty {}) })
+                .await?;
         let mut first = events.next().await?;
         if is_resuming {
             let marked = first.take_if(|first| {
@@ -199,7 +208,10 @@ impl Migration {
                 "--from: the cluster holds events imported from {}, but this server has different events",
                 bookmark.source
             );
-            eprintln!("resuming after position {commit_position}: {} events already imported", bookmark.brought);
+            eprintln!(
+                "resuming after position {commit_position}: {} events already imported",
+                bookmark.brought
+            );
             if marked.is_some() {
                 first = events.next().await?;
             }
@@ -213,7 +225,8 @@ fn advance_bookmark(bookmark: &mut Bookmark, event: &RecordedEvent) -> bool {
     (bookmark.commit_position, bookmark.prepare_position) = (event.commit_position, event.prepare_position);
     bookmark.id.clone_from(&event.id);
     let stream = event.stream_identifier.as_ref();
-    let should_import = stream.is_none_or(|stream| is_importable(&String::from_utf8_lossy(&stream.stream_name)));
+    let should_import =
+        stream.is_none_or(|stream| is_importable(&String::from_utf8_lossy(&stream.stream_name)));
     bookmark.brought += u64::from(should_import);
     bookmark.left_out += u64::from(!should_import);
     should_import
@@ -238,7 +251,13 @@ impl AllStreamReader {
             ..read_req::Options::default()
         };
         let mut client = StreamsClient::new(source.clone()).max_decoding_message_size(EVENT_BYTES_MAX);
-        Ok(Self(client.read(ReadReq { options: Some(options) }).await.map_err(MigrationRpcError::from_source)?.into_inner()))
+        Ok(Self(
+            client
+                .read(ReadReq { options: Some(options) })
+                .await
+                .map_err(MigrationRpcError::from_source)?
+                .into_inner(),
+        ))
     }
 
     async fn next(&mut self) -> anyhow::Result<Option<RecordedEvent>> {

@@ -1,7 +1,7 @@
 //! `quorate migrate eventstore`: copies events and persistent subscriptions from a running Event Store or
 //! KurrentDB.
 
-mod subscriptions;
 mod migrate;
+mod subscriptions;
 
 pub use migrate::EventStoreMigrateArgs;

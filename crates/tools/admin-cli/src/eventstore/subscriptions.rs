@@ -22,14 +22,18 @@ use tonic::Code;
 use super::migrate::MigrationRpcError;
 
 /// Creates each subscription that can be migrated, and returns one report line per subscription.
-pub(super) async fn migrate_subscriptions(from: &mut RemoteCluster, target: Channel) -> anyhow::Result<String> {
+pub(super) async fn migrate_subscriptions(
+    from: &mut RemoteCluster,
+    target: Channel,
+) -> anyhow::Result<String> {
     let (mut target, mut report) = (Client::new(target), String::new());
     for subscription in list(from).await? {
         let name = format!("{}::{}", subscription.event_source, subscription.group_name);
         if !is_importable(&subscription.event_source) {
-            report +=
-                &format!("left out {name}: positions in $all and in virtual streams differ here, so recreate \
-                     it manually\n");
+            report += &format!(
+                "left out {name}: positions in $all and in virtual streams differ here, so recreate \
+                     it manually\n"
+            );
             continue;
         }
         let checkpoint = subscription.last_checkpointed_event_position.parse::<u64>().ok();
@@ -57,8 +61,10 @@ async fn list(from: &mut RemoteCluster) -> anyhow::Result<Vec<SubscriptionInfo>>
             listed => return Ok(listed.map_err(MigrationRpcError::from_source)?.into_inner().subscriptions),
         }
     }
-    bail!("the events were imported, but the persistent subscriptions were not: --from must include the \
-         leader node")
+    bail!(
+        "the events were imported, but the persistent subscriptions were not: --from must include the \
+         leader node"
+    )
 }
 
 fn options(subscription: SubscriptionInfo, first: Option<u64>) -> GroupOptions {
@@ -66,7 +72,9 @@ fn options(subscription: SubscriptionInfo, first: Option<u64>) -> GroupOptions {
         resolve_links: subscription.resolve_link_tos,
         extra_statistics: subscription.extra_statistics,
         message_timeout: Some(MessageTimeout::MessageTimeoutMs(subscription.message_timeout_milliseconds)),
-        checkpoint_after: Some(CheckpointAfter::CheckpointAfterMs(subscription.check_point_after_milliseconds)),
+        checkpoint_after: Some(CheckpointAfter::CheckpointAfterMs(
+            subscription.check_point_after_milliseconds,
+        )),
         max_retry_count: subscription.max_retry_count,
         min_checkpoint_count: subscription.min_check_point_count,
         max_checkpoint_count: subscription.max_check_point_count,

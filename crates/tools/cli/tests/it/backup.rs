@@ -39,7 +39,8 @@ impl DevCluster {
     }
 
     fn colonies(&self, line: &str) -> String {
-        let file = std::fs::read_to_string(self.dir.join("colonies.env")).expect("dev writes the environment file");
+        let file =
+            std::fs::read_to_string(self.dir.join("colonies.env")).expect("dev writes the environment file");
         let variables = file.lines().filter_map(|line| line.strip_prefix("export ")?.split_once('='));
         let variables: Vec<_> = variables.map(|(name, value)| (name, value.trim_matches('"'))).collect();
         run(&line.split(' ').collect::<Vec<_>>(), &variables)
@@ -85,5 +86,8 @@ fn all_models_are_restored_and_a_corrupt_backup_creates_no_dir() {
     std::fs::write(&file, &bytes[..bytes.len() - 1]).expect("written");
     let unused_dir = dir.join("never");
     let output = quorate(&["restore", &file, "--data-dir", &unused_dir.display().to_string()], &[]);
-    assert!(String::from_utf8_lossy(&output.stderr).contains("cut short") && !unused_dir.exists(), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("cut short") && !unused_dir.exists(),
+        "{output:?}"
+    );
 }

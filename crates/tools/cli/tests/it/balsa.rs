@@ -99,14 +99,17 @@ impl BalsaNode {
 
     /// Joins `joiner` to this node with the curl command from the documentation.
     fn curl_join(&self, joiner: &Self) {
-        let url = format!(
-            "http://localhost:{}/join?nodeId={}&raftPort={}",
-            self.http, joiner.name, joiner.raft
-        );
+        let url =
+            format!("http://localhost:{}/join?nodeId={}&raftPort={}", self.http, joiner.name, joiner.raft);
         let curl_output = Command::new("curl").args(["-s", "-f", &url]).output().expect("curl is installed");
         let (reply, stderr) = (&curl_output.stdout, &curl_output.stderr);
         let printed = String::from_utf8_lossy(reply);
-        assert!(curl_output.status.success(), "{url}: {printed}{}\n{}", String::from_utf8_lossy(stderr), self.output());
+        assert!(
+            curl_output.status.success(),
+            "{url}: {printed}{}\n{}",
+            String::from_utf8_lossy(stderr),
+            self.output()
+        );
         let reply: serde_json::Value = serde_json::from_slice(reply).expect("JSON");
         assert_eq!(reply["settled"], true, "{reply}");
         let joined = reply["members"].as_array().into_iter().flatten();
@@ -122,7 +125,11 @@ impl BalsaNode {
         let mut rest = output.lines();
         for line in lines {
             let is_present = rest.any(|printed| matches(printed, line));
-            assert!(is_present, "{} did not print {line:?}, or printed it out of order:\n{output}", self.name);
+            assert!(
+                is_present,
+                "{} did not print {line:?}, or printed it out of order:\n{output}",
+                self.name
+            );
         }
     }
 
@@ -212,7 +219,9 @@ fn three_nodes_started_one_by_one_joined_by_curl_and_pumped_while_the_leader_die
             &format!("Starting node{}", &node.name[1..]),
             "Cleaning the raft volumes.",
             "*T*+0000 [INFO] raft: initial configuration: index=0 servers=[]",
-            &format!("*[INFO] raft: entering follower state: follower=\"Node at {address} [Follower]\" leader="),
+            &format!(
+                "*[INFO] raft: entering follower state: follower=\"Node at {address} [Follower]\" leader="
+            ),
             "*[WARN] raft: heartbeat timeout reached, starting election: last-leader=",
             &format!("*[INFO] raft: entering candidate state: node=\"Node at {address} [Candidate]\" term=2"),
             "*[DEBUG] raft: votes: needed=1",
@@ -297,7 +306,9 @@ fn three_nodes_started_one_by_one_joined_by_curl_and_pumped_while_the_leader_die
     nodes.iter_mut().for_each(BalsaNode::spawn);
     nodes.iter_mut().for_each(BalsaNode::ready);
     assert_all_have_keys(&nodes, KEYS);
-    nodes[0].assert_printed(&["*[INFO] raft: initial configuration: index=* servers=\"[{Suffrage:Voter ID:*}]\""]);
+    nodes[0].assert_printed(&[
+        "*[INFO] raft: initial configuration: index=* servers=\"[{Suffrage:Voter ID:*}]\"",
+    ]);
 
     // The start script wipes the node. The others still know its name, but the old node no longer responds.
     nodes[1].kill();
@@ -376,7 +387,11 @@ fn a_fourth_node_joins_after_the_log_was_compacted_and_one_leaves() {
     assert_eq!(fourth.get("/remove?nodeId=n2").0, 200);
     let mut removed = nodes[1].process.take().expect("the node is running");
     let status = removed.wait(WAIT_MAX).expect("a removed node exits");
-    assert!(status.success() && removed.output().contains("was removed from its cluster"), "{}", removed.output());
+    assert!(
+        status.success() && removed.output().contains("was removed from its cluster"),
+        "{}",
+        removed.output()
+    );
     assert_eq!(fourth.json("/members").as_array().map(Vec::len), Some(2));
     assert_eq!(fourth.get("/set?key=after&value=1").0, 200);
 }

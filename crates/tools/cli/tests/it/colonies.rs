@@ -22,7 +22,8 @@ fn signed(key: &PrivateKey, message: &Value) -> String {
 /// Decodes the payload of a response.
 fn decode_payload(response: &str) -> String {
     let response: Value = serde_json::from_str(response).expect(response);
-    let text = STANDARD.decode(response["payload"].as_str().expect("the response has a payload")).expect("base64");
+    let text =
+        STANDARD.decode(response["payload"].as_str().expect("the response has a payload")).expect("base64");
     String::from_utf8_lossy(&text).into_owned()
 }
 
@@ -35,7 +36,8 @@ fn call(port: u16, key: &PrivateKey, message: &Value) -> (u16, String) {
 #[test]
 fn servers_require_certificates_and_reject_replayed_requests() {
     let (_guard, dir) = scratch();
-    let (ca, owner, base) = (Ca::new(&dir, "ca"), PrivateKey::generate().expect("a valid key is available"), free_ports(8));
+    let (ca, owner, base) =
+        (Ca::new(&dir, "ca"), PrivateKey::generate().expect("a valid key is available"), free_ports(8));
     let ((cert, key), id) = (ca.sign(&dir, "server"), hex::encode(owner.identity()));
     let [ca, cert, key] = [&ca.file, &cert, &key].map(|path| path.display().to_string());
     let [lenient, strict] = [base, base + 4];
@@ -52,7 +54,9 @@ fn servers_require_certificates_and_reject_replayed_requests() {
         command.current_dir(&dir).env_clear().env("COLONIES_SERVER_ID", &id).env("COLONIES_NONCES", nonces);
         Process::start(&mut command, &dir.join(nonces)).expect("started")
     });
-    servers.iter_mut().for_each(|server| server.wait_for_output("server is ready").expect("the wait does not time out"));
+    servers
+        .iter_mut()
+        .for_each(|server| server.wait_for_output("server is ready").expect("the wait does not time out"));
 
     for (port, path) in [(base + 1, "version"), (base + 3, "")] {
         let url = format!("https://127.0.0.1:{port}/{path}");
@@ -66,8 +70,7 @@ fn servers_require_certificates_and_reject_replayed_requests() {
         assert!(status == 403 && text.contains(reason), "{status} {text}");
     };
     let add = json!({ "msgtype": "addcolonymsg", "colony": { "name": "c", "colonyid": id } });
-    let remove =
-        |issued_at: u64| json!({ "msgtype": "removecolonymsg", "colonyname": "c", "nonce": "n", "issuedat": issued_at });
+    let remove = |issued_at: u64| json!({ "msgtype": "removecolonymsg", "colonyname": "c", "nonce": "n", "issuedat": issued_at });
     let now = std::time::UNIX_EPOCH.elapsed().expect("the clock is after 1970").as_secs();
     assert_rejected(strict, &add, "has no nonce");
     for message in [&add, &remove(now), &add] {
@@ -116,7 +119,8 @@ impl DevColony {
 
     /// Sends a message signed by the colony's executor, and returns the status and payload of the response.
     fn call(&self, message: &Value) -> (u16, String) {
-        let body = signed(&self.variable("COLONIES_PRVKEY").parse().expect("a valid key is available"), message);
+        let body =
+            signed(&self.variable("COLONIES_PRVKEY").parse().expect("a valid key is available"), message);
         let (status, response) =
             quorate_interop::http_send(&self.address, "POST", "/api", &body).expect("a response arrives");
         (status, decode_payload(&response))
@@ -159,7 +163,8 @@ fn commands_print_json_and_a_failed_create_keeps_the_key_file() {
     assert_eq!(colony_env.json(&format!("security id --prvkey {key}"))["id"], id);
 
     let process =
-        colony_env.json(&format!("function exec --func f --targettype t --targetid {id}"))["processid"].take();
+        colony_env.json(&format!("function exec --func f --targettype t --targetid {id}"))["processid"]
+            .take();
     assert_eq!(colony_env.json("process psw --ids"), json!([process]));
     assert_eq!(colony_env.json(&format!("process assign --prvkey {key}"))["processid"], process);
     assert!(colony_env.run(&format!("process close --out done --prvkey {key}"), &[]).status.success());
@@ -172,13 +177,18 @@ fn commands_print_json_and_a_failed_create_keeps_the_key_file() {
     }
 
     colony_env.assert_rejected("server alive", &[("COLONIES_TLS", "TRUE")], "must be true or false");
-    colony_env.assert_rejected(&format!("cron add --name c --spec {spec} --cron @daily --interval 5"), &[], "exactly one");
+    colony_env.assert_rejected(
+        &format!("cron add --name c --spec {spec} --cron @daily --interval 5"),
+        &[],
+        "exactly one",
+    );
 }
 
 #[test]
 fn command_fails_over_from_a_frozen_server() {
     let (_guard, dir) = scratch();
-    let (colony_env, frozen) = (DevColony::start(&dir), TcpListener::bind("127.0.0.1:0").expect("a port is available"));
+    let (colony_env, frozen) =
+        (DevColony::start(&dir), TcpListener::bind("127.0.0.1:0").expect("a port is available"));
     let frozen = frozen.local_addr().expect("the listener has an address");
     assert!(colony_env.json(&format!("colony ls --host {frozen},{}", colony_env.address)).is_array());
 }
@@ -213,7 +223,8 @@ fn requests_that_would_amplify_memory_are_rejected() {
     let (_, added) = colony_env.call(&json!({ "msgtype": "addgeneratormsg", "generator": generator }));
     let id = serde_json::from_str::<Value>(&added).expect("JSON")["generatorid"].take();
     let pack = |bytes| {
-        colony_env.call(&json!({ "msgtype": "packgeneratormsg", "generatorid": id, "arg": "x".repeat(bytes) }))
+        colony_env
+            .call(&json!({ "msgtype": "packgeneratormsg", "generatorid": id, "arg": "x".repeat(bytes) }))
     };
     assert_eq!(pack(10_000).0, 200);
     let (status, reason) = pack(20_000);
@@ -263,7 +274,8 @@ impl TestWebSocket {
 #[test]
 fn rejected_executor_receives_no_further_notifications() {
     let (_guard, dir) = scratch();
-    let (colony_env, key) = (DevColony::start(&dir), PrivateKey::generate().expect("a valid key is available"));
+    let (colony_env, key) =
+        (DevColony::start(&dir), PrivateKey::generate().expect("a valid key is available"));
     colony_env.json(&format!(
         "executor add --name e --type t --approve --executorid {}",
         hex::encode(key.identity())
@@ -298,7 +310,8 @@ fn servers_that_lost_their_data_are_replaced_as_documented() {
         command.args(line.split_whitespace()).current_dir(&dir).env_clear().env("COLONIES_SERVER_ID", &id);
         Process::start(&mut command, &dir.join(format!("{name}{extra}.log"))).expect("started")
     };
-    let ready = |server: &mut Process| server.wait_for_output("server is ready").expect("the wait does not time out");
+    let ready =
+        |server: &mut Process| server.wait_for_output("server is ready").expect("the wait does not time out");
     let run =
         |line: String| quorate(&line.split(' ').collect::<Vec<_>>(), &[("COLONIES_SERVER_PRVKEY", &key)]);
     let mut initial_members = [start("a", base, ""), start("b", base + 3, "")];

@@ -187,8 +187,10 @@ fn inconsistent_initial_cluster_is_rejected_before_anything_is_opened() {
         let data_dir = format!("--data-dir={}", dir.join("data").display());
         let initial_cluster = format!("--initial-cluster={initial_cluster}");
         let state = format!("--initial-cluster-state={state}");
-        let error =
-            error_of(&quorate(&["server", "--name=a", &data_dir, advertise, listen, &initial_cluster, &state], &[]), 1);
+        let error = error_of(
+            &quorate(&["server", "--name=a", &data_dir, advertise, listen, &initial_cluster, &state], &[]),
+            1,
+        );
         assert!(error.contains(expected), "{initial_cluster}: {error}");
         assert!(!dir.join("data").exists(), "{initial_cluster} created a data directory");
     }

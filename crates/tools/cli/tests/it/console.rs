@@ -24,8 +24,9 @@ impl ConsoleUnderTest {
     /// `PORT3` are replaced by free ports.
     fn start(dir: &Path, line: &str, tls_args: &str) -> Self {
         let port = free_ports(4);
-        let line = (1..4)
-            .fold(line.to_owned(), |line, offset| line.replace(&format!("PORT{offset}"), &(port + offset).to_string()));
+        let line = (1..4).fold(line.to_owned(), |line, offset| {
+            line.replace(&format!("PORT{offset}"), &(port + offset).to_string())
+        });
         let variables: Vec<_> = line.split(' ').map_while(|word| word.split_once('=')).collect();
         let mut command = Command::new(binary());
         command.args(line.split(' ').skip(variables.len())).args(["--console", &port.to_string()]);
@@ -92,8 +93,10 @@ fn cross_site_requests_are_rejected_and_user_permissions_apply() {
     let console = ConsoleUnderTest::start(&dir, &server("http", "--enable-grpc-gateway=false"), "");
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../api/console/src/page");
     for subdir in ["", "vendor/"] {
-        for file in
-            std::fs::read_dir(page.join(subdir)).expect("there").flatten().filter(|file| file.path().is_file())
+        for file in std::fs::read_dir(page.join(subdir))
+            .expect("there")
+            .flatten()
+            .filter(|file| file.path().is_file())
         {
             let (status, head) =
                 curl(&["-I", &format!("{}{subdir}{}", console.url, file.file_name().display())]);
@@ -201,19 +204,26 @@ fn follower_reports_other_members_and_notices_when_they_stop() {
     };
     let first = ConsoleUnderTest::start(&dir, &line("a"), "");
     let member = first.json("api/cluster", "")["cluster"]["members"][0].take();
-    let [id, peer] = [&member["id"], &member["peerUrls"][0]].map(|text| text.as_str().expect("the value is a string"));
-    let second =
-        ConsoleUnderTest::start(&dir, &format!("{} -peers {}", line("b"), peer.trim_start_matches("http://")), "");
+    let [id, peer] =
+        [&member["id"], &member["peerUrls"][0]].map(|text| text.as_str().expect("the value is a string"));
+    let second = ConsoleUnderTest::start(
+        &dir,
+        &format!("{} -peers {}", line("b"), peer.trim_start_matches("http://")),
+        "",
+    );
     let data_of_first =
         || second.json("api/cluster", "")["samples"].as_array()?.last()?["members"][id]["data"].as_u64();
-    wait_until("a sample from the first member arrives", || data_of_first() > Some(0)).expect("the wait does not time out");
+    wait_until("a sample from the first member arrives", || data_of_first() > Some(0))
+        .expect("the wait does not time out");
     let put = || second.call("api/etcd2/v2/keys/k", "-XPUT -d value=v").0;
-    wait_until("a write that is not redirected", || matches!(put(), 200 | 201)).expect("the wait does not time out");
+    wait_until("a write that is not redirected", || matches!(put(), 200 | 201))
+        .expect("the wait does not time out");
     let local_id = second.json("api/cluster", "")["cluster"]["own"].take();
     let local_id = u64::from_str_radix(local_id.as_str().expect("an ID is present"), 16).expect("digits");
     assert!(unauthenticated_status_query(peer, local_id).contains("has not connected as a member"));
     drop(first);
-    wait_until("samples from the first member stop", || data_of_first().is_none()).expect("the wait does not time out");
+    wait_until("samples from the first member stop", || data_of_first().is_none())
+        .expect("the wait does not time out");
 }
 
 /// Returns the response to an unauthenticated status query that is sent to a peer port in the name of another

@@ -13,7 +13,8 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Starts members that write a checkpoint every few entries.
 fn members(dir: &Path, size: usize) -> Cluster {
-    let mut cluster = Cluster::configure(binary(), dir, size, &["--snapshot-count=5"]).expect("plan the cluster");
+    let mut cluster =
+        Cluster::configure(binary(), dir, size, &["--snapshot-count=5"]).expect("plan the cluster");
     cluster.start_all().expect("members");
     cluster
 }
@@ -163,7 +164,10 @@ fn single_member_keeps_an_acknowledged_put_corrupted_at_the_wal_tail() {
         assert_eq!(flip(&files(&cluster.members[0].data_dir.join("wal"), ""), offset_of(value)), 1);
         cluster.start_all().expect("startup succeeds");
         let logged = cluster.members[0].process().output();
-        assert!(logged.contains("repaired from their tail copy") && !logged.contains("truncated"), "{logged}");
+        assert!(
+            logged.contains("repaired from their tail copy") && !logged.contains("truncated"),
+            "{logged}"
+        );
         assert_eq!(ctl(&cluster.endpoints(), &["get", "key", "--print-value-only"]).trim(), value);
     }
     // This value is too long for the WAL's tail copy, so its corruption is detected but cannot be repaired.

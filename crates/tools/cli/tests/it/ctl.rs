@@ -90,7 +90,15 @@ fn key_commands_print_etcdctl_output() {
     assert_eq!(fixture.ctl(&["get", "", "--prefix", "--count-only"]), "3\n");
     assert_eq!(fixture.ctl(&["get", "a", "--print-value-only", "--rev", "2"]), "1\n");
     assert_eq!(
-        fixture.ctl(&["get", "", "--prefix", "--sort-by=modify", "--order=descend", "--limit=1", "--keys-only"]),
+        fixture.ctl(&[
+            "get",
+            "",
+            "--prefix",
+            "--sort-by=modify",
+            "--order=descend",
+            "--limit=1",
+            "--keys-only"
+        ]),
         "c\n\n"
     );
     assert_eq!(fixture.ctl(&["get", "a", "--hex", "--consistency=s"]), "\\x61\n\\x32\n");
@@ -109,11 +117,19 @@ fn key_commands_print_etcdctl_output() {
 #[test]
 fn invalid_options_are_rejected_without_side_effects() {
     let fixture = CtlFixture::start(1, &[]);
-    assert!(fixture.fails(&["put", "a", "1", "--output", "table"]).contains("this command does not support table output"));
+    assert!(
+        fixture
+            .fails(&["put", "a", "1", "--output", "table"])
+            .contains("this command does not support table output")
+    );
     assert!(fixture.fails(&["get", "a", "--hex", "-w", "json"]).contains("--hex requires --output simple"));
     assert!(fixture.fails(&["put", "a", "1", "--cert", "x.pem"]).contains("--cert requires --key"));
     assert!(fixture.fails(&["put", "a", "1", "--endpoints", "h:x"]).contains("is not a valid endpoint"));
-    assert!(fixture.fails(&["put", "a", "1", "--endpoints", "https://127.0.0.1:1"]).contains("requires a CA file"));
+    assert!(
+        fixture
+            .fails(&["put", "a", "1", "--endpoints", "https://127.0.0.1:1"])
+            .contains("requires a CA file")
+    );
     assert_eq!(fixture.ctl(&["get", "a"]), "");
     for arguments in
         [&["ctl"][..], &["ctl", "fly"], &["ctl", "put"], &["ctl", "get", "a", "--fast"], &["cluster"]]
@@ -122,9 +138,11 @@ fn invalid_options_are_rejected_without_side_effects() {
         assert_eq!(output.status.code(), Some(2), "{arguments:?}: {output:?}");
         assert!(String::from_utf8_lossy(&output.stderr).contains("Usage: quorate"), "{output:?}");
     }
-    let unreachable = fixture.fails(&["get", "a", "--endpoints", "127.0.0.1:1", "--command-timeout", "200ms"]);
+    let unreachable =
+        fixture.fails(&["get", "a", "--endpoints", "127.0.0.1:1", "--command-timeout", "200ms"]);
     assert!(unreachable.contains("127.0.0.1:1: cannot connect"), "{unreachable}");
-    let user = fixture.command(&["ctl", "get", "a"]).env("ETCDCTL_USER", "root").output().expect("the command runs");
+    let user =
+        fixture.command(&["ctl", "get", "a"]).env("ETCDCTL_USER", "root").output().expect("the command runs");
     assert!(String::from_utf8_lossy(&user.stderr).contains("the password of root is missing"), "{user:?}");
 }
 
@@ -149,7 +167,8 @@ fn a_transaction_is_read_from_standard_input() {
     let text = "value(\"a\") = \"1\"\nversion(\"z\") = \"0\"\n\nput b \"two words\"\nget a\n\ndel a\n\n";
     let output = fixture.run_with_input(&["txn"], text);
     assert_eq!(String::from_utf8_lossy(&output.stdout), "SUCCESS\n\nOK\n\na\n1\n", "{output:?}");
-    let output = fixture.run_with_input(&["txn", "-w", "json"], "mod(\"b\") > \"100\"\n\nget a\n\nget b\ndel b\n");
+    let output =
+        fixture.run_with_input(&["txn", "-w", "json"], "mod(\"b\") > \"100\"\n\nget a\n\nget b\ndel b\n");
     let reply = json(&String::from_utf8_lossy(&output.stdout));
     let response = |number: usize| &reply["responses"][number]["Response"];
     assert_eq!(response(0)["ResponseRange"]["kvs"][0]["value"], "dHdvIHdvcmRz", "{reply}");
@@ -173,7 +192,9 @@ fn leases_are_granted_kept_alive_and_revoked() {
     let remaining = json(&fixture.ctl(&["lease", "timetolive", &id, "--keys", "-w", "json"]));
     assert_eq!((&remaining["granted-ttl"], &remaining["keys"][0]), (&100.into(), &"aw==".into()));
     // The header's fields are inlined, as in etcdctl.
-    let names = |value: &serde_json::Value| value.as_object().expect("the value is an object").keys().cloned().collect();
+    let names = |value: &serde_json::Value| {
+        value.as_object().expect("the value is an object").keys().cloned().collect()
+    };
     let mut field_names: Vec<String> = names(&remaining);
     field_names.sort();
     let header = ["cluster_id", "member_id", "raft_term", "revision"];
@@ -191,7 +212,10 @@ fn leases_are_granted_kept_alive_and_revoked() {
         assert!(header.iter().all(|name| response[*name].as_u64() > Some(0)), "{arguments:?}: {response}");
     }
     let remaining = json(&fixture.ctl(&["lease", "timetolive", "1234", "-w", "json"]));
-    assert_eq!((&remaining["id"], &remaining["ttl"], &remaining["keys"]), (&0x1234.into(), &(-1).into(), &json("null")));
+    assert_eq!(
+        (&remaining["id"], &remaining["ttl"], &remaining["keys"]),
+        (&0x1234.into(), &(-1).into(), &json("null"))
+    );
     let listed = fixture.ctl(&["lease", "list"]);
     let other = listed.lines().find(|line| !line.contains(' ') && *line != id).expect("the other lease");
     fixture.ctl(&["lease", "revoke", other]);
@@ -205,7 +229,8 @@ fn leases_are_granted_kept_alive_and_revoked() {
     // As in etcdctl, the command exits successfully when the lease ends; with `--once`, a missing lease is a
     // failure.
     let expired_line = format!("lease {id} expired or revoked.\n");
-    let renewed_id = fixture.ctl(&["lease", "grant", "10"]).split(' ').nth(1).expect("an ID is present").to_owned();
+    let renewed_id =
+        fixture.ctl(&["lease", "grant", "10"]).split(' ').nth(1).expect("an ID is present").to_owned();
     let mut keep_alive = fixture.spawn("keeper", &["lease", "keep-alive", &renewed_id]);
     keep_alive.wait_for_output("keepalived with TTL(10)").expect("the expected message is printed");
     fixture.ctl(&["lease", "revoke", &renewed_id]);
@@ -217,8 +242,10 @@ fn leases_are_granted_kept_alive_and_revoked() {
     assert!(fixture.fails(&["lease", "keep-alive", "--once", &id]).contains("requested lease not found"));
     // This lease is not revoked but expires.
     let short = fixture.ctl(&["lease", "grant", "1"]).split(' ').nth(1).expect("an ID is present").to_owned();
-    wait_until("the lease expires", || fixture.ctl(&["lease", "timetolive", &short]).contains("already expired"))
-        .expect("the lease expires");
+    wait_until("the lease expires", || {
+        fixture.ctl(&["lease", "timetolive", &short]).contains("already expired")
+    })
+    .expect("the lease expires");
     assert!(fixture.fails(&["lease", "keep-alive", "--once", &short]).contains("requested lease not found"));
 }
 
@@ -232,8 +259,10 @@ fn a_lock_is_held_while_its_command_runs() {
     let mut holder = fixture.spawn("holder", &["lock", "l"]);
     holder.wait_for_output("l/").expect("the lock is acquired");
     let mut waiting = fixture.spawn("waiting", &["lock", "l", "echo", "my turn"]);
-    wait_until("the second is in the queue", || fixture.ctl(&["get", "l/", "--prefix", "--count-only"]) == "2\n")
-        .expect("the waiter is queued");
+    wait_until("the second is in the queue", || {
+        fixture.ctl(&["get", "l/", "--prefix", "--count-only"]) == "2\n"
+    })
+    .expect("the waiter is queued");
     assert!(!waiting.output().contains("my turn"));
     holder.signal("INT").expect("sent");
     assert_eq!(holder.wait(STOP_MAX).expect("the process exits").code(), Some(0));
@@ -256,7 +285,8 @@ fn locks_are_listed_and_forcibly_released() {
     assert!(fixture.ctl(&["lock", "ls", "-w", "table"]).contains("| SECONDS LEFT |"));
     assert_eq!(fixture.ctl(&["lock", "ls", "other/"]), "");
     let mut waiting = fixture.spawn("waiting", &["lock", NAME, "echo", "my turn"]);
-    wait_until("the second waits", || fixture.ctl(&["lock", "ls"]).ends_with(", 1\n")).expect("the waiter is queued");
+    wait_until("the second waits", || fixture.ctl(&["lock", "ls"]).ends_with(", 1\n"))
+        .expect("the waiter is queued");
     assert!(fixture.fails(&["lock", "unlock", NAME, "--lease", "1"]).contains("it was not released"));
     let taken = fixture.ctl(&["lock", "unlock", NAME]);
     assert!(taken.starts_with("lock net//{ID: 42} taken from lease "), "{taken}");
@@ -283,13 +313,19 @@ fn locked_command_is_terminated_on_sigterm_or_lock_loss() {
     fixture.ctl(&["lease", "revoke", leases.lines().nth(1).expect("a lease exists")]);
     assert_eq!(locked.wait(STOP_MAX).expect("the process exits").code(), Some(1));
     let printed = locked.output();
-    assert!(printed.contains("the lock was lost while sh was running (the lease expired or was revoked)"), "{printed}");
+    assert!(
+        printed.contains("the lock was lost while sh was running (the lease expired or was revoked)"),
+        "{printed}"
+    );
     let mut locked = fixture.spawn("taken", &["lock", "l", "sh", "-c", LONG]);
     locked.wait_for_output("runs").expect("the command runs");
     fixture.ctl(&["lock", "unlock", "l"]);
     assert_eq!(locked.wait(STOP_MAX).expect("the process exits").code(), Some(1));
     let printed = locked.output();
-    assert!(printed.contains("the lock was lost while sh was running (it was forcibly released)"), "{printed}");
+    assert!(
+        printed.contains("the lock was lost while sh was running (it was forcibly released)"),
+        "{printed}"
+    );
 }
 
 #[test]
@@ -300,8 +336,10 @@ fn one_of_two_candidates_leads_and_observers_are_notified() {
     first.wait_for_output("first value").expect("elected");
     listener.wait_for_output("first value").expect("the observer is notified");
     let mut second = fixture.spawn("second", &["elect", "e", "second value"]);
-    wait_until("both candidates are campaigning", || fixture.ctl(&["get", "e/", "--prefix", "--count-only"]) == "2\n")
-        .expect("the condition becomes true");
+    wait_until("both candidates are campaigning", || {
+        fixture.ctl(&["get", "e/", "--prefix", "--count-only"]) == "2\n"
+    })
+    .expect("the condition becomes true");
     assert!(!second.output().contains("second value"));
     first.signal("INT").expect("sent");
     assert_eq!(first.wait(STOP_MAX).expect("the leader resigns and exits").code(), Some(0));
@@ -349,10 +387,20 @@ fn cluster_info_and_watch_follow_a_leader_failover() {
     let names: Vec<String> = fixture.cluster.members.iter().map(|member| member.name.clone()).collect();
     let output = fixture.run(&["cluster", "info"]);
     let table = String::from_utf8(output.stdout).expect("UTF-8");
-    let head: Vec<&str> =
-        table.lines().nth(1).expect("the header is present").split_whitespace().filter(|word| *word != "|").collect();
+    let head: Vec<&str> = table
+        .lines()
+        .nth(1)
+        .expect("the header is present")
+        .split_whitespace()
+        .filter(|word| *word != "|")
+        .collect();
     assert_eq!(head, ["NAME", "HOST", "CLIENTPORT", "PEERPORT", "STATE", "LEADER"]);
-    let port = fixture.cluster.members[leader].client.split(':').next_back().expect("a port is available").to_owned();
+    let port = fixture.cluster.members[leader]
+        .client
+        .split(':')
+        .next_back()
+        .expect("a port is available")
+        .to_owned();
     let leading = row(&fixture, &names[leader]);
     assert!(leading.contains("127.0.0.1") && leading.contains(&port), "{leading}");
     assert!(leading.contains("serving") && leading.contains("True"), "{leading}");
@@ -365,7 +413,8 @@ fn cluster_info_and_watch_follow_a_leader_failover() {
     let hashes = json(&fixture.ctl(&["endpoint", "hashkv", "-w", "json"]));
     assert_eq!(hashes[0]["HashKV"]["hash"], hashes[2]["HashKV"]["hash"], "{hashes}");
 
-    let info = json(&String::from_utf8(fixture.run(&["cluster", "info", "-w", "json"]).stdout).expect("UTF-8"));
+    let info =
+        json(&String::from_utf8(fixture.run(&["cluster", "info", "-w", "json"]).stdout).expect("UTF-8"));
     let id = |number: usize| info["members"][number]["id"].as_str().expect("an ID is present").to_owned();
     let moved = fixture.ctl(&["move-leader", &id(other)]);
     assert_eq!(moved, format!("Leadership transferred from {} to {}\n", id(leader), id(other)));

@@ -13,7 +13,8 @@ fn doctor(arguments: &[&str]) -> (Option<i32>, Vec<String>) {
     let output = quorate(&[&["doctor", "--json"], arguments].concat(), &[]);
     let findings: Vec<Value> =
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
-    let summarize = |finding: &Value| format!("{} {}", finding["severity"], finding["topic"]).replace('"', "");
+    let summarize =
+        |finding: &Value| format!("{} {}", finding["severity"], finding["topic"]).replace('"', "");
     (output.status.code(), findings.iter().map(summarize).collect())
 }
 
@@ -46,7 +47,11 @@ fn a_busy_port_an_expired_certificate_and_an_old_backup_are_found() {
         findings[findings.len() - 4..],
         ["problem port", "ok certificate", "problem certificate", "warning backup"]
     );
-    assert_eq!(std::fs::read_dir(&backups).expect("the directory is accessible").count(), 3, "nothing is left behind");
+    assert_eq!(
+        std::fs::read_dir(&backups).expect("the directory is accessible").count(),
+        3,
+        "nothing is left behind"
+    );
 }
 
 #[test]
@@ -80,10 +85,13 @@ fn eventstore_nodes_are_checked_through_gossip_and_metrics() {
         let mut command = std::process::Command::new(binary());
         Process::start(command.args(line.split(' ')).env_clear(), &dir.join(port.to_string())).expect("started")
     }));
-    nodes.iter_mut().for_each(|node| node.wait_for_output("ready to serve").expect("the wait does not time out"));
+    nodes
+        .iter_mut()
+        .for_each(|node| node.wait_for_output("ready to serve").expect("the wait does not time out"));
     let endpoint = format!("--endpoints=127.0.0.1:{base}");
     let examine = || doctor(&["cluster", &endpoint, "--user=ops:changeit", "--command-timeout=60s"]).1;
-    wait_until("all nodes are healthy", || count(&examine(), "ok member") == 3).expect("the wait does not time out");
+    wait_until("all nodes are healthy", || count(&examine(), "ok member") == 3)
+        .expect("the wait does not time out");
     for (dead, quorum) in [(1, "ok quorum"), (2, "problem quorum")] {
         nodes.pop();
         let is_reported =

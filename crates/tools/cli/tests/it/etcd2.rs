@@ -279,10 +279,16 @@ fn a_removed_machine_leaves_with_status_0_and_joins_again_as_a_new_one() {
     second.run(&["-peers", &first.peer]);
     let id = |machine: &mut Etcd2Machine| {
         let logged = machine.process().output();
-        logged.split("member=").nth(1).and_then(|rest| rest.split(' ').next()).expect("an ID is present").to_owned()
+        logged
+            .split("member=")
+            .nth(1)
+            .and_then(|rest| rest.split(' ').next())
+            .expect("an ID is present")
+            .to_owned()
     };
     let before = id(&mut second);
-    let (status, body) = http_send(&first.peer, "DELETE", "/v2/admin/machines/m2", "").expect("a response arrives");
+    let (status, body) =
+        http_send(&first.peer, "DELETE", "/v2/admin/machines/m2", "").expect("a response arrives");
     assert_eq!(status, 200, "{body}");
     assert_eq!(second.process().wait(WAIT_MAX).expect("the removed machine exits").code(), Some(0));
     wait_until("the machine is removed from the list", || first.get("/v2/keys/_etcd/machines/m2").0 == 404)
@@ -299,7 +305,8 @@ fn a_removed_machine_leaves_with_status_0_and_joins_again_as_a_new_one() {
 #[test]
 fn machines_beyond_the_active_size_are_standbys_until_a_slot_is_free() {
     let (_guard, dir) = scratch();
-    let mut machines: Vec<Etcd2Machine> = (1..=4).map(|n| Etcd2Machine::new(&dir, &format!("m{n}"))).collect();
+    let mut machines: Vec<Etcd2Machine> =
+        (1..=4).map(|n| Etcd2Machine::new(&dir, &format!("m{n}"))).collect();
     let peer = machines[0].peer.clone();
     machines[0].run(&["-cluster-active-size", "3"]);
     for machine in &mut machines[1..] {
@@ -323,16 +330,20 @@ fn machines_beyond_the_active_size_are_standbys_until_a_slot_is_free() {
     assert_eq!(http_send(&peer, "DELETE", "/v2/admin/machines/m3", "").expect("a response arrives").0, 200);
     wait_until("the standby is promoted", || machines[0].get("/v2/keys/_etcd/machines/m4").0 == 200)
         .expect("promoted");
-    wait_until("the machine is removed from the standby list", || machines[0].get("/v2/keys/_etcd/standbys/m4").0 == 404)
-        .expect("unlisted");
+    wait_until("the machine is removed from the standby list", || {
+        machines[0].get("/v2/keys/_etcd/standbys/m4").0 == 404
+    })
+    .expect("unlisted");
     machines[2].process().wait(WAIT_MAX).expect("a removed machine exits");
     // Raising the active size also promotes a standby.
     machines[2].run(&["-peers", &peer]);
-    wait_until("the machine is a standby", || machines[0].get("/v2/keys/_etcd/standbys/m3").0 == 200).expect("the machine becomes a standby");
-    let (status, body) =
-        http_send(&machines[1].peer, "PUT", "/v2/admin/config", "{\"activeSize\":5}").expect("a response arrives");
+    wait_until("the machine is a standby", || machines[0].get("/v2/keys/_etcd/standbys/m3").0 == 200)
+        .expect("the machine becomes a standby");
+    let (status, body) = http_send(&machines[1].peer, "PUT", "/v2/admin/config", "{\"activeSize\":5}")
+        .expect("a response arrives");
     assert_eq!((status, body.contains("\"activeSize\":5")), (200, true), "{body}");
-    wait_until("the standby is promoted", || machines[0].get("/v2/keys/_etcd/machines/m3").0 == 200).expect("promoted");
+    wait_until("the standby is promoted", || machines[0].get("/v2/keys/_etcd/machines/m3").0 == 200)
+        .expect("promoted");
 }
 
 #[test]
@@ -356,11 +367,15 @@ fn both_ports_use_tls_and_plain_text_gets_an_explanation() {
     let mut second = Etcd2Machine::new(&dir, "m2");
     flags.extend(["-peers".to_owned(), first.peer.clone()]);
     second.run(&flags.iter().map(String::as_str).collect::<Vec<_>>());
-    let machines = tls::get(&second.client, "/v2/machines", &ca.file, Some(&files)).expect("a response arrives");
+    let machines =
+        tls::get(&second.client, "/v2/machines", &ca.file, Some(&files)).expect("a response arrives");
     assert!(machines.contains(&format!("https://{}", first.client)), "{machines}");
     let name = tls::get(&first.peer, "/name", &ca.file, Some(&files)).expect("a response arrives");
     assert!(name.ends_with("m1"), "{name}");
-    assert!(tls::get(&first.client, "/v2/machines", &ca.file, None).is_err(), "a client certificate is required");
+    assert!(
+        tls::get(&first.client, "/v2/machines", &ca.file, None).is_err(),
+        "a client certificate is required"
+    );
     // When plain text reaches a TLS port, both sides report the mismatch.
     let (status, body) = http_get(&first.peer, "/name").expect("a response arrives");
     assert_eq!((status, body.as_str()), (400, "this port has TLS: use https://\n"));

@@ -44,14 +44,19 @@ fn members_that_were_killed_with_full_disks_are_emptied_and_take_puts_again() {
         return;
     }
     let Some(mut command) = unshared() else {
-        let message = "skipped: full disks need 'unshare --mount' and 'mount', as root or with user namespaces";
+        let message =
+            "skipped: full disks need 'unshare --mount' and 'mount', as root or with user namespaces";
         // Write to stderr directly, to bypass the test runner's output capture.
         writeln!(std::io::stderr(), "{message}").expect("write to stderr");
         return;
     };
     let (_guard, dir) = scratch();
     let test_binary = std::env::current_exe().expect("the test binary has a path");
-    let output = command.arg(test_binary).args(["--exact", TEST, "--nocapture"]).env(INNER_DIR_VARIABLE, &dir).output();
+    let output = command
+        .arg(test_binary)
+        .args(["--exact", TEST, "--nocapture"])
+        .env(INNER_DIR_VARIABLE, &dir)
+        .output();
     let output = output.expect("the command runs");
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}{output:?}");
@@ -67,10 +72,12 @@ fn disk(dir: &Path, name: &str) -> PathBuf {
 }
 
 fn on_small_disks(dir: &Path) {
-    let homes = ["disk1", "disk2", "disk3"].map(|name| MemberPlacement::on_free_ports(disk(dir, name).join("data")));
+    let homes =
+        ["disk1", "disk2", "disk3"].map(|name| MemberPlacement::on_free_ports(disk(dir, name).join("data")));
     let mut cluster = Cluster::configure_at(binary(), dir, &homes, &[]).expect("plan the cluster");
     cluster.start_all().expect("the three members start");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime");
     let written = runtime.block_on(fill(&client(&cluster.endpoints()), 0));
     cluster.members.iter_mut().for_each(quorate_interop::Member::kill);
     cluster.start_all().expect("a full disk does not prevent startup");

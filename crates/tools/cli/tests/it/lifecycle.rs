@@ -110,7 +110,9 @@ fn the_log_goes_to_a_file_that_is_rotated() {
     cluster.members[0].wait_healthy().expect("the server starts serving");
     let names = |dir: &std::path::Path| -> Vec<String> {
         let entries = std::fs::read_dir(dir).expect("the directory is accessible");
-        entries.map(|entry| entry.expect("read the directory entry").file_name().into_string().expect("UTF-8")).collect()
+        entries
+            .map(|entry| entry.expect("read the directory entry").file_name().into_string().expect("UTF-8"))
+            .collect()
     };
     let old: Vec<String> = names(&dir).into_iter().filter(|name| name.starts_with("member-2")).collect();
     assert_eq!(old.len(), 1, "{old:?}");

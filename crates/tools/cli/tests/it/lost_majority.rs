@@ -55,8 +55,10 @@ fn two_wiped_initial_members_exit_and_the_member_with_data_recovers() {
         assert_exits_with(member, "lost its data folder");
     }
     let remaining = &cluster.members[2];
-    wait_until("the remaining member reports the loss", || remaining.read_log().contains("a majority of the members lost"))
-        .expect("the message is logged");
+    wait_until("the remaining member reports the loss", || {
+        remaining.read_log().contains("a majority of the members lost")
+    })
+    .expect("the message is logged");
     // With the remaining member running, the two exit before they serve any request.
     for member in &mut cluster.members[..2] {
         member.start().expect("started");
@@ -66,7 +68,9 @@ fn two_wiped_initial_members_exit_and_the_member_with_data_recovers() {
         assert!(!logged.contains("ready to serve"), "{logged}");
     }
 
-    let [first, _, remaining] = &mut cluster.members[..] else { unreachable!("the cluster has three members") };
+    let [first, _, remaining] = &mut cluster.members[..] else {
+        unreachable!("the cluster has three members")
+    };
     remaining.kill();
     remaining.start_with(&["--force-new-cluster"]).expect("started");
     remaining.wait_ready().expect("the member serves as a single-member cluster");
@@ -116,7 +120,9 @@ fn members_returning_after_force_new_cluster_exit_without_effect() {
 fn force_new_cluster_on_a_stale_member_does_not_remove_a_running_majority() {
     let (_guard, dir) = scratch();
     let mut cluster = Cluster::start(binary(), &dir, 3).expect("members");
-    let [first, second, stale] = &mut cluster.members[..] else { unreachable!("the cluster has three members") };
+    let [first, second, stale] = &mut cluster.members[..] else {
+        unreachable!("the cluster has three members")
+    };
     stale.kill();
     second.wait_healthy().expect("the two have a leader");
     ctl(&first.client, &["put", "key", "value"]);
@@ -131,7 +137,8 @@ fn force_new_cluster_on_a_stale_member_does_not_remove_a_running_majority() {
 #[test]
 fn force_new_cluster_requires_data() {
     let (_guard, dir) = scratch();
-    let mut cluster = Cluster::configure(binary(), &dir, 1, &["--force-new-cluster"]).expect("plan the cluster");
+    let mut cluster =
+        Cluster::configure(binary(), &dir, 1, &["--force-new-cluster"]).expect("plan the cluster");
     cluster.members[0].start().expect("started");
     assert_exits_with(&mut cluster.members[0], "this data directory has none");
 }
@@ -151,7 +158,11 @@ fn moved_or_removed_member_logs_the_remedy() {
     let process = last.start_with(&flags).expect("started");
     process.wait_for_output("'member update ").expect("the message is logged");
     let logged = process.output();
-    let id = logged.split("'member update ").nth(1).and_then(|rest| rest.split(' ').next()).expect("an ID is present");
+    let id = logged
+        .split("'member update ")
+        .nth(1)
+        .and_then(|rest| rest.split(' ').next())
+        .expect("an ID is present");
     ctl(&first.client, &["member", "update", id, "--peer-urls", &moved]);
     last.wait_healthy().expect("the server starts serving");
     ctl(&first.client, &["member", "remove", id]);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate::Client;
 use quorate::client::WatchOptions;
-use quorate_interop::{Cluster, MemberPlacement, Member, free_port, http_get, wait_until};
+use quorate_interop::{Cluster, Member, MemberPlacement, free_port, http_get, wait_until};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{binary, scratch};
@@ -39,7 +39,11 @@ fn await_settings(mut stream: TcpStream) -> Option<TcpStream> {
     match stream.read_exact(&mut head) {
         Ok(()) => assert_eq!(head[3], SETTINGS, "{head:?}"),
         Err(error) => {
-            assert_ne!(error.kind(), ErrorKind::WouldBlock, "the member neither responded nor closed the connection");
+            assert_ne!(
+                error.kind(),
+                ErrorKind::WouldBlock,
+                "the member neither responded nor closed the connection"
+            );
             return None;
         }
     }
@@ -125,7 +129,8 @@ fn low_open_file_limit_restricts_clients_but_not_peers_or_storage() {
     assert!(connections.iter().all(is_open), "accepted connections stay open");
 
     drop(connections);
-    wait_until("new clients are served again", || is_healthy(&cluster.members[0])).expect("the member recovers");
+    wait_until("new clients are served again", || is_healthy(&cluster.members[0]))
+        .expect("the member recovers");
     cluster.members[1].start().expect("started");
     cluster.members[1].wait_ready().expect("ready");
     cluster.terminate().expect("shutdown is clean");
@@ -190,8 +195,12 @@ fn thousands_of_idle_connections_and_watches_are_served_and_released() {
     let mut watches = runtime.block_on(async {
         let mut watches = Vec::new();
         for number in 0..WATCHES {
-            watches
-                .push(client.watch(format!("watched/{number}"), WatchOptions::new()).await.expect("the watch is created"));
+            watches.push(
+                client
+                    .watch(format!("watched/{number}"), WatchOptions::new())
+                    .await
+                    .expect("the watch is created"),
+            );
         }
         watches
     });
@@ -199,7 +208,8 @@ fn thousands_of_idle_connections_and_watches_are_served_and_released() {
         for number in (0..WATCHES).step_by(97) {
             let key = format!("watched/{number}");
             client.put(&key, "1").await.expect("the server starts serving");
-            let response = watches[number].next().await.expect("the watch continues").expect("an event arrives");
+            let response =
+                watches[number].next().await.expect("the watch continues").expect("an event arrives");
             assert_eq!(
                 response.events.iter().map(|event| &event.kv.key[..]).collect::<Vec<_>>(),
                 [key.as_bytes()]
@@ -208,7 +218,11 @@ fn thousands_of_idle_connections_and_watches_are_served_and_released() {
     });
     let memory = cluster.members[0].process().memory_kib().expect("read the memory usage");
     let limit = memory_before + (connections.len() + WATCHES) as u64 * KIB_EACH_MAX;
-    assert!(memory <= limit, "memory grew from {memory_before} KiB to {memory} KiB with {} connections", connections.len());
+    assert!(
+        memory <= limit,
+        "memory grew from {memory_before} KiB to {memory} KiB with {} connections",
+        connections.len()
+    );
     assert!(connections.iter().all(is_open), "all connections are still open");
 
     drop((connections, watches));
@@ -288,7 +302,13 @@ fn sustained_large_writes_neither_starve_small_ones_nor_exhaust_memory() {
          bytes between two, memory grew from {memory_before} KiB to {peak_memory} KiB"
     );
     assert!(checkpoint_count >= 3.0, "too few checkpoints during the test: {checkpoint_count}");
-    assert!(max_bytes_between <= LARGE_BYTES_BETWEEN_MAX, "{max_bytes_between} bytes while one small write waited");
-    assert!(peak_memory <= memory_before + MEMORY_KIB_MAX, "memory grew from {memory_before} KiB to {peak_memory} KiB");
+    assert!(
+        max_bytes_between <= LARGE_BYTES_BETWEEN_MAX,
+        "{max_bytes_between} bytes while one small write waited"
+    );
+    assert!(
+        peak_memory <= memory_before + MEMORY_KIB_MAX,
+        "memory grew from {memory_before} KiB to {peak_memory} KiB"
+    );
     cluster.terminate().expect("shutdown is clean");
 }

@@ -55,7 +55,10 @@ fn migrated_etcd04_machine_keeps_keys_indexes_and_ttls_and_accepts_joins() {
     let mut first = Machine::new(binary(), &dir, "machine1");
     let (succeeded, printed) = migrate(&from, &first.data_dir, &["--name", "machine1"]);
     assert!(succeeded && printed.contains("5 nodes") && printed.contains("index 5"), "{printed}");
-    assert!(printed.contains("quorate etcd2 -data-dir"), "the output shows how to start the member: {printed}");
+    assert!(
+        printed.contains("quorate etcd2 -data-dir"),
+        "the output shows how to start the member: {printed}"
+    );
     first.run(&[]).expect("ready");
     let (status, body) = first.get("/v2/keys/foo").expect("a response arrives");
     assert_eq!(status, 200);
@@ -65,15 +68,18 @@ fn migrated_etcd04_machine_keeps_keys_indexes_and_ttls_and_accepts_joins() {
     let (status, body) = first.get("/v2/keys/foo?wait=true&waitIndex=2").expect("a response arrives");
     assert_eq!(status, 400, "the event history starts at the migration: {body}");
     assert!(body.contains("\"errorCode\":401"), "{body}");
-    wait_until("the machine is listed", || first.get("/v2/keys/_etcd/machines/machine1").is_ok_and(|(s, _)| s == 200))
-        .expect("listed");
+    wait_until("the machine is listed", || {
+        first.get("/v2/keys/_etcd/machines/machine1").is_ok_and(|(s, _)| s == 200)
+    })
+    .expect("listed");
     let (status, body) = first.put("/foo", "after").expect("a response arrives");
     assert_eq!(status, 200);
     assert!(body.contains("\"modifiedIndex\":7") && body.contains("\"prevNode\""), "{body}");
     let mut second = Machine::new(binary(), &dir, "machine2");
     let peer = first.peer.clone();
     second.run(&["-peers", &peer]).expect("ready");
-    wait_until("the second machine has the data", || second.has_value("/dir/file", "in it")).expect("replicated");
+    wait_until("the second machine has the data", || second.has_value("/dir/file", "in it"))
+        .expect("replicated");
     // The etcd directory is unchanged, and a second migration to the same target is rejected.
     let (succeeded, printed) = migrate(&from, &first.data_dir, &["--name", "machine1"]);
     assert!(!succeeded && printed.contains("holds something already"), "{printed}");

@@ -56,8 +56,8 @@ fn restored_snapshot_keeps_its_revisions_and_corrupt_files_are_rejected() {
     let (succeeded, printed) = restore(&file, &home.data_dir, &[]);
     assert!(succeeded && printed.contains("at revision 6, compacted at 3"), "{printed}");
     assert!(printed.contains("1 users and 1 roles; authentication is disabled"), "{printed}");
-    let mut second =
-        Cluster::configure_at(binary(), &dir.join("logs"), std::slice::from_ref(&home), &[]).expect("plan the cluster");
+    let mut second = Cluster::configure_at(binary(), &dir.join("logs"), std::slice::from_ref(&home), &[])
+        .expect("plan the cluster");
     second.start_all().expect("the server starts serving");
     assert_eq!((everything(&home.client, &[]), everything(&home.client, &["--rev", "3"])), (now, before));
     assert_eq!(access(&home.client), allowed);
@@ -88,6 +88,7 @@ fn restored_snapshot_keeps_its_revisions_and_corrupt_files_are_rejected() {
     assert_rejected(b"nothing", &["--skip-hash-check"], "not an etcd 3 database");
     let (succeeded, printed) = restore(&file, &dir.join("never"), &["--bump-revision", "5"]);
     assert!(!succeeded && printed.contains("--mark-compacted"), "{printed}");
-    let (succeeded, printed) = restore(&file, &dir.join("later"), &["--bump-revision", "100", "--mark-compacted"]);
+    let (succeeded, printed) =
+        restore(&file, &dir.join("later"), &["--bump-revision", "100", "--mark-compacted"]);
     assert!(succeeded && printed.contains("at revision 106, compacted at 106"), "{printed}");
 }

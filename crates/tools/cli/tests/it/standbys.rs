@@ -8,8 +8,7 @@ use quorate_interop::{Machine, http_send, wait_until};
 use super::{binary, scratch};
 
 fn machines(dir: &Path, count: usize, flags: &[&str]) -> Vec<Machine> {
-    let mut all: Vec<Machine> =
-        (1..=count).map(|n| Machine::new(binary(), dir, &format!("m{n}"))).collect();
+    let mut all: Vec<Machine> = (1..=count).map(|n| Machine::new(binary(), dir, &format!("m{n}"))).collect();
     all[0].run(flags).expect("the first machine bootstraps the cluster");
     let peer = all[0].peer.clone();
     all[1..].iter_mut().for_each(|machine| machine.run(&["-peers", &peer]).expect("joined"));
@@ -19,7 +18,8 @@ fn machines(dir: &Path, count: usize, flags: &[&str]) -> Vec<Machine> {
 /// Returns the names of the voters and of the standbys, as listed in the key tree.
 fn listed(machine: &Machine) -> (Vec<String>, Vec<String>) {
     let names = |directory: &str| {
-        let (_, body) = machine.get(&format!("/v2/keys/_etcd/{directory}?sorted=true")).expect("a response arrives");
+        let (_, body) =
+            machine.get(&format!("/v2/keys/_etcd/{directory}?sorted=true")).expect("a response arrives");
         body.split(&format!("\"key\":\"/_etcd/{directory}/"))
             .skip(1)
             .filter_map(|rest| rest.split('"').next().map(str::to_owned))

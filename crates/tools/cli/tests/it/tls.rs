@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_interop::{Ca, Cluster, Member, WAIT_MAX, wait_until};
-use quorate_tls::{TlsConnector, PortKind, TlsSettings};
+use quorate_tls::{PortKind, TlsConnector, TlsSettings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{binary, quorate, scratch};
@@ -43,12 +43,27 @@ fn health(addr: &str, ca: &Path, client_cert: Option<&(PathBuf, PathBuf)>) -> Re
 }
 
 /// Sends a GET request over TLS, and returns the response or the error.
-pub fn get(addr: &str, path: &str, ca: &Path, client_cert: Option<&(PathBuf, PathBuf)>) -> Result<String, String> {
-    send_request(addr, &format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"), ca, client_cert)
+pub fn get(
+    addr: &str,
+    path: &str,
+    ca: &Path,
+    client_cert: Option<&(PathBuf, PathBuf)>,
+) -> Result<String, String> {
+    send_request(
+        addr,
+        &format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"),
+        ca,
+        client_cert,
+    )
 }
 
 /// Sends a raw request over TLS, and returns the response or the error.
-fn send_request(addr: &str, request: &str, ca: &Path, client_cert: Option<&(PathBuf, PathBuf)>) -> Result<String, String> {
+fn send_request(
+    addr: &str,
+    request: &str,
+    ca: &Path,
+    client_cert: Option<&(PathBuf, PathBuf)>,
+) -> Result<String, String> {
     let settings = TlsSettings {
         cert_file: client_cert.map(|(cert, _)| cert.clone()),
         key_file: client_cert.map(|(_, key)| key.clone()),
@@ -56,9 +71,11 @@ fn send_request(addr: &str, request: &str, ca: &Path, client_cert: Option<&(Path
         ..TlsSettings::default()
     };
     let identity = settings.identity(PortKind::Client, None, &[]).expect("load the client identity");
-    let tls = TlsConnector::new(PortKind::Client, &settings, identity.as_ref(), &[b"http/1.1"]).expect("usable");
+    let tls =
+        TlsConnector::new(PortKind::Client, &settings, identity.as_ref(), &[b"http/1.1"]).expect("usable");
     let addr: SocketAddr = addr.parse().expect("the listener has an address");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime");
     runtime.block_on(async {
         let stream = tokio::net::TcpStream::connect(addr).await.map_err(|error| error.to_string())?;
         let mut stream =
@@ -105,9 +122,11 @@ fn members_require_client_and_peer_certificates_and_reload_them() {
     assert!(rejection.contains("it requires a client certificate"), "{rejection}");
     wait_for_log(&mut cluster.members[0], "it shows no certificate, and client-cert-auth demands one");
     let untrusted = other.sign(&dir, "untrusted");
-    let rejection = health(&addr, &ca.file, Some(&untrusted)).expect_err("a client of another CA is rejected");
+    let rejection =
+        health(&addr, &ca.file, Some(&untrusted)).expect_err("a client of another CA is rejected");
     assert!(rejection.contains("it refuses our certificate"), "{rejection}");
-    let rejection = health(&addr, &other.file, Some(&client)).expect_err("a server of another CA is rejected");
+    let rejection =
+        health(&addr, &other.file, Some(&client)).expect_err("a server of another CA is rejected");
     assert!(rejection.contains("was not signed by a CA in"), "{rejection}");
     let (status, text) = quorate_interop::http_get(&addr, "/health").expect("a response arrives");
     assert_eq!((status, text.as_str()), (400, "this port has TLS: use https://\n"));
@@ -351,8 +370,8 @@ fn expired_or_wrong_host_certificates_are_reported_on_both_sides() {
     let (_guard, dir) = scratch();
     let ca = Ca::new(&dir, "ca");
     let server = ca.sign(&dir, "server");
-    let mut cluster =
-        Cluster::configure(binary(), &dir, 1, &["--client-cert-allowed-hostname=127.0.0.1"]).expect("plan the cluster");
+    let mut cluster = Cluster::configure(binary(), &dir, 1, &["--client-cert-allowed-hostname=127.0.0.1"])
+        .expect("plan the cluster");
     let mut flags = https(&cluster, 0);
     flags.extend(mutual_tls_flags("", &ca, &server));
     flags.extend(mutual_tls_flags("peer-", &ca, &server));
@@ -366,7 +385,8 @@ fn expired_or_wrong_host_certificates_are_reported_on_both_sides() {
     assert!(rejection.contains("expired, or a clock is wrong"), "{rejection}");
     wait_for_log(member, "its certificate has expired");
     let elsewhere = ca.sign_for_host(&dir, "elsewhere", "db.example");
-    let rejection = health(&member.client, &ca.file, Some(&elsewhere)).expect_err("a certificate for another host is rejected");
+    let rejection = health(&member.client, &ca.file, Some(&elsewhere))
+        .expect_err("a certificate for another host is rejected");
     assert!(rejection.contains("it refuses our certificate"), "{rejection}");
     wait_for_log(member, "it matches none of the allowed host names");
 
@@ -394,7 +414,9 @@ fn v2_api_user_is_taken_from_the_client_certificate() {
     let ca = Ca::new(&dir, "ca");
     let [server, root, alice, nobody] = ["m0", "root", "alice", "nobody"].map(|name| ca.sign(&dir, name));
     let mut cluster = Cluster::configure(binary(), &dir, 1, &["--enable-v2"]).expect("plan the cluster");
-    let flags = [https(&cluster, 0), mutual_tls_flags("", &ca, &server), mutual_tls_flags("peer-", &ca, &server)].concat();
+    let flags =
+        [https(&cluster, 0), mutual_tls_flags("", &ca, &server), mutual_tls_flags("peer-", &ca, &server)]
+            .concat();
     start(&mut cluster.members[0], &flags);
     wait_for_log(&mut cluster.members[0], "ready to serve client requests");
     let addr = cluster.members[0].client.clone();
@@ -406,7 +428,11 @@ fn v2_api_user_is_taken_from_the_client_certificate() {
             body.len()
         );
         let response = send_request(&addr, &request, &ca.file, Some(identity)).expect("a response arrives");
-        response.split(' ').nth(1).and_then(|status| status.parse::<u16>().ok()).expect("the response has a status")
+        response
+            .split(' ')
+            .nth(1)
+            .and_then(|status| status.parse::<u16>().ok())
+            .expect("the response has a status")
     };
     assert_eq!(put(&nobody, "auth/users/root", r#"{"user":"root","password":"a"}"#), 201);
     let role = r#"{"role":"r","permissions":{"kv":{"read":["/r/*"],"write":["/r/*"]}}}"#;

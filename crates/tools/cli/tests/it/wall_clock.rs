@@ -63,7 +63,10 @@ impl WallClock {
             Command::new("date").arg("+%s").envs(self.variables.iter().cloned()).output().expect("date");
         let observed: i64 = String::from_utf8_lossy(&observed.stdout).trim().parse().expect("seconds");
         let actual = std::time::SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_secs() as i64;
-        assert!((observed - actual - seconds).abs() < HOUR / 2, "a child process sees the time {observed}, but the real time is {actual}");
+        assert!(
+            (observed - actual - seconds).abs() < HOUR / 2,
+            "a child process sees the time {observed}, but the real time is {actual}"
+        );
     }
 }
 
@@ -100,7 +103,8 @@ fn ttls_are_unaffected_by_jumps_of_the_leaders_wall_clock() {
     let leader = cluster.members[leader_index].client.clone();
     let client = Client::builder([format!("http://{leader}")]).request_timeout(TIMEOUT).build();
     let client = client.expect("create a client");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime");
     runtime.block_on(async {
         // Jump once in each direction: forward and back, then backward and back.
         for jump in [HOUR, -HOUR] {
@@ -108,7 +112,8 @@ fn ttls_are_unaffected_by_jumps_of_the_leaders_wall_clock() {
             let lease = client.lease_grant(TTL.as_secs() as i64).await.expect("a lease exists").id;
             client.put_with("leased", "", PutOptions::new().lease(lease)).await.expect("the put succeeds");
             let form = format!("value=v&ttl={}", TTL.as_secs());
-            let (status, body) = http_send(&leader, "PUT", "/v2/keys/timed", &form).expect("a response arrives");
+            let (status, body) =
+                http_send(&leader, "PUT", "/v2/keys/timed", &form).expect("a response arrives");
             assert!(status == 200 || status == 201, "{status} {body}");
             let mut jumps = [(TTL / 6, jump), (TTL / 3, 0)].into_iter().peekable();
             let mut puts = 0;
@@ -120,7 +125,10 @@ fn ttls_are_unaffected_by_jumps_of_the_leaders_wall_clock() {
                 puts += 1;
                 let keys_exist = keys_exist(&client, &leader).await;
                 let elapsed = started.elapsed();
-                assert!(elapsed >= TTL || keys_exist == [true; 2], "{jump}: {keys_exist:?} after {elapsed:?}");
+                assert!(
+                    elapsed >= TTL || keys_exist == [true; 2],
+                    "{jump}: {keys_exist:?} after {elapsed:?}"
+                );
                 if keys_exist == [false; 2] {
                     break;
                 }

@@ -143,7 +143,10 @@ pub fn relative(top: &str, label: &str, name: &str) -> anyhow::Result<PathBuf> {
 
 pub async fn download(store: &S3Store, file: &FileData, dir: &Path, relative: &Path) -> anyhow::Result<()> {
     let is_link = |ancestor: &Path| ancestor != Path::new("") && dir.join(ancestor).is_symlink();
-    ensure!(!relative.ancestors().skip(1).any(is_link), "the path contains a symbolic link, which could lead outside the directory");
+    ensure!(
+        !relative.ancestors().skip(1).any(is_link),
+        "the path contains a symbolic link, which could lead outside the directory"
+    );
     let path = dir.join(relative);
     let parent = path.parent().unwrap_or(dir);
     fs::create_dir_all(parent)?;

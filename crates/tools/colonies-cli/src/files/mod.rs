@@ -1,21 +1,23 @@
 //! `colonies fs`: manages files whose metadata is stored in the servers and whose content is stored in S3.
 
 mod content;
-mod sync;
 mod s3;
+mod sync;
 
 use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
-use quorate_colonies_client::session::{ServerAddressArgs, ClientSession, Signer, GlobalOptions, colony_name, variable};
+use quorate_colonies_client::session::{
+    ClientSession, GlobalOptions, ServerAddressArgs, Signer, colony_name, variable,
+};
 use quorate_colonies_wire::objects;
 use serde_json::json;
 use tracing::info;
 
 use content::FileClient;
-use sync::{SyncDirArgs, confirm, normalize_label};
 use s3::S3Store;
+use sync::{SyncDirArgs, confirm, normalize_label};
 
 /// Manage the files, revisions and snapshots of a colony. File content is stored in an S3-compatible object
 /// store.
@@ -183,8 +185,9 @@ impl FsArgs {
             Command::Label(LabelCommand::Ls) => {
                 let labels: Vec<objects::Label> =
                     session.request("getfilelabelsmsg", key, json!({ "colonyname": colony })).await?;
-                session
-                    .print_rows(&labels, &["LABEL", "FILES"], |item| vec![item.name.clone(), item.files.to_string()])
+                session.print_rows(&labels, &["LABEL", "FILES"], |item| {
+                    vec![item.name.clone(), item.files.to_string()]
+                })
             }
             Command::Ls { label } => {
                 let message = json!({ "colonyname": colony, "label": label });
@@ -202,7 +205,11 @@ impl FsArgs {
                         item.name.clone(),
                         item.size.to_string(),
                         item.added.clone(),
-                        if location.port > 0 { format!("{}:{}", location.server, location.port) } else { location.server.clone() },
+                        if location.port > 0 {
+                            format!("{}:{}", location.server, location.port)
+                        } else {
+                            location.server.clone()
+                        },
                         location.bucket.clone(),
                         location.object.clone(),
                         item.fileid.clone(),
@@ -239,12 +246,16 @@ impl SnapshotCommand {
         let selector = |selector: SnapshotSelector| json!({ "colonyname": colony, "snapshotid": selector.snapshotid, "name": selector.snapshotname });
         match self {
             Self::Create { label, snapshotname } => {
-                let message = json!({ "colonyname": colony, "label": normalize_label(&label), "name": snapshotname });
-                session.print_object(&session.request::<objects::Snapshot>("createsnapshotmsg", key, message).await?)
+                let message =
+                    json!({ "colonyname": colony, "label": normalize_label(&label), "name": snapshotname });
+                session.print_object(
+                    &session.request::<objects::Snapshot>("createsnapshotmsg", key, message).await?,
+                )
             }
             Self::Download { snapshot, dir } => {
                 let store = S3Store::from_environment()?;
-                let snapshot: objects::Snapshot = session.request("getsnapshotmsg", key, selector(snapshot)).await?;
+                let snapshot: objects::Snapshot =
+                    session.request("getsnapshotmsg", key, selector(snapshot)).await?;
                 for id in &snapshot.fileids {
                     let fetched =
                         files.fetch(&store, json!({ "fileid": id }), &dir, Some(&snapshot.label)).await;
@@ -266,9 +277,9 @@ impl SnapshotCommand {
                     ]
                 })
             }
-            Self::Info(item) => {
-                session.print_object(&session.request::<objects::Snapshot>("getsnapshotmsg", key, selector(item)).await?)
-            }
+            Self::Info(item) => session.print_object(
+                &session.request::<objects::Snapshot>("getsnapshotmsg", key, selector(item)).await?,
+            ),
             Self::Remove(item) => {
                 session.send("removesnapshotmsg", key, selector(item)).await?;
                 info!("Snapshot removed");

@@ -35,15 +35,18 @@ pub struct S3Store {
 impl S3Store {
     pub fn from_environment() -> anyhow::Result<Self> {
         let required = |name| {
-            variable(name)
-                .with_context(|| format!("file content is stored in an S3-compatible object store; set {name}"))
+            variable(name).with_context(|| {
+                format!("file content is stored in an S3-compatible object store; set {name}")
+            })
         };
         let is_enabled = |name| bool_variable(name).map(Option::unwrap_or_default);
         let endpoint = required("AWS_S3_ENDPOINT")?;
-        let tls = is_enabled("AWS_S3_TLS")?.then(|| client_tls(is_enabled("AWS_S3_SKIPVERIFY")?)).transpose()?;
+        let tls =
+            is_enabled("AWS_S3_TLS")?.then(|| client_tls(is_enabled("AWS_S3_SKIPVERIFY")?)).transpose()?;
         let url = format!("{}://{endpoint}", if tls.is_some() { "https" } else { "http" });
         let url = url.parse().ok().filter(|_| !endpoint.contains('/'));
-        let url = url.with_context(|| format!("AWS_S3_ENDPOINT: {endpoint:?} must have the form HOST or HOST:PORT"))?;
+        let url = url
+            .with_context(|| format!("AWS_S3_ENDPOINT: {endpoint:?} must have the form HOST or HOST:PORT"))?;
         let region = variable("AWS_S3_REGION").unwrap_or_else(|| "us-east-1".to_owned());
         let bucket =
             Bucket::new(url, UrlStyle::Path, required("AWS_S3_BUCKET")?, region).context("AWS_S3_BUCKET")?;
@@ -84,8 +87,10 @@ impl S3Store {
         if size <= PART_BYTES {
             return self.call(&bucket.put_object(keys, object), read(size)?).await.map(drop);
         }
-        let created = read_text(self.call(&bucket.create_multipart_upload(keys, object), Vec::new()).await?).await?;
-        let created = CreateMultipartUpload::parse_response(&created).context("cannot start the multipart upload")?;
+        let created =
+            read_text(self.call(&bucket.create_multipart_upload(keys, object), Vec::new()).await?).await?;
+        let created =
+            CreateMultipartUpload::parse_response(&created).context("cannot start the multipart upload")?;
         let (upload, part_bytes) = (created.upload_id(), PART_BYTES.max(size.div_ceil(PARTS_MAX.into())));
         let uploading = async {
             let mut tags = Vec::new();
@@ -93,14 +98,23 @@ impl S3Store {
                 let part = read(part_bytes.min(size - start))?;
                 let stored = self.call(&bucket.upload_part(keys, object, number, upload), part).await?;
                 tags.push(
-                    stored.headers().get(header::ETAG).context("the object store returned no ETag for an uploaded part")?.to_str()?.to_owned(),
+                    stored
+                        .headers()
+                        .get(header::ETAG)
+                        .context("the object store returned no ETag for an uploaded part")?
+                        .to_str()?
+                        .to_owned(),
                 );
             }
             let complete =
                 || bucket.complete_multipart_upload(keys, object, upload, tags.iter().map(String::as_str));
             // This request can report an error in the body of a 200 response.
             let response_body = read_text(self.call(&complete(), complete().body().into()).await?).await?;
-            ensure!(!response_body.contains("<Error"), "cannot complete the multipart upload: {}", error_code(&response_body));
+            ensure!(
+                !response_body.contains("<Error"),
+                "cannot complete the multipart upload: {}",
+                error_code(&response_body)
+            );
             Ok(())
         };
         let uploaded = uploading.await;
@@ -116,8 +130,9 @@ impl S3Store {
             .call(&self.bucket.get_object(Some(&self.credentials), validate_object_name(object)?), Vec::new())
             .await?
             .into_body();
-        while let Some(frame) =
-            tokio::time::timeout(TIMEOUT, body.frame()).await.context("timed out while downloading from the object store")?
+        while let Some(frame) = tokio::time::timeout(TIMEOUT, body.frame())
+            .await
+            .context("timed out while downloading from the object store")?
         {
             to.write_all(&frame?.into_data().unwrap_or_default())?;
         }
@@ -125,9 +140,12 @@ impl S3Store {
     }
 
     pub async fn remove(&self, object: &str) -> anyhow::Result<()> {
-        self.call(&self.bucket.delete_object(Some(&self.credentials), validate_object_name(object)?), Vec::new())
-            .await
-            .map(drop)
+        self.call(
+            &self.bucket.delete_object(Some(&self.credentials), validate_object_name(object)?),
+            Vec::new(),
+        )
+        .await
+        .map(drop)
     }
 
     async fn call<'a>(
@@ -140,7 +158,11 @@ impl S3Store {
         if status.is_success() {
             return Ok(response);
         }
-        bail!("the object store at {} responded with {status} {}", self.endpoint, error_code(&read_text(response).await?))
+        bail!(
+            "the object store at {} responded with {status} {}",
+            self.endpoint,
+            error_code(&read_text(response).await?)
+        )
     }
 
     async fn send<'a, A: S3Action<'a>>(
@@ -151,7 +173,8 @@ impl S3Store {
         let url = action.sign(TIMEOUT);
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let server = ServerAddress { host, port: url.port_or_known_default().unwrap_or_default() };
-        let path = url.as_str().parse::<Uri>()?.into_parts().path_and_query.context("the signed URL has no path")?;
+        let path =
+            url.as_str().parse::<Uri>()?.into_parts().path_and_query.context("the signed URL has no path")?;
         let http_request = Request::builder()
             .method(A::METHOD.to_str().parse::<Method>()?)
             .uri(path)
@@ -175,8 +198,9 @@ fn validate_object_name(object: &str) -> anyhow::Result<&str> {
 }
 
 async fn read_text(response: Response<Incoming>) -> anyhow::Result<String> {
-    let body = tokio::time::timeout(TIMEOUT, quorate_http::read_body(response.into_body(), RESPONSE_BYTES_MAX))
-        .await?;
+    let body =
+        tokio::time::timeout(TIMEOUT, quorate_http::read_body(response.into_body(), RESPONSE_BYTES_MAX))
+            .await?;
     let body = body.map_err(|error| anyhow!("cannot read the object store's response: {error}"))?;
     Ok(String::from_utf8_lossy(&body).into_owned())
 }

@@ -107,7 +107,8 @@ impl SyncDirArgs {
         let remote = remote(files, &top).await?;
         ensure!(!remote.is_empty(), "the label {top} has no files, so cleaning would empty the directory");
         let surplus = self.local()?.into_iter().filter(|file| !remote.contains_key(file));
-        let plan: Vec<SyncAction> = surplus.map(|file| SyncAction { action: "remove", file, remote: None }).collect();
+        let plan: Vec<SyncAction> =
+            surplus.map(|file| SyncAction { action: "remove", file, remote: None }).collect();
         if !self.confirm_plan(files, &plan, show_plan)? {
             return Ok(());
         }
@@ -116,7 +117,9 @@ impl SyncDirArgs {
                 .with_context(|| format!("cannot remove {}", file.display()))?;
             for ancestor in file.ancestors().skip(1).filter(|ancestor| *ancestor != Path::new("")) {
                 let ancestor = self.dir.join(ancestor);
-                if fs::read_dir(&ancestor)?.all(|entry| entry.is_ok_and(|entry| entry.file_name() == LABEL_FILE)) {
+                if fs::read_dir(&ancestor)?
+                    .all(|entry| entry.is_ok_and(|entry| entry.file_name() == LABEL_FILE))
+                {
                     fs::remove_dir_all(ancestor)?;
                 }
             }
@@ -153,7 +156,8 @@ impl SyncDirArgs {
     /// Lists the files in the directory recursively. Symbolic links to files are included; links to
     /// directories are not followed.
     fn local(&self) -> anyhow::Result<BTreeSet<PathBuf>> {
-        let (mut paths, mut pending) = (BTreeSet::new(), Vec::from_iter(self.dir.exists().then(PathBuf::new)));
+        let (mut paths, mut pending) =
+            (BTreeSet::new(), Vec::from_iter(self.dir.exists().then(PathBuf::new)));
         while let Some(subdir) = pending.pop() {
             let dir = self.dir.join(&subdir);
             for entry in fs::read_dir(&dir).with_context(|| format!("cannot list {}", dir.display()))? {

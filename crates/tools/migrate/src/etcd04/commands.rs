@@ -6,8 +6,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::Corruption;
+use crate::replay::{NameStyle, Preconditions, V2Store, WriteArgs, normalize_path};
 use crate::timestamp;
-use crate::replay::{Preconditions, NameStyle, V2Store, WriteArgs, normalize_path};
 
 const MACHINES: &[u8] = b"/_etcd/machines";
 const STANDBYS: &[u8] = b"/_etcd/standbys";
@@ -139,15 +139,22 @@ fn raft_url(value: &[u8]) -> &[u8] {
     parts.find_map(|part| part.strip_prefix(b"raft=")).unwrap_or_default()
 }
 
-fn join(store: &mut V2Store, legacy_config: &LegacyClusterConfig, member: &MachineCommand, may_stand_by: bool) {
+fn join(
+    store: &mut V2Store,
+    legacy_config: &LegacyClusterConfig,
+    member: &MachineCommand,
+    may_stand_by: bool,
+) {
     let path = child_path(MACHINES, &member.name);
     let write = registration(member);
     let peer_url = raft_url(&write.value).to_vec();
     if let Some(registered) = store.value(&path) {
         if raft_url(registered) != peer_url {
             // The machine keeps the client URL with which it first joined.
-            let client_part =
-                registered.split(|byte| *byte == b'&').find(|part| part.starts_with(b"etcd=")).unwrap_or_default();
+            let client_part = registered
+                .split(|byte| *byte == b'&')
+                .find(|part| part.starts_with(b"etcd="))
+                .unwrap_or_default();
             let value = [client_part, b"&raft=", &peer_url].concat();
             store.update(&path, WriteArgs { value, ..WriteArgs::default() });
         }
@@ -157,7 +164,8 @@ fn join(store: &mut V2Store, legacy_config: &LegacyClusterConfig, member: &Machi
     if others.iter().any(|value| raft_url(value) == peer_url) {
         return;
     }
-    let active_size = legacy_config.active_size.or_else(|| configured_active_size(store)).unwrap_or(ACTIVE_SIZE_DEFAULT);
+    let active_size =
+        legacy_config.active_size.or_else(|| configured_active_size(store)).unwrap_or(ACTIVE_SIZE_DEFAULT);
     if !others.is_empty() && others.len() as u64 >= active_size {
         if may_stand_by {
             store.create(child_path(STANDBYS, &member.name), write);
@@ -184,7 +192,11 @@ fn configured_active_size(store: &V2Store) -> Option<u64> {
 
 /// Applies a cluster configuration. etcd 0.4 stores it in the tree; earlier versions stored it separately,
 /// and are recognized by their `promoteDelay` field.
-fn set_config(store: &mut V2Store, legacy_config: &mut LegacyClusterConfig, command: &[u8]) -> Result<(), Corruption> {
+fn set_config(
+    store: &mut V2Store,
+    legacy_config: &mut LegacyClusterConfig,
+    command: &[u8],
+) -> Result<(), Corruption> {
     let SetConfigCommand { config } = read(command)?;
     if config.contains_key("promoteDelay") {
         let size = config.get("activeSize").and_then(serde_json::Value::as_u64);

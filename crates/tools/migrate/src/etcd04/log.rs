@@ -5,7 +5,7 @@ use std::path::Path;
 
 use prost::Message;
 
-use crate::error::{Error, Corruption};
+use crate::error::{Corruption, Error};
 
 /// A log entry and its offset in the file.
 #[derive(Clone, Debug)]
@@ -55,7 +55,8 @@ pub(crate) fn read(file: &Path, notes: &mut Vec<String>) -> Result<Vec<Etcd04Ent
             ));
             break;
         };
-        let entry = LogEntry::decode(data).map_err(|error| corrupt(Corruption::malformed("an entry", error)))?;
+        let entry =
+            LogEntry::decode(data).map_err(|error| corrupt(Corruption::malformed("an entry", error)))?;
         if let Some(last) = entries.last().filter(|last| entry.index != last.index + 1) {
             return Err(corrupt(Corruption::Gap { last: last.index, actual: entry.index }));
         }
@@ -87,8 +88,12 @@ pub(super) fn hex_line(line: &[u8], what: &'static str) -> Result<u32, Corruptio
 /// Returns whether `rest` contains an entry with an index greater than `last`, in which case the invalid data
 /// is not the end of the log.
 fn has_later_entry(rest: &[u8], last: u64) -> bool {
-    let newlines =
-        rest.iter().enumerate().skip(LENGTH_BYTES).filter(|(_, byte)| **byte == b'\n').map(|(position, _)| position);
+    let newlines = rest
+        .iter()
+        .enumerate()
+        .skip(LENGTH_BYTES)
+        .filter(|(_, byte)| **byte == b'\n')
+        .map(|(position, _)| position);
     newlines.map(|position| &rest[position + 1 - LENGTH_BYTES..]).any(|rest| {
         let data = complete_entry(rest).ok().flatten().filter(|data| !data.is_empty());
         data.and_then(|data| LogEntry::decode(data).ok()).is_some_and(|entry| entry.index > last)

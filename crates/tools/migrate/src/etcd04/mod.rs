@@ -9,9 +9,9 @@ use std::path::Path;
 use serde::Deserialize;
 
 use self::commands::LegacyClusterConfig;
-use crate::error::{Error, Corruption};
+use crate::error::{Corruption, Error};
 use crate::replay::V2Store;
-use crate::{EtcdVersion, LogExtent, ImportedTree};
+use crate::{EtcdVersion, ImportedTree, LogExtent};
 
 /// The directories in which the old cluster listed its machines. They are not imported, because the new
 /// cluster has different members.
@@ -68,7 +68,7 @@ fn committed(file: &Path) -> Result<u64, Error> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(0),
         Err(error) => return Err(Error::io("reading", file)(error)),
     };
-    let conf: Conf =
-        serde_json::from_slice(&text).map_err(|error| Corruption::malformed("the file", error).at(file, 0))?;
+    let conf: Conf = serde_json::from_slice(&text)
+        .map_err(|error| Corruption::malformed("the file", error).at(file, 0))?;
     Ok(conf.commit_index)
 }

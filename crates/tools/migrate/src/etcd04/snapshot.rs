@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
 use super::log::hex_line;
-use crate::error::{Error, Corruption};
+use crate::error::{Corruption, Error};
 use crate::json;
 use crate::replay::LoadedSnapshot;
 
@@ -74,8 +74,8 @@ fn load(file: &Path) -> Result<LoadedSnapshot, Error> {
         return Err(corrupt_at(CHECKSUM_BYTES)(Corruption::Checksum { actual, expected }));
     }
     let corrupt_body = corrupt_at(CHECKSUM_BYTES);
-    let saved: SnapshotJson =
-        serde_json::from_slice(json).map_err(|error| corrupt_body(Corruption::malformed("the snapshot", error)))?;
+    let saved: SnapshotJson = serde_json::from_slice(json)
+        .map_err(|error| corrupt_body(Corruption::malformed("the snapshot", error)))?;
     let state = STANDARD
         .decode(saved.state.unwrap_or_default())
         .map_err(|error| corrupt_body(Corruption::malformed("the snapshot's state", error)))?;

@@ -8,7 +8,7 @@ use super::CLUSTER;
 use super::records::{ConfChange, InternalRequest, Request};
 use super::wal::WalEntry;
 use crate::error::Corruption;
-use crate::replay::{Preconditions, NameStyle, V2Store, WriteArgs, normalize_path};
+use crate::replay::{NameStyle, Preconditions, V2Store, WriteArgs, normalize_path};
 
 const COMMAND: i32 = 0;
 const MEMBERS: i32 = 1;
@@ -58,7 +58,8 @@ fn decode_request(data: &[u8]) -> Result<LoggedRequest, Corruption> {
     {
         return Ok(LoggedRequest::Tree(request));
     }
-    let mut request = InternalRequest::decode(data).map_err(|error| Corruption::malformed("a request", error))?;
+    let mut request =
+        InternalRequest::decode(data).map_err(|error| Corruption::malformed("a request", error))?;
     Ok(request.v2.take().map_or(LoggedRequest::Other(request), LoggedRequest::Tree))
 }
 
@@ -71,7 +72,9 @@ impl V2Applier {
     pub fn look_ahead<'a>(&mut self, entries: impl Iterator<Item = &'a WalEntry>) {
         self.upcoming_version = entries.filter(|entry| entry.kind == COMMAND).find_map(|entry| {
             match decode_request(&entry.data).ok()? {
-                LoggedRequest::Tree(request) if normalize_path(&request.path) == version_key() => parse_version(&request.value),
+                LoggedRequest::Tree(request) if normalize_path(&request.path) == version_key() => {
+                    parse_version(&request.value)
+                }
                 LoggedRequest::Tree(_) => None,
                 LoggedRequest::Other(request) => parse_version(request.cluster_version?.version.as_bytes()),
             }
@@ -109,7 +112,8 @@ impl V2Applier {
     fn request(&mut self, request: Request) -> Result<(), Corruption> {
         let path = normalize_path(&request.path);
         let to_timestamp = |nanos: i64| u64::try_from(nanos).unwrap_or(0);
-        let conditions = Preconditions { value: request.previous_value.clone(), index: request.previous_index };
+        let conditions =
+            Preconditions { value: request.previous_value.clone(), index: request.previous_index };
         let has_conditions = request.previous_index > 0 || !request.previous_value.is_empty();
         let write = WriteArgs {
             value: request.value,
@@ -203,8 +207,10 @@ impl V2Applier {
             .descendants(&members)
             .filter(|path| path.ends_with(b"/raftAttributes") && !path.starts_with(&own_path));
         others.any(|path| {
-            let context =
-                self.store.value(path).and_then(|value| serde_json::from_slice::<ConfChangeContext>(value).ok());
+            let context = self
+                .store
+                .value(path)
+                .and_then(|value| serde_json::from_slice::<ConfChangeContext>(value).ok());
             context.is_some_and(|context| context.peer_urls.iter().any(|url| urls.contains(url)))
         })
     }

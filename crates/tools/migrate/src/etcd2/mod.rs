@@ -14,7 +14,7 @@ use std::path::Path;
 use self::apply::V2Applier;
 use crate::error::Error;
 use crate::replay::V2Store;
-use crate::{EtcdVersion, LogExtent, ImportedTree};
+use crate::{EtcdVersion, ImportedTree, LogExtent};
 
 const CLUSTER: &[u8] = b"/0";
 const CLIENT_TREE: &[u8] = b"/1";
@@ -30,9 +30,10 @@ pub(crate) fn read(dir: &Path, wal: Option<&Path>) -> Result<ImportedTree, Error
     let loaded = snapshot::newest(&dir.join("snap"), &mut notes)?;
     let (mut extent, store) = match loaded {
         None => (LogExtent::default(), V2Store::new(&FIXED)),
-        Some(loaded) => {
-            (LogExtent { snapshot: loaded.index, term: loaded.term, index: loaded.index, committed: 0 }, loaded.store)
-        }
+        Some(loaded) => (
+            LogExtent { snapshot: loaded.index, term: loaded.term, index: loaded.index, committed: 0 },
+            loaded.store,
+        ),
     };
     let log = wal::read(wal, extent.snapshot, &mut notes)?;
     extent.committed = log.committed.max(extent.snapshot);

@@ -7,7 +7,7 @@ use prost::Message;
 
 use super::FIXED;
 use super::records::{Snapshot, SnapshotFile};
-use crate::error::{Error, Corruption};
+use crate::error::{Corruption, Error};
 use crate::json;
 use crate::replay::LoadedSnapshot;
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 
 use super::records::{self, HardState, Record};
-use crate::error::{Error, Corruption};
+use crate::error::{Corruption, Error};
 use crate::etcd3::WalOwner;
 
 const LENGTH_BYTES: usize = 8;
@@ -174,7 +174,9 @@ fn has_later_records(bytes: &[u8], from: usize) -> bool {
     };
     // Padding aligns every record to eight bytes.
     (from.next_multiple_of(8)..bytes.len()).step_by(8).any(|position| {
-        let Some((first, next)) = record(position).filter(|(first, _)| first.data.is_some()) else { return false };
+        let Some((first, next)) = record(position).filter(|(first, _)| first.data.is_some()) else {
+            return false;
+        };
         record(next).is_some_and(|(second, _)| {
             let data = second.data.unwrap_or_default();
             !data.is_empty() && crc32c::crc32c_append(first.crc, &data) == second.crc
@@ -228,13 +230,14 @@ impl WalReader {
         match record.kind {
             kind::ENTRY => self.entry(&data, position),
             kind::STATE => {
-                let state =
-                    HardState::decode(&data[..]).map_err(|error| Corruption::malformed("a hard state record", error))?;
+                let state = HardState::decode(&data[..])
+                    .map_err(|error| Corruption::malformed("a hard state record", error))?;
                 self.log.committed = state.commit;
                 Ok(())
             }
             kind::METADATA => {
-                let owner = WalOwner::decode(&data[..]).map_err(|error| Corruption::malformed("a metadata record", error))?;
+                let owner = WalOwner::decode(&data[..])
+                    .map_err(|error| Corruption::malformed("a metadata record", error))?;
                 self.log.owner = Some(owner);
                 Ok(())
             }

@@ -10,7 +10,7 @@ use quorate_bolt::snapshot;
 use serde::Deserialize;
 
 use super::{database_path, values};
-use crate::error::{Error, Corruption};
+use crate::error::{Corruption, Error};
 use crate::etcd2::wal;
 
 /// A member of the source cluster.

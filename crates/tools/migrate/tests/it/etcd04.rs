@@ -4,10 +4,10 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorate_migrate::{Error, Corruption, EtcdVersion, TreeNode, read};
+use quorate_migrate::{Corruption, Error, EtcdVersion, TreeNode, read};
 
 use super::written::{file_json, goraft_entry, node_json, store_json};
-use super::{read_corruption, read_ok, node};
+use super::{node, read_corruption, read_ok};
 
 const NEVER: &str = "0001-01-01T00:00:00Z";
 const LATE: &str = "2100-01-01T00:00:00+01:00";
@@ -206,7 +206,11 @@ fn corruption_is_reported_with_file_and_offset() {
     assert_eq!((&file[..], offset), ("1_4.ss", 9));
     assert!(matches!(fault, Corruption::Checksum { .. }), "{fault}");
     std::fs::write(path.join("conf"), "{").expect("written");
-    assert_eq!(read_corruption(path).0, "1_4.ss", "the snapshot is read first, so its error is reported first");
+    assert_eq!(
+        read_corruption(path).0,
+        "1_4.ss",
+        "the snapshot is read first, so its error is reported first"
+    );
 }
 
 #[test]

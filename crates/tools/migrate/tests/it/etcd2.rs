@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use quorate_migrate::{Error, Corruption, EtcdVersion, TreeNode, read};
+use quorate_migrate::{Corruption, Error, EtcdVersion, TreeNode, read};
 
-use super::written::{V2Request, ProtoField, WalWriter, file_json, message, node_json, store_json};
-use super::{read_corruption, read_ok, node};
+use super::written::{ProtoField, V2Request, WalWriter, file_json, message, node_json, store_json};
+use super::{node, read_corruption, read_ok};
 
 const NEVER: &str = "0001-01-01T00:00:00Z";
 const LATE: u64 = 4_102_441_200_000_000_000;
@@ -16,7 +16,11 @@ fn put<'a>(path: &'a str, value: &'a str) -> V2Request<'a> {
 
 fn add_member(id: u64, url: &str) -> Vec<u8> {
     let context = format!("{{\"id\":{id},\"peerURLs\":[{url:?}],\"name\":\"\"}}");
-    message(&[(2, ProtoField::Number(0)), (3, ProtoField::Number(id)), (4, ProtoField::Bytes(context.as_bytes()))])
+    message(&[
+        (2, ProtoField::Number(0)),
+        (3, ProtoField::Number(id)),
+        (4, ProtoField::Bytes(context.as_bytes())),
+    ])
 }
 
 /// Writes a WAL that adds a member at index 1, followed by `commands`.
@@ -106,7 +110,10 @@ fn tree_combines_the_snapshot_and_several_wal_files() {
     let write = |name: &str, index: u64, json: &str| {
         let metadata = message(&[(2, ProtoField::Number(index)), (3, ProtoField::Number(1))]);
         let data = message(&[(1, ProtoField::Bytes(json.as_bytes())), (2, ProtoField::Bytes(&metadata))]);
-        let file = message(&[(1, ProtoField::Number(u64::from(crc32c::crc32c(&data)))), (2, ProtoField::Bytes(&data))]);
+        let file = message(&[
+            (1, ProtoField::Number(u64::from(crc32c::crc32c(&data)))),
+            (2, ProtoField::Bytes(&data)),
+        ]);
         std::fs::write(snap.join(name), &file).expect("written");
         file
     };
@@ -134,8 +141,10 @@ fn membership_changes_consume_the_same_indexes_as_in_etcd() {
     let remove = |id: u64| message(&[(2, ProtoField::Number(1)), (3, ProtoField::Number(id))]);
     let version_of_3_5 = message(&[(1300, ProtoField::Bytes(&message(&[(1, ProtoField::Bytes(b"3.5.0"))])))]);
     let attributes_of_3_5 = message(&[(1301, ProtoField::Bytes(&message(&[(1, ProtoField::Number(0xa))])))]);
-    let v3_put =
-        message(&[(100, ProtoField::Bytes(b"")), (4, ProtoField::Bytes(&message(&[(1, ProtoField::Bytes(b"k"))])))]);
+    let v3_put = message(&[
+        (100, ProtoField::Bytes(b"")),
+        (4, ProtoField::Bytes(&message(&[(1, ProtoField::Bytes(b"k"))]))),
+    ]);
     let entries: &[(u64, Vec<u8>)] = &[
         (1, add_member(0xa, "http://a:1")),
         (0, attributes_of_3_5),
@@ -183,7 +192,8 @@ fn corruption_is_reported_with_file_and_offset() {
     assert!(matches!(fault, Corruption::Checksum { .. } | Corruption::Malformed { .. }), "{fault}");
     // Make a length too large, with complete records after it.
     let mut long = intact.clone();
-    let second = 8 + u64::from_le_bytes(intact[..8].try_into().expect("the slice is eight bytes long")) as usize % 256;
+    let second =
+        8 + u64::from_le_bytes(intact[..8].try_into().expect("the slice is eight bytes long")) as usize % 256;
     let second = second.next_multiple_of(8);
     long[second + 3] = 0x7f;
     std::fs::write(&file, &long).expect("written");
@@ -239,7 +249,10 @@ fn single_byte_corruption_is_reported_or_harmless() {
         match read(path, None) {
             // A corrupt padding length is detected only at the next record.
             Err(Error::Corrupt { offset, .. }) => {
-                assert!(offset <= position as u64 + 1024, "corruption at byte {position} was reported at offset {offset}")
+                assert!(
+                    offset <= position as u64 + 1024,
+                    "corruption at byte {position} was reported at offset {offset}"
+                )
             }
             Err(other) => panic!("byte {position}: {other}"),
             // Changes to padding, or to the final hard state that only records the commit index, do not

@@ -7,7 +7,7 @@ use quorate_bolt::write::{Bucket, DatabaseImage, ImageChunk};
 use quorate_migrate::Error;
 use quorate_migrate::etcd3::{Etcd3Data, open_data_dir};
 
-use super::written::{V2Request, ProtoField, WalWriter, message};
+use super::written::{ProtoField, V2Request, WalWriter, message};
 
 /// Opens a directory whose database has one key and is applied up to log index 1, and whose log has `request`
 /// at index 2.
@@ -32,7 +32,8 @@ fn write_database(dir: &Path, auth_enabled: bool) {
         AUTH => vec![(AUTH_ENABLED.to_vec(), vec![u8::from(auth_enabled)])],
         _ => Vec::new(),
     };
-    let mut image = DatabaseImage::new(BUCKETS.map(|name| -> Bucket { (name, Box::new(entries(name))) }).into());
+    let mut image =
+        DatabaseImage::new(BUCKETS.map(|name| -> Bucket { (name, Box::new(entries(name))) }).into());
     let mut file = Vec::new();
     while let Some(ImageChunk::Bytes(bytes)) = image.next_chunk() {
         file.extend(bytes);
@@ -48,8 +49,14 @@ fn change_that_is_only_in_the_log_is_detected() {
     let mut changes = [put, auth_enable, user_delete, role_grant].map(|tag| (tag, &b""[..])).to_vec();
     changes.extend([(compaction, &one[..]), (lease_grant, &two[..])]);
     for (tag, request) in changes {
-        let result = open_with_entry(&message(&[(1, ProtoField::Number(7)), (tag, ProtoField::Bytes(request))]), false);
-        assert!(matches!(result, Err(Error::DatabaseBehindLog { missing: 1, .. })), "field {tag}: {result:?}");
+        let result = open_with_entry(
+            &message(&[(1, ProtoField::Number(7)), (tag, ProtoField::Bytes(request))]),
+            false,
+        );
+        assert!(
+            matches!(result, Err(Error::DatabaseBehindLog { missing: 1, .. })),
+            "field {tag}: {result:?}"
+        );
     }
 }
 
@@ -58,7 +65,8 @@ fn read_only_entries_do_not_count_as_missing() {
     let (range, authenticate) = (3, 1012);
     let reads = [range, authenticate].map(|tag| message(&[(tag, ProtoField::Bytes(b""))]));
     // A member publishes its client URLs at every start.
-    let v2 = V2Request { method: "PUT", path: "/0/members/a/attributes", value: "{}", ..V2Request::default() };
+    let v2 =
+        V2Request { method: "PUT", path: "/0/members/a/attributes", value: "{}", ..V2Request::default() };
     for request in reads.into_iter().chain([v2.bytes()]) {
         let mut keys = open_with_entry(&request, false).expect("nothing is missing");
         assert_eq!(keys.next_change().expect("readable").expect("the database has one change").revision, 2);
@@ -73,5 +81,8 @@ fn changes_reflected_in_the_database_do_not_count_as_missing() {
     for tag in [lease_revoke, auth_enable] {
         assert!(open_with_entry(&request(tag), true).expect("nothing is missing").access.enabled);
     }
-    assert!(matches!(open_with_entry(&request(auth_disable), true), Err(Error::DatabaseBehindLog { missing: 1, .. })));
+    assert!(matches!(
+        open_with_entry(&request(auth_disable), true),
+        Err(Error::DatabaseBehindLog { missing: 1, .. })
+    ));
 }

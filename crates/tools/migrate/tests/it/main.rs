@@ -7,7 +7,7 @@ mod written;
 
 use std::path::Path;
 
-use quorate_migrate::{Error, Corruption, TreeNode, ImportedTree, read};
+use quorate_migrate::{Corruption, Error, ImportedTree, TreeNode, read};
 
 fn node(path: &str, value: Option<&str>, created: u64, modified: u64) -> TreeNode {
     TreeNode {
@@ -26,9 +26,11 @@ fn read_ok(dir: &Path) -> ImportedTree {
 /// Reads a corrupt directory, and returns the file name, offset and kind of the corruption.
 fn read_corruption(dir: &Path) -> (String, u64, Corruption) {
     match read(dir, None) {
-        Err(Error::Corrupt { file, offset, fault }) => {
-            (file.file_name().expect("the path has a file name").to_string_lossy().into_owned(), offset, fault)
-        }
+        Err(Error::Corrupt { file, offset, fault }) => (
+            file.file_name().expect("the path has a file name").to_string_lossy().into_owned(),
+            offset,
+            fault,
+        ),
         other => panic!("expected a corruption error: {other:?}"),
     }
 }

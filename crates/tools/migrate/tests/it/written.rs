@@ -77,8 +77,7 @@ pub struct WalWriter {
 impl WalWriter {
     pub fn new(dir: &Path) -> Self {
         std::fs::create_dir_all(dir).expect("made");
-        let mut wal =
-            Self { dir: dir.to_owned(), crc: 0, files: 0, file: Vec::new(), name: String::new() };
+        let mut wal = Self { dir: dir.to_owned(), crc: 0, files: 0, file: Vec::new(), name: String::new() };
         wal.begin_file(0);
         wal
     }

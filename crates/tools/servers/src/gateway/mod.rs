@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Parser, Subcommand};
-use quorate_api_etcd3::discovery::{SrvRecord, Resolver, EndpointTrust, clients};
+use quorate_api_etcd3::discovery::{EndpointTrust, Resolver, SrvRecord, clients};
 use quorate_command::command_line;
 use quorate_command::logging::{self, Format};
 use quorate_command::process::{self, StopSignals};
@@ -128,10 +128,9 @@ async fn members(start: &GatewayStartArgs) -> anyhow::Result<Vec<SrvRecord>> {
 fn endpoint(text: &str) -> anyhow::Result<SrvRecord> {
     let bare = text.trim().split_once("://").map_or(text.trim(), |(_, rest)| rest).trim_end_matches('/');
     let (host, port) = match bare.rsplit_once(':') {
-        Some((host, port)) if !port.ends_with(']') => (
-            host,
-            port.parse().with_context(|| format!("--endpoints: {text:?} has an invalid port"))?,
-        ),
+        Some((host, port)) if !port.ends_with(']') => {
+            (host, port.parse().with_context(|| format!("--endpoints: {text:?} has an invalid port"))?)
+        }
         _ => (bare, CLIENT_PORT),
     };
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();

@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use quorate_interop::{Process, free_ports, wait_until};
 use serde_json::json;
 
-use super::{SERVER_KEY, ColoniesCluster, original_colonies};
+use super::{ColoniesCluster, SERVER_KEY, original_colonies};
 use crate::tools::{Tools, output};
 
 /// Starts SeaweedFS, which verifies signatures, and returns it with its S3 endpoint.
@@ -60,8 +60,9 @@ pub fn round_trip(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     };
     let quorate_cli = |line: &str| signing("secret", line);
     let original_cli = |line| run(&mut original_colonies(tools, servers.port(1, 0))?, "secret", line);
-    let equal =
-        |left, right| output(Command::new("diff").current_dir(scratch).args(["-r", "-x", ".cfs", left, right]));
+    let equal = |left, right| {
+        output(Command::new("diff").current_dir(scratch).args(["-r", "-x", ".cfs", left, right]))
+    };
     let write = |file, content: &[u8]| fs::write(scratch.join(file), content);
     quorate_cli(&format!("colony add --name c --colonyid {}", servers.owner))?;
     quorate_cli(&format!("executor add --name e --type t --approve --executorid {}", servers.owner))?;
@@ -71,7 +72,8 @@ pub fn round_trip(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     write("a/deep/er/\u{e4} +%", b"odd")?;
     write("a/empty", b"")?;
     write("a/in-parts", &(0..5_000_000_u32).flat_map(u32::to_le_bytes).collect::<Vec<_>>())?;
-    let rejection = signing("wrong", "fs sync -d a -l data --yes").err().context("a wrong secret key was accepted")?;
+    let rejection =
+        signing("wrong", "fs sync -d a -l data --yes").err().context("a wrong secret key was accepted")?;
     ensure!(format!("{rejection:#}").contains("403"), "{rejection:#}");
     ensure!(
         quorate_cli("fs sync -d a -l data --dry")?.matches("upload").count() == 4

@@ -26,8 +26,16 @@ const KILLS: usize = 4;
 /// The scenarios that are listed separately because their clients take minutes to build.
 pub const SLOW: &[Scenario] = &[
     Scenario { name: "colonies through go", is_available: |_| true, run: go },
-    Scenario { name: "colonies through rust", is_available: |tools| tools.colonies_rust.is_some(), run: rust },
-    Scenario { name: "colonies with files", is_available: |tools| tools.s3.is_some(), run: files::round_trip },
+    Scenario {
+        name: "colonies through rust",
+        is_available: |tools| tools.colonies_rust.is_some(),
+        run: rust,
+    },
+    Scenario {
+        name: "colonies with files",
+        is_available: |tools| tools.s3.is_some(),
+        run: files::round_trip,
+    },
     Scenario {
         name: "colonies imported",
         is_available: |tools| tools.postgresql.is_some(),
@@ -107,7 +115,10 @@ impl ColoniesCluster {
     }
 
     fn apis(&self) -> String {
-        (0..CLUSTER_SIZE).map(|number| format!("localhost:{}", self.port(number, 0))).collect::<Vec<_>>().join(",")
+        (0..CLUSTER_SIZE)
+            .map(|number| format!("localhost:{}", self.port(number, 0)))
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     /// Returns the output of `colonies cluster info`, from whichever server responds.

@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use quorate_interop::{Process, WAIT_MAX, free_port, free_ports, http_get, wait_until};
 use serde_json::Value;
 
-use super::{SERVER_KEY, CLUSTER_SIZE, ColoniesCluster, go_client, original_colonies};
+use super::{CLUSTER_SIZE, ColoniesCluster, SERVER_KEY, go_client, original_colonies};
 use crate::scenarios::patroni::UNSHARE_OPTIONS;
 use crate::tools::{Tools, output};
 
@@ -75,7 +75,9 @@ impl<'a> Postgres<'a> {
     }
 
     fn wait_until_true(&self, condition: &str) -> anyhow::Result<()> {
-        wait_until(condition, || self.query_text(&format!("SELECT {condition}")).is_ok_and(|result| result == "t"))
+        wait_until(condition, || {
+            self.query_text(&format!("SELECT {condition}")).is_ok_and(|result| result == "t")
+        })
     }
 }
 
@@ -178,8 +180,9 @@ pub fn migration(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     compare("", &before, &show(tools, &servers.apis())?, &mut differences);
     ensure!(differences.is_empty(), "{}", differences.join("\n"));
     output(go_client(tools, &servers.apis())?.arg("go-on"))?;
-    postgres
-        .wait_until_true("count(*) = 3 AND bool_and(state = 2) FROM prod_processes WHERE funcname IN ('a', 'b', 'c')")
+    postgres.wait_until_true(
+        "count(*) = 3 AND bool_and(state = 2) FROM prod_processes WHERE funcname IN ('a', 'b', 'c')",
+    )
 }
 
 fn show(tools: &Tools, apis: &str) -> anyhow::Result<Value> {
@@ -198,7 +201,9 @@ fn populate_original(tools: &Tools, postgres: &Postgres<'_>, owner: &str) -> any
     }
     let mut server = Process::start(&mut command, &postgres.dir.join("theirs.log"))?;
     let api = format!("localhost:{first}");
-    wait_until("the original server is healthy", || !server.is_running() || http_get(&api, "/health").is_ok())?;
+    wait_until("the original server is healthy", || {
+        !server.is_running() || http_get(&api, "/health").is_ok()
+    })?;
     output(go_client(tools, &api)?.arg("furnish")).with_context(|| server.output())?;
     show(tools, &api)
 }
@@ -227,17 +232,21 @@ const IGNORED_FIELDS: &[&str] = &[
 fn compare(path: &str, original: &Value, imported: &Value, differences: &mut Vec<String>) {
     let is_empty = |value: &Value| ["null", "[]", "{}"].contains(&value.to_string().as_str());
     match (original, imported) {
-        _ if IGNORED_FIELDS.iter().any(|field| path.ends_with(field)) || (is_empty(original) && is_empty(imported)) => {}
+        _ if IGNORED_FIELDS.iter().any(|field| path.ends_with(field))
+            || (is_empty(original) && is_empty(imported)) => {}
         // The original server creates the processes of a workflow in arbitrary order.
         (Value::Array(original), Value::Array(imported))
             if (path.ends_with("/processids") || path.ends_with("/children"))
                 && original.len() == imported.len()
                 && original.iter().all(|id| imported.contains(id)) => {}
-        (Value::Object(fields), _) => fields
-            .iter()
-            .for_each(|(name, value)| compare(&format!("{path}/{name}"), value, &imported[name], differences)),
+        (Value::Object(fields), _) => fields.iter().for_each(|(name, value)| {
+            compare(&format!("{path}/{name}"), value, &imported[name], differences)
+        }),
         (Value::Array(original), Value::Array(imported)) if original.len() == imported.len() => {
-            original.iter().zip(imported).for_each(|(original, imported)| compare(path, original, imported, differences));
+            original
+                .iter()
+                .zip(imported)
+                .for_each(|(original, imported)| compare(path, original, imported, differences));
         }
         _ if original != imported => differences.push(format!("{path} was {original}, but is {imported}")),
         _ => {}

@@ -13,10 +13,9 @@ use crate::tools::{Tools, output};
 
 impl EventStoreCluster {
     fn url(&self, number: usize) -> String {
-        let tls = self
-            .certificates
-            .as_ref()
-            .map_or("tls=false".to_owned(), |certificates| format!("tlsCaFile={}", certificates.ca.display()));
+        let tls = self.certificates.as_ref().map_or("tls=false".to_owned(), |certificates| {
+            format!("tlsCaFile={}", certificates.ca.display())
+        });
         format!("kdb://admin:changeit@127.0.0.1:{}?{tls}", self.port(number, 3))
     }
 
@@ -52,7 +51,8 @@ pub fn migration(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let mut first = EventStoreCluster::new(tools, &scratch.join("first"), None)?;
     first.start_node(0, &["--read-only-replica"])?;
     (1..3).try_for_each(|number| first.start_node(number, &["--gossip-interval-ms=100"]))?;
-    let mut second = EventStoreCluster::new(tools, &scratch.join("second"), Some(Certificates::sign(scratch)?))?;
+    let mut second =
+        EventStoreCluster::new(tools, &scratch.join("second"), Some(Certificates::sign(scratch)?))?;
     second.start_node(1, &["--cluster-size=1"])?;
     (0..3).try_for_each(|number| first.wait_for(number))?;
     second.wait_for(1)?;
@@ -65,9 +65,14 @@ pub fn migration(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let expected = client(tools, &from, "show")?;
     assert_contents(tools, &to, &expected)?;
     assert_fails(tools, &["migrate", "eventstore", "--from", &to, "--to", &from], "streams of its own")?;
-    assert_fails(tools, &["migrate", "eventstore", "--from", &to, "--to", &to], "this server has different events")?;
+    assert_fails(
+        tools,
+        &["migrate", "eventstore", "--from", &to, "--to", &to],
+        "this server has different events",
+    )?;
 
-    let has_replica = || anyhow::Ok(first.admin_request(1, "GET", "/gossip")?.contains("\"ReadOnlyReplica\""));
+    let has_replica =
+        || anyhow::Ok(first.admin_request(1, "GET", "/gossip")?.contains("\"ReadOnlyReplica\""));
     ensure!(has_replica()?, "the node is not listed as a read-only replica");
     first.admin_request(1, "DELETE", &format!("/admin/node/127.0.0.1:{}", first.port(0, 3)))?;
     wait_until("the read-only replica is removed", || matches!(has_replica(), Ok(false)))?;

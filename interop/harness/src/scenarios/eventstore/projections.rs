@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use quorate_interop::{Process, wait_until};
 use serde_json::Value;
 
-use super::{Certificates, EventStoreCluster, CLUSTER_SIZE, wait_for_success, script};
+use super::{CLUSTER_SIZE, Certificates, EventStoreCluster, script, wait_for_success};
 use crate::tools::Tools;
 
 /// The number of events that the projection processes between two faults.
@@ -16,7 +16,8 @@ const EVENTS_BETWEEN: u64 = 150;
 /// Waits until a node reports that the projection has made progress.
 fn wait_for_progress(nodes: &EventStoreCluster, number: usize) -> anyhow::Result<()> {
     let processed = || {
-        let page: Value = serde_json::from_str(&nodes.admin_request(number, "GET", "/projection/load").ok()?).ok()?;
+        let page: Value =
+            serde_json::from_str(&nodes.admin_request(number, "GET", "/projection/load").ok()?).ok()?;
         page["eventsProcessedAfterRestart"].as_u64()
     };
     let mut first = None;

@@ -44,8 +44,11 @@ pub(super) fn read(settings: &JwtSettings) -> Result<JwtKeys, JwtError> {
         Algorithm::EdDsa => DecodingKey::from_ed_der,
         _ => DecodingKey::from_rsa_der,
     };
-    let invalid_key =
-        |path: &Path, expected| JwtError::Key { path: path.to_owned(), algorithm: algorithm.name(), expected };
+    let invalid_key = |path: &Path, expected| JwtError::Key {
+        path: path.to_owned(),
+        algorithm: algorithm.name(),
+        expected,
+    };
     let signing = match settings.private_key.as_deref() {
         None => None,
         Some(path) => {
@@ -55,7 +58,10 @@ pub(super) fn read(settings: &JwtSettings) -> Result<JwtKeys, JwtError> {
                 Algorithm::EdDsa => "expected an Ed25519 private key in PEM format",
                 _ => "expected a private RSA key of 2048 to 4096 bits in PEM format",
             };
-            Some(parse_private_key(algorithm, &read_key_file(path)?).ok_or_else(|| invalid_key(path, expected))?)
+            Some(
+                parse_private_key(algorithm, &read_key_file(path)?)
+                    .ok_or_else(|| invalid_key(path, expected))?,
+            )
         }
     };
     let public = match settings.public_key.as_deref() {
@@ -67,7 +73,9 @@ pub(super) fn read(settings: &JwtSettings) -> Result<JwtKeys, JwtError> {
     };
     let key = match (&signing, public) {
         (None, None) => return Err(JwtError::NoKey),
-        (Some(signing), Some(public)) if signing.parse_public_key != public => return Err(JwtError::Mismatch),
+        (Some(signing), Some(public)) if signing.parse_public_key != public => {
+            return Err(JwtError::Mismatch);
+        }
         (Some(signing), _) => signing.parse_public_key.clone(),
         (None, Some(public)) => public,
     };

@@ -2,8 +2,8 @@
 
 use crate::settings::Flag;
 use crate::settings::FlagGroup::Legacy;
-use crate::settings::ValueKind::{self, Bool, Choice, Duration, Int, Text, Uint};
 use crate::settings::FlagSupport::Renamed;
+use crate::settings::ValueKind::{self, Bool, Choice, Duration, Int, Text, Uint};
 
 const fn experimental(name: &'static str, kind: ValueKind, default: &'static str) -> Flag {
     let (_, current) = name.split_at("experimental-".len());
@@ -98,7 +98,12 @@ pub(super) const FLAGS: &[Flag] = &[
     experimental("experimental-peer-skip-client-san-verification", Bool, "false"),
     experimental("experimental-snapshot-catchup-entries", Uint, "5000"),
     Legacy
-        .flag("experimental-stop-grpc-service-on-defrag", Bool, "false", "Stop serving during defragmentation.")
+        .flag(
+            "experimental-stop-grpc-service-on-defrag",
+            Bool,
+            "false",
+            "Stop serving during defragmentation.",
+        )
         .ignored("Quorate never needs defragmentation"),
     Legacy
         .flag(

@@ -2,9 +2,9 @@
 //!
 //! Names, types and defaults match etcd. The help texts describe Quorate's behavior.
 
+mod extensions;
 mod legacy;
 mod operation;
-mod extensions;
 mod security;
 mod serving;
 
@@ -12,7 +12,9 @@ use super::Flag;
 
 /// Returns all flags.
 pub fn all() -> impl Iterator<Item = &'static Flag> {
-    [serving::FLAGS, operation::FLAGS, security::FLAGS, extensions::FLAGS, legacy::FLAGS].into_iter().flatten()
+    [serving::FLAGS, operation::FLAGS, security::FLAGS, extensions::FLAGS, legacy::FLAGS]
+        .into_iter()
+        .flatten()
 }
 
 #[cfg(test)]
@@ -30,9 +32,14 @@ mod tests {
             let _ = flag.default_value();
             assert!(!flag.help.is_empty(), "--{} has no help", flag.name);
             if let FlagSupport::Renamed(target) = flag.status {
-                let target = find(target).unwrap_or_else(|| panic!("the target of --{} does not exist", flag.name));
+                let target =
+                    find(target).unwrap_or_else(|| panic!("the target of --{} does not exist", flag.name));
                 assert_eq!(target.kind, flag.kind, "--{}", flag.name);
-                assert!(!matches!(target.status, FlagSupport::Renamed(_)), "the target of --{} is itself an alias", flag.name);
+                assert!(
+                    !matches!(target.status, FlagSupport::Renamed(_)),
+                    "the target of --{} is itself an alias",
+                    flag.name
+                );
             }
         }
     }

@@ -26,7 +26,9 @@ pub(super) const FLAGS: &[Flag] = &[
         "default",
         "Log outputs: stderr (the default), stdout, systemd/journal, or file paths.",
     ),
-    Logging.flag("logger", Choice(&["zap"]), "zap", "Logger implementation.").ignored("Quorate has only one logger"),
+    Logging
+        .flag("logger", Choice(&["zap"]), "zap", "Logger implementation.")
+        .ignored("Quorate has only one logger"),
     Logging.flag(
         "enable-log-rotation",
         Bool,
@@ -73,7 +75,12 @@ pub(super) const FLAGS: &[Flag] = &[
         "false",
         "Export traces of gRPC requests to an OpenTelemetry collector (OTLP over gRPC, without TLS).",
     ),
-    Observability.flag("distributed-tracing-address", Text, "localhost:4317", "Address of the trace collector."),
+    Observability.flag(
+        "distributed-tracing-address",
+        Text,
+        "localhost:4317",
+        "Address of the trace collector.",
+    ),
     Observability.flag("distributed-tracing-service-name", Text, "etcd", "Service name in the traces."),
     Observability.flag("distributed-tracing-instance-id", Text, "", "Instance ID in the traces."),
     Observability.flag(
@@ -120,10 +127,20 @@ pub(super) const FLAGS: &[Flag] = &[
         )
         .ignored("members continuously compare the hashes of their tables at the same applied index"),
     Features
-        .flag("downgrade-check-time", Duration, "5s", "Interval between status checks of a running downgrade.")
+        .flag(
+            "downgrade-check-time",
+            Duration,
+            "5s",
+            "Interval between status checks of a running downgrade.",
+        )
         .ignored("members of adjacent versions run together without a downgrade procedure"),
     Features
-        .flag("bootstrap-defrag-threshold-megabytes", Uint, "0", "Defragment at startup if that frees at least this many megabytes.")
+        .flag(
+            "bootstrap-defrag-threshold-megabytes",
+            Uint,
+            "0",
+            "Defragment at startup if that frees at least this many megabytes.",
+        )
         .ignored(NO_DEFRAGMENTATION),
     Features.flag(
         "feature-gates",

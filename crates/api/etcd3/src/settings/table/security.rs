@@ -7,7 +7,12 @@ use crate::settings::ValueKind::{Bool, List, Text, Uint};
 const NO_CLIENT: &str = "a member does not connect to its own client port";
 
 pub(super) const FLAGS: &[Flag] = &[
-    Security.flag("cert-file", Text, "", "PEM certificate of the client port, followed by its intermediate certificates."),
+    Security.flag(
+        "cert-file",
+        Text,
+        "",
+        "PEM certificate of the client port, followed by its intermediate certificates.",
+    ),
     Security.flag("key-file", Text, "", "Private key of the client port's certificate."),
     Security
         .flag("client-cert-file", Text, "", "Certificate for a member's connections to its own client port.")
@@ -22,7 +27,12 @@ pub(super) const FLAGS: &[Flag] = &[
         "",
         "CA certificates for verifying clients. Setting it makes client certificates required.",
     ),
-    Security.flag("auto-tls", Bool, "false", "Use TLS on the client port with a certificate generated at startup."),
+    Security.flag(
+        "auto-tls",
+        Bool,
+        "false",
+        "Use TLS on the client port with a certificate generated at startup.",
+    ),
     Security.flag("peer-cert-file", Text, "", "PEM certificate for incoming and outgoing peer connections."),
     Security.flag("peer-key-file", Text, "", "Private key of the peer certificate."),
     Security.flag(
@@ -76,6 +86,11 @@ pub(super) const FLAGS: &[Flag] = &[
         "simple",
         "Type of authentication token: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m.",
     ),
-    Auth.flag("auth-token-ttl", Uint, "300", "Seconds for which a simple token remains valid after its last use."),
+    Auth.flag(
+        "auth-token-ttl",
+        Uint,
+        "300",
+        "Seconds for which a simple token remains valid after its last use.",
+    ),
     Auth.flag("bcrypt-cost", Uint, "10", "bcrypt cost of password hashes, from 4 to 31."),
 ];

@@ -4,7 +4,8 @@ use crate::settings::Flag;
 use crate::settings::FlagGroup::{Clustering, Discovery, Limits, Member};
 use crate::settings::ValueKind::{Bool, Choice, Duration, Int, List, Text, Uint};
 
-const CHECKPOINTS: &str = "checkpoints depend on the amount of changed data, and the retained log is limited in bytes";
+const CHECKPOINTS: &str =
+    "checkpoints depend on the amount of changed data, and the retained log is limited in bytes";
 const NO_BBOLT: &str =
     "the store has no batched backend transaction; every acknowledged write is in the synced log";
 const PEER_CONNECTIONS: &str = "peer connections are monitored with heartbeats";
@@ -14,8 +15,18 @@ const PINGS: &str = "the client sends its own keep-alive pings while it waits";
 pub(super) const FLAGS: &[Flag] = &[
     Member.flag("name", Text, "default", "Name of this member. It must be unique in the cluster."),
     Member.flag("data-dir", Text, "", "Data directory. Defaults to ${name}.etcd."),
-    Member.flag("wal-dir", Text, "", "Separate directory for the write-ahead log, for example on another disk."),
-    Member.flag("listen-peer-urls", List, "http://localhost:2380", "URLs to listen on for the other members."),
+    Member.flag(
+        "wal-dir",
+        Text,
+        "",
+        "Separate directory for the write-ahead log, for example on another disk.",
+    ),
+    Member.flag(
+        "listen-peer-urls",
+        List,
+        "http://localhost:2380",
+        "URLs to listen on for the other members.",
+    ),
     Member.flag("listen-client-urls", List, "http://localhost:2379", "URLs to listen on for clients."),
     Member.flag(
         "listen-client-http-urls",
@@ -129,7 +140,12 @@ pub(super) const FLAGS: &[Flag] = &[
         "2h0m0s",
         "Interval between keep-alive pings to an idle client. 0 disables them.",
     ),
-    Limits.flag("grpc-keepalive-timeout", Duration, "20s", "Time to wait for the response to a keep-alive ping."),
+    Limits.flag(
+        "grpc-keepalive-timeout",
+        Duration,
+        "20s",
+        "Time to wait for the response to a keep-alive ping.",
+    ),
     Limits
         .flag("raft-read-timeout", Duration, "5s", "Read timeout of peer connections.")
         .ignored(PEER_CONNECTIONS),
@@ -156,12 +172,7 @@ pub(super) const FLAGS: &[Flag] = &[
         "Lock the process's memory so that it is never swapped out. Requires CAP_IPC_LOCK or a high \
          limit (ulimit -l).",
     ),
-    Limits.flag(
-        "enable-grpc-gateway",
-        Bool,
-        "true",
-        "Serve the JSON gateway of the gRPC API under /v3/.",
-    ),
+    Limits.flag("enable-grpc-gateway", Bool, "true", "Serve the JSON gateway of the gRPC API under /v3/."),
     // Discovery.
     Discovery.flag(
         "discovery-endpoints",
@@ -175,15 +186,35 @@ pub(super) const FLAGS: &[Flag] = &[
         "",
         "Token shared by the initial members. /_etcd/registry/TOKEN/_config/size must contain their number.",
     ),
-    Discovery.flag("discovery-dial-timeout", Duration, "2s", "Timeout for connecting to the discovery service."),
-    Discovery.flag("discovery-request-timeout", Duration, "5s", "Timeout for each request to the discovery service."),
+    Discovery.flag(
+        "discovery-dial-timeout",
+        Duration,
+        "2s",
+        "Timeout for connecting to the discovery service.",
+    ),
+    Discovery.flag(
+        "discovery-request-timeout",
+        Duration,
+        "5s",
+        "Timeout for each request to the discovery service.",
+    ),
     Discovery
         .flag("discovery-keepalive-time", Duration, "2s", "Interval between pings to the discovery service.")
         .ignored(PINGS),
     Discovery
-        .flag("discovery-keepalive-timeout", Duration, "6s", "Time to wait for the discovery service's response to a ping.")
+        .flag(
+            "discovery-keepalive-timeout",
+            Duration,
+            "6s",
+            "Time to wait for the discovery service's response to a ping.",
+        )
         .ignored(PINGS),
-    Discovery.flag("discovery-insecure-transport", Bool, "true", "Connect without TLS to discovery endpoints that have no scheme."),
+    Discovery.flag(
+        "discovery-insecure-transport",
+        Bool,
+        "true",
+        "Connect without TLS to discovery endpoints that have no scheme.",
+    ),
     Discovery.flag(
         "discovery-insecure-skip-tls-verify",
         Bool,
@@ -206,7 +237,12 @@ pub(super) const FLAGS: &[Flag] = &[
         "",
         "DNS domain whose SRV records (_etcd-server-ssl._tcp, _etcd-server._tcp) list the initial members.",
     ),
-    Discovery.flag("discovery-srv-name", Text, "", "Suffix of the SRV service name: _etcd-server-SUFFIX._tcp."),
+    Discovery.flag(
+        "discovery-srv-name",
+        Text,
+        "",
+        "Suffix of the SRV service name: _etcd-server-SUFFIX._tcp.",
+    ),
     Discovery
         .flag("discovery-fallback", Choice(&["exit", "proxy"]), "exit", "Action to take if discovery fails.")
         .ignored("etcd has also removed the fallback proxy; if discovery fails, the member exits"),

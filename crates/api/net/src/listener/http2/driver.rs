@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 
-use super::session::{OUT_BYTES_MAX, Http2Session};
+use super::session::{Http2Session, OUT_BYTES_MAX};
 use crate::listener::ListenConfig;
 use crate::listener::connection::RequestRouter;
 
@@ -76,8 +76,14 @@ where
     debug_assert_eq!(preface, PREFACE, "protocol detection has already seen the preface");
     let ListenConfig { keepalive_interval, keepalive_timeout, .. } = *service.config;
     let session = Http2Session::new(service);
-    let mut connection =
-        Http2Connection { stream, session, input: Vec::new(), written: 0, needs_flush: false, received_data: false };
+    let mut connection = Http2Connection {
+        stream,
+        session,
+        input: Vec::new(),
+        written: 0,
+        needs_flush: false,
+        received_data: false,
+    };
     let mut stop = pin!(async { stopping.wait_for(|stopping| *stopping).await.is_ok() });
     let mut timer = pin!(tokio::time::sleep(keepalive_interval));
     let mut is_closing = false;

@@ -71,7 +71,10 @@ impl<'a> Frame<'a> {
         let Some((header, rest)) = bytes.split_first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(None) };
         let len = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
         if len > PAYLOAD_BYTES_MAX {
-            return Err(ProtocolError::Connection(ErrorCode::FrameSize, "frame exceeds the maximum frame size"));
+            return Err(ProtocolError::Connection(
+                ErrorCode::FrameSize,
+                "frame exceeds the maximum frame size",
+            ));
         }
         let Some((payload, rest)) = rest.split_at_checked(len) else { return Ok(None) };
         let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]) & 0x7fff_ffff;
@@ -84,7 +87,8 @@ impl<'a> Frame<'a> {
 
     /// Returns the payload of a DATA or HEADERS frame without its padding.
     pub(super) fn unpadded(&self) -> Result<&'a [u8], ProtocolError> {
-        const EXCESS_PADDING: ProtocolError = ProtocolError::Connection(ErrorCode::Protocol, "padding is longer than the payload");
+        const EXCESS_PADDING: ProtocolError =
+            ProtocolError::Connection(ErrorCode::Protocol, "padding is longer than the payload");
         if !self.has(PADDED) {
             return Ok(self.payload);
         }
@@ -99,9 +103,11 @@ impl<'a> Frame<'a> {
         if !self.has(WITH_PRIORITY) {
             return Ok(payload);
         }
-        let (priority, block) = payload
-            .split_first_chunk::<PRIORITY_BYTES>()
-            .ok_or(ProtocolError::Connection(ErrorCode::FrameSize, "HEADERS frame is too short for its priority fields"))?;
+        let (priority, block) =
+            payload.split_first_chunk::<PRIORITY_BYTES>().ok_or(ProtocolError::Connection(
+                ErrorCode::FrameSize,
+                "HEADERS frame is too short for its priority fields",
+            ))?;
         check_priority(self.stream, priority)?;
         Ok(block)
     }
@@ -112,17 +118,18 @@ impl<'a> Frame<'a> {
             return Err(ProtocolError::Connection(ErrorCode::Protocol, "PRIORITY frame on stream 0"));
         }
         let priority = self.payload.try_into();
-        let priority = priority
-            .map_err(|_| ProtocolError::Connection(ErrorCode::FrameSize, "PRIORITY frame has an invalid length"))?;
+        let priority = priority.map_err(|_| {
+            ProtocolError::Connection(ErrorCode::FrameSize, "PRIORITY frame has an invalid length")
+        })?;
         check_priority(self.stream, priority)
     }
 
     /// Returns the 32-bit payload of an RST_STREAM or WINDOW_UPDATE frame.
     pub(super) fn u32_payload(&self) -> Result<u32, ProtocolError> {
         let bytes = self.payload.try_into();
-        bytes
-            .map(u32::from_be_bytes)
-            .map_err(|_| ProtocolError::Connection(ErrorCode::FrameSize, "frame has an invalid length for its type"))
+        bytes.map(u32::from_be_bytes).map_err(|_| {
+            ProtocolError::Connection(ErrorCode::FrameSize, "frame has an invalid length for its type")
+        })
     }
 
     /// Returns the identifier-value pairs of a SETTINGS frame.
@@ -130,7 +137,10 @@ impl<'a> Frame<'a> {
         const SETTING_BYTES: usize = 6;
         let (settings, rest) = self.payload.as_chunks::<SETTING_BYTES>();
         if !rest.is_empty() || (self.has(ACK) && !settings.is_empty()) {
-            return Err(ProtocolError::Connection(ErrorCode::FrameSize, "SETTINGS frame has an invalid length"));
+            return Err(ProtocolError::Connection(
+                ErrorCode::FrameSize,
+                "SETTINGS frame has an invalid length",
+            ));
         }
         Ok(settings
             .iter()

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use http::Request;
 
-use super::frames::{self, DATA, END_HEADERS, END_STREAM, HEADERS, ErrorCode};
+use super::frames::{self, DATA, END_HEADERS, END_STREAM, ErrorCode, HEADERS};
 use super::session::Http2Session;
-use crate::listener::connection::RequestRouter;
 use crate::listener::api_set::ThreadApis;
+use crate::listener::connection::RequestRouter;
 use crate::listener::{
-    ResponseFuture, BodyBudget, Api, ApiSet, ListenConfig, RequestBody, ShutdownSignal, ApiHandler, read_full_body,
+    Api, ApiHandler, ApiSet, BodyBudget, ListenConfig, RequestBody, ResponseFuture, ShutdownSignal,
+    read_full_body,
 };
 
 const BODIES_BYTES_MAX: usize = 1 << 20;
@@ -26,7 +27,8 @@ impl ApiHandler for Echo {
     fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         Box::pin(async {
             let reservation = BodyBudget::new(BODIES_BYTES_MAX).reservation();
-            let body = read_full_body(request.into_body(), BODIES_BYTES_MAX, &reservation).await.unwrap_or_default();
+            let body =
+                read_full_body(request.into_body(), BODIES_BYTES_MAX, &reservation).await.unwrap_or_default();
             crate::grpc::unary_response(body)
         })
     }
@@ -120,7 +122,10 @@ pub(super) fn put_data(out: &mut Vec<u8>, stream: u32, data: &[u8], ends_stream:
 #[must_use]
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let mut calls = Vec::new();
-    put_client_settings(&mut calls, &[(frames::SETTING_WINDOW_BYTES, 1 << 20), (frames::SETTING_TABLE_BYTES, 0)]);
+    put_client_settings(
+        &mut calls,
+        &[(frames::SETTING_WINDOW_BYTES, 1 << 20), (frames::SETTING_TABLE_BYTES, 0)],
+    );
     frames::put_window_update(&mut calls, 0, 1 << 20);
     for stream in [1, 3, 5] {
         put_request(&mut calls, stream, "http://127.0.0.1:2379", false);

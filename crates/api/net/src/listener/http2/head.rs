@@ -54,7 +54,9 @@ impl RequestHeadBuilder {
             HeaderField::Method(method) => before_headers && self.method.replace(method.clone()).is_none(),
             HeaderField::Scheme => before_headers && !std::mem::replace(&mut self.has_scheme, true),
             // Accept any authority, because clients put URLs, socket paths and percent signs there.
-            HeaderField::Authority(authority) => before_headers && self.authority.replace(authority.clone()).is_none(),
+            HeaderField::Authority(authority) => {
+                before_headers && self.authority.replace(authority.clone()).is_none()
+            }
             HeaderField::Path(path) => before_headers && self.path.replace(path.clone()).is_none(),
             HeaderField::Header(name, value) => {
                 let is_valid = !CONNECTION_HEADERS.contains(name) && (*name != TE || value == "trailers");

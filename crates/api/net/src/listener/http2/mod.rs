@@ -12,11 +12,11 @@ mod frames;
 pub mod fuzzing;
 mod head;
 mod hpack;
+mod ready_queue;
 mod sending;
 mod session;
 #[cfg(test)]
 mod tests;
-mod ready_queue;
 
 pub(super) use driver::serve;
 pub use ready_queue::Http2Body;

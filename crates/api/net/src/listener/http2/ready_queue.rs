@@ -160,7 +160,8 @@ impl StreamShared {
     /// frame.
     pub(super) fn take_window_increment(&self) -> Option<u32> {
         let mut buffer = self.lock();
-        (buffer.consumed_bytes >= WINDOW_UPDATE_THRESHOLD_BYTES).then(|| std::mem::take(&mut buffer.consumed_bytes))
+        (buffer.consumed_bytes >= WINDOW_UPDATE_THRESHOLD_BYTES)
+            .then(|| std::mem::take(&mut buffer.consumed_bytes))
     }
 }
 
@@ -179,7 +180,8 @@ impl Http2Body {
             let data = std::mem::take(&mut buffer.data);
             buffer.reservation = None;
             buffer.consumed_bytes = buffer.consumed_bytes.saturating_add(data.len() as u32);
-            let needs_window_update = buffer.consumed_bytes >= WINDOW_UPDATE_THRESHOLD_BYTES && buffer.end.is_none();
+            let needs_window_update =
+                buffer.consumed_bytes >= WINDOW_UPDATE_THRESHOLD_BYTES && buffer.end.is_none();
             drop(buffer);
             if needs_window_update {
                 self.shared.wake_by_ref();
@@ -211,7 +213,10 @@ impl Drop for Http2Body {
 }
 
 /// Polls a call with the waker of its stream.
-pub(super) fn poll_on<F: Future + ?Sized>(shared: &Arc<StreamShared>, future: Pin<&mut F>) -> Poll<F::Output> {
+pub(super) fn poll_on<F: Future + ?Sized>(
+    shared: &Arc<StreamShared>,
+    future: Pin<&mut F>,
+) -> Poll<F::Output> {
     let waker = Waker::from(Arc::clone(shared));
     future.poll(&mut Context::from_waker(&waker))
 }

@@ -155,7 +155,13 @@ fn put_header_block(out: &mut Vec<u8>, stream: u32, ends_stream: bool, put: impl
     let last = len.div_ceil(PAYLOAD_BYTES_MAX) - 1;
     for (index, part) in block.chunks(PAYLOAD_BYTES_MAX).enumerate() {
         let (kind, flags) = if index == 0 { (HEADERS, flags) } else { (CONTINUATION, 0) };
-        frames::put_frame_header(out, part.len(), kind, flags | if index == last { END_HEADERS } else { 0 }, stream);
+        frames::put_frame_header(
+            out,
+            part.len(),
+            kind,
+            flags | if index == last { END_HEADERS } else { 0 },
+            stream,
+        );
         out.extend_from_slice(part);
     }
 }

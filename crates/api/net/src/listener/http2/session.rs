@@ -17,16 +17,16 @@ use http::{Method, Request, Response, StatusCode};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::frames::{
-    self, ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, ProtocolError, Frame, GOAWAY, HEADERS, PING, PRIORITY,
-    PUSH_PROMISE, RST_STREAM, ErrorCode, SETTINGS, WINDOW_UPDATE,
+    self, ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, ErrorCode, Frame, GOAWAY, HEADERS, PING,
+    PRIORITY, PUSH_PROMISE, ProtocolError, RST_STREAM, SETTINGS, WINDOW_UPDATE,
 };
 use super::head::{RequestHeadBuilder, RequestHeadError};
 use super::hpack::{HpackDecoder, HpackEncoder};
+use super::ready_queue::{Http2Body, ReadyQueue, StreamShared, poll_on};
 use super::sending::{ResponseWriter, SendProgress};
-use super::ready_queue::{Http2Body, StreamShared, ReadyQueue, poll_on};
 use crate::listener::connection::RequestRouter;
-use crate::listener::request_body::{RequestBody, RequestAborted};
-use crate::listener::{ResponseFuture, Body};
+use crate::listener::request_body::{RequestAborted, RequestBody};
+use crate::listener::{Body, ResponseFuture};
 
 /// The receive window of one stream. The next constant is that of the connection.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 1 << 20;
@@ -195,11 +195,14 @@ impl Http2Session {
         if self.block.is_some() && frame.kind != CONTINUATION {
             return protocol_error("a header block was interrupted by another frame");
         }
-        if !std::mem::replace(&mut self.received_settings, true) && (frame.kind != SETTINGS || frame.has(ACK)) {
+        if !std::mem::replace(&mut self.received_settings, true) && (frame.kind != SETTINGS || frame.has(ACK))
+        {
             return protocol_error("the first frame is not SETTINGS");
         }
         match (frame.kind, frame.stream) {
-            (DATA | HEADERS | RST_STREAM | CONTINUATION, 0) => protocol_error("stream-level frame on stream 0"),
+            (DATA | HEADERS | RST_STREAM | CONTINUATION, 0) => {
+                protocol_error("stream-level frame on stream 0")
+            }
             (SETTINGS | PING | GOAWAY, 1..) => protocol_error("connection-level frame on a nonzero stream"),
             (DATA, _) => self.data(frame),
             (HEADERS, _) => {
@@ -237,7 +240,10 @@ impl Http2Session {
         let data = frame.unpadded()?;
         self.received_bytes += len;
         if self.received_bytes > CONNECTION_WINDOW_BYTES {
-            return Err(ProtocolError::Connection(ErrorCode::FlowControl, "DATA exceeds the connection window"));
+            return Err(ProtocolError::Connection(
+                ErrorCode::FlowControl,
+                "DATA exceeds the connection window",
+            ));
         }
         // Replenish the connection window immediately. Memory is bounded by other means, and a call that
         // reads slowly must not block the others.
@@ -289,7 +295,10 @@ impl Http2Session {
     fn continuation(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
         let block = self.block.take().filter(|block| block.stream == frame.stream);
         let Some(mut block) = block else {
-            return Err(ProtocolError::Connection(ErrorCode::Protocol, "CONTINUATION without a header block"));
+            return Err(ProtocolError::Connection(
+                ErrorCode::Protocol,
+                "CONTINUATION without a header block",
+            ));
         };
         block.bytes.extend_from_slice(frame.payload);
         block.frames += 1;
@@ -297,7 +306,10 @@ impl Http2Session {
             return self.headers(block.stream, block.ends_stream, &block.bytes);
         }
         if block.bytes.len() > self.service.config.header_bytes_max || block.frames > HEADER_FRAMES_MAX {
-            return Err(ProtocolError::Connection(ErrorCode::EnhanceYourCalm, "the header block is too large"));
+            return Err(ProtocolError::Connection(
+                ErrorCode::EnhanceYourCalm,
+                "the header block is too large",
+            ));
         }
         self.block = Some(block);
         Ok(())
@@ -307,9 +319,9 @@ impl Http2Session {
     fn headers(&mut self, id: u32, ends_stream: bool, block: &[u8]) -> Result<(), ProtocolError> {
         let mut head = RequestHeadBuilder::new(self.service.config.header_bytes_max);
         // Always decode the block, because the HPACK tables of both sides must stay in sync.
-        self.decoder
-            .decode(block, |field, bytes| head.add_field(field, bytes))
-            .map_err(|_| ProtocolError::Connection(ErrorCode::Compression, "cannot decode the header block"))?;
+        self.decoder.decode(block, |field, bytes| head.add_field(field, bytes)).map_err(|_| {
+            ProtocolError::Connection(ErrorCode::Compression, "cannot decode the header block")
+        })?;
         if let Some(stream) = self.streams.get(&id) {
             if !stream.is_receiving {
                 return Err(ProtocolError::Stream(id, ErrorCode::StreamClosed));
@@ -323,7 +335,10 @@ impl Http2Session {
             return Err(ProtocolError::Connection(ErrorCode::StreamClosed, "HEADERS on a closed stream"));
         }
         if id < self.last_stream_id || id.is_multiple_of(2) {
-            return Err(ProtocolError::Connection(ErrorCode::Protocol, "invalid stream ID for a new request"));
+            return Err(ProtocolError::Connection(
+                ErrorCode::Protocol,
+                "invalid stream ID for a new request",
+            ));
         }
         self.last_stream_id = id;
         if matches!(self.shutdown, ShutdownState::After(last_stream_id) if id > last_stream_id)
@@ -334,8 +349,14 @@ impl Http2Session {
         self.open_stream(id, ends_stream, head)
     }
 
-    fn open_stream(&mut self, id: u32, ends_stream: bool, head: RequestHeadBuilder) -> Result<(), ProtocolError> {
-        let remaining_bytes = head.content_length().map_err(|_| ProtocolError::Stream(id, ErrorCode::Protocol))?;
+    fn open_stream(
+        &mut self,
+        id: u32,
+        ends_stream: bool,
+        head: RequestHeadBuilder,
+    ) -> Result<(), ProtocolError> {
+        let remaining_bytes =
+            head.content_length().map_err(|_| ProtocolError::Stream(id, ErrorCode::Protocol))?;
         if ends_stream && remaining_bytes.is_some_and(|remaining| remaining > 0) {
             return Err(ProtocolError::Stream(id, ErrorCode::Protocol));
         }
@@ -378,11 +399,17 @@ impl Http2Session {
             match (name, value) {
                 (frames::SETTING_TABLE_BYTES, bytes_max) => self.encoder.set_table_bytes_max(bytes_max),
                 (frames::SETTING_PUSH, 2..) => {
-                    return Err(ProtocolError::Connection(ErrorCode::Protocol, "SETTINGS_ENABLE_PUSH must be 0 or 1"));
+                    return Err(ProtocolError::Connection(
+                        ErrorCode::Protocol,
+                        "SETTINGS_ENABLE_PUSH must be 0 or 1",
+                    ));
                 }
                 (frames::SETTING_WINDOW_BYTES, bytes) => {
                     if i64::from(bytes) > WINDOW_BYTES_MAX {
-                        return Err(ProtocolError::Connection(ErrorCode::FlowControl, "the initial window size is too large"));
+                        return Err(ProtocolError::Connection(
+                            ErrorCode::FlowControl,
+                            "the initial window size is too large",
+                        ));
                     }
                     self.window_grew |= i64::from(bytes) > self.stream_window_out;
                     self.stream_window_out = i64::from(bytes);
@@ -403,10 +430,9 @@ impl Http2Session {
     }
 
     fn ping(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
-        let payload: &[u8; 8] = frame
-            .payload
-            .try_into()
-            .map_err(|_| ProtocolError::Connection(ErrorCode::FrameSize, "PING frame has an invalid length"))?;
+        let payload: &[u8; 8] = frame.payload.try_into().map_err(|_| {
+            ProtocolError::Connection(ErrorCode::FrameSize, "PING frame has an invalid length")
+        })?;
         if !frame.has(ACK) {
             frames::put_ping(&mut self.out, ACK, payload);
         } else if *payload == SHUTDOWN_PING && self.shutdown == ShutdownState::Announced {
@@ -421,10 +447,14 @@ impl Http2Session {
         if id == 0 {
             self.window_out += bytes;
             return match bytes {
-                0 => Err(ProtocolError::Connection(ErrorCode::Protocol, "WINDOW_UPDATE with an increment of 0")),
-                _ if self.window_out > WINDOW_BYTES_MAX => {
-                    Err(ProtocolError::Connection(ErrorCode::FlowControl, "the connection window is too large"))
-                }
+                0 => Err(ProtocolError::Connection(
+                    ErrorCode::Protocol,
+                    "WINDOW_UPDATE with an increment of 0",
+                )),
+                _ if self.window_out > WINDOW_BYTES_MAX => Err(ProtocolError::Connection(
+                    ErrorCode::FlowControl,
+                    "the connection window is too large",
+                )),
                 _ => Ok(()),
             };
         }
@@ -485,7 +515,8 @@ impl Http2Session {
             self.charge_unfinished(id);
         }
         if std::mem::take(&mut self.window_grew) {
-            let waiting = self.streams.iter().filter(|(_, stream)| matches!(stream.state, StreamPhase::Sending(_)));
+            let waiting =
+                self.streams.iter().filter(|(_, stream)| matches!(stream.state, StreamPhase::Sending(_)));
             let mut waiting: Vec<u32> = waiting.map(|(id, _)| *id).collect();
             waiting.sort_unstable();
             waiting.into_iter().for_each(|id| self.schedule_send(id));

@@ -11,11 +11,11 @@ use tokio::io::{AsyncWrite as _, AsyncWriteExt as _};
 
 use super::driver;
 use super::frames::{
-    self, CONTINUATION, DATA, END_STREAM, Frame, GOAWAY, HEADERS, RST_STREAM, ErrorCode, SETTING_WINDOW_BYTES,
+    self, CONTINUATION, DATA, END_STREAM, ErrorCode, Frame, GOAWAY, HEADERS, RST_STREAM, SETTING_WINDOW_BYTES,
 };
-use super::fuzzing::{response_of_size, put_data, put_client_settings, put_request, service};
+use super::fuzzing::{put_client_settings, put_data, put_request, response_of_size, service};
 use super::session::Http2Session;
-use crate::listener::{ResponseFuture, BodyBudget, ListenConfig, RequestBody, ApiHandler};
+use crate::listener::{ApiHandler, BodyBudget, ListenConfig, RequestBody, ResponseFuture};
 
 /// A test API that returns responses of `response_bytes` bytes. It counts the calls that have started and the
 /// calls that are still pending.
@@ -38,7 +38,8 @@ impl ApiHandler for TestApi {
         self.calls_started.fetch_add(1, Ordering::Relaxed);
         let hosts = request.headers().get(HOST).map_or("", |hosts| hosts.to_str().expect("text"));
         self.hosts.lock().expect("the lock is not poisoned").push(hosts.to_owned());
-        let (bytes, never_responds, pending_call) = (self.response_bytes, self.never_responds, Arc::clone(&self.pending_calls));
+        let (bytes, never_responds, pending_call) =
+            (self.response_bytes, self.never_responds, Arc::clone(&self.pending_calls));
         Box::pin(async move {
             let _guard = (pending_call, request);
             if never_responds {
@@ -51,7 +52,10 @@ impl ApiHandler for TestApi {
 
 fn session(api: &Arc<TestApi>, budget: &BodyBudget) -> Http2Session {
     let api: Arc<dyn ApiHandler> = Arc::clone(api) as _;
-    Http2Session::new(service(api, ListenConfig { bodies: budget.clone(), ..ListenConfig::with_ports(Vec::new()) }))
+    Http2Session::new(service(
+        api,
+        ListenConfig { bodies: budget.clone(), ..ListenConfig::with_ports(Vec::new()) },
+    ))
 }
 
 /// Drains the session's output and returns the type, flags and stream ID of each frame.
@@ -116,7 +120,11 @@ fn rapid_reset_starts_no_calls_and_keeps_connection_open() {
     put_request(&mut sent, 2 * REQUESTS + 1, "a", true);
     session.receive(&sent).expect("the connection stays open");
     session.run();
-    assert_eq!(api.calls_started.load(Ordering::Relaxed), 1, "only the request that was not canceled is executed");
+    assert_eq!(
+        api.calls_started.load(Ordering::Relaxed),
+        1,
+        "only the request that was not canceled is executed"
+    );
     assert!(drain_output(&mut session).contains(&(HEADERS, 5, 2 * REQUESTS + 1)));
 }
 
@@ -158,8 +166,16 @@ fn early_response_to_short_body_is_not_followed_by_reset() {
         count(&out, RST_STREAM)
     };
     assert_eq!((0..100).map(|_| resets("2", true)).sum::<usize>(), 0);
-    assert_eq!(resets("1000000000", false), 1, "a large body is reset, or the client would wait for a window update");
-    assert_eq!((0..100).map(|_| resets("2", false)).sum::<usize>(), 84, "the session tracks only a few unfinished requests");
+    assert_eq!(
+        resets("1000000000", false),
+        1,
+        "a large body is reset, or the client would wait for a window update"
+    );
+    assert_eq!(
+        (0..100).map(|_| resets("2", false)).sum::<usize>(),
+        84,
+        "the session tracks only a few unfinished requests"
+    );
 }
 
 #[test]
@@ -238,7 +254,11 @@ fn incomplete_bodies_share_one_budget_across_connections() {
     put_data(&mut sent, 1, b"small", true);
     session.receive(&sent).expect("the request is valid");
     session.run();
-    assert_eq!(count(&drain_output(&mut session), RST_STREAM), 0, "small, complete requests are still served");
+    assert_eq!(
+        count(&drain_output(&mut session), RST_STREAM),
+        0,
+        "small, complete requests are still served"
+    );
     drop((sessions, session));
     assert_eq!(budget.bytes_left(), BYTES_MAX, "the entire budget is released");
 }
@@ -292,7 +312,8 @@ async fn server_stops_reading_from_client_that_does_not_read() {
             match Pin::new(&mut client).poll_write(&mut context, &flood[offset..]) {
                 Poll::Ready(written) => {
                     let written = written.expect("the connection is open");
-                    (idle, offset, bytes_accepted) = (0, (offset + written) % flood.len(), bytes_accepted + written);
+                    (idle, offset, bytes_accepted) =
+                        (0, (offset + written) % flood.len(), bytes_accepted + written);
                 }
                 Poll::Pending => idle += 1,
             }

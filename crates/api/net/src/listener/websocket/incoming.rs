@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, ReadBuf};
 
-use super::super::budget::{MemoryBudget, UNCOUNTED_BYTES_MAX, MemoryReservation};
+use super::super::budget::{MemoryBudget, MemoryReservation, UNCOUNTED_BYTES_MAX};
 
 /// Tracks the memory used by the incoming message of one socket. Clones share the same state.
 #[derive(Clone)]
@@ -41,7 +41,8 @@ impl MessageMemoryTracker {
             message.reserved_bytes = message.bytes.saturating_mul(2);
             message.reservation = None;
             let reservation = self.budget.reserve(message.reserved_bytes);
-            let to_io_error = |_| io::Error::other("the memory budget for incoming WebSocket messages is exhausted");
+            let to_io_error =
+                |_| io::Error::other("the memory budget for incoming WebSocket messages is exhausted");
             message.reservation = Some(reservation.map_err(to_io_error)?);
         }
         Ok(())

@@ -25,7 +25,7 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{Mutex, Semaphore};
 
-use self::incoming::{MeteredReader, MessageMemoryTracker};
+use self::incoming::{MessageMemoryTracker, MeteredReader};
 use super::{Body, MemoryBudget, TEXT, reply};
 
 /// The maximum number of open WebSockets. An upgraded connection does not count against the listener's
@@ -127,7 +127,11 @@ fn accept_key(key: &[u8]) -> String {
 
 type Stream = TokioIo<Upgraded>;
 
-fn split_socket(stream: Upgraded, memory: MessageMemoryTracker, message_bytes_max: usize) -> (WebSocketReceiver, WebSocketSender) {
+fn split_socket(
+    stream: Upgraded,
+    memory: MessageMemoryTracker,
+    message_bytes_max: usize,
+) -> (WebSocketReceiver, WebSocketSender) {
     let (read, write) = tokio::io::split(TokioIo::new(stream));
     let read = MeteredReader::new(read, memory.clone());
     let (mut read, write) = after_handshake_split(read, write, Role::Server);
@@ -216,6 +220,9 @@ mod tests {
             values.into_iter().collect::<HeaderMap>()
         };
         assert!(is_upgrade_request(&headers("keep-alive, Upgrade", "WebSocket")));
-        assert!(!is_upgrade_request(&headers("Upgrade", "h2c")) && !is_upgrade_request(&headers("close", "websocket")));
+        assert!(
+            !is_upgrade_request(&headers("Upgrade", "h2c"))
+                && !is_upgrade_request(&headers("close", "websocket"))
+        );
     }
 }

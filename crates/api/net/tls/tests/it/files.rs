@@ -33,7 +33,10 @@ fn unusable_files_are_reported_with_their_setting() {
             server_settings(&(good.0.clone(), good.0.clone())),
             format!("peer-key-file: {} contains no usable private key", text(&good.0)),
         ),
-        (server_settings(&(broken.clone(), good.1.clone())), format!("peer-cert-file: {}: no usable", text(&broken))),
+        (
+            server_settings(&(broken.clone(), good.1.clone())),
+            format!("peer-cert-file: {}: no usable", text(&broken)),
+        ),
         (
             server_settings(&(good.0.clone(), other.1.clone())),
             format!("{}: this key does not match the certificate in {}", text(&other.1), text(&good.0)),
@@ -66,7 +69,10 @@ fn conflicting_or_incomplete_settings_are_rejected() {
             TlsSettings { client_cert_file: Some(good.0.clone()), ..server_settings(&good) },
             "client-cert-file is set without client-key-file",
         ),
-        (TlsSettings { client_cert_auth: true, ..server_settings(&good) }, "client-cert-auth requires trusted-ca-file"),
+        (
+            TlsSettings { client_cert_auth: true, ..server_settings(&good) },
+            "client-cert-auth requires trusted-ca-file",
+        ),
         (
             TlsSettings { allowed_hostnames: names.clone(), ..server_settings(&good) },
             "client-cert-allowed-hostname requires trusted-ca-file",
@@ -87,7 +93,10 @@ fn conflicting_or_incomplete_settings_are_rejected() {
             },
             "tls-min-version TLS1.3 is greater than tls-max-version TLS1.2",
         ),
-        (TlsSettings { self_signed_years: 0, ..TlsSettings::default() }, "self-signed-cert-validity: must be"),
+        (
+            TlsSettings { self_signed_years: 0, ..TlsSettings::default() },
+            "self-signed-cert-validity: must be",
+        ),
     ] {
         let error = settings.check(PortKind::Client).expect_err(expected).to_string();
         assert!(error.starts_with(expected), "{error}");

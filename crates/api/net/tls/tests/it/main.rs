@@ -8,7 +8,7 @@ mod revoked;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_tls::{TlsAcceptor, TlsConnector, HandshakeError, TlsIdentity, PortKind, TlsSettings, TlsError};
+use quorate_tls::{HandshakeError, PortKind, TlsAcceptor, TlsConnector, TlsError, TlsIdentity, TlsSettings};
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

@@ -5,14 +5,22 @@ use std::time::Instant;
 use super::*;
 
 /// Reconnects until `done` returns true. A reload takes effect within a second.
-async fn connect_until(acceptor: &TlsAcceptor, connector: &TlsConnector, description: &str, done: impl Fn(&ConnectionResult) -> bool) {
+async fn connect_until(
+    acceptor: &TlsAcceptor,
+    connector: &TlsConnector,
+    description: &str,
+    done: impl Fn(&ConnectionResult) -> bool,
+) {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let outcome = connect_pair(acceptor, connector).await;
         if done(&outcome) {
             return;
         }
-        assert!(Instant::now() < deadline, "timed out after {TIMEOUT:?} waiting for: {description}; {outcome:?}");
+        assert!(
+            Instant::now() < deadline,
+            "timed out after {TIMEOUT:?} waiting for: {description}; {outcome:?}"
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -25,7 +33,8 @@ fn is_ok(outcome: &ConnectionResult) -> bool {
 async fn expired_certificate_is_replaced_without_restart() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let ca = TestCa::new(dir.path(), "ca");
-    let acceptor = acceptor(&server_settings(&ca.sign("server", expired))).expect("an expired certificate can be loaded");
+    let acceptor = acceptor(&server_settings(&ca.sign("server", expired)))
+        .expect("an expired certificate can be loaded");
     let connector = connector(&client_settings(&ca, None)).expect("the settings are valid");
     connect_pair(&acceptor, &connector).await.assert_rejected("expired", "has expired");
     ca.sign_default("server");

@@ -46,15 +46,24 @@ async fn only_revoked_certificates_are_rejected_on_both_sides() {
         };
         let verifying_acceptor = acceptor(&settings).expect("the settings are valid");
         let bad = connector(&client_settings(&ca, Some(&revoked))).expect("the settings are valid");
-        connect_pair(&verifying_acceptor, &bad).await.assert_rejected("it has been revoked", &revoked.0.display().to_string());
+        connect_pair(&verifying_acceptor, &bad)
+            .await
+            .assert_rejected("it has been revoked", &revoked.0.display().to_string());
         let valid = connector(&client_settings(&ca, Some(&good))).expect("the settings are valid");
         connect_pair(&verifying_acceptor, &valid).await.assert_ok();
         // The same list applies to servers on outgoing connections.
         let settings = TlsSettings { crl_file: Some(crl.clone()), ..client_settings(&ca, Some(&good)) };
         let verifying_connector = connector(&settings).expect("the settings are valid");
         let serves_revoked = acceptor(&server_settings(&revoked)).expect("the settings are valid");
-        connect_pair(&serves_revoked, &verifying_connector).await.assert_rejected("rejected our certificate", "it has been revoked");
-        connect_pair(&acceptor(&server_settings(&good)).expect("the settings are valid"), &verifying_connector).await.assert_ok();
+        connect_pair(&serves_revoked, &verifying_connector)
+            .await
+            .assert_rejected("rejected our certificate", "it has been revoked");
+        connect_pair(
+            &acceptor(&server_settings(&good)).expect("the settings are valid"),
+            &verifying_connector,
+        )
+        .await
+        .assert_ok();
     }
 }
 
@@ -82,7 +91,8 @@ fn unusable_revocation_lists_are_reported() {
     let crl = dir.path().join("crl.pem");
     let check = |text: &[u8], ca_file: Option<PathBuf>| {
         std::fs::write(&crl, text).expect("written");
-        let settings = TlsSettings { trusted_ca_file: ca_file, crl_file: Some(crl.clone()), ..server_settings(&server) };
+        let settings =
+            TlsSettings { trusted_ca_file: ca_file, crl_file: Some(crl.clone()), ..server_settings(&server) };
         settings.check(PortKind::Peer).expect_err("refused").to_string()
     };
     let trusted = Some(ca.file.clone());
@@ -112,10 +122,13 @@ async fn only_the_cipher_suites_that_are_named_are_offered() {
     };
     let aes_256 = acceptor(&limited(&[AES_256])).expect("the settings are valid");
     connect_pair(&aes_256, &connector_with(old_only, &[AES_128, AES_256])).await.assert_ok();
-    connect_pair(&aes_256, &connector_with(old_only, &[AES_128])).await.assert_rejected("no TLS version or cipher", "");
+    connect_pair(&aes_256, &connector_with(old_only, &[AES_128]))
+        .await
+        .assert_rejected("no TLS version or cipher", "");
     // TLS 1.3 has its own suites. All of them stay enabled unless the list names some.
     connect_pair(&aes_256, &connector_with(TlsVersionRange::default(), &[AES_128])).await.assert_ok();
-    let one_of_each = acceptor(&limited(&[AES_256, "TLS_AES_128_GCM_SHA256"])).expect("the settings are valid");
+    let one_of_each =
+        acceptor(&limited(&[AES_256, "TLS_AES_128_GCM_SHA256"])).expect("the settings are valid");
     let chacha = connector_with(TlsVersionRange::default(), &[AES_128, "TLS_CHACHA20_POLY1305_SHA256"]);
     connect_pair(&one_of_each, &chacha).await.assert_rejected("", "");
 }
@@ -131,8 +144,12 @@ fn cipher_suite_names_are_validated() {
     };
     let valid = ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"];
     assert_eq!(check(&valid, TlsVersion::Tls12), Ok(()));
-    let unknown = check(&["TLS_RSA_WITH_AES_128_CBC_SHA"], TlsVersion::Tls12).expect_err("refused").to_string();
-    assert!(unknown.contains("\"TLS_RSA_WITH_AES_128_CBC_SHA\" is not a supported cipher suite"), "{unknown}");
+    let unknown =
+        check(&["TLS_RSA_WITH_AES_128_CBC_SHA"], TlsVersion::Tls12).expect_err("refused").to_string();
+    assert!(
+        unknown.contains("\"TLS_RSA_WITH_AES_128_CBC_SHA\" is not a supported cipher suite"),
+        "{unknown}"
+    );
     assert!(unknown.contains("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"), "{unknown}");
     assert_eq!(check(&valid, TlsVersion::Tls13), Err(TlsError::CipherSuitesWithTls13));
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::BytesMut;
 use quorate_replica::frame::{Frame, Hello, Priority};
 use quorate_replica::membership::Member;
-use quorate_replica::pipeline::LogInput;
 use quorate_replica::peering::{PeerToken, handshake};
+use quorate_replica::pipeline::LogInput;
 use quorate_tls::MaybeTlsStream;
 use tokio::sync::watch;
 
 use super::TransportState;
-use super::link::{LinkError, connect, explain_tls_error, with_handshake_timeout, read_frame, write};
+use super::link::{LinkError, connect, explain_tls_error, read_frame, with_handshake_timeout, write};
 use super::listening::{record_incarnation, report_rejection};
 use super::outgoing::FrameReceiver;
 use crate::locks::locked;
@@ -55,10 +55,12 @@ pub(super) async fn keep_connected(
                 if priority == Priority::Control && matches!(error, LinkError::RejectedByPeer(_)) {
                     state.log.inbox.force_push(LogInput::RejectedByPeer { by: peer.id });
                 }
-                let is_unreachable = matches!(error, LinkError::Io(_) | LinkError::Closed | LinkError::Timeout(_));
+                let is_unreachable =
+                    matches!(error, LinkError::Io(_) | LinkError::Closed | LinkError::Timeout(_));
                 // A peer that is shutting down may also close the connection during the TLS handshake.
                 let hung_up = matches!(error, LinkError::Tls(quorate_tls::HandshakeError::Closed));
-                reachability.failed(&error.to_string(), is_unreachable || (hung_up && reachability.was_connected()));
+                reachability
+                    .failed(&error.to_string(), is_unreachable || (hung_up && reachability.was_connected()));
             }
         }
         // Frames that were queued for the lost connection are stale. Raft retransmits whatever is still
@@ -133,17 +135,25 @@ async fn dial_once(
         let round_trip = sent_at.elapsed();
         match Frame::decode(response)? {
             Frame::Hello(response) => {
-                handshake::validate_response(state.identity, &locked(&state.members), &locked(&state.provisional_peers), &response)
-                    .map_err(|rejection| report_rejection(state, rejection))?;
+                handshake::validate_response(
+                    state.identity,
+                    &locked(&state.members),
+                    &locked(&state.provisional_peers),
+                    &response,
+                )
+                .map_err(|rejection| report_rejection(state, rejection))?;
                 if response.member != peer.id {
-                    let text = format!("member {} responded at the address of member {}", response.member, peer.id);
+                    let text =
+                        format!("member {} responded at the address of member {}", response.member, peer.id);
                     return Err(LinkError::Rejected(text));
                 }
                 record_incarnation(state, &response)?;
                 Ok(round_trip)
             }
             Frame::Rejected { reason } => Err(LinkError::RejectedByPeer(reason)),
-            _ => Err(LinkError::Rejected("the peer sent an unexpected frame in response to the handshake".to_owned())),
+            _ => Err(LinkError::Rejected(
+                "the peer sent an unexpected frame in response to the handshake".to_owned(),
+            )),
         }
     })
     .await

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use quorate_replica::frame::{FRAME_HEADER_BYTES, Frame, FrameError};
 use quorate_replica::peering::handshake::HandshakeRejection;
-use quorate_tls::{TlsConnector, HandshakeError, MaybeTlsStream};
+use quorate_tls::{HandshakeError, MaybeTlsStream, TlsConnector};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
@@ -67,7 +67,10 @@ impl LinkError {
 }
 
 /// Opens a connection to the first of `urls` that accepts it, with TLS if that URL requires it.
-pub(super) async fn connect(urls: &[String], tls: Option<&TlsConnector>) -> Result<MaybeTlsStream<Socket>, LinkError> {
+pub(super) async fn connect(
+    urls: &[String],
+    tls: Option<&TlsConnector>,
+) -> Result<MaybeTlsStream<Socket>, LinkError> {
     let mut last_error = LinkError::Url("(none)".to_owned());
     for url in urls {
         match connect_to(url, tls).await {
@@ -177,6 +180,8 @@ pub(super) async fn write(stream: &mut MaybeTlsStream<Socket>, bytes: &[u8]) -> 
     Ok(stream.flush().await?)
 }
 
-pub(super) async fn with_handshake_timeout<T>(work: impl Future<Output = Result<T, LinkError>>) -> Result<T, LinkError> {
+pub(super) async fn with_handshake_timeout<T>(
+    work: impl Future<Output = Result<T, LinkError>>,
+) -> Result<T, LinkError> {
     tokio::time::timeout(HANDSHAKE_TIMEOUT, work).await.unwrap_or(Err(LinkError::Timeout(HANDSHAKE_TIMEOUT)))
 }

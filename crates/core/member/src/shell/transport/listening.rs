@@ -6,19 +6,21 @@ use std::time::Duration;
 use bytes::BytesMut;
 use quorate_ids::MemberId;
 use quorate_replica::frame::{Frame, Hello, PROTOCOL_VERSION};
-use quorate_replica::pipeline::LogInput;
 use quorate_replica::peering::handshake::{self, HandshakeRejection};
-use quorate_tls::{TlsAcceptor, AddressError, MaybeTlsStream};
+use quorate_replica::pipeline::LogInput;
+use quorate_tls::{AddressError, MaybeTlsStream, TlsAcceptor};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
 
 use super::dialling::REDIAL_PAUSE_MAX;
-use super::link::{HANDSHAKE_TIMEOUT, LinkError, with_handshake_timeout, read_first_frame, read_frame, write};
+use super::link::{
+    HANDSHAKE_TIMEOUT, LinkError, read_first_frame, read_frame, with_handshake_timeout, write,
+};
 use super::{TransportState, requests};
 use crate::config::PeerTls;
 use crate::locks::locked;
 use crate::shell::peer_http::{self, HttpConnection};
-use crate::socket::{RemoteAddress, ListenAddress, Socket, SocketFile, listen_on_unix};
+use crate::socket::{ListenAddress, RemoteAddress, Socket, SocketFile, listen_on_unix};
 
 /// The maximum number of concurrent inbound connections from authenticated members.
 const AUTHENTICATED_CONNECTIONS_MAX: usize = 1024;
@@ -31,7 +33,10 @@ pub(super) async fn accept(state: Arc<TransportState>, peer_listener: PeerListen
     let async_listener = match AsyncListener::new(listener) {
         Ok(async_listener) => async_listener,
         Err(error) => {
-            state.log.inbox.force_push(LogInput::Failed { reason: format!("the peer listener failed: {error}") });
+            state
+                .log
+                .inbox
+                .force_push(LogInput::Failed { reason: format!("the peer listener failed: {error}") });
             return;
         }
     };
@@ -71,7 +76,10 @@ fn log_connection_error(state: &TransportState, from: RemoteAddress, error: &Lin
 /// Performs the TLS handshake if the port requires it. If the caller's use of TLS does not match the port's,
 /// both sides are told why. Unix sockets cannot be peeked, so a mismatch there closes the connection without
 /// an explanation.
-async fn negotiate_tls(stream: Socket, tls: Option<&TlsAcceptor>) -> Result<MaybeTlsStream<Socket>, LinkError> {
+async fn negotiate_tls(
+    stream: Socket,
+    tls: Option<&TlsAcceptor>,
+) -> Result<MaybeTlsStream<Socket>, LinkError> {
     let Socket::Tcp(tcp) = &stream else {
         return match tls {
             Some(tls) => Ok(tls.accept(stream, HANDSHAKE_TIMEOUT).await?.into()),
@@ -95,7 +103,8 @@ async fn negotiate_tls(stream: Socket, tls: Option<&TlsAcceptor>) -> Result<Mayb
             Ok(tls.accept(stream, HANDSHAKE_TIMEOUT).await?.into())
         }
         Some(_) => {
-            let reason = "this member's peer port has TLS; use a peer URL that starts with https://".to_owned();
+            let reason =
+                "this member's peer port has TLS; use a peer URL that starts with https://".to_owned();
             let mut plain = MaybeTlsStream::Plain(stream);
             let _ = with_handshake_timeout(async {
                 // Read the request first, so that closing does not reset the connection before the response
@@ -133,7 +142,9 @@ async fn serve_connection(
         authenticated = authenticate(state, stream, from, tls) => authenticated?,
         () = pending_slot.evicted() => return Err(LinkError::Displaced),
     };
-    let Some(AuthenticatedConnection { mut stream, mut buffer, hello }) = authenticated else { return Ok(()) };
+    let Some(AuthenticatedConnection { mut stream, mut buffer, hello }) = authenticated else {
+        return Ok(());
+    };
     drop(pending_slot);
     let Ok(_slot) = slots.try_acquire() else {
         return Err(LinkError::Rejected("too many peer connections are open".to_owned()));
@@ -178,13 +189,14 @@ async fn authenticate(
         (http.0)(HttpConnection { stream, buffered: buffer.freeze(), from }).await;
         return Ok(None);
     }
-    let hello = match Frame::decode(with_handshake_timeout(read_first_frame(&mut stream, &mut buffer)).await?)? {
-        Frame::Hello(hello) => hello,
-        Frame::JoinRequest(request) => {
-            return requests::serve_request(state, stream, &request).await.map(|()| None);
-        }
-        _ => return Err(LinkError::Rejected("the connection did not start with a handshake".to_owned())),
-    };
+    let hello =
+        match Frame::decode(with_handshake_timeout(read_first_frame(&mut stream, &mut buffer)).await?)? {
+            Frame::Hello(hello) => hello,
+            Frame::JoinRequest(request) => {
+                return requests::serve_request(state, stream, &request).await.map(|()| None);
+            }
+            _ => return Err(LinkError::Rejected("the connection did not start with a handshake".to_owned())),
+        };
     if hello.cluster.0 == 0 && hello.version == PROTOCOL_VERSION {
         return requests::send_member_list(state, stream).await.map(|()| None);
     }
@@ -210,7 +222,8 @@ async fn verify_identity(
     stream: &mut MaybeTlsStream<Socket>,
     buffer: &mut BytesMut,
 ) -> Result<(), LinkError> {
-    let Frame::Pass(pass) = Frame::decode(with_handshake_timeout(read_first_frame(stream, buffer)).await?)? else {
+    let Frame::Pass(pass) = Frame::decode(with_handshake_timeout(read_first_frame(stream, buffer)).await?)?
+    else {
         return Err(LinkError::Rejected(
             "the handshake is incomplete: a pass must follow the hello".to_owned(),
         ));
@@ -230,7 +243,12 @@ async fn admit(
     buffer: &mut BytesMut,
 ) -> Result<(), LinkError> {
     let (member, incarnation) = (hello.member, hello.incarnation);
-    let validation = handshake::validate_incoming(state.identity, &locked(&state.members), &locked(&state.provisional_peers), hello);
+    let validation = handshake::validate_incoming(
+        state.identity,
+        &locked(&state.members),
+        &locked(&state.provisional_peers),
+        hello,
+    );
     match validation {
         Ok(()) => {
             verify_identity(state, member, stream, buffer).await?;
@@ -350,7 +368,11 @@ enum AsyncListener {
     Tcp(TcpListener),
     Unix(
         UnixListener,
-        #[expect(dead_code, reason = "held so that the socket file is removed when the last listener is dropped")] Arc<SocketFile>,
+        #[expect(
+            dead_code,
+            reason = "held so that the socket file is removed when the last listener is dropped"
+        )]
+        Arc<SocketFile>,
     ),
 }
 
@@ -383,7 +405,8 @@ pub fn bind(plain: &[ListenAddress], tls: &PeerTls) -> std::io::Result<Vec<PeerL
             std::io::Error::new(error.kind(), format!("cannot listen for peers on {address}: {error}"))
         })
     };
-    let mut listeners = plain.iter().map(|address| open(address, None)).collect::<std::io::Result<Vec<_>>>()?;
+    let mut listeners =
+        plain.iter().map(|address| open(address, None)).collect::<std::io::Result<Vec<_>>>()?;
     for address in &tls.listen {
         let Some(acceptor) = &tls.acceptor else {
             let text = format!("listening for peers with TLS on {address} requires a certificate");

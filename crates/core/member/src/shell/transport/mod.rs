@@ -30,11 +30,11 @@ use bytes::Bytes;
 use quorate_ids::MemberId;
 use quorate_replica::MemberIdentity;
 use quorate_replica::frame::Priority;
-use quorate_replica::joining::{MembershipOffer, JoinRequest, JoinResponse};
+use quorate_replica::joining::{JoinRequest, JoinResponse, MembershipOffer};
 use quorate_replica::membership::{Member, MemberList};
 use quorate_replica::opening::ReplicaStages;
+use quorate_replica::peering::{PeerRegistry, PeerTokens};
 use quorate_replica::pipeline::LogInput;
-use quorate_replica::peering::{PeerTokens, PeerRegistry};
 use quorate_tls::TlsConnector;
 use tokio::runtime;
 use tokio::sync::{oneshot, watch};
@@ -49,13 +49,13 @@ use super::reachability::Reachability;
 use crate::config::Config;
 use crate::handle::MemberHandle;
 use crate::locks::locked;
+use crate::log_rate_limiter::LogRateLimiter;
 use crate::metrics::Metrics;
 use crate::metrics::peers::FrameCounters;
-use crate::log_rate_limiter::LogRateLimiter;
 
 pub use link::LinkError;
 pub use listening::{PeerListener, bind};
-pub use requests::{send_request, fetch_members};
+pub use requests::{fetch_members, send_request};
 
 /// The outgoing queues to one peer.
 struct PeerQueues {
@@ -218,7 +218,8 @@ impl Transport {
 
     /// Updates the provisional peers, which may connect before they are in the member list.
     pub fn set_provisional_peers(&self, provisional_peers: Vec<Member>) {
-        *locked(&self.state.provisional_peers) = provisional_peers.into_iter().map(|peer| (peer.id, peer)).collect();
+        *locked(&self.state.provisional_peers) =
+            provisional_peers.into_iter().map(|peer| (peer.id, peer)).collect();
         self.dial_all();
     }
 
@@ -255,11 +256,24 @@ impl Transport {
     fn dial(&self, member: &Member) -> PeerQueues {
         let reachability = Arc::new(Reachability::new(member.clone()));
         let (inbound_connections, inbound_watch) = watch::channel(0);
-        self.runtime.spawn(keep_probing(self.state.clone(), reachability.clone(), member.clone(), inbound_watch.clone()));
+        self.runtime.spawn(keep_probing(
+            self.state.clone(),
+            reachability.clone(),
+            member.clone(),
+            inbound_watch.clone(),
+        ));
         let by_priority = Priority::ALL.into_iter().map(|priority| {
             let (outgoing, frames) = outgoing();
-            let (state, reachability, inbound_connections) = (self.state.clone(), reachability.clone(), inbound_watch.clone());
-            self.runtime.spawn(keep_connected(state, reachability, member.clone(), priority, frames, inbound_connections));
+            let (state, reachability, inbound_connections) =
+                (self.state.clone(), reachability.clone(), inbound_watch.clone());
+            self.runtime.spawn(keep_connected(
+                state,
+                reachability,
+                member.clone(),
+                priority,
+                frames,
+                inbound_connections,
+            ));
             (priority, outgoing)
         });
         PeerQueues {

@@ -200,12 +200,16 @@ mod tests {
 
     #[test]
     fn frames_arrive_complete_and_in_order_when_socket_repeatedly_fills() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("the runtime starts");
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().build().expect("the runtime starts");
         // Use small socket buffers. By default the kernel would buffer everything that the receiver has not
         // read.
         let small_socket = || {
             let socket = TcpSocket::new_v4().expect("the socket is created");
-            socket.set_send_buffer_size(16 << 10).and(socket.set_recv_buffer_size(16 << 10)).expect("the buffer sizes can be set");
+            socket
+                .set_send_buffer_size(16 << 10)
+                .and(socket.set_recv_buffer_size(16 << 10))
+                .expect("the buffer sizes can be set");
             socket
         };
         let listener = {

@@ -7,18 +7,20 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorate_ids::{ClusterId, MemberIdentity, MemberId};
+use quorate_ids::{ClusterId, MemberId, MemberIdentity};
 use quorate_replica::frame::{Frame, Hello, Priority};
-use quorate_replica::joining::{JoiningMember, JoinRequest, JoinResponse};
+use quorate_replica::joining::{JoinRequest, JoinResponse, JoiningMember};
 use quorate_replica::membership::{Member, MemberList};
-use quorate_replica::pipeline::LogInput;
 use quorate_replica::peering::PeerToken;
 use quorate_replica::peering::handshake::HandshakeRejection;
-use quorate_tls::{TlsConnector, MaybeTlsStream};
+use quorate_replica::pipeline::LogInput;
+use quorate_tls::{MaybeTlsStream, TlsConnector};
 use tokio::sync::oneshot;
 
 use super::TransportState;
-use super::link::{HANDSHAKE_TIMEOUT, LinkError, connect, explain_tls_error, with_handshake_timeout, read_frame, write};
+use super::link::{
+    HANDSHAKE_TIMEOUT, LinkError, connect, explain_tls_error, read_frame, with_handshake_timeout, write,
+};
 use crate::locks::locked;
 use crate::socket::Socket;
 
@@ -27,7 +29,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends a request to the member at `url` and returns its response. Requires a Tokio runtime with timers and
 /// I/O enabled.
-pub async fn send_request(url: &str, tls: Option<&TlsConnector>, request: &JoinRequest) -> Result<JoinResponse, LinkError> {
+pub async fn send_request(
+    url: &str,
+    tls: Option<&TlsConnector>,
+    request: &JoinRequest,
+) -> Result<JoinResponse, LinkError> {
     match exchange(url, tls, Frame::JoinRequest(request.encode())).await? {
         Frame::JoinResponse(reply) => {
             JoinResponse::decode(&reply).map_err(|error| LinkError::Rejected(error.to_string()))
@@ -56,7 +62,9 @@ pub(super) async fn serve_request(
 ) -> Result<(), LinkError> {
     let reply = match JoinRequest::decode(request) {
         Ok(JoinRequest::Admit(joiner)) => admit(state, &joiner).await,
-        Ok(JoinRequest::VerifyToken { by, token: pass }) => JoinResponse::TokenVerified(locked(&state.passes).is_own(by, pass)),
+        Ok(JoinRequest::VerifyToken { by, token: pass }) => {
+            JoinResponse::TokenVerified(locked(&state.passes).is_own(by, pass))
+        }
         Ok(JoinRequest::Status { by, token: pass }) => member_status(state, by, pass).await,
         Ok(request) => forward_to_log_loop(state, request).await?,
         Err(error) => {
@@ -70,7 +78,11 @@ pub(super) async fn serve_request(
 
 /// Asks a member, at its addresses in the member list, whether `pass` is the token that it presents to this
 /// member.
-pub(super) async fn confirm_token(state: &TransportState, member: MemberId, pass: PeerToken) -> Result<(), HandshakeRejection> {
+pub(super) async fn confirm_token(
+    state: &TransportState,
+    member: MemberId,
+    pass: PeerToken,
+) -> Result<(), HandshakeRejection> {
     let peer = locked(&state.members).get(member).cloned();
     let peer = peer.or_else(|| locked(&state.provisional_peers).get(&member).cloned());
     let mut failure = "it has no peer URL".to_owned();
@@ -102,8 +114,12 @@ async fn admit(state: &TransportState, joiner: &JoiningMember) -> JoinResponse {
     handle.join(joiner).await.into()
 }
 
-async fn forward_to_log_loop(state: &TransportState, request: JoinRequest) -> Result<JoinResponse, LinkError> {
-    let is_admitting = state.handle.get().is_some_and(|handle| handle.shared.active_admissions.load(Ordering::Acquire) > 0);
+async fn forward_to_log_loop(
+    state: &TransportState,
+    request: JoinRequest,
+) -> Result<JoinResponse, LinkError> {
+    let is_admitting =
+        state.handle.get().is_some_and(|handle| handle.shared.active_admissions.load(Ordering::Acquire) > 0);
     let request_id = state.next_request_id.fetch_add(1, Ordering::Relaxed);
     let (sender, receiver) = oneshot::channel();
     locked(&state.pending_requests).insert(request_id, sender);
@@ -122,19 +138,29 @@ pub(super) async fn request_member_list(state: &TransportState, peer: Member) {
     for url in &peer.peer_urls {
         let round_trip = send_request(url, state.tls.as_deref(), &JoinRequest::Members);
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, round_trip).await {
-            Ok(Ok(JoinResponse::Members(response))) if response.cluster == state.identity.cluster && response.by == peer.id => {
-                state.log.inbox.force_push(LogInput::MembersReported { by: response.by, members: response.members });
+            Ok(Ok(JoinResponse::Members(response)))
+                if response.cluster == state.identity.cluster && response.by == peer.id =>
+            {
+                state
+                    .log
+                    .inbox
+                    .force_push(LogInput::MembersReported { by: response.by, members: response.members });
                 return;
             }
             Ok(Ok(_)) => tracing::debug!(member = %peer.id, url, "a different member responded at this URL"),
-            Ok(Err(error)) => tracing::debug!(member = %peer.id, url, %error, "cannot get the member list from a member"),
+            Ok(Err(error)) => {
+                tracing::debug!(member = %peer.id, url, %error, "cannot get the member list from a member")
+            }
             Err(_) => tracing::debug!(member = %peer.id, url, "the member list request timed out"),
         }
     }
 }
 
 /// Sends the member list to a joining member that has no cluster yet. It is not allowed to do anything else.
-pub(super) async fn send_member_list(state: &TransportState, mut stream: MaybeTlsStream<Socket>) -> Result<(), LinkError> {
+pub(super) async fn send_member_list(
+    state: &TransportState,
+    mut stream: MaybeTlsStream<Socket>,
+) -> Result<(), LinkError> {
     let list = locked(&state.members).encode();
     let response = Frame::Members { cluster: state.identity.cluster, list };
     with_handshake_timeout(write(&mut stream, &response.encode())).await

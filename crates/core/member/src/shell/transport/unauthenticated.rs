@@ -82,7 +82,8 @@ mod tests {
         let slots = UnauthenticatedSlots::default();
         let (flood, member) = (IpAddr::from([10, 0, 0, 9]), IpAddr::from([10, 0, 0, 1]));
         let mut first = slots.acquire(member);
-        let mut flooding: Vec<UnauthenticatedSlot> = (0..2 * UNAUTHENTICATED_MAX).map(|_| slots.acquire(flood)).collect();
+        let mut flooding: Vec<UnauthenticatedSlot> =
+            (0..2 * UNAUTHENTICATED_MAX).map(|_| slots.acquire(flood)).collect();
         assert_eq!(locked(&slots.0).occupied.len(), UNAUTHENTICATED_MAX);
         assert!(
             first.evicted.try_recv() == Err(oneshot::error::TryRecvError::Empty),

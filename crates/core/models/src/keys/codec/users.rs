@@ -7,8 +7,8 @@ use crate::accounts::{
     Access, FULL_NAME_BYTES_MAX, PERMISSION_KEY_BYTES_MAX, Permission, Role, SECRET_BYTES_MAX, User,
     UsersChange,
 };
+use crate::encoding::{put_bytes, put_optional, put_tag, put_text};
 use crate::keys::command::Command;
-use crate::encoding::{put_bytes, put_optional, put_text, put_tag};
 use crate::{AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AuthRevision};
 
 const PUT_USER: u8 = 1;

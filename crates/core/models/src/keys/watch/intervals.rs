@@ -73,7 +73,8 @@ impl IntervalTree {
 
     /// Removes a watcher and returns whether it was present.
     pub(super) fn remove(&mut self, start: &Bytes, end: &RangeEnd, id: WatchId) -> bool {
-        let (below, mut exact, above) = split(self.root.take(), &(start.clone(), IntervalEnd::from_range_end(end)));
+        let (below, mut exact, above) =
+            split(self.root.take(), &(start.clone(), IntervalEnd::from_range_end(end)));
         let removed = exact.as_mut().and_then(|node| {
             let index = node.watchers.iter().position(|watcher| *watcher == id)?;
             Some(node.watchers.swap_remove(index))

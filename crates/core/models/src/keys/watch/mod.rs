@@ -13,4 +13,4 @@ mod set;
 
 pub(super) use feed::event_bytes;
 pub use feed::{KeysFeed, REVISION_EVENTS_BYTES_MAX, RevisionEvents};
-pub use set::{WatchMatches, WatchId, WatchSet, Watcher};
+pub use set::{WatchId, WatchMatches, WatchSet, Watcher};

@@ -18,7 +18,7 @@ use super::feed::RevisionEvents;
 use super::intervals::IntervalTree;
 use crate::keys::command::RangeEnd;
 use crate::keys::history::HistoryResume;
-use crate::keys::result::{KeyEvent, EventKind};
+use crate::keys::result::{EventKind, KeyEvent};
 
 /// Identifies a watcher within its [`WatchSet`]. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -230,8 +230,9 @@ impl WatchSet {
         // split revision. A later call delivers everything to them.
         let is_eligible = |id: WatchId, state: &WatcherState| {
             let needed_revision = state.watcher.next_revision;
-            let joined_late =
-                part.as_ref().is_some_and(|part| needed_revision <= part.revision && !part.watchers.contains(&id));
+            let joined_late = part
+                .as_ref()
+                .is_some_and(|part| needed_revision <= part.revision && !part.watchers.contains(&id));
             !state.synced && needed_revision >= from.revision() && !joined_late
         };
         let mut matches = Vec::new();
@@ -263,7 +264,8 @@ impl WatchSet {
                 state.watcher.next_revision = revision;
             }
             let watchers: BTreeSet<_> = reached.into_iter().map(|(_, id)| id).collect();
-            self.part = (!watchers.is_empty()).then_some(PartialRevision { revision, watchers, resume: next });
+            self.part =
+                (!watchers.is_empty()).then_some(PartialRevision { revision, watchers, resume: next });
         }
         matches
     }
@@ -287,7 +289,11 @@ impl WatchSet {
         cancelled
     }
 
-    fn match_events(&self, events: &RevisionEvents, is_eligible: impl Fn(WatchId, &WatcherState) -> bool) -> WatchMatches {
+    fn match_events(
+        &self,
+        events: &RevisionEvents,
+        is_eligible: impl Fn(WatchId, &WatcherState) -> bool,
+    ) -> WatchMatches {
         let mut pairs = Vec::new();
         for (index, event) in events.events().iter().enumerate() {
             let index = u32::try_from(index).expect("a revision has fewer than 2^32 changes");

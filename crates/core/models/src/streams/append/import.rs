@@ -13,7 +13,7 @@ use super::{Appender, decode_row, encode_row};
 use crate::mutants::planted;
 use crate::streams::chain::absent_roots;
 use crate::streams::tables::{STREAMS_FREED, STREAMS_META};
-use crate::streams::{StreamsImport, ImportedEvent, AppendPart, AppendRejection, StreamsResult, TOMBSTONE};
+use crate::streams::{AppendPart, AppendRejection, ImportedEvent, StreamsImport, StreamsResult, TOMBSTONE};
 
 const KEY: &[u8] = b"import";
 /// An import that makes no progress for a week no longer blocks the reclamation of space.
@@ -40,7 +40,10 @@ impl Appender<'_> {
     pub fn import(mut self, import: &StreamsImport) -> StreamsResult {
         let number = import_progress(self.tables).number;
         if import.number != number && !planted!(ImportOutOfTurn) {
-            return StreamsResult::Rejected { part: AppendPart::Check(0), rejection: AppendRejection::WrongExpectedState(Some(number)) };
+            return StreamsResult::Rejected {
+                part: AppendPart::Check(0),
+                rejection: AppendRejection::WrongExpectedState(Some(number)),
+            };
         }
         for (index, imported) in import.events.iter().enumerate() {
             if let Err(rejection) = self.project_imported(imported) {

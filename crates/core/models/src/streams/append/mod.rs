@@ -10,10 +10,13 @@ use quorate_codec::put_varint;
 use quorate_ids::LogIndex;
 use quorate_store::{MissingLeaf, RecordOwners, Tables};
 
-use super::command::{AppendCommand, NewEvent, ExpectedState, StreamLimits, LimitsUpdate, AppendPart, AppendRejection, StreamsResult, StreamWrite};
-use super::query::{last_revision, find_by_revision};
+use super::command::{
+    AppendCommand, AppendPart, AppendRejection, ExpectedState, LimitsUpdate, NewEvent, StreamLimits,
+    StreamWrite, StreamsResult,
+};
+use super::query::{find_by_revision, last_revision};
 use super::reclaim::reclaimed_before;
-use super::rows::{EventRow, StreamsMeta, RecentEvent, StreamLink, StreamRow};
+use super::rows::{EventRow, RecentEvent, StreamLink, StreamRow, StreamsMeta};
 use super::tables::{EVENTS, EVENTS_RECENT, STREAMS, STREAMS_META};
 use super::uploads::UploadRef;
 use super::{RECENT_EVENTS, TOMBSTONE};
@@ -124,7 +127,11 @@ impl<'a> Appender<'a> {
 
     /// Validates and applies an append. If a leaf must be loaded first, nothing is changed and the next
     /// attempt resumes from `validated`.
-    pub fn append(mut self, append: &AppendCommand, validated: &mut AppendValidation) -> Result<StreamsResult, MissingLeaf> {
+    pub fn append(
+        mut self,
+        append: &AppendCommand,
+        validated: &mut AppendValidation,
+    ) -> Result<StreamsResult, MissingLeaf> {
         let unchanged = self.meta;
         self.streams = std::mem::take(&mut validated.projected);
         let early_result = self.validate_all(append, validated);
@@ -140,7 +147,11 @@ impl<'a> Appender<'a> {
     }
 
     /// Validates all checks and writes. Returns the final result if nothing is to be written.
-    fn validate_all(&mut self, append: &AppendCommand, validated: &mut AppendValidation) -> Result<Option<StreamsResult>, MissingLeaf> {
+    fn validate_all(
+        &mut self,
+        append: &AppendCommand,
+        validated: &mut AppendValidation,
+    ) -> Result<Option<StreamsResult>, MissingLeaf> {
         for (index, check) in append.checks.iter().enumerate().skip(validated.checks) {
             let row = stream(self.tables, &check.stream);
             if let Some(rejection) = check_expected_state(row.as_ref(), check.expected) {
@@ -150,7 +161,9 @@ impl<'a> Appender<'a> {
         }
         for (index, write) in append.writes.iter().enumerate().skip(validated.writes) {
             match self.validate_write(write, &mut validated.duplicate_prefix)? {
-                WriteValidation::Rejected(rejection) => return Ok(Some(StreamsResult::Rejected { part: AppendPart::Write(index), rejection })),
+                WriteValidation::Rejected(rejection) => {
+                    return Ok(Some(StreamsResult::Rejected { part: AppendPart::Write(index), rejection }));
+                }
                 WriteValidation::Duplicate(duplicate) => validated.duplicates.push(duplicate),
                 WriteValidation::New if append.writes.len() == 1 => {}
                 WriteValidation::New => self.project(write),
@@ -163,7 +176,8 @@ impl<'a> Appender<'a> {
         // Appends are atomic, so a true retry duplicates either all writes or none.
         if validated.duplicates.len() < append.writes.len() {
             let index = append.writes.len() - 1;
-            let rejection = AppendRejection::WrongExpectedState(self.last_revision(&append.writes[index].stream));
+            let rejection =
+                AppendRejection::WrongExpectedState(self.last_revision(&append.writes[index].stream));
             return Ok(Some(StreamsResult::Rejected { part: AppendPart::Write(index), rejection }));
         }
         Ok(Some(StreamsResult::Done {
@@ -207,7 +221,11 @@ impl<'a> Appender<'a> {
         self.streams.get_mut(name).expect("the row was just inserted")
     }
 
-    fn validate_write(&self, write: &StreamWrite, duplicate_prefix: &mut DuplicatePrefix) -> Result<WriteValidation, MissingLeaf> {
+    fn validate_write(
+        &self,
+        write: &StreamWrite,
+        duplicate_prefix: &mut DuplicatePrefix,
+    ) -> Result<WriteValidation, MissingLeaf> {
         let row = self.row(&write.stream);
         let row = row.as_ref();
         if row.is_some_and(|row| row.is_tombstoned) {
@@ -223,7 +241,11 @@ impl<'a> Appender<'a> {
             return Ok(WriteValidation::Rejected(rejection));
         }
         let is_soft_deleted = row.is_some_and(StreamRow::is_deleted);
-        Ok(if is_soft_deleted { WriteValidation::Rejected(AppendRejection::NeedsUndelete(last_revision(row))) } else { WriteValidation::New })
+        Ok(if is_soft_deleted {
+            WriteValidation::Rejected(AppendRejection::NeedsUndelete(last_revision(row)))
+        } else {
+            WriteValidation::New
+        })
     }
 
     /// Detects events that a client resends because it did not receive the result of an earlier attempt.
@@ -243,7 +265,9 @@ impl<'a> Appender<'a> {
         let Some(first) = first.filter(|first| *first < row.count && !planted!(AppendTwice)) else {
             return Ok(None);
         };
-        for (event, revision) in write.events[duplicate_prefix.events..].iter().zip(first + duplicate_prefix.events as u64..) {
+        for (event, revision) in
+            write.events[duplicate_prefix.events..].iter().zip(first + duplicate_prefix.events as u64..)
+        {
             let position = match self.recent(row, event) {
                 Some(recent) if recent.revision == revision => Some(recent.position),
                 _ => find_by_revision(self.tables, row, revision)?
@@ -251,10 +275,16 @@ impl<'a> Appender<'a> {
                     .map(|(position, _)| position),
             };
             match position {
-                Some(position) => *duplicate_prefix = DuplicatePrefix { events: duplicate_prefix.events + 1, position },
+                Some(position) => {
+                    *duplicate_prefix = DuplicatePrefix { events: duplicate_prefix.events + 1, position }
+                }
                 // The first event differs, so this is not a retry.
                 None if duplicate_prefix.events == 0 => return Ok(None),
-                None => return Ok(Some(WriteValidation::Rejected(AppendRejection::WrongExpectedState(row.count.checked_sub(1))))),
+                None => {
+                    return Ok(Some(WriteValidation::Rejected(AppendRejection::WrongExpectedState(
+                        row.count.checked_sub(1),
+                    ))));
+                }
             }
         }
         let revision = first + duplicate_prefix.events as u64 - 1;
@@ -321,7 +351,10 @@ impl<'a> Appender<'a> {
         };
         self.tables.remove(EVENTS_RECENT, &key);
         // A later event may have the same ID.
-        let indexed_position = self.tables.get(EVENTS_RECENT, &recent).map(|entry| decode_row::<RecentEvent>(entry.row).position);
+        let indexed_position = self
+            .tables
+            .get(EVENTS_RECENT, &recent)
+            .map(|entry| decode_row::<RecentEvent>(entry.row).position);
         if indexed_position == Some(position) {
             self.tables.remove(EVENTS_RECENT, &recent);
         }

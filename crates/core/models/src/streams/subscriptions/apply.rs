@@ -3,20 +3,23 @@
 use quorate_store::Tables;
 
 use super::command::{
-    SubscriptionStart, Dispatch, SubscriptionCommand, SubscriptionName, SubscriptionResult, DeliverySource, DeliveryOutcome, DeliveryPosition, SubscriptionSettings, NodeSession, Settlement,
+    DeliveryOutcome, DeliveryPosition, DeliverySource, Dispatch, NodeSession, Settlement,
+    SubscriptionCommand, SubscriptionName, SubscriptionResult, SubscriptionSettings, SubscriptionStart,
 };
-use super::deadlines::{SubscriptionDeadlines, DeadlineOwner};
+use super::deadlines::{DeadlineOwner, SubscriptionDeadlines};
 use super::query::{consumer as consumer_of, consumers, find, get_subscription, waiting};
 use super::rows::{
-    self, Consumer, SUBSCRIPTION_BYTES_MAX, PersistentSubscription, InFlightEvent, WaitingEvent, consumer_key, get, put, decode_consumer_key, remove,
-    waiting_key,
+    self, Consumer, InFlightEvent, PersistentSubscription, SUBSCRIPTION_BYTES_MAX, WaitingEvent,
+    consumer_key, decode_consumer_key, get, put, remove, waiting_key,
 };
 use super::{IN_FLIGHT_MAX, SESSION_NANOS};
 use crate::EntryTimestamps;
 use crate::mutants::planted;
 use crate::streams::append::{meta, put_meta};
 use crate::streams::query::{last_position, stream};
-use crate::streams::tables::{SUBSCRIPTIONS, SUBSCRIPTIONS_CONSUMERS, SUBSCRIPTIONS_SESSIONS, SUBSCRIPTIONS_WAITING};
+use crate::streams::tables::{
+    SUBSCRIPTIONS, SUBSCRIPTIONS_CONSUMERS, SUBSCRIPTIONS_SESSIONS, SUBSCRIPTIONS_WAITING,
+};
 
 /// The name of the stream of all events.
 const ALL: &str = "$all";
@@ -39,8 +42,12 @@ pub struct SubscriptionContext<'a> {
 impl SubscriptionContext<'_> {
     pub fn apply(&mut self, command: &SubscriptionCommand) -> SubscriptionResult {
         match command {
-            SubscriptionCommand::Create { subscription, settings, start } => self.create(subscription, settings, *start),
-            SubscriptionCommand::Update { subscription, settings, start } => self.update(subscription, settings, *start),
+            SubscriptionCommand::Create { subscription, settings, start } => {
+                self.create(subscription, settings, *start)
+            }
+            SubscriptionCommand::Update { subscription, settings, start } => {
+                self.update(subscription, settings, *start)
+            }
             SubscriptionCommand::Delete { subscription } => self.delete(subscription),
             SubscriptionCommand::Connect { subscription, session, capacity, description } => {
                 self.connect(subscription, *session, *capacity, description)
@@ -54,8 +61,12 @@ impl SubscriptionContext<'_> {
                 false => SubscriptionResult::NotFound,
             },
             SubscriptionCommand::Dispatch(dispatch) => self.dispatch(dispatch),
-            SubscriptionCommand::Settle { subscription, consumer, settled } => self.settle(*subscription, *consumer, settled),
-            SubscriptionCommand::Parked { subscription, positions } => self.mark_parked(*subscription, positions),
+            SubscriptionCommand::Settle { subscription, consumer, settled } => {
+                self.settle(*subscription, *consumer, settled)
+            }
+            SubscriptionCommand::Parked { subscription, positions } => {
+                self.mark_parked(*subscription, positions)
+            }
             SubscriptionCommand::Replay { subscription, until } => self.replay(subscription, *until),
             SubscriptionCommand::Expire { term } if *term == self.timestamps.term.0 => self.expire(),
             SubscriptionCommand::Expire { .. } => SubscriptionResult::Stale,
@@ -82,7 +93,12 @@ impl SubscriptionContext<'_> {
         meta.last_subscriber_number
     }
 
-    fn create(&mut self, name: &SubscriptionName, settings: &SubscriptionSettings, start: SubscriptionStart) -> SubscriptionResult {
+    fn create(
+        &mut self,
+        name: &SubscriptionName,
+        settings: &SubscriptionSettings,
+        start: SubscriptionStart,
+    ) -> SubscriptionResult {
         if !fits_size_limit(name, settings) {
             return SubscriptionResult::Stale;
         }
@@ -90,14 +106,28 @@ impl SubscriptionContext<'_> {
             return SubscriptionResult::Exists;
         }
         let next = [self.resolve_start(name, start), 0];
-        let subscription = PersistentSubscription { name: name.clone(), settings: settings.clone(), start, next, replayed: 0, settled: 0 };
+        let subscription = PersistentSubscription {
+            name: name.clone(),
+            settings: settings.clone(),
+            start,
+            next,
+            replayed: 0,
+            settled: 0,
+        };
         let number = self.new_number();
         self.put_subscription(number, &subscription);
         SubscriptionResult::Done
     }
 
-    fn update(&mut self, name: &SubscriptionName, settings: &SubscriptionSettings, start: SubscriptionStart) -> SubscriptionResult {
-        let Some((number, mut subscription)) = find(self.tables, name) else { return SubscriptionResult::NotFound };
+    fn update(
+        &mut self,
+        name: &SubscriptionName,
+        settings: &SubscriptionSettings,
+        start: SubscriptionStart,
+    ) -> SubscriptionResult {
+        let Some((number, mut subscription)) = find(self.tables, name) else {
+            return SubscriptionResult::NotFound;
+        };
         if !fits_size_limit(name, settings) {
             return SubscriptionResult::Stale;
         }
@@ -134,8 +164,16 @@ impl SubscriptionContext<'_> {
         }
     }
 
-    fn connect(&mut self, name: &SubscriptionName, session: NodeSession, capacity: u32, description: &str) -> SubscriptionResult {
-        let Some((number, subscription)) = find(self.tables, name) else { return SubscriptionResult::NotFound };
+    fn connect(
+        &mut self,
+        name: &SubscriptionName,
+        session: NodeSession,
+        capacity: u32,
+        description: &str,
+    ) -> SubscriptionResult {
+        let Some((number, subscription)) = find(self.tables, name) else {
+            return SubscriptionResult::NotFound;
+        };
         let consumers_max = subscription.settings.consumers_max as usize;
         if consumers_max > 0 && consumers(self.tables, number).len() >= consumers_max {
             return SubscriptionResult::Full;
@@ -167,23 +205,34 @@ impl SubscriptionContext<'_> {
 
     fn put_consumer(&mut self, (subscription, number): (u64, u64), before: Option<u64>, consumer: &Consumer) {
         put(self.tables, SUBSCRIPTIONS_CONSUMERS, &consumer_key(subscription, number), consumer);
-        self.deadlines.reschedule(DeadlineOwner::Consumer(subscription, number), before, consumer.next_deadline());
+        self.deadlines.reschedule(
+            DeadlineOwner::Consumer(subscription, number),
+            before,
+            consumer.next_deadline(),
+        );
     }
 
     /// Removes a consumer and queues its in-flight events for redelivery.
     fn leave(&mut self, subscription: u64, number: u64) {
         let Some(consumer) = consumer_of(self.tables, subscription, number) else { return };
         for held in &consumer.in_flight {
-            let waiting = WaitingEvent { retries: held.retries, park_reason: None, since: self.timestamps.index.0 };
+            let waiting =
+                WaitingEvent { retries: held.retries, park_reason: None, since: self.timestamps.index.0 };
             put(self.tables, SUBSCRIPTIONS_WAITING, &waiting_key(subscription, held.position), &waiting);
         }
-        self.deadlines.reschedule(DeadlineOwner::Consumer(subscription, number), consumer.next_deadline(), None);
+        self.deadlines.reschedule(
+            DeadlineOwner::Consumer(subscription, number),
+            consumer.next_deadline(),
+            None,
+        );
         remove(self.tables, SUBSCRIPTIONS_CONSUMERS, &consumer_key(subscription, number));
     }
 
     fn dispatch(&mut self, dispatch: &Dispatch) -> SubscriptionResult {
         let number = dispatch.subscription;
-        let Some(mut subscription) = get_subscription(self.tables, number) else { return SubscriptionResult::NotFound };
+        let Some(mut subscription) = get_subscription(self.tables, number) else {
+            return SubscriptionResult::NotFound;
+        };
         let moves_forward = dispatch.from.iter().zip(&dispatch.next).all(|(from, next)| from <= next);
         if subscription.next != dispatch.from || !moves_forward {
             return SubscriptionResult::Stale;
@@ -201,8 +250,10 @@ impl SubscriptionContext<'_> {
             let source = position.source as usize;
             let is_new = (dispatch.from[source]..dispatch.next[source]).contains(&position.offset);
             let key = waiting_key(number, position);
-            let waiting_row: Option<WaitingEvent> = if is_new { None } else { get(self.tables, SUBSCRIPTIONS_WAITING, &key) };
-            let is_deliverable = is_new || waiting_row.as_ref().is_some_and(|waiting_row| waiting_row.park_reason.is_none());
+            let waiting_row: Option<WaitingEvent> =
+                if is_new { None } else { get(self.tables, SUBSCRIPTIONS_WAITING, &key) };
+            let is_deliverable =
+                is_new || waiting_row.as_ref().is_some_and(|waiting_row| waiting_row.park_reason.is_none());
             if !is_deliverable || !seen.insert(position) {
                 return SubscriptionResult::Stale;
             }
@@ -221,7 +272,11 @@ impl SubscriptionContext<'_> {
             if !consumer.has_capacity() {
                 return SubscriptionResult::Stale;
             }
-            consumer.in_flight.push(InFlightEvent { position, retries: waiting_row.map_or(0, |waiting_row| waiting_row.retries), deadline: until });
+            consumer.in_flight.push(InFlightEvent {
+                position,
+                retries: waiting_row.map_or(0, |waiting_row| waiting_row.retries),
+                deadline: until,
+            });
             redelivered_keys.extend((!is_new).then_some(key));
         }
         for key in redelivered_keys {
@@ -236,15 +291,24 @@ impl SubscriptionContext<'_> {
     }
 
     /// Queues an unfinished event for redelivery or for parking.
-    fn requeue(&mut self, subscription: u64, settings: &SubscriptionSettings, held: InFlightEvent, park_reason: Option<String>) {
+    fn requeue(
+        &mut self,
+        subscription: u64,
+        settings: &SubscriptionSettings,
+        held: InFlightEvent,
+        park_reason: Option<String>,
+    ) {
         let tries = held.retries.saturating_add(1);
-        let park_reason = park_reason.or_else(|| (tries > settings.retries_max).then(|| "given too often".to_owned()));
+        let park_reason =
+            park_reason.or_else(|| (tries > settings.retries_max).then(|| "given too often".to_owned()));
         let waiting = WaitingEvent { retries: tries, park_reason, since: self.timestamps.index.0 };
         put(self.tables, SUBSCRIPTIONS_WAITING, &waiting_key(subscription, held.position), &waiting);
     }
 
     fn settle(&mut self, number: u64, consumer: u64, settled: &[Settlement]) -> SubscriptionResult {
-        let Some(mut subscription) = get_subscription(self.tables, number) else { return SubscriptionResult::NotFound };
+        let Some(mut subscription) = get_subscription(self.tables, number) else {
+            return SubscriptionResult::NotFound;
+        };
         let mut row = consumer_of(self.tables, number, consumer);
         let before = row.as_ref().and_then(Consumer::next_deadline);
         for Settlement { position, outcome } in settled {
@@ -272,7 +336,9 @@ impl SubscriptionContext<'_> {
                     }
                 }
                 DeliveryOutcome::Retry => self.requeue(number, &subscription.settings, held, None),
-                DeliveryOutcome::Park(reason) => self.requeue(number, &subscription.settings, held, Some(reason.clone())),
+                DeliveryOutcome::Park(reason) => {
+                    self.requeue(number, &subscription.settings, held, Some(reason.clone()))
+                }
             }
         }
         if let Some(row) = row {
@@ -294,7 +360,9 @@ impl SubscriptionContext<'_> {
     }
 
     fn replay(&mut self, name: &SubscriptionName, until: u64) -> SubscriptionResult {
-        let Some((number, mut subscription)) = find(self.tables, name) else { return SubscriptionResult::NotFound };
+        let Some((number, mut subscription)) = find(self.tables, name) else {
+            return SubscriptionResult::NotFound;
+        };
         subscription.replayed = subscription.replayed.max(until);
         self.put_subscription(number, &subscription);
         SubscriptionResult::Done
@@ -304,7 +372,9 @@ impl SubscriptionContext<'_> {
         let now = self.timestamps.cluster_time.0;
         for _ in 0..EXPIRED_MAX {
             match self.deadlines.first_expired(now) {
-                Some(DeadlineOwner::Consumer(subscription, consumer)) => self.expire_in_flight(subscription, consumer, now),
+                Some(DeadlineOwner::Consumer(subscription, consumer)) => {
+                    self.expire_in_flight(subscription, consumer, now)
+                }
                 Some(DeadlineOwner::Session(session)) => self.end_session(session),
                 None => break,
             }
@@ -320,7 +390,8 @@ impl SubscriptionContext<'_> {
         };
         let before = row.next_deadline();
         let is_late = |held: &InFlightEvent| held.deadline > 0 && held.deadline <= now;
-        let (late, held): (Vec<InFlightEvent>, Vec<InFlightEvent>) = row.in_flight.iter().copied().partition(is_late);
+        let (late, held): (Vec<InFlightEvent>, Vec<InFlightEvent>) =
+            row.in_flight.iter().copied().partition(is_late);
         row.in_flight = held;
         for held in late {
             self.requeue(number, &subscription.settings, held, None);

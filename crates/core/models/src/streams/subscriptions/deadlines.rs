@@ -27,7 +27,9 @@ impl SubscriptionDeadlines {
         let mut deadlines = BTreeSet::new();
         rows::scan(tables, SUBSCRIPTIONS_CONSUMERS, (b"", None), &mut |key, consumer: Consumer| {
             let (subscription, number) = decode_consumer_key(key);
-            deadlines.extend(consumer.next_deadline().map(|until| (until, DeadlineOwner::Consumer(subscription, number))));
+            deadlines.extend(
+                consumer.next_deadline().map(|until| (until, DeadlineOwner::Consumer(subscription, number))),
+            );
             ControlFlow::Continue(())
         });
         rows::scan(tables, SUBSCRIPTIONS_SESSIONS, (b"", None), &mut |session, until| {

@@ -21,11 +21,14 @@ mod rows;
 
 pub(super) use apply::SubscriptionContext;
 pub use command::{
-    SubscriptionStart, Dispatch, Delivery, SubscriptionCommand, SubscriptionName, SubscriptionResult, DeliverySource, DeliveryOutcome, DeliveryPosition, SubscriptionSettings, NodeSession, Settlement,
+    Delivery, DeliveryOutcome, DeliveryPosition, DeliverySource, Dispatch, NodeSession, Settlement,
+    SubscriptionCommand, SubscriptionName, SubscriptionResult, SubscriptionSettings, SubscriptionStart,
 };
 pub(super) use deadlines::SubscriptionDeadlines;
-pub use query::{checkpoint, consumer, consumers, find, first_consumer, get_subscription, list_subscriptions, waiting};
-pub use rows::{Consumer, SUBSCRIPTION_BYTES_MAX, PersistentSubscription, InFlightEvent, WaitingEvent};
+pub use query::{
+    checkpoint, consumer, consumers, find, first_consumer, get_subscription, list_subscriptions, waiting,
+};
+pub use rows::{Consumer, InFlightEvent, PersistentSubscription, SUBSCRIPTION_BYTES_MAX, WaitingEvent};
 
 /// How long a node's session lasts after it was renewed, in nanoseconds of cluster time.
 pub const SESSION_NANOS: u64 = 15_000_000_000;

@@ -5,8 +5,11 @@ use std::ops::ControlFlow;
 use quorate_store::{TableId, Tables};
 use serde::de::DeserializeOwned;
 
-use super::command::{SubscriptionName, DeliverySource, DeliveryPosition};
-use super::rows::{self, Consumer, PersistentSubscription, WaitingEvent, consumer_key, get, decode_consumer_key, decode_position};
+use super::command::{DeliveryPosition, DeliverySource, SubscriptionName};
+use super::rows::{
+    self, Consumer, PersistentSubscription, WaitingEvent, consumer_key, decode_consumer_key, decode_position,
+    get,
+};
 use crate::streams::tables::{SUBSCRIPTIONS, SUBSCRIPTIONS_CONSUMERS, SUBSCRIPTIONS_WAITING};
 
 /// Returns all persistent subscriptions with their numbers.
@@ -90,6 +93,9 @@ pub fn waiting(tables: &Tables, subscription: u64, max: usize) -> Vec<(DeliveryP
 pub fn checkpoint(tables: &Tables, number: u64, subscription: &PersistentSubscription) -> u64 {
     let held = consumers(tables, number).into_iter().flat_map(|(_, consumer)| consumer.in_flight);
     let waiting = waiting(tables, number, 1).into_iter().map(|(position, _)| position);
-    let unsettled = held.map(|held| held.position).chain(waiting).filter(|position| position.source == DeliverySource::Subscribed);
+    let unsettled = held
+        .map(|held| held.position)
+        .chain(waiting)
+        .filter(|position| position.source == DeliverySource::Subscribed);
     unsettled.map(|position| position.offset).chain([subscription.next[0]]).min().unwrap_or(0)
 }

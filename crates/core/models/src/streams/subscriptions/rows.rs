@@ -7,7 +7,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::IN_FLIGHT_MAX;
-use super::command::{SubscriptionStart, SubscriptionName, DeliverySource, DeliveryPosition, SubscriptionSettings, NodeSession};
+use super::command::{
+    DeliveryPosition, DeliverySource, NodeSession, SubscriptionName, SubscriptionSettings, SubscriptionStart,
+};
 use crate::streams::append::{decode_row, encode_row};
 
 /// The maximum size of one value, which may span several rows.
@@ -87,11 +89,16 @@ pub(super) fn consumer_key(subscription: u64, consumer: u64) -> [u8; 16] {
 
 /// Decodes the subscription number and consumer number from a key.
 pub(super) fn decode_consumer_key(key: [u8; 16]) -> (u64, u64) {
-    let number = |offset: usize| u64::from_be_bytes(key[offset..offset + 8].try_into().expect("the key has a fixed length"));
+    let number = |offset: usize| {
+        u64::from_be_bytes(key[offset..offset + 8].try_into().expect("the key has a fixed length"))
+    };
     (number(0), number(8))
 }
 
-pub(super) fn waiting_key(subscription: u64, DeliveryPosition { source, offset }: DeliveryPosition) -> [u8; 17] {
+pub(super) fn waiting_key(
+    subscription: u64,
+    DeliveryPosition { source, offset }: DeliveryPosition,
+) -> [u8; 17] {
     let mut key = [0; 17];
     key[..8].copy_from_slice(&subscription.to_be_bytes());
     key[8] = source as u8;
@@ -101,7 +108,14 @@ pub(super) fn waiting_key(subscription: u64, DeliveryPosition { source, offset }
 
 pub(super) fn decode_position(key: [u8; 17]) -> DeliveryPosition {
     let offset = u64::from_be_bytes(key[9..17].try_into().expect("the key has a fixed length"));
-    DeliveryPosition { source: if key[8] == DeliverySource::Subscribed as u8 { DeliverySource::Subscribed } else { DeliverySource::Parked }, offset }
+    DeliveryPosition {
+        source: if key[8] == DeliverySource::Subscribed as u8 {
+            DeliverySource::Subscribed
+        } else {
+            DeliverySource::Parked
+        },
+        offset,
+    }
 }
 
 /// Returns the key of continuation row `number` of a value. Continuation rows sort directly after the first

@@ -3,9 +3,9 @@
 use proptest::prelude::*;
 use quorate_ids::{ClusterTime, LogIndex, Term, WallTime};
 
-use super::super::{Command, Tree, NodeWrite};
+use super::super::{Command, NodeWrite, Tree};
 use super::*;
-use crate::{ApplyCursor, EntryTimestamps, ApplyStep};
+use crate::{ApplyCursor, ApplyStep, EntryTimestamps};
 
 struct TestTree {
     store: Store,

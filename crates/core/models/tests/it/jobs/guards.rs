@@ -3,7 +3,8 @@
 use quorate_models::SLICE_RECORDS_MAX;
 use quorate_models::jobs::tables::{JOBS_ATTEMPTS, JOBS_GRAPHS, JOBS_LOGS, JOBS_NONCES, JOBS_PROCESSES};
 use quorate_models::jobs::{
-    self, JobsAction, AssignAttempt, Resources, Nonce, ObjectNumber, JobsPolicy, JobsRejection, JobsResult, ProcessState, Selection,
+    self, AssignAttempt, JobsAction, JobsPolicy, JobsRejection, JobsResult, Nonce, ObjectNumber,
+    ProcessState, Resources, Selection,
 };
 
 use super::machine::{COLONY, JobsMachine, OWNER, SERVER, USER, executor, job, name};
@@ -22,8 +23,12 @@ fn set_space_limit(machine: &mut JobsMachine, bytes_max: u64) -> u64 {
 /// Runs the first waiting process, which leaves 10,000 bytes in an attribute and 10,000 in its outcome.
 fn run(machine: &mut JobsMachine, logs: usize) -> ObjectNumber {
     let (process, text) = (machine.assign(0).expect("a process is waiting"), "x".repeat(10_000));
-    (0..logs).for_each(|_| machine.apply_ok(executor(0), JobsAction::AddLog { process, message: "m".into() }));
-    machine.apply_ok(executor(0), JobsAction::AddAttribute { process, kind: 1, key: name("k"), value: text.clone() });
+    (0..logs)
+        .for_each(|_| machine.apply_ok(executor(0), JobsAction::AddLog { process, message: "m".into() }));
+    machine.apply_ok(
+        executor(0),
+        JobsAction::AddAttribute { process, kind: 1, key: name("k"), value: text.clone() },
+    );
     machine.succeed(0, process, &text);
     process
 }
@@ -51,15 +56,23 @@ fn oldest_history_is_removed_until_the_rest_fits() {
     assert_eq!(exist(&machine, [first, cancelled, second]), [false; 3]);
     assert_eq!(exist(&machine, [waiting, third, fourth]), [true; 3]);
     assert_eq!(machine.store.read().len(JOBS_LOGS), 2 * 2);
-    assert_eq!([0, 50_000].map(|max| set_space_limit(&mut machine, max)), [0, bytes], "recounting gives the same total");
-    machine.apply_ok(OWNER, JobsAction::RemoveProcesses(Selection::All { colony: name(COLONY), state: None }));
+    assert_eq!(
+        [0, 50_000].map(|max| set_space_limit(&mut machine, max)),
+        [0, bytes],
+        "recounting gives the same total"
+    );
+    machine
+        .apply_ok(OWNER, JobsAction::RemoveProcesses(Selection::All { colony: name(COLONY), state: None }));
     assert_eq!(set_space_limit(&mut machine, 50_000), 0);
 }
 
 #[test]
 fn space_limit_spares_open_workflows_and_unwritten_history() {
     let mut machine = JobsMachine::new(1);
-    machine.apply_stored(USER, JobsAction::SubmitGraph { colony: name(COLONY), jobs: vec![job("worker"), job("other")] });
+    machine.apply_stored(
+        USER,
+        JobsAction::SubmitGraph { colony: name(COLONY), jobs: vec![job("worker"), job("other")] },
+    );
     let needed = run(&mut machine, 0);
     machine.apply_ok(SERVER, JobsAction::SetPolicy(JobsPolicy { backlog_max: 10, ..JobsPolicy::default() }));
     let unwritten = closed(&mut machine, 1);
@@ -73,7 +86,8 @@ fn space_limit_spares_open_workflows_and_unwritten_history() {
 #[test]
 fn workflow_is_removed_completely_even_if_part_frees_enough() {
     let mut machine = JobsMachine::new(1);
-    machine.apply_stored(USER, JobsAction::SubmitGraph { colony: name(COLONY), jobs: vec![job("worker"); 2] });
+    machine
+        .apply_stored(USER, JobsAction::SubmitGraph { colony: name(COLONY), jobs: vec![job("worker"); 2] });
     run(&mut machine, 0);
     run(&mut machine, SLICE_RECORDS_MAX + 1);
     let bytes = set_space_limit(&mut machine, u64::MAX);
@@ -100,13 +114,23 @@ fn attempt_retried_after_another_strands_no_process() {
 fn nonce_is_accepted_once_and_evicted_when_old() {
     let mut machine = JobsMachine::new(0);
     let results = [(10, 1), (10, 1), (15, 2), (10, 3), (30, 4)].map(|(issued, attempt)| {
-        let nonce =
-            Nonce { issued, digest: [1; 16], attempt: AssignAttempt([attempt; 16]), forget_before: issued - 5 };
+        let nonce = Nonce {
+            issued,
+            digest: [1; 16],
+            attempt: AssignAttempt([attempt; 16]),
+            forget_before: issued - 5,
+        };
         machine.apply(USER, JobsAction::UseNonce(nonce))
     });
     assert_eq!(
         results,
-        [JobsResult::Done, JobsResult::Done, JobsResult::Done, JobsResult::Rejected(JobsRejection::Replayed), JobsResult::Done]
+        [
+            JobsResult::Done,
+            JobsResult::Done,
+            JobsResult::Done,
+            JobsResult::Rejected(JobsRejection::Replayed),
+            JobsResult::Done
+        ]
     );
     let tables = machine.store.read();
     assert_eq!(tables.len(JOBS_NONCES), 1);

@@ -7,10 +7,10 @@ use quorate_ids::{
     ClusterId, ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, RequestOrigin, Term, WallTime,
 };
 use quorate_models::jobs::{
-    self, JobsAction, Command, JobsEvent, Identity, JobSpec, Jobs, ProcessLimits, Name, Resources, ObjectNumber, Placement, Process,
-    JobsResult, Salt, ProcessState, JobsTimer,
+    self, Command, Identity, JobSpec, Jobs, JobsAction, JobsEvent, JobsResult, JobsTimer, Name, ObjectNumber,
+    Placement, Process, ProcessLimits, ProcessState, Resources, Salt,
 };
-use quorate_models::{ApplyCursor, LeaderState as _, Model as _, EntryTimestamps, ApplyStep};
+use quorate_models::{ApplyCursor, ApplyStep, EntryTimestamps, LeaderState as _, Model as _};
 use quorate_store::{CheckpointMeta, Store, StoreConfig, Unpaced};
 
 const IDENTITY: quorate_store::MemberIdentity =
@@ -60,7 +60,10 @@ impl JobsMachine {
         machine.apply_ok(SERVER, JobsAction::Bootstrap { salt: Salt([9; 16]) });
         machine.apply_stored(SERVER, JobsAction::AddColony { name: name(COLONY), id: OWNER });
         let user = jobs::User { name: name("u"), id: USER, ..jobs::User::default() };
-        machine.apply_stored(OWNER, JobsAction::AddUser { colony: name(COLONY), user, document: Default::default() });
+        machine.apply_stored(
+            OWNER,
+            JobsAction::AddUser { colony: name(COLONY), user, document: Default::default() },
+        );
         for index in 0..executors {
             machine.add_executor(&format!("e{index}"), executor(index), "worker");
         }
@@ -75,7 +78,10 @@ impl JobsMachine {
             OWNER,
             JobsAction::AddExecutor { colony: colony.clone(), executor, document: Default::default() },
         );
-        self.apply_ok(OWNER, JobsAction::SetExecutorApproval { colony, name: name(executor_name), approved: true });
+        self.apply_ok(
+            OWNER,
+            JobsAction::SetExecutorApproval { colony, name: name(executor_name), approved: true },
+        );
     }
 
     fn timestamps(&self) -> EntryTimestamps {
@@ -90,7 +96,11 @@ impl JobsMachine {
     pub fn apply(&mut self, sender: Identity, action: JobsAction) -> JobsResult {
         let command = Box::new(Command { sender, action });
         let encoded = jobs::encode(&command);
-        assert_eq!(jobs::decode(&encoded).as_ref(), Ok(&*command), "a command must round-trip through its encoding");
+        assert_eq!(
+            jobs::decode(&encoded).as_ref(),
+            Ok(&*command),
+            "a command must round-trip through its encoding"
+        );
         self.log_index += 1;
         let timestamps = self.timestamps();
         let mut cursor = ApplyCursor::default();
@@ -103,7 +113,9 @@ impl JobsMachine {
                 ApplyStep::NeedBodies(bodies) => {
                     assert!(!bodies.is_empty(), "a request for bodies must not be empty");
                     for location in bodies {
-                        cursor.loaded.insert(location, self.store.load(location).expect("the body is readable"));
+                        cursor
+                            .loaded
+                            .insert(location, self.store.load(location).expect("the body is readable"));
                     }
                 }
             }
@@ -111,7 +123,13 @@ impl JobsMachine {
         self.jobs.publish(&result, &self.feed);
         let now = Monotonic(timestamps.cluster_time.0);
         self.timer.on_log_applied(&self.store, timestamps.cluster_time, now);
-        self.timer.on_command_applied(&command, &result, (Term(1), timestamps.cluster_time), now, &mut Vec::<(RequestOrigin, _)>::new());
+        self.timer.on_command_applied(
+            &command,
+            &result,
+            (Term(1), timestamps.cluster_time),
+            now,
+            &mut Vec::<(RequestOrigin, _)>::new(),
+        );
         result
     }
 
@@ -136,7 +154,9 @@ impl JobsMachine {
             self.seconds += 1;
             let timestamps = self.timestamps();
             let now = Monotonic(timestamps.cluster_time.0);
-            while let Some(command) = self.timer.next_due_command(&self.jobs, Term(1), now, timestamps.wall_time) {
+            while let Some(command) =
+                self.timer.next_due_command(&self.jobs, Term(1), now, timestamps.wall_time)
+            {
                 let command = jobs::decode(&command).expect("the leader's command decodes");
                 self.apply(command.sender, command.action);
             }

@@ -1,9 +1,12 @@
 //! Tests of the history backlog, executor leases and imports.
 
-use quorate_models::jobs::import::{ImportBatch, ImportItem, ImportedProcess, ImportedObject, ProcessTimes, progress};
+use quorate_models::jobs::import::{
+    ImportBatch, ImportItem, ImportedObject, ImportedProcess, ProcessTimes, progress,
+};
 use quorate_models::jobs::tables::{JOBS_ALIASES, JOBS_LOGS, JOBS_PROCESSES};
 use quorate_models::jobs::{
-    self, JobsAction, AccessDenied, HistoryItem, GraphBody, ObjectId, JobSpec, JobsPolicy, JobsRejection, JobsResult, JobsSettings, ProcessState,
+    self, AccessDenied, GraphBody, HistoryItem, JobSpec, JobsAction, JobsPolicy, JobsRejection, JobsResult,
+    JobsSettings, ObjectId, ProcessState,
 };
 
 use super::machine::{COLONY, JobsMachine, OWNER, SERVER, executor, job, name};
@@ -27,8 +30,12 @@ fn row_counts(machine: &JobsMachine) -> [u64; 2] {
 
 #[test]
 fn retention_spares_objects_not_yet_in_the_history() {
-    let mut machine = machine_with_policy(JobsPolicy { backlog_max: 10, logs_max: 10, ..JobsPolicy::default() });
-    machine.apply_ok(SERVER, JobsAction::Configure(JobsSettings { retention_secs: 1, ..JobsSettings::default() }));
+    let mut machine =
+        machine_with_policy(JobsPolicy { backlog_max: 10, logs_max: 10, ..JobsPolicy::default() });
+    machine.apply_ok(
+        SERVER,
+        JobsAction::Configure(JobsSettings { retention_secs: 1, ..JobsSettings::default() }),
+    );
     let process = machine.submit(job("worker"));
     machine.assign(0);
     machine.succeed(0, process, "[]");
@@ -43,7 +50,8 @@ fn retention_spares_objects_not_yet_in_the_history() {
 
 #[test]
 fn full_backlog_and_logs_drop_their_oldest_entries() {
-    let mut machine = machine_with_policy(JobsPolicy { backlog_max: 2, logs_max: 3, ..JobsPolicy::default() });
+    let mut machine =
+        machine_with_policy(JobsPolicy { backlog_max: 2, logs_max: 3, ..JobsPolicy::default() });
     let process = machine.submit(job("worker"));
     machine.assign(0);
     machine.apply_ok(executor(0), JobsAction::AddLog { process, message: "first".into() });
@@ -89,10 +97,14 @@ fn imported_workflow_continues_with_its_ids_and_is_imported_once() {
         member(2, ProcessState::Running, &[2]),
         member(3, ProcessState::Successful, &[]),
     ];
-    let object = ImportedObject::Graph { initiator: GraphBody::default(), times: ProcessTimes::default(), members };
+    let object =
+        ImportedObject::Graph { initiator: GraphBody::default(), times: ProcessTimes::default(), members };
     let item = Some(ImportItem { colony: name(COLONY), id: Some(ObjectId([9; 32])), object });
     let batch = |after, item| JobsAction::Import(ImportBatch { source: name("s"), after, items: vec![item] });
-    assert_eq!(machine.apply(OWNER, batch(0, None)), JobsResult::Rejected(AccessDenied::NotServerOwner.into()));
+    assert_eq!(
+        machine.apply(OWNER, batch(0, None)),
+        JobsResult::Rejected(AccessDenied::NotServerOwner.into())
+    );
     machine.apply_ok(SERVER, batch(0, None));
     machine.apply_ok(SERVER, batch(1, item.clone()));
     assert_eq!(machine.apply(SERVER, batch(1, item)), JobsResult::Rejected(JobsRejection::OutOfSequence));

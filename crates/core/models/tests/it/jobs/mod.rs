@@ -2,8 +2,8 @@
 
 mod guards;
 mod machine;
+mod maintenance;
 mod processes;
 mod random;
 mod recurring;
-mod maintenance;
 mod workflows;

@@ -1,8 +1,9 @@
 //! Tests of how processes are assigned, closed and removed.
 
 use quorate_models::jobs::{
-    JobsAction, AssignAttempt, AccessDenied, Executor, JobsEventKind, Identity, JobSpec, ProcessLimits, Resources, NewBlueprint, ObjectNumber, ProcessOutcome,
-    JobsRejection, JobsResult, JobsSettings, ProcessState, Selection,
+    AccessDenied, AssignAttempt, Executor, Identity, JobSpec, JobsAction, JobsEventKind, JobsRejection,
+    JobsResult, JobsSettings, NewBlueprint, ObjectNumber, ProcessLimits, ProcessOutcome, ProcessState,
+    Resources, Selection,
 };
 
 use super::machine::{COLONY, JobsMachine, OWNER, SERVER, USER, executor, job, name};
@@ -54,9 +55,12 @@ fn assignment_respects_named_executors_locations_and_resources() {
         ..Executor::default()
     };
     let document = Default::default();
-    machine.apply_stored(OWNER, JobsAction::AddExecutor { colony: colony.clone(), executor: local, document });
     machine
-        .apply_ok(OWNER, JobsAction::SetExecutorApproval { colony: colony.clone(), name: name("there"), approved: true });
+        .apply_stored(OWNER, JobsAction::AddExecutor { colony: colony.clone(), executor: local, document });
+    machine.apply_ok(
+        OWNER,
+        JobsAction::SetExecutorApproval { colony: colony.clone(), name: name("there"), approved: true },
+    );
     let named = machine.submit(JobSpec { executors: vec![name("e1"), name("there")], ..job("worker") });
     let mut at_home = job("worker");
     at_home.placement.location = name("HOME");
@@ -98,7 +102,10 @@ fn only_the_executor_that_runs_a_process_closes_it_and_only_once() {
     }
     machine.apply_ok(executor(0), close(false));
     machine.apply_ok(executor(0), close(false));
-    assert_eq!(machine.apply(executor(0), close(true)), JobsResult::Rejected(JobsRejection::Closed(ProcessState::Successful)));
+    assert_eq!(
+        machine.apply(executor(0), close(true)),
+        JobsResult::Rejected(JobsRejection::Closed(ProcessState::Successful))
+    );
 }
 
 #[test]
@@ -117,7 +124,10 @@ fn timed_out_process_is_retried_and_eventually_fails() {
     let process = machine.submit(JobSpec { limits, ..job("nobody") });
     machine.advance_secs(6);
     assert_eq!(machine.state(process), ProcessState::Failed);
-    assert!(quorate_models::jobs::outcome(&machine.store.read(), process).is_some(), "the outcome records the reason");
+    assert!(
+        quorate_models::jobs::outcome(&machine.store.read(), process).is_some(),
+        "the outcome records the reason"
+    );
 }
 
 #[test]
@@ -127,7 +137,11 @@ fn paused_colony_assigns_no_work_until_resumed() {
     let pause = |paused| JobsAction::Pause { colony: name(COLONY), paused };
     assert_eq!(machine.apply(USER, pause(true)), JobsResult::Rejected(AccessDenied::NotColonyOwner.into()));
     machine.apply_stored(OWNER, pause(true));
-    let assign = JobsAction::Assign { colony: name(COLONY), attempt: AssignAttempt::default(), offer: Resources::default() };
+    let assign = JobsAction::Assign {
+        colony: name(COLONY),
+        attempt: AssignAttempt::default(),
+        offer: Resources::default(),
+    };
     assert_eq!(machine.apply(executor(0), assign), JobsResult::Paused);
     machine.apply_stored(OWNER, pause(false));
     assert_eq!(machine.assign(0), Some(process));
@@ -141,14 +155,24 @@ fn removed_executor_loses_its_processes_and_idle_one_becomes_stale() {
     machine.apply_ok(OWNER, JobsAction::RemoveExecutor { colony: name(COLONY), name: name("e0") });
     assert_eq!((machine.state(process), machine.process(process).retries), (ProcessState::Waiting, 0));
     assert_eq!(machine.assign(1), Some(process));
-    machine.apply_ok(SERVER, JobsAction::Configure(JobsSettings { stale_after_secs: 100, ..JobsSettings::default() }));
+    machine.apply_ok(
+        SERVER,
+        JobsAction::Configure(JobsSettings { stale_after_secs: 100, ..JobsSettings::default() }),
+    );
     machine.advance_secs(200);
     // An executor that is running a process never becomes stale.
     assert_eq!(machine.state(process), ProcessState::Running);
     machine.succeed(1, process, "");
     machine.advance_secs(70);
-    let assign = JobsAction::Assign { colony: name(COLONY), attempt: AssignAttempt::default(), offer: Resources::default() };
-    assert_eq!(machine.apply(executor(1), assign), JobsResult::Rejected(AccessDenied::NotMember(name(COLONY)).into()));
+    let assign = JobsAction::Assign {
+        colony: name(COLONY),
+        attempt: AssignAttempt::default(),
+        offer: Resources::default(),
+    };
+    assert_eq!(
+        machine.apply(executor(1), assign),
+        JobsResult::Rejected(AccessDenied::NotMember(name(COLONY)).into())
+    );
 }
 
 #[test]
@@ -156,15 +180,25 @@ fn removal_leaves_no_rows_or_bodies() {
     let mut machine = JobsMachine::new(1);
     let (rows, bytes) = (machine.rows(), machine.live_bytes());
     for number in 0..20 {
-        let process =
-            machine.submit(JobSpec { channels: vec![name("c")], executors: vec![name("e0")], ..job("worker") });
+        let process = machine.submit(JobSpec {
+            channels: vec![name("c")],
+            executors: vec![name("e0")],
+            ..job("worker")
+        });
         machine.assign(0).expect("a process is waiting");
         machine.apply_ok(executor(0), JobsAction::AddLog { process, message: "on my way".to_owned() });
         let (key, value) = (name("k"), "v".to_owned());
         machine.apply_ok(executor(0), JobsAction::AddAttribute { process, kind: 1, key, value });
         let payload = b"hello".to_vec();
         let kind = name("data");
-        let append = JobsAction::AppendToChannel { process, channel: name("c"), sequence: 1, in_reply_to: 0, kind, payload };
+        let append = JobsAction::AppendToChannel {
+            process,
+            channel: name("c"),
+            sequence: 1,
+            in_reply_to: 0,
+            kind,
+            payload,
+        };
         machine.apply_ok(USER, append);
         match number % 3 {
             0 => machine.succeed(0, process, "[1]"),
@@ -176,7 +210,8 @@ fn removal_leaves_no_rows_or_bodies() {
         }
     }
     machine.checkpoint();
-    machine.apply_ok(OWNER, JobsAction::RemoveProcesses(Selection::All { colony: name(COLONY), state: None }));
+    machine
+        .apply_ok(OWNER, JobsAction::RemoveProcesses(Selection::All { colony: name(COLONY), state: None }));
     // Channels are removed automatically after a delay.
     machine.advance_secs(601);
     assert_eq!((machine.rows(), machine.live_bytes()), (rows, bytes));
@@ -201,7 +236,10 @@ fn a_cluster_has_one_owner() {
 #[test]
 fn retention_removes_old_closed_processes() {
     let mut machine = JobsMachine::new(1);
-    machine.apply_ok(SERVER, JobsAction::Configure(JobsSettings { retention_secs: 50, ..JobsSettings::default() }));
+    machine.apply_ok(
+        SERVER,
+        JobsAction::Configure(JobsSettings { retention_secs: 50, ..JobsSettings::default() }),
+    );
     let old = machine.submit(job("worker"));
     machine.assign(0).expect("a process is waiting");
     machine.succeed(0, old, "[1]");
@@ -217,7 +255,8 @@ fn retention_removes_old_closed_processes() {
 #[test]
 fn closed_process_limit_removes_entire_workflows() {
     let mut machine = JobsMachine::new(1);
-    machine.apply_ok(SERVER, JobsAction::Configure(JobsSettings { closed_max: 3, ..JobsSettings::default() }));
+    machine
+        .apply_ok(SERVER, JobsAction::Configure(JobsSettings { closed_max: 3, ..JobsSettings::default() }));
     let graph = JobsAction::SubmitGraph { colony: name(COLONY), jobs: vec![job("worker"); 2] };
     let graph = machine.apply_stored(USER, graph);
     let single: Vec<ObjectNumber> = (0..5).map(|_| machine.submit(job("worker"))).collect();
@@ -229,9 +268,13 @@ fn closed_process_limit_removes_entire_workflows() {
     machine.advance_secs(61);
     let tables = machine.store.read();
     assert!(quorate_models::jobs::get_graph(&tables, graph).is_none());
-    let remaining = single.iter().filter(|number| quorate_models::jobs::get_process(&tables, **number).is_some());
+    let remaining =
+        single.iter().filter(|number| quorate_models::jobs::get_process(&tables, **number).is_some());
     assert_eq!(remaining.collect::<Vec<_>>(), single[2..].iter().collect::<Vec<_>>());
-    assert!(quorate_models::jobs::get_process(&tables, cancelled).is_some(), "the limit applies to each state separately");
+    assert!(
+        quorate_models::jobs::get_process(&tables, cancelled).is_some(),
+        "the limit applies to each state separately"
+    );
 }
 
 #[test]
@@ -253,7 +296,10 @@ fn open_process_limit_is_enforced() {
         cron: None,
         job: Some(job("worker")),
     };
-    assert_eq!(machine.apply(USER, JobsAction::AddBlueprint(blueprint)), JobsResult::Rejected(JobsRejection::ColonyFull(2)));
+    assert_eq!(
+        machine.apply(USER, JobsAction::AddBlueprint(blueprint)),
+        JobsResult::Rejected(JobsRejection::ColonyFull(2))
+    );
     machine.succeed(0, first, "[]");
     machine.apply_stored(USER, one_more);
 }

@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use proptest::prelude::*;
-use quorate_models::jobs::tables::{JOBS_DEADLINES, JOBS_QUEUES, JOBS_LISTS, JOBS_PROCESSES};
-use quorate_models::jobs::{JobsAction, JobSpec, ProcessLimits, ObjectNumber, Process, JobsResult, ProcessState, Selection};
+use quorate_models::jobs::tables::{JOBS_DEADLINES, JOBS_LISTS, JOBS_PROCESSES, JOBS_QUEUES};
+use quorate_models::jobs::{
+    JobSpec, JobsAction, JobsResult, ObjectNumber, Process, ProcessLimits, ProcessState, Selection,
+};
 
 use super::machine::{COLONY, JobsMachine, OWNER, USER, executor, job, name};
 
@@ -51,7 +53,8 @@ fn processes(machine: &JobsMachine) -> BTreeMap<ObjectNumber, Process> {
 
 fn apply_step(machine: &mut JobsMachine, step: &TestStep, assigned: &mut BTreeMap<ObjectNumber, u8>) {
     let all = processes(machine);
-    let pick = |choice: usize| all.keys().nth(choice % all.len().max(1)).copied().unwrap_or(ObjectNumber(9999));
+    let pick =
+        |choice: usize| all.keys().nth(choice % all.len().max(1)).copied().unwrap_or(ObjectNumber(9999));
     match step {
         TestStep::Submit { named, run_secs } => {
             let executors = if *named { vec![name("e0"), name("e1")] } else { Vec::new() };
@@ -63,20 +66,29 @@ fn apply_step(machine: &mut JobsMachine, step: &TestStep, assigned: &mut BTreeMa
                 let parents = if *chained && index > 0 { vec![index as u32 - 1] } else { Vec::new() };
                 JobSpec { parents, ..job("worker") }
             });
-            machine.apply_stored(USER, JobsAction::SubmitGraph { colony: name(COLONY), jobs: jobs.collect() });
+            machine
+                .apply_stored(USER, JobsAction::SubmitGraph { colony: name(COLONY), jobs: jobs.collect() });
         }
         TestStep::Assign(choice) => {
             let attempt = quorate_models::jobs::AssignAttempt(u128::from(machine.log_index).to_le_bytes());
             let assign = JobsAction::Assign { colony: name(COLONY), attempt, offer: Default::default() };
             if let JobsResult::Assigned(process) = machine.apply(executor(*choice), assign) {
-                assert_eq!(all[&process].state, ProcessState::Waiting, "an assigned process must have been waiting");
+                assert_eq!(
+                    all[&process].state,
+                    ProcessState::Waiting,
+                    "an assigned process must have been waiting"
+                );
                 assert_eq!(assigned.insert(process, *choice), None, "a process must not be assigned twice");
             }
         }
         TestStep::Close { choice, fails } => {
             let running: Vec<_> = assigned.iter().map(|(process, choice)| (*process, *choice)).collect();
             if let Some((process, choice)) = running.get(choice % running.len().max(1)) {
-                if *fails { machine.fail(*choice, *process) } else { machine.succeed(*choice, *process, "[7]") }
+                if *fails {
+                    machine.fail(*choice, *process)
+                } else {
+                    machine.succeed(*choice, *process, "[7]")
+                }
             }
         }
         TestStep::Cancel(choice) => drop(machine.apply(USER, JobsAction::Cancel { process: pick(*choice) })),
@@ -93,7 +105,8 @@ fn apply_step(machine: &mut JobsMachine, step: &TestStep, assigned: &mut BTreeMa
     }
     // Timeouts, cancellations and removals take processes away from their executors.
     let all = processes(machine);
-    assigned.retain(|process, _| all.get(process).is_some_and(|process| process.state == ProcessState::Running));
+    assigned
+        .retain(|process, _| all.get(process).is_some_and(|process| process.state == ProcessState::Running));
 }
 
 fn check(machine: &JobsMachine, assigned: &BTreeMap<ObjectNumber, u8>) {
@@ -106,11 +119,17 @@ fn check(machine: &JobsMachine, assigned: &BTreeMap<ObjectNumber, u8>) {
         .collect();
     assert_eq!(running, assigned.keys().copied().collect(), "every running process must have an executor");
     let graphs = tables.len(quorate_models::jobs::tables::JOBS_GRAPHS);
-    assert_eq!(tables.len(JOBS_LISTS), all.len() as u64 + graphs, "each process and workflow must be in exactly one list");
+    assert_eq!(
+        tables.len(JOBS_LISTS),
+        all.len() as u64 + graphs,
+        "each process and workflow must be in exactly one list"
+    );
     let ready = all.values().filter(|process| process.is_ready()).count();
     let mut waiting = BTreeSet::new();
     tables.scan(JOBS_QUEUES, b"", None, &mut |key, _| {
-        let number = ObjectNumber(u64::from_be_bytes(key[key.len() - 8..].try_into().expect("the number has eight bytes")));
+        let number = ObjectNumber(u64::from_be_bytes(
+            key[key.len() - 8..].try_into().expect("the number has eight bytes"),
+        ));
         assert!(all[&number].is_ready(), "only ready processes may be queued");
         waiting.insert(number);
         ControlFlow::Continue(())

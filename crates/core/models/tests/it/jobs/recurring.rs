@@ -1,8 +1,8 @@
 //! Tests of crons and generators.
 
 use quorate_models::jobs::{
-    JobsAction, Command, ListFilter, NewCron, NewGenerator, ObjectNumber, WorkflowTemplate, Schedule, ProcessState, ProcessBody, find,
-    visit_graphs, members_of_graph, process_and_body,
+    Command, JobsAction, ListFilter, NewCron, NewGenerator, ObjectNumber, ProcessBody, ProcessState,
+    Schedule, WorkflowTemplate, find, members_of_graph, process_and_body, visit_graphs,
 };
 
 use super::machine::{COLONY, JobsMachine, OWNER, USER, job, name};
@@ -20,8 +20,9 @@ fn cron(every_secs: u32, waits_for_previous: bool) -> NewCron {
 
 fn graphs(machine: &JobsMachine) -> Vec<ObjectNumber> {
     let tables = machine.store.read();
-    let colony =
-        find::<quorate_models::jobs::Colony>(&tables, ObjectNumber(0), b"\x04mine").expect("the colony exists").number;
+    let colony = find::<quorate_models::jobs::Colony>(&tables, ObjectNumber(0), b"\x04mine")
+        .expect("the colony exists")
+        .number;
     let mut all = Vec::new();
     for state in ProcessState::ALL {
         visit_graphs(&tables, &ListFilter::all(colony, state), |graph| {

@@ -2,8 +2,8 @@
 
 use quorate_models::SLICE_RECORDS_MAX;
 use quorate_models::jobs::{
-    JobsAction, NewChild, JobSpec, ObjectNumber, JobsRejection, JobsResult, ProcessState, Selection, get_graph, members_of_graph,
-    parents_and_children,
+    JobSpec, JobsAction, JobsRejection, JobsResult, NewChild, ObjectNumber, ProcessState, Selection,
+    get_graph, members_of_graph, parents_and_children,
 };
 
 use super::machine::{COLONY, JobsMachine, OWNER, USER, executor, job, name};
@@ -63,9 +63,13 @@ fn failure_fails_waiting_processes_and_keeps_finished_ones() {
 fn children_are_added_while_a_workflow_runs() {
     let mut machine = JobsMachine::new(1);
     let (graph, [a, b, c, _]) = diamond(&mut machine);
-    let child =
-        |insert, before| JobsAction::AddChild(NewChild { graph, parent: a, before, insert, job: job("worker") });
-    assert_eq!(machine.apply(executor(0), child(true, None)), JobsResult::Rejected(JobsRejection::NotAssigned));
+    let child = |insert, before| {
+        JobsAction::AddChild(NewChild { graph, parent: a, before, insert, job: job("worker") })
+    };
+    assert_eq!(
+        machine.apply(executor(0), child(true, None)),
+        JobsResult::Rejected(JobsRejection::NotAssigned)
+    );
     machine.assign(0).expect("the root is ready");
     let between = machine.apply_stored(executor(0), child(true, None));
     let relations = |machine: &JobsMachine, process| parents_and_children(&machine.store.read(), process);
@@ -87,7 +91,10 @@ fn workflow_is_cancelled_and_removed_as_a_unit() {
     let rows = machine.rows();
     let (graph, [a, b, ..]) = diamond(&mut machine);
     machine.assign(0).expect("the root is ready");
-    assert_eq!(machine.apply(USER, JobsAction::Cancel { process: b }), JobsResult::Rejected(JobsRejection::InGraph));
+    assert_eq!(
+        machine.apply(USER, JobsAction::Cancel { process: b }),
+        JobsResult::Rejected(JobsRejection::InGraph)
+    );
     let remove = |process| JobsAction::RemoveProcesses(Selection::One(process));
     assert_eq!(machine.apply(USER, remove(b)), JobsResult::Rejected(JobsRejection::InGraph));
     assert_eq!(
@@ -95,11 +102,16 @@ fn workflow_is_cancelled_and_removed_as_a_unit() {
         JobsResult::Rejected(JobsRejection::Running)
     );
     machine.apply_ok(USER, JobsAction::CancelGraph { graph });
-    assert_eq!((state(&machine, graph), machine.state(a)), (ProcessState::Cancelled, ProcessState::Cancelled));
+    assert_eq!(
+        (state(&machine, graph), machine.state(a)),
+        (ProcessState::Cancelled, ProcessState::Cancelled)
+    );
     machine.apply_ok(USER, JobsAction::RemoveGraphs(Selection::One(graph)));
     diamond(&mut machine);
-    machine
-        .apply_ok(OWNER, JobsAction::RemoveGraphs(Selection::All { colony: name(COLONY), state: Some(ProcessState::Waiting) }));
+    machine.apply_ok(
+        OWNER,
+        JobsAction::RemoveGraphs(Selection::All { colony: name(COLONY), state: Some(ProcessState::Waiting) }),
+    );
     assert_eq!(machine.rows(), rows);
 }
 
@@ -116,8 +128,10 @@ fn removal_over_several_slices_leaves_no_rows() {
         machine.apply_ok(executor(0), JobsAction::AddLog { process, message: "m".into() });
     }
     machine.fail(0, process);
-    machine
-        .apply_ok(OWNER, JobsAction::RemoveGraphs(Selection::All { colony: name(COLONY), state: Some(ProcessState::Failed) }));
+    machine.apply_ok(
+        OWNER,
+        JobsAction::RemoveGraphs(Selection::All { colony: name(COLONY), state: Some(ProcessState::Failed) }),
+    );
     assert_eq!(machine.rows(), rows);
 
     let executors = (0..=SLICE_RECORDS_MAX).map(|item| name(&format!("{item:04}"))).collect();

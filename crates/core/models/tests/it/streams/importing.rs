@@ -1,16 +1,28 @@
 //! Tests that imported events keep their revisions and times.
 
-use quorate_models::streams::{StreamsImport, ImportedEvent, TOMBSTONE, import_progress};
+use quorate_models::streams::{ImportedEvent, StreamsImport, TOMBSTONE, import_progress};
 
 use super::*;
 
 fn imported(stream: &str, revision: u64) -> ImportedEvent {
     let (event, virtual_streams_if_new) = (event(revision), vec![name("$streams")]);
-    ImportedEvent { stream: name(stream), revision, created: 7, event, virtual_streams_if_new, metadata_for: None }
+    ImportedEvent {
+        stream: name(stream),
+        revision,
+        created: 7,
+        event,
+        virtual_streams_if_new,
+        metadata_for: None,
+    }
 }
 
 fn import(number: u64, is_last: bool, events: impl IntoIterator<Item = ImportedEvent>) -> Command {
-    Command::Import(StreamsImport { number, bookmark: name("here"), is_last, events: events.into_iter().collect() })
+    Command::Import(StreamsImport {
+        number,
+        bookmark: name("here"),
+        is_last,
+        events: events.into_iter().collect(),
+    })
 }
 
 #[test]
@@ -38,7 +50,12 @@ fn import_batch_is_atomic_and_applied_once() {
     let first = import(0, false, [imported("a", 0), imported("b", TOMBSTONE)]);
     assert!(matches!(machine.apply(&first), StreamsResult::Done { position: 2, .. }));
     let second_batch = |event| import(1, true, [imported("c", 0), event]);
-    for invalid in [first, second_batch(imported("a", 0)), second_batch(imported("b", 0)), second_batch(imported("c", 0))] {
+    for invalid in [
+        first,
+        second_batch(imported("a", 0)),
+        second_batch(imported("b", 0)),
+        second_batch(imported("c", 0)),
+    ] {
         assert!(matches!(machine.apply(&invalid), StreamsResult::Rejected { .. }));
     }
     let progress = import_progress(&machine.store.read());
@@ -51,11 +68,18 @@ fn import_batch_is_atomic_and_applied_once() {
 fn events_hidden_by_old_metadata_are_retained_until_the_import_ends() {
     let mut machine = StreamsMachine::new();
     let with_max_count = |revision, max_count| ImportedEvent {
-        metadata_for: Some(LimitsUpdate { stream: name("a"), limits: StreamLimits { max_count, ..StreamLimits::default() } }),
+        metadata_for: Some(LimitsUpdate {
+            stream: name("a"),
+            limits: StreamLimits { max_count, ..StreamLimits::default() },
+        }),
         ..imported("$$a", revision)
     };
     let reclaim = Command::Reclaim { term: Term(0), from: name("") };
-    machine.apply(&import(0, false, (0..9).map(|revision| imported("a", revision)).chain([with_max_count(0, 1)])));
+    machine.apply(&import(
+        0,
+        false,
+        (0..9).map(|revision| imported("a", revision)).chain([with_max_count(0, 1)]),
+    ));
     assert!(matches!(machine.apply(&reclaim), StreamsResult::Reclaimed { events: 0, expires: true, .. }));
     machine.apply(&import(1, true, [with_max_count(1, 7)]));
     assert!(matches!(machine.apply(&reclaim), StreamsResult::Reclaimed { events: 2, .. }));

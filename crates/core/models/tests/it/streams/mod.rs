@@ -1,8 +1,8 @@
 //! Tests of the streams model: expected states, duplicate detection, and reads from the paged events table.
 
-mod subscription_reference;
 mod importing;
 mod reference;
+mod subscription_reference;
 mod uploading;
 
 use std::collections::BTreeSet;
@@ -12,15 +12,16 @@ use bytes::Bytes;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterId, ClusterTime, Incarnation, LogIndex, MemberId, Term, WallTime};
 use quorate_models::streams::subscriptions::{
-    self, SubscriptionStart, Dispatch, Delivery, SubscriptionCommand, SubscriptionName, SubscriptionResult, DeliverySource, DeliveryOutcome, DeliveryPosition as Slot, SubscriptionSettings,
-    Settlement,
+    self, Delivery, DeliveryOutcome, DeliveryPosition as Slot, DeliverySource, Dispatch, Settlement,
+    SubscriptionCommand, SubscriptionName, SubscriptionResult, SubscriptionSettings, SubscriptionStart,
 };
 use quorate_models::streams::{
-    AppendCommand, StreamCheck, Command, DELETED, NewEvent, ExpectedState, StreamLimits, LimitsUpdate, AppendPart, EventBody, AppendRejection, StreamsResult,
-    Streams, StreamWrite, read_all, decode, encode, read_stream, stream,
+    AppendCommand, AppendPart, AppendRejection, Command, DELETED, EventBody, ExpectedState, LimitsUpdate,
+    NewEvent, StreamCheck, StreamLimits, StreamWrite, Streams, StreamsResult, decode, encode, read_all,
+    read_stream, stream,
 };
-use quorate_models::{ApplyCursor, Model as _, EntryTimestamps, ApplyStep, tables_larger_than_memory};
-use quorate_store::{CheckpointMeta, MissingLeaf, FoldStep, Store, StoreConfig, Tables, Unpaced};
+use quorate_models::{ApplyCursor, ApplyStep, EntryTimestamps, Model as _, tables_larger_than_memory};
+use quorate_store::{CheckpointMeta, FoldStep, MissingLeaf, Store, StoreConfig, Tables, Unpaced};
 
 const IDENTITY: quorate_store::MemberIdentity =
     quorate_store::MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
@@ -107,7 +108,9 @@ impl StreamsMachine {
         };
         let expected = match command {
             Command::Subscription(command) => {
-                StreamsResult::Subscription(self.subscriptions.apply(command, &timestamps, |source| self.reference.end_of(source)))
+                StreamsResult::Subscription(
+                    self.subscriptions.apply(command, &timestamps, |source| self.reference.end_of(source)),
+                )
             }
             command => self.reference.apply(command, &timestamps),
         };
@@ -151,7 +154,8 @@ impl StreamsMachine {
         let streams = self.reference.streams.iter().map(|(name, stream)| {
             (name, stream.events.iter().map(|(_, position)| *position).collect::<Vec<_>>())
         });
-        let virtual_streams = self.reference.virtual_streams.iter().map(|(name, positions)| (name, positions.clone()));
+        let virtual_streams =
+            self.reference.virtual_streams.iter().map(|(name, positions)| (name, positions.clone()));
         // Virtual streams retain the first event of each stream, for its name.
         let firsts: BTreeSet<u64> = self
             .reference
@@ -162,7 +166,8 @@ impl StreamsMachine {
             .collect();
         let removed_from_virtual: BTreeSet<u64> = removed.difference(&firsts).copied().collect();
         let streams = streams.map(|(name, positions)| (name, positions, &removed));
-        let virtual_streams = virtual_streams.map(|(name, positions)| (name, positions, &removed_from_virtual));
+        let virtual_streams =
+            virtual_streams.map(|(name, positions)| (name, positions, &removed_from_virtual));
         for (name, positions, removed) in streams.chain(virtual_streams) {
             let row = stream(&self.store.read(), name).expect("the stream exists");
             assert_eq!(row.count, positions.len() as u64);
@@ -217,7 +222,10 @@ fn expected_state_is_validated_before_anything_is_written() {
     );
     // An append writes to all of its streams or to none.
     let two = |expected| vec![write("b", ExpectedState::NoStream, [4]), write("a", expected, [5])];
-    assert_eq!(machine.append(two(ExpectedState::Revision(7))), rejected(1, AppendRejection::WrongExpectedState(Some(2))));
+    assert_eq!(
+        machine.append(two(ExpectedState::Revision(7))),
+        rejected(1, AppendRejection::WrongExpectedState(Some(2)))
+    );
     assert!(stream(&machine.store.read(), b"b").is_none());
     assert_eq!(
         machine.append(two(ExpectedState::Revision(2))),
@@ -229,7 +237,10 @@ fn expected_state_is_validated_before_anything_is_written() {
     };
     assert_eq!(
         machine.apply(&Command::Append(checked)),
-        StreamsResult::Rejected { part: AppendPart::Check(0), rejection: AppendRejection::WrongExpectedState(Some(3)) }
+        StreamsResult::Rejected {
+            part: AppendPart::Check(0),
+            rejection: AppendRejection::WrongExpectedState(Some(3))
+        }
     );
     machine.assert_matches_reference();
 }
@@ -239,19 +250,26 @@ fn soft_deleted_stream_can_continue_but_tombstoned_one_cannot() {
     let mut machine = StreamsMachine::new();
     machine.append(vec![write("a", ExpectedState::Any, 1..=2)]);
     let metadata = |id, before| StreamWrite {
-        metadata_for: Some(LimitsUpdate { stream: name("a"), limits: StreamLimits { truncate_before: before, ..StreamLimits::default() } }),
+        metadata_for: Some(LimitsUpdate {
+            stream: name("a"),
+            limits: StreamLimits { truncate_before: before, ..StreamLimits::default() },
+        }),
         ..write("$$a", ExpectedState::Any, [id])
     };
     machine.append(vec![metadata(3, DELETED)]);
     assert!(stream(&machine.store.read(), b"a").expect("the stream has a row").visible().is_empty());
-    let needs_undelete = StreamsResult::Rejected { part: AppendPart::Write(0), rejection: AppendRejection::NeedsUndelete(Some(1)) };
+    let needs_undelete = StreamsResult::Rejected {
+        part: AppendPart::Write(0),
+        rejection: AppendRejection::NeedsUndelete(Some(1)),
+    };
     assert_eq!(machine.append(vec![write("a", ExpectedState::Any, [4])]), needs_undelete);
     let done = machine.append(vec![metadata(5, 2), write("a", ExpectedState::Revision(1), [4])]);
     assert_eq!(done, StreamsResult::Done { position: 5, revisions: vec![Some(1), Some(2)] });
     assert_eq!(stream(&machine.store.read(), b"a").expect("the stream exists").visible(), 2..3);
     let end = Command::Tombstone { stream: name("a"), expected: ExpectedState::Any, event: event(6) };
     assert!(matches!(machine.apply(&end), StreamsResult::Done { .. }));
-    let removed = StreamsResult::Rejected { part: AppendPart::Write(0), rejection: AppendRejection::Tombstoned };
+    let removed =
+        StreamsResult::Rejected { part: AppendPart::Write(0), rejection: AppendRejection::Tombstoned };
     assert_eq!(machine.append(vec![write("a", ExpectedState::Any, [7])]), removed);
 }
 
@@ -278,7 +296,11 @@ fn random_appends_match_the_reference_in_memory_and_on_disk() {
         }
         if round % 50 == 49 {
             let before = machine.reference.end_of(&stream).saturating_sub(draw(20));
-            let limits = StreamLimits { truncate_before: before, max_count: draw(3) * 10, max_age_secs: draw(2) * 1000 };
+            let limits = StreamLimits {
+                truncate_before: before,
+                max_count: draw(3) * 10,
+                max_age_secs: draw(2) * 1000,
+            };
             writes = vec![StreamWrite {
                 metadata_for: Some(LimitsUpdate { stream: name(&stream), limits }),
                 ..write("$$s", ExpectedState::Any, [])
@@ -312,7 +334,9 @@ fn unreadable_events_are_reclaimed_permanently() {
     let mut reclaimed_count = 0;
     while let Some(next) = from {
         match machine.apply(&Command::Reclaim { term: Term(0), from: next }) {
-            StreamsResult::Reclaimed { next, events, .. } => (from, reclaimed_count) = (next, reclaimed_count + events),
+            StreamsResult::Reclaimed { next, events, .. } => {
+                (from, reclaimed_count) = (next, reclaimed_count + events)
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -350,12 +374,20 @@ fn event_stays_with_one_consumer_until_settled() {
         other => panic!("{other:?}"),
     };
     let settings = SubscriptionSettings { retries_max: 1, ..SubscriptionSettings::default() };
-    let create = SubscriptionCommand::Create { subscription: subscription("g"), settings, start: SubscriptionStart::At(0) };
+    let create = SubscriptionCommand::Create {
+        subscription: subscription("g"),
+        settings,
+        start: SubscriptionStart::At(0),
+    };
     assert_eq!(send(create.clone()), SubscriptionResult::Done);
     assert_eq!(send(create), SubscriptionResult::Exists);
     let mut connect = || {
-        let connect =
-            SubscriptionCommand::Connect { subscription: subscription("g"), session: [1; 16], capacity: 2, description: String::new() };
+        let connect = SubscriptionCommand::Connect {
+            subscription: subscription("g"),
+            session: [1; 16],
+            capacity: 2,
+            description: String::new(),
+        };
         match send(connect) {
             SubscriptionResult::Connected { subscription, consumer } => (subscription, consumer),
             other => panic!("{other:?}"),
@@ -363,9 +395,16 @@ fn event_stays_with_one_consumer_until_settled() {
     };
     let ((number, first), (_, second)) = (connect(), connect());
     let dispatch = |from, next, deliveries: &[(u64, u64)]| {
-        let deliveries =
-            deliveries.iter().map(|(at, consumer)| Delivery { position: source_position(*at), consumer: *consumer }).collect();
-        SubscriptionCommand::Dispatch(Dispatch { subscription: number, from: [from, 0], next: [next, 0], deliveries })
+        let deliveries = deliveries
+            .iter()
+            .map(|(at, consumer)| Delivery { position: source_position(*at), consumer: *consumer })
+            .collect();
+        SubscriptionCommand::Dispatch(Dispatch {
+            subscription: number,
+            from: [from, 0],
+            next: [next, 0],
+            deliveries,
+        })
     };
     assert_eq!(send(dispatch(0, 3, &[(0, first), (1, second), (2, first)])), SubscriptionResult::Done);
     // These are stale: another dispatch came first, the consumer has no capacity for a third event, and an
@@ -385,8 +424,15 @@ fn event_stays_with_one_consumer_until_settled() {
     send(settle(first, 1, DeliveryOutcome::Retry));
     assert_eq!(send(dispatch(3, 3, &[(1, first)])), SubscriptionResult::Stale);
     assert_eq!(send(dispatch(3, 3, &[(0, first)])), SubscriptionResult::Stale, "the event is settled");
-    assert_eq!(send(SubscriptionCommand::Leave { consumers: vec![(number, first)] }), SubscriptionResult::Done);
-    assert_eq!(send(dispatch(3, 3, &[(2, second)])), SubscriptionResult::Done, "other consumers receive its in-flight events");
+    assert_eq!(
+        send(SubscriptionCommand::Leave { consumers: vec![(number, first)] }),
+        SubscriptionResult::Done
+    );
+    assert_eq!(
+        send(dispatch(3, 3, &[(2, second)])),
+        SubscriptionResult::Done,
+        "other consumers receive its in-flight events"
+    );
 }
 
 #[test]
@@ -408,19 +454,29 @@ fn large_consumers_and_subscriptions_span_several_rows() {
         (send(create(vec![7; 10_000])), send(create(Vec::new()))),
         (SubscriptionResult::Done, SubscriptionResult::Exists)
     );
-    let connect =
-        SubscriptionCommand::Connect { subscription: long.clone(), session: [1; 16], capacity: 4000, description: String::new() };
-    let SubscriptionResult::Connected { subscription: number, consumer } = send(connect) else { panic!("expected the consumer to connect") };
+    let connect = SubscriptionCommand::Connect {
+        subscription: long.clone(),
+        session: [1; 16],
+        capacity: 4000,
+        description: String::new(),
+    };
+    let SubscriptionResult::Connected { subscription: number, consumer } = send(connect) else {
+        panic!("expected the consumer to connect")
+    };
     let deliveries = (0..4000).map(|at| Delivery { position: source_position(at), consumer }).collect();
     let dispatch = Dispatch { subscription: number, from: [0, 0], next: [4000, 0], deliveries };
     assert_eq!(send(SubscriptionCommand::Dispatch(dispatch)), SubscriptionResult::Done);
     let settled = |range: std::ops::Range<u64>| SubscriptionCommand::Settle {
         subscription: number,
         consumer,
-        settled: range.map(|at| Settlement { position: source_position(at), outcome: DeliveryOutcome::Ack }).collect(),
+        settled: range
+            .map(|at| Settlement { position: source_position(at), outcome: DeliveryOutcome::Ack })
+            .collect(),
     };
     assert_eq!(send(settled(0..3999)), SubscriptionResult::Done);
-    let in_flight = |machine: &StreamsMachine| subscriptions::consumers(&machine.store.read(), number)[0].1.in_flight.len();
+    let in_flight = |machine: &StreamsMachine| {
+        subscriptions::consumers(&machine.store.read(), number)[0].1.in_flight.len()
+    };
     assert_eq!(in_flight(&machine), 1);
     machine.streams = Streams::open(&machine.store.read());
     assert_eq!(
@@ -454,24 +510,44 @@ fn random_subscription_commands_match_the_reference() {
             consumers_max: 5,
             ..SubscriptionSettings::default()
         };
-        let next = |machine: &StreamsMachine| machine.subscriptions.subscriptions.get(&number).map_or([0, 0], |subscription| subscription.next);
+        let next = |machine: &StreamsMachine| {
+            machine.subscriptions.subscriptions.get(&number).map_or([0, 0], |subscription| subscription.next)
+        };
         let command = match draw(40) {
-            0 => SubscriptionCommand::Create { subscription: name, settings, start: SubscriptionStart::At(draw(3)) },
-            1 if draw(4) == 0 => SubscriptionCommand::Update { subscription: name, settings, start: SubscriptionStart::At(draw(3)) },
+            0 => SubscriptionCommand::Create {
+                subscription: name,
+                settings,
+                start: SubscriptionStart::At(draw(3)),
+            },
+            1 if draw(4) == 0 => SubscriptionCommand::Update {
+                subscription: name,
+                settings,
+                start: SubscriptionStart::At(draw(3)),
+            },
             2 if draw(9) == 0 => SubscriptionCommand::Delete { subscription: name },
             3..6 => {
                 let (session, capacity) = ([draw(3) as u8; 16], 1 + draw(4) as u32);
-                SubscriptionCommand::Connect { subscription: name, session, capacity, description: String::new() }
+                SubscriptionCommand::Connect {
+                    subscription: name,
+                    session,
+                    capacity,
+                    description: String::new(),
+                }
             }
             6 => SubscriptionCommand::Leave { consumers: vec![(number, consumer)] },
             7..9 => SubscriptionCommand::Renew { session: [draw(3) as u8; 16] },
             9..24 => {
                 let from = next(&machine);
                 let to = from[0] + draw(3);
-                let deliveries =
-                    (0..draw(3)).map(|_| Delivery { position: source_position(to.saturating_sub(draw(5))), consumer });
+                let deliveries = (0..draw(3))
+                    .map(|_| Delivery { position: source_position(to.saturating_sub(draw(5))), consumer });
                 let deliveries = deliveries.collect();
-                SubscriptionCommand::Dispatch(Dispatch { subscription: number, from, next: [to, from[1]], deliveries })
+                SubscriptionCommand::Dispatch(Dispatch {
+                    subscription: number,
+                    from,
+                    next: [to, from[1]],
+                    deliveries,
+                })
             }
             24..36 => {
                 let outcome = match draw(4) {
@@ -479,11 +555,16 @@ fn random_subscription_commands_match_the_reference() {
                     1 => DeliveryOutcome::Park("bad".to_owned()),
                     _ => DeliveryOutcome::Ack,
                 };
-                let settled =
-                    vec![Settlement { position: source_position(next(&machine)[0].saturating_sub(draw(6))), outcome }];
+                let settled = vec![Settlement {
+                    position: source_position(next(&machine)[0].saturating_sub(draw(6))),
+                    outcome,
+                }];
                 SubscriptionCommand::Settle { subscription: number, consumer, settled }
             }
-            36 => SubscriptionCommand::Parked { subscription: number, positions: vec![source_position(draw(20))] },
+            36 => SubscriptionCommand::Parked {
+                subscription: number,
+                positions: vec![source_position(draw(20))],
+            },
             _ => SubscriptionCommand::Expire { term: 0 },
         };
         if let StreamsResult::Subscription(SubscriptionResult::Connected { subscription, consumer }) =
@@ -497,7 +578,9 @@ fn random_subscription_commands_match_the_reference() {
     // Check that the tables account for every unsettled event.
     let tables = machine.store.read();
     for (number, subscription) in &machine.subscriptions.subscriptions {
-        let in_flight = subscriptions::consumers(&tables, *number).into_iter().map(|(_, consumer)| consumer.in_flight.len());
+        let in_flight = subscriptions::consumers(&tables, *number)
+            .into_iter()
+            .map(|(_, consumer)| consumer.in_flight.len());
         let waiting = subscriptions::waiting(&tables, *number, usize::MAX).len();
         assert_eq!(in_flight.sum::<usize>() + waiting, subscription.events.len());
     }
@@ -509,14 +592,18 @@ fn command_that_reads_more_leaves_than_are_cached_terminates() {
     for index in 0..100 {
         let stream_name = format!("s{index}");
         // By the end, only the first stream's event has exceeded its maximum age.
-        let limits = StreamLimits { max_age_secs: if index == 0 { 1 } else { 1000 }, ..StreamLimits::default() };
+        let limits =
+            StreamLimits { max_age_secs: if index == 0 { 1 } else { 1000 }, ..StreamLimits::default() };
         let metadata = StreamWrite {
             metadata_for: Some(LimitsUpdate { stream: name(&stream_name), limits }),
             ..write(&stream_name, ExpectedState::Any, [0])
         };
         // All these events have the same ID, so the index of recent events cannot locate them.
-        let again =
-            write("again", if index == 0 { ExpectedState::NoStream } else { ExpectedState::Revision(index - 1) }, [0]);
+        let again = write(
+            "again",
+            if index == 0 { ExpectedState::NoStream } else { ExpectedState::Revision(index - 1) },
+            [0],
+        );
         machine.append(vec![metadata, again, write("between", ExpectedState::Any, ids.by_ref().take(200))]);
     }
     machine.checkpoint();
@@ -526,7 +613,9 @@ fn command_that_reads_more_leaves_than_are_cached_terminates() {
     let batched = vec![write("again", ExpectedState::NoStream, [0; 100])];
     let singly = (0..99).map(|after| write("again", ExpectedState::Revision(after), [0])).collect();
     for writes in [batched, singly] {
-        let StreamsResult::Done { revisions, .. } = machine.append(writes) else { panic!("expected the events to be recognized as duplicates") };
+        let StreamsResult::Done { revisions, .. } = machine.append(writes) else {
+            panic!("expected the events to be recognized as duplicates")
+        };
         assert_eq!(revisions.last(), Some(&Some(99)));
     }
 }

@@ -8,8 +8,9 @@ use quorate_ids::LogIndex;
 use quorate_models::EntryTimestamps;
 use quorate_models::staged::{BLOBS_MAX, IDLE_TIMEOUT_NANOS};
 use quorate_models::streams::{
-    AppendCommand, Command, DELETED, EVENTS_PER_COMMAND, EventId, ExpectedState, IMPORT_TIMEOUT_NANOS, StreamsImport, StreamLimits,
-    LimitsUpdate, AppendPart, AppendRejection, StreamsResult, STREAMS_PER_COMMAND, TOMBSTONE, UploadCommand, UploadResult, StreamWrite,
+    AppendCommand, AppendPart, AppendRejection, Command, DELETED, EVENTS_PER_COMMAND, EventId, ExpectedState,
+    IMPORT_TIMEOUT_NANOS, LimitsUpdate, STREAMS_PER_COMMAND, StreamLimits, StreamWrite, StreamsImport,
+    StreamsResult, TOMBSTONE, UploadCommand, UploadResult,
 };
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -52,7 +53,10 @@ fn last(stream: Option<&ReferenceStream>) -> Option<u64> {
     (stream?.events.len() as u64).checked_sub(1)
 }
 
-fn check_expected_state(stream: Option<&ReferenceStream>, expected: ExpectedState) -> Option<AppendRejection> {
+fn check_expected_state(
+    stream: Option<&ReferenceStream>,
+    expected: ExpectedState,
+) -> Option<AppendRejection> {
     let deleted = stream.is_some_and(|stream| stream.limits.truncate_before == DELETED);
     if stream.is_some_and(|stream| stream.tombstoned) {
         return Some(AppendRejection::Tombstoned);
@@ -71,7 +75,10 @@ fn check_expected_state(stream: Option<&ReferenceStream>, expected: ExpectedStat
 
 /// Detects a retried write. Returns the revision and position of its last event, or a rejection if only some
 /// events match.
-fn detect_duplicate(stream: &ReferenceStream, write: &StreamWrite) -> Option<Result<(u64, u64), AppendRejection>> {
+fn detect_duplicate(
+    stream: &ReferenceStream,
+    write: &StreamWrite,
+) -> Option<Result<(u64, u64), AppendRejection>> {
     let ids: Vec<EventId> = write.events.iter().map(|event| event.id).collect();
     let first = match write.expected {
         ExpectedState::Revision(revision) => usize::try_from(revision).ok()?.checked_add(1)?,
@@ -120,7 +127,11 @@ impl ReferenceStreams {
             UploadCommand::Begin { bytes } => {
                 self.uploads.insert(
                     timestamps.index,
-                    ReferenceUpload { bytes: *bytes, until: now + IDLE_TIMEOUT_NANOS, chunks: BTreeMap::new() },
+                    ReferenceUpload {
+                        bytes: *bytes,
+                        until: now + IDLE_TIMEOUT_NANOS,
+                        chunks: BTreeMap::new(),
+                    },
                 );
                 UploadResult::Begun(timestamps.index)
             }
@@ -190,10 +201,16 @@ impl ReferenceStreams {
                 stream.reclaimed_before = imported.revision;
             }
             let before = stream.limits.truncate_before;
-            stream.limits.truncate_before = if before == DELETED { imported.revision } else { before.max(stream.reclaimed_before) };
+            stream.limits.truncate_before =
+                if before == DELETED { imported.revision } else { before.max(stream.reclaimed_before) };
             stream.events.push((imported.event.id, updated.position));
             stream.created.push(imported.created);
-            for virtual_stream in imported.event.virtual_streams.iter().chain(imported.virtual_streams_if_new.iter().filter(|_| count == 0)) {
+            for virtual_stream in imported
+                .event
+                .virtual_streams
+                .iter()
+                .chain(imported.virtual_streams_if_new.iter().filter(|_| count == 0))
+            {
                 updated.virtual_streams.entry(virtual_stream.clone()).or_default().push(updated.position);
             }
             updated.apply_metadata(imported.metadata_for.as_ref());
@@ -225,7 +242,8 @@ impl ReferenceStreams {
                     || (limits.max_age_secs > 0 && is_old)
             };
             let reclaimed_before = stream.reclaimed_before;
-            let until = (reclaimed_before..count.min(reclaimed_before + budget)).find(|index| !is_unreadable(*index));
+            let until =
+                (reclaimed_before..count.min(reclaimed_before + budget)).find(|index| !is_unreadable(*index));
             stream.reclaimed_before = until.unwrap_or(count.min(reclaimed_before + budget));
             budget -= stream.reclaimed_before - reclaimed_before;
             for (_, position) in &stream.events[reclaimed_before as usize..stream.reclaimed_before as usize] {
@@ -266,13 +284,17 @@ impl ReferenceStreams {
             match updated.write(write) {
                 Ok(Some(duplicate)) => duplicates.push(duplicate),
                 Ok(None) => {}
-                Err(rejection) => return StreamsResult::Rejected { part: AppendPart::Write(index), rejection },
+                Err(rejection) => {
+                    return StreamsResult::Rejected { part: AppendPart::Write(index), rejection };
+                }
             }
         }
         if !duplicates.is_empty() {
             if duplicates.len() < append.writes.len() {
                 let index = append.writes.len() - 1;
-                let rejection = AppendRejection::WrongExpectedState(last(updated.streams.get(&append.writes[index].stream)));
+                let rejection = AppendRejection::WrongExpectedState(last(
+                    updated.streams.get(&append.writes[index].stream),
+                ));
                 return StreamsResult::Rejected { part: AppendPart::Write(index), rejection };
             }
             let position = duplicates.iter().map(|(_, position)| *position).max().unwrap_or(0);
@@ -297,7 +319,9 @@ impl ReferenceStreams {
         if stream.is_some_and(|stream| stream.tombstoned) {
             return Err(AppendRejection::Tombstoned);
         }
-        if let Some(duplicate) = stream.filter(|_| !write.events.is_empty()).and_then(|s| detect_duplicate(s, write)) {
+        if let Some(duplicate) =
+            stream.filter(|_| !write.events.is_empty()).and_then(|s| detect_duplicate(s, write))
+        {
             return duplicate.map(Some);
         }
         if let Some(rejection) = check_expected_state(stream, write.expected) {
@@ -325,7 +349,10 @@ impl ReferenceStreams {
     fn apply_metadata(&mut self, metadata_for: Option<&LimitsUpdate>) {
         if let Some(LimitsUpdate { stream: target, limits }) = metadata_for {
             let stream = self.streams.entry(target.clone()).or_default();
-            stream.limits = StreamLimits { truncate_before: limits.truncate_before.max(stream.reclaimed_before), ..*limits };
+            stream.limits = StreamLimits {
+                truncate_before: limits.truncate_before.max(stream.reclaimed_before),
+                ..*limits
+            };
         }
     }
 }

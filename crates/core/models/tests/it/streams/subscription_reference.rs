@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use quorate_models::EntryTimestamps;
 use quorate_models::streams::subscriptions::{
-    SubscriptionStart, Dispatch, SUBSCRIPTION_BYTES_MAX, SubscriptionCommand, SubscriptionName, SubscriptionResult, DeliverySource, DeliveryOutcome, DeliveryPosition, IN_FLIGHT_MAX, SubscriptionSettings,
-    SESSION_NANOS, NodeSession,
+    DeliveryOutcome, DeliveryPosition, DeliverySource, Dispatch, IN_FLIGHT_MAX, NodeSession, SESSION_NANOS,
+    SUBSCRIPTION_BYTES_MAX, SubscriptionCommand, SubscriptionName, SubscriptionResult, SubscriptionSettings,
+    SubscriptionStart,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +59,10 @@ impl ReferenceSubscription {
 
 impl ReferenceSubscriptions {
     fn find(&self, name: &SubscriptionName) -> Option<u64> {
-        self.subscriptions.iter().find(|(_, subscription)| subscription.name == *name).map(|(number, _)| *number)
+        self.subscriptions
+            .iter()
+            .find(|(_, subscription)| subscription.name == *name)
+            .map(|(number, _)| *number)
     }
 
     fn number(&mut self) -> u64 {
@@ -109,13 +113,16 @@ impl ReferenceSubscriptions {
                 }
                 let number = self.number();
                 let next = [first(name, *start), 0];
-                let (name, settings, start, events) = (name.clone(), settings.clone(), *start, BTreeMap::new());
-                self.subscriptions.insert(number, ReferenceSubscription { name, settings, start, next, events });
+                let (name, settings, start, events) =
+                    (name.clone(), settings.clone(), *start, BTreeMap::new());
+                self.subscriptions
+                    .insert(number, ReferenceSubscription { name, settings, start, next, events });
             }
             SubscriptionCommand::Update { subscription: name, settings, start } => {
                 let Some(number) = self.find(name) else { return SubscriptionResult::NotFound };
                 self.disconnect_all(number);
-                let subscription = self.subscriptions.get_mut(&number).expect("the subscription was just looked up");
+                let subscription =
+                    self.subscriptions.get_mut(&number).expect("the subscription was just looked up");
                 subscription.settings = settings.clone();
                 if subscription.start != *start {
                     (subscription.start, subscription.next[0]) = (*start, first(name, *start));
@@ -130,13 +137,16 @@ impl ReferenceSubscriptions {
             SubscriptionCommand::Connect { subscription: name, session, capacity, .. } => {
                 let Some(subscription) = self.find(name) else { return SubscriptionResult::NotFound };
                 let max = self.subscriptions[&subscription].settings.consumers_max as usize;
-                if max > 0 && self.consumers.values().filter(|item| item.subscription == subscription).count() >= max {
+                if max > 0
+                    && self.consumers.values().filter(|item| item.subscription == subscription).count() >= max
+                {
                     return SubscriptionResult::Full;
                 }
                 self.sessions.insert(*session, now + SESSION_NANOS);
                 let consumer = self.number();
                 let capacity = (*capacity).clamp(1, IN_FLIGHT_MAX);
-                self.consumers.insert(consumer, ReferenceConsumer { subscription, session: *session, capacity });
+                self.consumers
+                    .insert(consumer, ReferenceConsumer { subscription, session: *session, capacity });
                 return SubscriptionResult::Connected { subscription, consumer };
             }
             SubscriptionCommand::Leave { consumers } => {
@@ -152,15 +162,25 @@ impl ReferenceSubscriptions {
             },
             SubscriptionCommand::Dispatch(dispatch) => return self.dispatch(dispatch, now),
             SubscriptionCommand::Settle { subscription, consumer, settled } => {
-                let Some(subscription) = self.subscriptions.get_mut(subscription) else { return SubscriptionResult::NotFound };
+                let Some(subscription) = self.subscriptions.get_mut(subscription) else {
+                    return SubscriptionResult::NotFound;
+                };
                 for item in settled {
                     match (subscription.events.get(&item.position).copied(), &item.outcome) {
-                        (Some(DeliveryState::InFlight { holder, .. }), DeliveryOutcome::Ack) if holder == *consumer => {
+                        (Some(DeliveryState::InFlight { holder, .. }), DeliveryOutcome::Ack)
+                            if holder == *consumer =>
+                        {
                             subscription.events.remove(&item.position);
                             self.settled += 1;
                         }
-                        (Some(DeliveryState::InFlight { holder, retries, .. }), outcome) if holder == *consumer => {
-                            subscription.requeue(item.position, retries, matches!(outcome, DeliveryOutcome::Park(_)));
+                        (Some(DeliveryState::InFlight { holder, retries, .. }), outcome)
+                            if holder == *consumer =>
+                        {
+                            subscription.requeue(
+                                item.position,
+                                retries,
+                                matches!(outcome, DeliveryOutcome::Park(_)),
+                            );
                         }
                         (Some(DeliveryState::Waiting { .. }), DeliveryOutcome::Ack) => {
                             subscription.events.remove(&item.position);
@@ -171,34 +191,55 @@ impl ReferenceSubscriptions {
                 }
             }
             SubscriptionCommand::Parked { subscription, positions } => {
-                let Some(subscription) = self.subscriptions.get_mut(subscription) else { return SubscriptionResult::Done };
+                let Some(subscription) = self.subscriptions.get_mut(subscription) else {
+                    return SubscriptionResult::Done;
+                };
                 for position in positions {
-                    if let Some(DeliveryState::Waiting { is_to_park: true, .. }) = subscription.events.get(position) {
+                    if let Some(DeliveryState::Waiting { is_to_park: true, .. }) =
+                        subscription.events.get(position)
+                    {
                         subscription.events.remove(position);
                     }
                 }
             }
-            SubscriptionCommand::Replay { subscription, .. } if self.find(subscription).is_none() => return SubscriptionResult::NotFound,
+            SubscriptionCommand::Replay { subscription, .. } if self.find(subscription).is_none() => {
+                return SubscriptionResult::NotFound;
+            }
             SubscriptionCommand::Replay { .. } => {}
-            SubscriptionCommand::Expire { term } if *term != timestamps.term.0 => return SubscriptionResult::Stale,
+            SubscriptionCommand::Expire { term } if *term != timestamps.term.0 => {
+                return SubscriptionResult::Stale;
+            }
             SubscriptionCommand::Expire { .. } => self.expire(now),
         }
         SubscriptionResult::Done
     }
 
     fn dispatch(&mut self, dispatch: &Dispatch, now: u64) -> SubscriptionResult {
-        let Some(subscription) = self.subscriptions.get_mut(&dispatch.subscription) else { return SubscriptionResult::NotFound };
-        if subscription.next != dispatch.from || dispatch.next[0] < dispatch.from[0] || dispatch.next[1] < dispatch.from[1] {
+        let Some(subscription) = self.subscriptions.get_mut(&dispatch.subscription) else {
+            return SubscriptionResult::NotFound;
+        };
+        if subscription.next != dispatch.from
+            || dispatch.next[0] < dispatch.from[0]
+            || dispatch.next[1] < dispatch.from[1]
+        {
             return SubscriptionResult::Stale;
         }
-        let until = if subscription.settings.timeout_nanos == 0 { 0 } else { now + subscription.settings.timeout_nanos };
+        let until = if subscription.settings.timeout_nanos == 0 {
+            0
+        } else {
+            now + subscription.settings.timeout_nanos
+        };
         let mut updated = subscription.clone();
         updated.next = dispatch.next;
         for item in &dispatch.deliveries {
-            let consumer = self.consumers.get(&item.consumer).filter(|consumer| consumer.subscription == dispatch.subscription);
+            let consumer = self
+                .consumers
+                .get(&item.consumer)
+                .filter(|consumer| consumer.subscription == dispatch.subscription);
             let Some(consumer) = consumer else { return SubscriptionResult::Stale };
             let source = item.position.source as usize;
-            let is_new = item.position.offset >= dispatch.from[source] && item.position.offset < dispatch.next[source];
+            let is_new =
+                item.position.offset >= dispatch.from[source] && item.position.offset < dispatch.next[source];
             let retries = match updated.events.get(&item.position) {
                 None if is_new => 0,
                 Some(DeliveryState::Waiting { retries, is_to_park: false }) if !is_new => *retries,
@@ -207,7 +248,9 @@ impl ReferenceSubscriptions {
             if updated.in_flight_count(item.consumer) >= consumer.capacity as usize {
                 return SubscriptionResult::Stale;
             }
-            updated.events.insert(item.position, DeliveryState::InFlight { holder: item.consumer, retries, until });
+            updated
+                .events
+                .insert(item.position, DeliveryState::InFlight { holder: item.consumer, retries, until });
         }
         *subscription = updated;
         SubscriptionResult::Done
@@ -240,7 +283,8 @@ impl ReferenceSubscriptions {
                 self.sessions.remove(&session);
                 continue;
             }
-            let subscription = self.subscriptions.get_mut(&subscription).expect("a subscription with events exists");
+            let subscription =
+                self.subscriptions.get_mut(&subscription).expect("a subscription with events exists");
             for (position, state) in subscription.events.clone() {
                 if let DeliveryState::InFlight { holder, retries, until } = state
                     && holder == consumer

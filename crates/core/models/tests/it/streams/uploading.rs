@@ -42,11 +42,18 @@ fn uploaded_events_round_trip_and_their_chunks_are_reclaimed_with_them() {
     let events = machine.read(|tables| read_all(tables, 0, usize::MAX, false)).events;
     assert_eq!(events.len() as u64, EVENTS);
     for event in events {
-        let content: Vec<u8> =
-            event.chunks.iter().flat_map(|location| machine.store.load(*location).expect("the chunk is readable")).collect();
+        let content: Vec<u8> = event
+            .chunks
+            .iter()
+            .flat_map(|location| machine.store.load(*location).expect("the chunk is readable"))
+            .collect();
         assert_eq!(content, event.row.id);
     }
-    machine.apply(&Command::Tombstone { stream: name("a"), expected: ExpectedState::Any, event: event(EVENTS) });
+    machine.apply(&Command::Tombstone {
+        stream: name("a"),
+        expected: ExpectedState::Any,
+        event: event(EVENTS),
+    });
     while machine.reference.chunk_count() > 0 {
         machine.apply(&Command::Reclaim { term: Term(0), from: name("") });
     }

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use quorate_ids::TreeIndex;
 use quorate_models::tree::{
-    self, AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AuthChange, AuthRevision, Authorization, Command, TreeResult, Role, User,
+    self, AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AuthChange, AuthRevision, Authorization, Command, Role,
+    TreeResult, User,
 };
 
 use super::machine::{TreeMachine, file};

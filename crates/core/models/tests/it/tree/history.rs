@@ -2,12 +2,17 @@
 
 use quorate_ids::TreeIndex;
 use quorate_models::tree::{
-    self, TreeAction, Command, HistorySearch, HISTORY_EVENTS_DEFAULT, TreeError, Watch, load_event,
+    self, Command, HISTORY_EVENTS_DEFAULT, HistorySearch, TreeAction, TreeError, Watch, load_event,
 };
 
 use super::machine::{TreeMachine, file, path_of};
 
-fn first_match_from(machine: &TreeMachine, path: &str, recursive: bool, from: u64) -> Result<HistorySearch, TreeError> {
+fn first_match_from(
+    machine: &TreeMachine,
+    path: &str,
+    recursive: bool,
+    from: u64,
+) -> Result<HistorySearch, TreeError> {
     let watch = Watch { path: path_of(path), recursive };
     tree::first_match(&machine.store.read(), &watch, TreeIndex(from), 10_000)
 }
@@ -44,10 +49,22 @@ fn watch_finds_first_event_from_its_index_or_waits() {
     assert_eq!(index_of(first_match_from(&machine, "/a", false, 1)), 1);
     assert_eq!(index_of(first_match_from(&machine, "/a", false, 2)), 4);
     assert_eq!(index_of(first_match_from(&machine, "/", true, 2)), 2);
-    assert_eq!(index_of(first_match_from(&machine, "/", true, 3)), 4, "a hidden node is not reported to watchers of its ancestors");
-    assert_eq!(index_of(first_match_from(&machine, "/b/_hidden", false, 1)), 3, "a hidden node is reported to its own watchers");
+    assert_eq!(
+        index_of(first_match_from(&machine, "/", true, 3)),
+        4,
+        "a hidden node is not reported to watchers of its ancestors"
+    );
+    assert_eq!(
+        index_of(first_match_from(&machine, "/b/_hidden", false, 1)),
+        3,
+        "a hidden node is reported to its own watchers"
+    );
     assert_eq!(first_match_from(&machine, "/b", false, 1), Ok(HistorySearch::NoMatch(TreeIndex(5))));
-    assert_eq!(first_match_from(&machine, "/a", false, 9), Ok(HistorySearch::NoMatch(TreeIndex(9))), "a watch from a future index waits");
+    assert_eq!(
+        first_match_from(&machine, "/a", false, 9),
+        Ok(HistorySearch::NoMatch(TreeIndex(9))),
+        "a watch from a future index waits"
+    );
     let watch = Watch { path: path_of("/a"), recursive: false };
     let search = tree::first_match(&machine.store.read(), &watch, TreeIndex(2), 2);
     assert_eq!(search, Ok(HistorySearch::More(TreeIndex(4))), "the search stops at its budget");
@@ -78,5 +95,8 @@ fn event_values_stay_readable_after_records_move() {
     let event = load_event(&machine.store, &live).expect("both values are readable");
     assert_eq!(event.action, TreeAction::Set);
     assert_eq!(event.node.value, tree::Value::Inline("two".into()));
-    assert_eq!(event.previous.expect("the event has a previous node").value, tree::Value::Inline("one".into()));
+    assert_eq!(
+        event.previous.expect("the event has a previous node").value,
+        tree::Value::Inline("one".into())
+    );
 }

@@ -2,8 +2,8 @@
 
 use quorate_ids::{TreeIndex, WallTime};
 use quorate_models::tree::{
-    TreeAction, Command, Conditions, IMPORTED_PER_COMMAND_MAX, TreeImportError, ImportedNode, NameStyle, TreeResult,
-    TreeError, Value,
+    Command, Conditions, IMPORTED_PER_COMMAND_MAX, ImportedNode, NameStyle, TreeAction, TreeError,
+    TreeImportError, TreeResult, Value,
 };
 
 use super::machine::{TreeMachine, file, path_of};
@@ -92,9 +92,16 @@ fn import_blocks_other_changes() {
     assert_eq!(machine.tree.next_deadline(), None);
     let expire = Command::Expire { term: quorate_ids::Term(1), nodes_max: 10 };
     assert_eq!(machine.apply(&expire), TreeResult::Expired { index: TreeIndex(0), nodes: 0 });
-    assert_eq!(machine.apply(&Command::Begin { index: TreeIndex(3) }), TreeResult::Began { index: TreeIndex(0) });
+    assert_eq!(
+        machine.apply(&Command::Begin { index: TreeIndex(3) }),
+        TreeResult::Began { index: TreeIndex(0) }
+    );
     machine.apply(&end(6));
-    assert_eq!(machine.apply(&expire), TreeResult::Expired { index: TreeIndex(7), nodes: 1 }, "the node expired during the import");
+    assert_eq!(
+        machine.apply(&expire),
+        TreeResult::Expired { index: TreeIndex(7), nodes: 1 },
+        "the node expired during the import"
+    );
     machine.compare();
 }
 
@@ -139,7 +146,11 @@ fn batch_with_an_invalid_node_is_rejected_entirely() {
     assert_eq!(import_error(machine.apply(&end(0))), early);
     machine.apply(&import(&[good]));
     machine.apply(&end(2));
-    assert_eq!(machine.get("/", true).expect("the root exists").2.len(), 2, "rejected batches leave no nodes");
+    assert_eq!(
+        machine.get("/", true).expect("the root exists").2.len(),
+        2,
+        "rejected batches leave no nodes"
+    );
     machine.compare();
 }
 

@@ -7,9 +7,10 @@ use bytes::Bytes;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterId, ClusterTime, Incarnation, LogIndex, MemberId, Term, TreeIndex, WallTime};
 use quorate_models::tree::{
-    self, Command, TreeEvent, GetQuery, Node, Path, TreeResult, Tree, TreeError, Value, NodeWrite, load_event, load_value,
+    self, Command, GetQuery, Node, NodeWrite, Path, Tree, TreeError, TreeEvent, TreeResult, Value,
+    load_event, load_value,
 };
-use quorate_models::{ApplyCursor, Model as _, EntryTimestamps, ApplyStep};
+use quorate_models::{ApplyCursor, ApplyStep, EntryTimestamps, Model as _};
 use quorate_store::{CheckpointMeta, MemberIdentity, RewriteStep, Store, StoreConfig, Unpaced};
 
 use super::reference::ReferenceTree;
@@ -74,9 +75,17 @@ impl TreeMachine {
     }
 
     /// Like [`Self::apply`], but calls `between` between slices.
-    pub fn apply_with(&mut self, command: &Command, between: &mut dyn FnMut(&Store, &ReferenceTree)) -> TreeResult {
+    pub fn apply_with(
+        &mut self,
+        command: &Command,
+        between: &mut dyn FnMut(&Store, &ReferenceTree),
+    ) -> TreeResult {
         let encoded = tree::encode(command);
-        assert_eq!(tree::decode(&encoded).as_ref(), Ok(command), "a command must round-trip through its encoding");
+        assert_eq!(
+            tree::decode(&encoded).as_ref(),
+            Ok(command),
+            "a command must round-trip through its encoding"
+        );
         self.log_index += 1;
         let timestamps = self.timestamps();
         let expected = self.reference.apply(command, &timestamps);
@@ -100,7 +109,9 @@ impl TreeMachine {
                 ApplyStep::NeedBodies(bodies) => {
                     assert!(!bodies.is_empty(), "a request for bodies must not be empty");
                     for location in bodies {
-                        cursor.loaded.insert(location, self.store.load(location).expect("the body is readable"));
+                        cursor
+                            .loaded
+                            .insert(location, self.store.load(location).expect("the body is readable"));
                     }
                 }
             }
@@ -128,11 +139,7 @@ impl TreeMachine {
     pub fn compare(&self) {
         compare(&self.store, &self.reference);
         let tables = self.store.read();
-        assert_eq!(
-            tables.len(quorate_models::tree::tables::TREE_ORPHANS),
-            0,
-            "no detached nodes may remain"
-        );
+        assert_eq!(tables.len(quorate_models::tree::tables::TREE_ORPHANS), 0, "no detached nodes may remain");
         for table in tree::Tree::TABLES {
             assert_eq!(tables.hash(table.id), tables.rehash(table.id));
         }
@@ -191,8 +198,10 @@ pub fn compare(store: &Store, reference: &ReferenceTree) {
     };
     assert_eq!(start, reference.history_start());
     compare_users(store, reference);
-    let events: Vec<TreeEvent> = events.iter().map(|event| load_event(store, event).expect("values")).collect();
-    let expected: Vec<TreeEvent> = reference.events.range(start.0..).map(|(_, event)| event.clone()).collect();
+    let events: Vec<TreeEvent> =
+        events.iter().map(|event| load_event(store, event).expect("values")).collect();
+    let expected: Vec<TreeEvent> =
+        reference.events.range(start.0..).map(|(_, event)| event.clone()).collect();
     assert_eq!(events, expected);
 }
 

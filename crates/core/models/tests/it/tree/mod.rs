@@ -1,10 +1,10 @@
 //! Tests of the tree model through its public API.
 
 mod auth;
+mod history;
 mod importing;
 mod machine;
 mod model;
-mod history;
 mod reference;
 mod scenarios;
 mod slices;

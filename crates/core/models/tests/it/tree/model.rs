@@ -5,8 +5,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_ids::{Term, TreeIndex, WallTime};
 use quorate_models::tree::{
-    self, AuthChange, AuthRevision, Authorization, Command, Conditions, ImportedNode, NameStyle, Path, Role,
-    User, NodeWrite,
+    self, AuthChange, AuthRevision, Authorization, Command, Conditions, ImportedNode, NameStyle, NodeWrite,
+    Path, Role, User,
 };
 
 use super::machine::{TreeMachine, compare, read};
@@ -116,7 +116,8 @@ fn auth_change() -> impl Strategy<Value = AuthChange> {
 fn with_auth_revision() -> impl Strategy<Value = Command> {
     let revision = || (0..4u64).prop_map(AuthRevision);
     prop_oneof![
-        (revision(), auth_change()).prop_map(|(auth_revision, change)| Command::ChangeAuth { auth_revision, change }),
+        (revision(), auth_change())
+            .prop_map(|(auth_revision, change)| Command::ChangeAuth { auth_revision, change }),
         (revision(), prop::option::of("[a-c]{1,2}"), write()).prop_map(|(revision, user, write)| {
             let command = Box::new(Command::Set(write));
             Command::Authorized { authority: Authorization { revision, user }, command }
@@ -192,7 +193,10 @@ fn check(actions: Vec<TestAction>, slice_records: usize, restarts: bool) {
                     if !expires && !matches!(command, Command::SetHistoryWindow { .. }) {
                         let (_, _, descendants) = read(store, &Path::root(), true).expect("the root exists");
                         let (_, expected) = reference.get(&Path::root(), true).expect("the root exists");
-                        assert_eq!(descendants, expected, "a reader between slices must see the complete change");
+                        assert_eq!(
+                            descendants, expected,
+                            "a reader between slices must see the complete change"
+                        );
                     }
                 });
             }

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use quorate_ids::{TreeIndex, WallTime};
 use quorate_models::EntryTimestamps;
 use quorate_models::tree::{
-    TreeAction, AuthChange, AuthRevision, Command, CompareFailure, Conditions, TreeEvent, HISTORY_EVENTS_DEFAULT,
-    HISTORY_EVENTS_MAX, TreeImportError, ImportedNode, NameStyle, Node, Path, TreeResult, Role, TreeStatistics, TreeError,
-    User, Value, NodeWrite,
+    AuthChange, AuthRevision, Command, CompareFailure, Conditions, HISTORY_EVENTS_DEFAULT,
+    HISTORY_EVENTS_MAX, ImportedNode, NameStyle, Node, NodeWrite, Path, Role, TreeAction, TreeError,
+    TreeEvent, TreeImportError, TreeResult, TreeStatistics, User, Value,
 };
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
@@ -74,7 +74,14 @@ impl ReferenceAuth {
 
 impl Default for ReferenceTree {
     fn default() -> Self {
-        let root = ReferenceNode { dir: true, value: Bytes::new(), created: 0, modified: 0, expiry: None, number: 0 };
+        let root = ReferenceNode {
+            dir: true,
+            value: Bytes::new(),
+            created: 0,
+            modified: 0,
+            expiry: None,
+            number: 0,
+        };
         Self {
             nodes: BTreeMap::from([(Path::root(), root)]),
             index: 0,
@@ -142,7 +149,9 @@ impl ReferenceTree {
         }
         let depth = path.depth();
         let descendants = self.nodes.iter().filter(|(node_path, _)| {
-            node_path.is_below(path) && !node_path.is_hidden_from(path) && (recursive || node_path.depth() == depth + 1)
+            node_path.is_below(path)
+                && !node_path.is_hidden_from(path)
+                && (recursive || node_path.depth() == depth + 1)
         });
         Ok((node, descendants.map(|(node_path, stored)| to_node(node_path, stored)).collect()))
     }
@@ -180,7 +189,9 @@ impl ReferenceTree {
                     NameStyle::Padded => format!("{:020}", self.index + 1),
                 };
                 match write.path.child(name.as_bytes()) {
-                    Ok(path) => self.write(TreeAction::Create, &NodeWrite { path, ..write.clone() }, None, timestamps),
+                    Ok(path) => {
+                        self.write(TreeAction::Create, &NodeWrite { path, ..write.clone() }, None, timestamps)
+                    }
                     Err(error) => Err(error.into()),
                 }
             }
@@ -243,7 +254,11 @@ impl ReferenceTree {
         }
     }
 
-    fn import(&mut self, nodes: &[ImportedNode], timestamps: &EntryTimestamps) -> Result<(), TreeImportError> {
+    fn import(
+        &mut self,
+        nodes: &[ImportedNode],
+        timestamps: &EntryTimestamps,
+    ) -> Result<(), TreeImportError> {
         if self.index != 0 {
             return Err(TreeImportError::Changed);
         }
@@ -261,7 +276,8 @@ impl ReferenceTree {
                 return Err(TreeImportError::Indexes { path, created, modified });
             }
             let value = node.value.clone().unwrap_or_default();
-            let has_same_index = |stored: &ReferenceNode| stored.modified == modified.0 && !stored.value.is_empty();
+            let has_same_index =
+                |stored: &ReferenceNode| stored.modified == modified.0 && !stored.value.is_empty();
             if !value.is_empty() && after.nodes.values().any(has_same_index) {
                 return Err(TreeImportError::IndexTaken { path, index: modified });
             }
@@ -272,7 +288,8 @@ impl ReferenceTree {
                 (timestamps.cluster_time.0.saturating_add(remaining), wall.0)
             });
             let number = if dir { after.dirs_created } else { 0 };
-            let stored = ReferenceNode { dir, value, created: created.0, modified: modified.0, expiry, number };
+            let stored =
+                ReferenceNode { dir, value, created: created.0, modified: modified.0, expiry, number };
             after.nodes.insert(path, stored);
             after.importing = after.importing.max(Some(modified.0));
         }
@@ -326,8 +343,14 @@ impl ReferenceTree {
     ) -> TreeEvent {
         self.index += 1;
         let node = Node { modified: self.index(), ..node };
-        let event =
-            TreeEvent { action, index: self.index(), node, previous, wall_time: timestamps.wall_time, refresh };
+        let event = TreeEvent {
+            action,
+            index: self.index(),
+            node,
+            previous,
+            wall_time: timestamps.wall_time,
+            refresh,
+        };
         self.events.insert(self.index, event.clone());
         self.trim_history();
         event
@@ -362,7 +385,10 @@ impl ReferenceTree {
             None => None,
             Some(seconds) => {
                 let expiry = seconds.checked_mul(NANOS_PER_SECOND).and_then(|nanos| {
-                    Some((timestamps.cluster_time.0.checked_add(nanos)?, timestamps.wall_time.0.checked_add(nanos)?))
+                    Some((
+                        timestamps.cluster_time.0.checked_add(nanos)?,
+                        timestamps.wall_time.0.checked_add(nanos)?,
+                    ))
                 });
                 Some(expiry.ok_or(TreeError::TtlTooLong { seconds })?)
             }
@@ -404,7 +430,8 @@ impl ReferenceTree {
                     let created = updated.map_or(index, |old| old.created);
                     let refreshed = old.as_ref().filter(|_| write.refresh).map(|old| old.value.clone());
                     let value = refreshed.unwrap_or_else(|| write.value.clone());
-                    let stored = ReferenceNode { dir: false, value, created, modified: index, expiry, number: 0 };
+                    let stored =
+                        ReferenceNode { dir: false, value, created, modified: index, expiry, number: 0 };
                     self.nodes.insert(path.clone(), stored);
                 }
             }

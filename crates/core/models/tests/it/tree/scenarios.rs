@@ -2,7 +2,8 @@
 
 use quorate_ids::{Term, TreeIndex, WallTime};
 use quorate_models::tree::{
-    TreeAction, Command, CompareFailure, Conditions, TreeEvent, NameStyle, Path, TreeResult, TreeError, Value, NodeWrite,
+    Command, CompareFailure, Conditions, NameStyle, NodeWrite, Path, TreeAction, TreeError, TreeEvent,
+    TreeResult, Value,
 };
 
 use super::machine::{TreeMachine, directory, file, path_of};
@@ -38,7 +39,8 @@ fn the_first_write_after_three_machines_joined_has_index_four() {
     }
     let set = expect_event(machine.apply(&Command::Set(file("/foo", "bar"))));
     assert_eq!((set.node.created, set.node.modified), (TreeIndex(4), TreeIndex(4)));
-    let (_, node, machines) = machine.get("/_etcd/machines", false).expect("a hidden node can be read directly");
+    let (_, node, machines) =
+        machine.get("/_etcd/machines", false).expect("a hidden node can be read directly");
     assert_eq!((node.created, node.modified, machines.len()), (TreeIndex(1), TreeIndex(1), 3));
     let (_, _, descendants) = machine.get("/", true).expect("the root exists");
     assert_eq!(descendants.len(), 1, "hidden nodes must not be listed: {descendants:?}");
@@ -125,7 +127,11 @@ fn failed_comparison_reports_expected_and_actual() {
     };
     let only_value = CompareFailure { value: value.clone(), index: None };
     assert_eq!(compare_failure(machine.apply(&swap(Some("zero"), None))), only_value);
-    assert_eq!(compare_failure(machine.apply(&swap(Some("zero"), Some(1)))), only_value, "the index condition is satisfied");
+    assert_eq!(
+        compare_failure(machine.apply(&swap(Some("zero"), Some(1)))),
+        only_value,
+        "the index condition is satisfied"
+    );
     assert_eq!(compare_failure(machine.apply(&swap(None, Some(9)))), CompareFailure { value: None, index });
     assert_eq!(compare_failure(machine.apply(&swap(Some("zero"), Some(9)))), CompareFailure { value, index });
     let swapped = expect_event(machine.apply(&swap(Some("one"), Some(1))));
@@ -158,7 +164,11 @@ fn a_directorys_update_changes_its_ttl_and_not_its_index() {
     assert_eq!(node.modified, TreeIndex(1));
     assert_eq!(node.expiration, Some(WallTime(1_700_000_010_000_000_000)));
     machine.apply(&Command::Update(NodeWrite { ttl_seconds: None, ..directory("/dir") }));
-    assert_eq!(machine.get("/dir", false).expect("there").1.expiration, None, "an update without a TTL clears it");
+    assert_eq!(
+        machine.get("/dir", false).expect("there").1.expiration,
+        None,
+        "an update without a TTL clears it"
+    );
 }
 
 #[test]
@@ -188,7 +198,8 @@ fn expire(term: u64) -> Command {
 fn node_expires_at_its_deadline_and_not_before() {
     let mut machine = TreeMachine::new();
     machine.seconds = 100;
-    let event = expect_event(machine.apply(&Command::Set(NodeWrite { ttl_seconds: Some(5), ..file("/foo", "bar") })));
+    let event =
+        expect_event(machine.apply(&Command::Set(NodeWrite { ttl_seconds: Some(5), ..file("/foo", "bar") })));
     assert_eq!(event.node.expiration, Some(WallTime(1_700_000_105_000_000_000)));
     machine.seconds = 104;
     assert_eq!(machine.apply(&expire(1)), TreeResult::Expired { index: TreeIndex(1), nodes: 0 });
@@ -215,7 +226,8 @@ fn expiring_directory_removes_its_contents_in_one_event() {
     let mut machine = TreeMachine::new();
     machine.apply(&Command::Set(NodeWrite { ttl_seconds: Some(1), ..directory("/dir") }));
     for name in ["a", "b", "c"] {
-        machine.apply(&Command::Set(NodeWrite { ttl_seconds: Some(1), ..file(&format!("/dir/{name}"), "x") }));
+        machine
+            .apply(&Command::Set(NodeWrite { ttl_seconds: Some(1), ..file(&format!("/dir/{name}"), "x") }));
     }
     machine.seconds = 10;
     machine.slice_records = 1;

@@ -47,7 +47,8 @@ fn recreated_directory_has_none_of_the_old_contents() {
     let mut machine = filled(50);
     machine.apply(&Command::Delete { path: path_of("/big"), dir: true, recursive: true });
     machine.apply(&Command::Set(file("/big/3/new", "x")));
-    let result = get(&machine.store, &GetQuery { path: path_of("/big"), recursive: true, bytes_max: 1 << 20 });
+    let result =
+        get(&machine.store, &GetQuery { path: path_of("/big"), recursive: true, bytes_max: 1 << 20 });
     assert_eq!(result.expect("there").descendants.len(), 2);
     machine.compare();
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_ids::TreeIndex;
 use quorate_models::EventsEvicted;
-use quorate_models::tree::{Command, TreeEvent, Feed, Watch, WatchSet, NodeWrite};
+use quorate_models::tree::{Command, Feed, NodeWrite, TreeEvent, Watch, WatchSet};
 
 use super::machine::{TreeMachine, directory, file, path_of};
 
@@ -81,7 +81,8 @@ fn a_feed_is_bounded_in_bytes_and_encodes_each_event_once() {
         machine.apply(&Command::Set(file("/foo", &"x".repeat(1000))));
         feed.push([Arc::new(last(&machine).into())]);
     }
-    let (from, next) = (feed.since(TreeIndex(1), 1).expect_err("the first event was evicted").oldest, feed.next());
+    let (from, next) =
+        (feed.since(TreeIndex(1), 1).expect_err("the first event was evicted").oldest, feed.next());
     assert_eq!(next, TreeIndex(51));
     assert!(next.0 - from.0 < 10, "{from} to {next}");
     let buffered = feed.since(from, 1).expect("the oldest event is buffered");

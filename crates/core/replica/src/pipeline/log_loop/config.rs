@@ -2,8 +2,8 @@
 
 use quorate_ids::{MemberIdentity, RequestOrigin};
 
-use crate::joining::JoinPolicy;
 use crate::command_kinds::CommandKinds;
+use crate::joining::JoinPolicy;
 
 /// The limits and timeouts of the log loop.
 #[derive(Clone, Debug)]

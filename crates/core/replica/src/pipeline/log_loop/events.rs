@@ -6,12 +6,12 @@ use quorate_ids::{LogIndex, MemberId, Term};
 use quorate_models::ModelId;
 
 use super::outbox::Outbox;
-use super::{membership_change_of, envelope_of, is_leader};
+use super::{envelope_of, is_leader, membership_change_of};
 use crate::event::{MemberEvent, PeerInfo};
 use crate::log_view::{LogContent, LogEntry};
 use crate::membership::{MemberList, MembershipRequest};
-use crate::pipeline::Effect;
 use crate::peering::MembershipState;
+use crate::pipeline::Effect;
 
 /// The approximate size limit of the entries in one view of the log.
 const LOG_VIEW_BYTES_MAX: usize = 1 << 20;
@@ -30,9 +30,9 @@ pub(super) fn publish_observations(consensus: &mut Consensus, roster: &Membershi
         out.push(Effect::Event(to_event(observation, &roster.members)));
         if became_leader {
             // A new leader starts to replicate to every other member.
-            roster
-                .others()
-                .for_each(|member| out.push(Effect::Event(MemberEvent::AddedPeer { peer: PeerInfo::from_member(member) })));
+            roster.others().for_each(|member| {
+                out.push(Effect::Event(MemberEvent::AddedPeer { peer: PeerInfo::from_member(member) }))
+            });
         }
     }
 }
@@ -54,7 +54,9 @@ fn to_event(observation: Observation, members: &MemberList) -> MemberEvent {
         AppendRejected { peer, next } => AppendRejected { peer: named(peer), next },
         Pipelining { peer } => Pipelining { peer: named(peer) },
         PreviousMissing { previous, last } => PreviousMissing { previous, last },
-        PreviousDiffers { previous, local_term: ours, leader_term: theirs } => PreviousDiffers { previous, local_term: ours, leader_term: theirs },
+        PreviousDiffers { previous, local_term: ours, leader_term: theirs } => {
+            PreviousDiffers { previous, local_term: ours, leader_term: theirs }
+        }
         Lost { count } => return MemberEvent::Lost { count },
     })
 }
@@ -137,7 +139,7 @@ pub(super) fn log_role(role: Role, leader: Option<MemberId>, term: Term, members
 }
 
 fn log_applied_change(request: &MembershipRequest, members: &MemberList) {
-    use MembershipRequest::{Add, Demote, Join, RecordIncarnation, Promote, Publish, Remove, Update};
+    use MembershipRequest::{Add, Demote, Join, Promote, Publish, RecordIncarnation, Remove, Update};
     let (message, id, urls) = match request {
         Add { id, peer_urls, is_learner: false, .. } => ("added a voter", id, Some(peer_urls)),
         Add { id, peer_urls, .. } | Join { id, peer_urls, .. } => ("added a learner", id, Some(peer_urls)),

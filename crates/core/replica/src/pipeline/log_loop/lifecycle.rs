@@ -6,12 +6,12 @@ use quorate_models::ModelId;
 
 use super::envelope_of;
 use super::outbox::Outbox;
-use crate::joining::{MergeRejection, JoinPolicy, MembershipOffer, JoinResponse};
+use crate::joining::{JoinPolicy, JoinResponse, MembershipOffer, MergeRejection};
 use crate::membership::MembershipRequest;
 use crate::opening::BOOTSTRAP_INDEX;
+use crate::peering::MembershipState;
 use crate::pipeline::Effect;
 use crate::request::RequestError;
-use crate::peering::MembershipState;
 
 /// An unused cluster's log has an empty entry per start and a few publications. A longer log is not even
 /// scanned.
@@ -128,7 +128,10 @@ impl Lifecycle {
         };
         if let Err(refusal) = unused {
             tracing::warn!(%refusal, "cancelled the merge into another cluster");
-            out.push(Effect::JoinResponse { request_id: merge.request_id, response: JoinResponse::Rejected(refusal.into()) });
+            out.push(Effect::JoinResponse {
+                request_id: merge.request_id,
+                response: JoinResponse::Rejected(refusal.into()),
+            });
             return None;
         }
         self.merge = MergeState::Abandoned;
@@ -164,7 +167,7 @@ pub(super) fn check_cluster_unused(
 }
 
 fn is_bootstrap_entry(entry: &Entry, me: MemberId) -> bool {
-    use MembershipRequest::{RecordIncarnation, Publish};
+    use MembershipRequest::{Publish, RecordIncarnation};
     match envelope_of(entry) {
         None => true,
         Some(Err(_)) => false,

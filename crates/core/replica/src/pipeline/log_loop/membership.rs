@@ -9,15 +9,15 @@ use quorate_ids::{Incarnation, MemberId, Monotonic};
 use super::outbox::Outbox;
 use super::{LogLoopConfig, is_leader};
 use crate::frame::{Frame, Priority};
-use crate::joining::{MergeRejection, MemberDescription, MembershipOffer};
+use crate::joining::{MemberDescription, MembershipOffer, MergeRejection};
 use crate::membership::{Member, MemberList, MembershipRequest};
 use crate::mutants::planted;
-use crate::pipeline::{Effect, TransferInput};
-use crate::request::MembershipRejection;
 use crate::peering::MembershipState;
 use crate::peering::initial_members::LOST_DATA_DIR_MESSAGE;
 use crate::peering::joins::{JoinAction, has_caught_up};
 use crate::peering::leaving::LeavingMember;
+use crate::pipeline::{Effect, TransferInput};
+use crate::request::MembershipRejection;
 
 /// An action that the leader takes for a learner.
 pub(super) enum LearnerAction {
@@ -111,7 +111,10 @@ impl MembershipManager {
     /// [`crate::peering::introductions`].
     pub fn introduce_to(&self, peer: MemberId, out: &mut Outbox) {
         if self.checks_bootstrap {
-            let frame = Frame::Members { cluster: self.roster.identity.cluster, list: self.roster.durable_members.encode() };
+            let frame = Frame::Members {
+                cluster: self.roster.identity.cluster,
+                list: self.roster.durable_members.encode(),
+            };
             out.send(peer, Priority::Control, &frame);
         }
     }
@@ -165,7 +168,12 @@ impl MembershipManager {
     }
 
     fn offer_to(&self, member: &Member, members: MemberList) -> MembershipOffer {
-        MembershipOffer { cluster: self.roster.identity.cluster, member: member.id, incarnation: member.incarnation, members }
+        MembershipOffer {
+            cluster: self.roster.identity.cluster,
+            member: member.id,
+            incarnation: member.incarnation,
+            members,
+        }
     }
 
     /// On the leader, returns the incarnations to replicate for the members that have never met these peers.

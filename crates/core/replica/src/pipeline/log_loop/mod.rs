@@ -61,13 +61,13 @@ use crate::event::MemberEvent;
 use crate::log_view::LogView;
 use crate::membership::{MemberList, MembershipRequest};
 use crate::mutants::planted;
+use crate::peering::feature_versions::FeatureVersions;
 use crate::pipeline::clock::TimestampAllocator;
 use crate::pipeline::divergence::DivergenceDetector;
 use crate::pipeline::proposals::ProposalRequest;
 use crate::pipeline::replay::ReplayTracker;
-use crate::pipeline::{ApplyInput, LeaderQuery, Effect, LogInput, CurrentTime, StageOutput};
-use crate::request::{RequestError, ReplicaStatus};
-use crate::peering::feature_versions::FeatureVersions;
+use crate::pipeline::{ApplyInput, CurrentTime, Effect, LeaderQuery, LogInput, StageOutput};
+use crate::request::{ReplicaStatus, RequestError};
 use crate::statistics::ReplicationStatistics;
 
 /// The stage that runs Raft. Inputs arrive through [`Self::step`], and [`Self::run_iteration`] runs one
@@ -226,7 +226,9 @@ impl LogLoop {
             LogInput::Unreachable { to } => self.peer_disconnected(to),
             LogInput::RejectedByPeer { by } => self.membership.rejected_by(by, now.monotonic, out),
             LogInput::PeerWasWiped { member } => self.membership.record_wiped_peer(member),
-            LogInput::PeerSeen { member, incarnation } => self.membership.record_handshake(member, incarnation),
+            LogInput::PeerSeen { member, incarnation } => {
+                self.membership.record_handshake(member, incarnation)
+            }
             LogInput::UnknownPeer { member, incarnation } => {
                 self.membership.unknown_peer_connected(member, incarnation, now.monotonic, out);
             }
@@ -342,7 +344,8 @@ impl LogLoop {
             }
         }
         for (id, incarnation) in self.membership.unreplicated_incarnations(&self.consensus) {
-            if self.proposer().propose_internal(MembershipRequest::RecordIncarnation { id, incarnation }, now) {
+            if self.proposer().propose_internal(MembershipRequest::RecordIncarnation { id, incarnation }, now)
+            {
                 self.membership.mark_incarnation_proposed(id);
             }
         }

@@ -9,13 +9,13 @@ use super::lifecycle::{AcceptedMerge, check_cluster_unused};
 use super::read_queue::PendingRead;
 use super::write_queue::ForwardedBatch;
 use crate::frame::{Frame, Priority, SnapshotId};
-use crate::joining::{MergeRejection, JoinRequest, JoinResponse};
+use crate::joining::{JoinRequest, JoinResponse, MergeRejection};
 use crate::membership::{MemberList, MembershipRequest};
 use crate::mutants::planted;
-use crate::pipeline::divergence::Divergence;
-use crate::pipeline::{LeaderQuery, Effect, CurrentTime, TransferInput};
-use crate::request::RequestError;
 use crate::peering::lost_log::LostLogError;
+use crate::pipeline::divergence::Divergence;
+use crate::pipeline::{CurrentTime, Effect, LeaderQuery, TransferInput};
+use crate::request::RequestError;
 
 impl LogLoop {
     pub(super) fn receive_frame(&mut self, from: MemberId, bytes: Bytes, now: CurrentTime) {
@@ -137,7 +137,9 @@ impl LogLoop {
             Some(point) => {
                 self.on_snapshot_offered(SnapshotId { index: point.index, term: point.term }, message)
             }
-            None if message.kind() == MessageKind::HeartbeatResponse && self.consensus.has_pending_reads() => {
+            None if message.kind() == MessageKind::HeartbeatResponse
+                && self.consensus.has_pending_reads() =>
+            {
                 self.step_consensus(message);
                 self.transport.record_read_confirmation(from, !self.consensus.has_pending_reads());
             }
@@ -200,9 +202,13 @@ impl LogLoop {
     fn receive_introduction(&mut self, from: MemberId, list: &[u8], now: CurrentTime) {
         let remote = match MemberList::decode(list) {
             Ok(remote) => remote,
-            Err(error) => return tracing::warn!(peer = %from, %error, "dropped an invalid member list from a peer"),
+            Err(error) => {
+                return tracing::warn!(peer = %from, %error, "dropped an invalid member list from a peer");
+            }
         };
-        for message in self.startup.compare_member_lists(from, &self.membership.roster().durable_members, &remote) {
+        for message in
+            self.startup.compare_member_lists(from, &self.membership.roster().durable_members, &remote)
+        {
             self.receive_raft_message(from, &message, now);
         }
     }
@@ -243,9 +249,9 @@ impl LogLoop {
         now: CurrentTime,
     ) {
         let reply = match query {
-            JoinRequest::Identify => {
-                JoinResponse::Identity(self.membership.describe_self(self.check_may_merge(is_admitting).err()))
-            }
+            JoinRequest::Identify => JoinResponse::Identity(
+                self.membership.describe_self(self.check_may_merge(is_admitting).err()),
+            ),
             JoinRequest::Merge(offer) => match self.membership.has_offered_identity(&offer) {
                 Ok(true) => {
                     self.membership.consider_list_of_unknown_peer(

@@ -10,19 +10,19 @@ use super::snapshots::SnapshotTracker;
 use super::space::DiskSpace;
 use super::transport::RaftTransport;
 use super::versions::FeatureVersions;
-use super::{LogLoopConfig, membership_change_of, envelope_of, events};
+use super::{LogLoopConfig, envelope_of, events, membership_change_of};
 use crate::envelope::Envelope;
 use crate::frame::ForwardRejection;
 use crate::joining::JoinPolicy;
 use crate::membership::MembershipRequest;
 use crate::mutants::planted;
+use crate::peering::MembershipState;
+use crate::peering::joins::{has_caught_up, next_change_for};
+use crate::peering::quorums::{self, VoterState};
 use crate::pipeline::CurrentTime;
 use crate::pipeline::clock::TimestampAllocator;
 use crate::pipeline::proposals::ProposalRequest;
 use crate::request::MembershipRejection;
-use crate::peering::MembershipState;
-use crate::peering::joins::{has_caught_up, next_change_for};
-use crate::peering::quorums::{self, VoterState};
 
 /// A member that has been silent for this many election timeouts is presumed dead.
 const DEAD_AFTER_ELECTION_TIMEOUTS: u64 = 2;
@@ -46,7 +46,12 @@ pub(super) struct Proposer<'a> {
 
 impl Proposer<'_> {
     /// Appends `request` to the log and returns the term of its entry.
-    pub fn propose(&mut self, origin: RequestOrigin, request: ProposalRequest, now: CurrentTime) -> Result<Term, ForwardRejection> {
+    pub fn propose(
+        &mut self,
+        origin: RequestOrigin,
+        request: ProposalRequest,
+        now: CurrentTime,
+    ) -> Result<Term, ForwardRejection> {
         if self.space.rejects(&request, self.backlog) {
             return Err(ForwardRejection::NoSpace);
         }
@@ -152,7 +157,11 @@ impl Proposer<'_> {
     }
 
     /// Runs the checks of a membership change that need the leader's view of the cluster.
-    fn validate_change(&self, request: &MembershipRequest, now: Monotonic) -> Result<(), MembershipRejection> {
+    fn validate_change(
+        &self,
+        request: &MembershipRequest,
+        now: Monotonic,
+    ) -> Result<(), MembershipRejection> {
         self.roster.members.validate(request)?;
         let membership = &self.roster.membership;
         let is_strict = self.config.strict_membership;
@@ -189,8 +198,8 @@ impl Proposer<'_> {
     fn voters(&self, now: Monotonic) -> Vec<VoterState> {
         let local_id = self.config.identity.member;
         let voter = |&id: &MemberId| {
-            let is_alive =
-                id == local_id || self.roster.joins.has_recent_contact(id, now, self.config.election_timeout_nanos);
+            let is_alive = id == local_id
+                || self.roster.joins.has_recent_contact(id, now, self.config.election_timeout_nanos);
             let has_name = self.roster.members.get(id).is_some_and(|member| !member.name.is_empty());
             VoterState { id, has_started: is_alive || has_name, is_responsive: is_alive }
         };

@@ -7,7 +7,7 @@ use super::LogLoopConfig;
 use super::outbox::Outbox;
 use crate::frame::{Frame, Priority};
 use crate::pipeline::reads::ReadQueue;
-use crate::pipeline::{ApplyInput, LeaderQuery, Effect};
+use crate::pipeline::{ApplyInput, Effect, LeaderQuery};
 use crate::request::RequestError;
 
 /// A request that waits for a quorum to confirm the leader.
@@ -104,8 +104,9 @@ impl ReadQueue {
             (Role::Leader, _, term) => out.push(ApplyInput::Queries { queries, index, term }),
             (_, Some(leader), _) => {
                 let local = queries.iter().filter(|query| query.origin.member == self.me);
-                let asked =
-                    local.map(|LeaderQuery { origin: asker, query: question }| (asker.start, asker.seq, *question)).collect();
+                let asked = local
+                    .map(|LeaderQuery { origin: asker, query: question }| (asker.start, asker.seq, *question))
+                    .collect();
                 out.send(leader, Priority::Control, &Frame::Queries { queries: asked });
             }
             (_, None, _) => {}

@@ -7,7 +7,7 @@ use quorate_store::TableId;
 
 use super::snapshots::FetchOutcome;
 use super::wal_pipeline::AfterWrite;
-use super::{LogLoop, membership_change_of, envelope_of, events};
+use super::{LogLoop, envelope_of, events, membership_change_of};
 use crate::frame::{Frame, Priority, SnapshotId};
 use crate::membership::{MemberList, MembershipRequest};
 use crate::mutants::planted;
@@ -111,7 +111,8 @@ impl LogLoop {
         }
         let retained_bytes =
             if self.space.may_retain_log(self.is_leader()) { self.config.log_retained_bytes } else { 0 };
-        let through = self.consensus.compactable_index(retained_bytes).min(point.index).min(self.backlog.applied());
+        let through =
+            self.consensus.compactable_index(retained_bytes).min(point.index).min(self.backlog.applied());
         match self.consensus.compact(through) {
             Ok(()) => self.wal.release_through(through),
             Err(error) => tracing::debug!(%error, "cannot compact the log"),
@@ -207,7 +208,11 @@ impl LogLoop {
             );
         }
         let roster = self.membership.roster();
-        Ok(MembershipDecision { outcome, members: roster.members.clone(), membership: roster.membership.clone() })
+        Ok(MembershipDecision {
+            outcome,
+            members: roster.members.clone(),
+            membership: roster.membership.clone(),
+        })
     }
 
     pub(super) fn entries_applied(&mut self, index: LogIndex) {

@@ -9,10 +9,10 @@ use quorate_models::ModelId;
 use super::backlog::ApplyBacklog;
 use super::outbox::Outbox;
 use super::{LogLoopConfig, envelope_of, is_leader};
-use crate::frame::{Frame, Priority, SnapshotId, DiskSpace};
+use crate::frame::{DiskSpace, Frame, Priority, SnapshotId};
+use crate::peering::quorums::quorum;
 use crate::pipeline::ApplyInput;
 use crate::pipeline::proposals::ProposalRequest;
-use crate::peering::quorums::quorum;
 
 /// A report about disk space expires after this many election timeouts.
 const REPORT_LIFETIME_TIMEOUTS: u64 = 3;
@@ -149,7 +149,10 @@ impl DiskSpace {
         }
         if rejects {
             let full: Vec<String> = self.full_members().map(|member| member.to_string()).collect();
-            tracing::warn!(?full, "rejecting writes that use disk space because some members' disks are full");
+            tracing::warn!(
+                ?full,
+                "rejecting writes that use disk space because some members' disks are full"
+            );
         } else {
             tracing::info!("accepting writes that use disk space again");
         }
@@ -189,7 +192,13 @@ impl DiskSpace {
 
     /// On the leader, allows a follower that has used up its reserve to drop entries, if a majority has space
     /// without it.
-    pub fn exempt_if_possible(&self, peer: MemberId, space: DiskSpace, consensus: &Consensus, out: &mut Outbox) {
+    pub fn exempt_if_possible(
+        &self,
+        peer: MemberId,
+        space: DiskSpace,
+        consensus: &Consensus,
+        out: &mut Outbox,
+    ) {
         if space == DiskSpace::Critical && is_leader(consensus) && !self.rejects_writes {
             out.send(peer, Priority::Control, &Frame::NotNeededForQuorum { term: consensus.leadership().2 });
         }
@@ -200,7 +209,11 @@ impl DiskSpace {
     /// A member that can't store the snapshot it needs also counts as full. The others continue without it,
     /// but they do not fill up while deleting data could still help it.
     fn local(&self) -> DiskSpace {
-        self.fullest_disk().max(if self.oversized_snapshot.is_some() { DiskSpace::Full } else { DiskSpace::Enough })
+        self.fullest_disk().max(if self.oversized_snapshot.is_some() {
+            DiskSpace::Full
+        } else {
+            DiskSpace::Enough
+        })
     }
 
     fn fullest_disk(&self) -> DiskSpace {
@@ -263,7 +276,10 @@ impl DiskSpace {
             && self.local() == DiskSpace::Critical
             && message.entries().any(|entry| match envelope_of(&entry) {
                 Some(Ok(envelope)) if envelope.model != ModelId::MEMBER => {
-                    consumes_space(&ProposalRequest::Command { model: envelope.model, command: envelope.command })
+                    consumes_space(&ProposalRequest::Command {
+                        model: envelope.model,
+                        command: envelope.command,
+                    })
                 }
                 _ => false,
             })

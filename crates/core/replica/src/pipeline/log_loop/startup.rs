@@ -36,7 +36,12 @@ pub(super) struct Startup {
 }
 
 impl Startup {
-    pub fn new(config: &LogLoopConfig, peering: &MembershipState, consensus: &Consensus, now: Monotonic) -> Self {
+    pub fn new(
+        config: &LogLoopConfig,
+        peering: &MembershipState,
+        consensus: &Consensus,
+        now: Monotonic,
+    ) -> Self {
         let identity = config.identity.member;
         let bootstrap_wait = (config.verify_bootstrap && peering.membership.is_voter(identity))
             .then(|| unmet_initial_members(peering, consensus))
@@ -89,7 +94,9 @@ impl Startup {
         local: &MemberList,
         remote: &MemberList,
     ) -> Vec<Bytes> {
-        let Some(lost) = local.find_incarnation_conflict(remote) else { return self.introductions.mark_agreed(peer) };
+        let Some(lost) = local.find_incarnation_conflict(remote) else {
+            return self.introductions.mark_agreed(peer);
+        };
         if self.introductions.mark_contradicted(peer) {
             tracing::error!(
                 %peer, %lost,

@@ -76,7 +76,8 @@ impl RaftTransport {
     fn send_now(&mut self, message: &Message, now: Monotonic, out: &mut Outbox) {
         let frame = Frame::encode_raft(message);
         self.traffic.sent(message, frame.len(), now);
-        let priority = if message.kind() == MessageKind::Append { Priority::Entries } else { Priority::Control };
+        let priority =
+            if message.kind() == MessageKind::Append { Priority::Entries } else { Priority::Control };
         out.push(Effect::Send { to: message.to(), priority, frame });
     }
 

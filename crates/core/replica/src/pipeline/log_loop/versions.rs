@@ -7,15 +7,15 @@ use quorate_store::TableId;
 
 use super::LogLoopConfig;
 use super::outbox::Outbox;
+use crate::command_kinds::{CommandKinds, FeatureVersion};
 use crate::envelope::Envelope;
 use crate::frame::{ForwardRejection, Frame, Priority};
-use crate::command_kinds::{CommandKinds, FeatureVersion};
 use crate::membership::MemberList;
 use crate::mutants::planted;
+use crate::peering::MembershipState;
+use crate::peering::feature_versions::{FeatureVersions, UNSUPPORTED_KIND_MESSAGE, VersionSupport};
 use crate::pipeline::TransferInput;
 use crate::pipeline::proposals::ProposalRequest;
-use crate::peering::MembershipState;
-use crate::peering::feature_versions::{VersionSupport, FeatureVersions, UNSUPPORTED_KIND_MESSAGE};
 
 /// The interval at which a member announces its feature version, in election timeouts.
 const ANNOUNCE_INTERVAL_TIMEOUTS: u64 = 1;
@@ -96,7 +96,9 @@ impl FeatureVersions {
         command: &Bytes,
         roster: &MembershipState,
     ) -> Result<(), ForwardRejection> {
-        let Some(required) = self.supported.required_version(model, command) else { return Err(ForwardRejection::UnsupportedCommand) };
+        let Some(required) = self.supported.required_version(model, command) else {
+            return Err(ForwardRejection::UnsupportedCommand);
+        };
         match self.cluster.check_support(required, roster.others().map(|member| member.id)) {
             _ if planted!(IgnoreFeatureVersions) => Ok(()),
             VersionSupport::Supported => Ok(()),
@@ -120,7 +122,9 @@ impl FeatureVersions {
     pub fn check_forwarding(&self, leader: MemberId, request: &ProposalRequest) -> VersionSupport {
         let required = match request {
             ProposalRequest::Command { model, command } => self.supported.required_version(*model, command),
-            ProposalRequest::Membership(request) => self.supported.required_version(ModelId::MEMBER, &request.encode()),
+            ProposalRequest::Membership(request) => {
+                self.supported.required_version(ModelId::MEMBER, &request.encode())
+            }
         };
         match required {
             _ if planted!(IgnoreFeatureVersions) => VersionSupport::Supported,
@@ -147,7 +151,10 @@ impl FeatureVersions {
     /// Records the version that a snapshot's non-empty tables require. Fails if this binary does not know one
     /// of them.
     pub fn record_snapshot(&mut self, tables: &[TableId]) -> Result<(), String> {
-        let required = self.supported.version_implied_by(tables).map_err(|table| format!("a snapshot contains {table}"))?;
+        let required = self
+            .supported
+            .version_implied_by(tables)
+            .map_err(|table| format!("a snapshot contains {table}"))?;
         self.cluster.logged(required);
         Ok(())
     }

@@ -10,14 +10,14 @@ use quorate_models::{ModelId, keys};
 use super::outbox::Outbox;
 use super::proposer::Proposer;
 use super::{LogLoopConfig, is_leader};
-use crate::frame::{ForwardRejection, ForwardedRequest, ForwardedBody, Frame, Priority};
+use crate::frame::{ForwardRejection, ForwardedBody, ForwardedRequest, Frame, Priority};
 use crate::membership::MembershipRequest;
 use crate::mutants::planted;
+use crate::peering::feature_versions::VersionSupport;
 use crate::pipeline::CurrentTime;
 use crate::pipeline::batching::RequestBatcher;
 use crate::pipeline::proposals::{PendingProposals, ProposalRequest};
 use crate::request::RequestError;
-use crate::peering::feature_versions::VersionSupport;
 
 const FRAME_REQUESTS_MAX: usize = 1024;
 /// A frame of forwarded requests is closed once it holds this many bytes.
@@ -216,7 +216,9 @@ impl WriteQueue {
             self.local.mark_sent(seq, term);
             let body = match request {
                 ProposalRequest::Command { model, command } => ForwardedBody::Command { model, command },
-                ProposalRequest::Membership(request) => ForwardedBody::Membership { request: request.encode() },
+                ProposalRequest::Membership(request) => {
+                    ForwardedBody::Membership { request: request.encode() }
+                }
             };
             bytes += match &body {
                 ForwardedBody::Command { command, .. } => command.len(),
@@ -338,8 +340,11 @@ fn propose_forwarded(batch: ForwardedBatch, proposer: &mut Proposer<'_>, now: Cu
             continue;
         };
         let origin = RequestOrigin { member: from, start, seq };
-        let proposed =
-            if leads_term { proposer.propose(origin, request, now) } else { Err(ForwardRejection::NotLeader) };
+        let proposed = if leads_term {
+            proposer.propose(origin, request, now)
+        } else {
+            Err(ForwardRejection::NotLeader)
+        };
         if let Err(reason) = proposed {
             match rejected.iter_mut().find(|(r, s, _)| *r == reason && *s == start) {
                 Some((_, _, seqs)) => seqs.push(seq),

@@ -1,7 +1,7 @@
 //! Script operations that corrupt or replace stored data.
 
 use super::Script;
-use crate::disk::{SilentFault, DiskSnapshot, BitRotTarget, BitLocation};
+use crate::disk::{BitLocation, BitRotTarget, DiskSnapshot, SilentFault};
 use crate::oracle::{CheckResult, Violation, ensure};
 
 /// The location of a bit in a member's log that was durable when it was chosen.
@@ -15,7 +15,8 @@ impl Script {
     pub fn pick_log_bit(&self, member: usize) -> CheckResult<LogBit> {
         let disk = &self.world.nodes[member].disk;
         // Retry, because a spare segment has no written bytes.
-        let location = (0..100).find_map(|_| disk.choose_bit(BitRotTarget::WrittenByte, &|path| path.starts_with("wal/")));
+        let location = (0..100)
+            .find_map(|_| disk.choose_bit(BitRotTarget::WrittenByte, &|path| path.starts_with("wal/")));
         let location =
             location.ok_or_else(|| Violation(format!("member {member} has written nothing to its log")))?;
         Ok(LogBit { member, location })
@@ -40,16 +41,25 @@ impl Script {
         self.trace(|| format!("m{member} will lose its next log write"));
         let rng = self.world.rng.fork(member as u64);
         let node = &mut self.world.nodes[member];
-        ensure!(node.disk.arm_silent_fault(SilentFault::PermanentlyLostWrite, rng), "the disk of member {member} already has a silent fault");
+        ensure!(
+            node.disk.arm_silent_fault(SilentFault::PermanentlyLostWrite, rng),
+            "the disk of member {member} already has a silent fault"
+        );
         node.is_corrupted = true;
         Ok(())
     }
 
     /// Flips the bit. Afterwards the member may refuse to start, provided that it reports why.
     pub fn corrupt(&mut self, bit: &LogBit) -> CheckResult {
-        self.trace(|| format!("m{}: a bit of {} at {} is flipped", bit.member, bit.location.path, bit.location.offset));
+        self.trace(|| {
+            format!("m{}: a bit of {} at {} is flipped", bit.member, bit.location.path, bit.location.offset)
+        });
         let node = &mut self.world.nodes[bit.member];
-        ensure!(node.disk.flip(&bit.location), "the log of member {} no longer contains the chosen bit", bit.member);
+        ensure!(
+            node.disk.flip(&bit.location),
+            "the log of member {} no longer contains the chosen bit",
+            bit.member
+        );
         node.is_corrupted = true;
         Ok(())
     }

@@ -34,7 +34,11 @@ struct PowerLoss {
 impl Script {
     /// Starts a member with force-new-cluster and cuts its power before, during or after one of the
     /// recovery's writes. Repeats this until the remaining state satisfies `predicate`.
-    pub fn interrupt_force_new_cluster(&mut self, node: usize, predicate: impl Fn(&OnDiskState) -> bool) -> CheckResult {
+    pub fn interrupt_force_new_cluster(
+        &mut self,
+        node: usize,
+        predicate: impl Fn(&OnDiskState) -> bool,
+    ) -> CheckResult {
         for _ in 0..STARTS_MAX {
             let before = self.on_disk_state(node)?;
             self.force_new_cluster(node)?;
@@ -58,7 +62,11 @@ impl Script {
 
     /// Returns the distinct states that a power loss can leave on a member that has just started. Stops at
     /// the first state that satisfies `predicate`.
-    fn sample_power_losses(&mut self, node: usize, predicate: impl Fn(&OnDiskState) -> bool) -> CheckResult<Vec<PowerLoss>> {
+    fn sample_power_losses(
+        &mut self,
+        node: usize,
+        predicate: impl Fn(&OnDiskState) -> bool,
+    ) -> CheckResult<Vec<PowerLoss>> {
         let writes = self.world.nodes[node].disk.writes_in_flight();
         ensure!(!writes.is_empty(), "member {node} is already a single-member cluster");
         let mut losses: Vec<PowerLoss> = Vec::new();

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_consensus::Message;
-use quorate_replica::pipeline::{StageInput, LogInput};
+use quorate_replica::pipeline::{LogInput, StageInput};
 
 use super::Script;
 use crate::oracle::CheckResult;
@@ -51,12 +51,14 @@ impl Script {
     /// Captures and withholds all future messages that match `filter`, which receives the sender, the
     /// receiver and the message.
     pub fn capture_and_drop(&mut self, filter: impl Fn(usize, usize, &Message) -> bool + 'static) {
-        self.world.interceptor = Some(MessageInterceptor { filter: Box::new(filter), drops: true, captured: Vec::new() });
+        self.world.interceptor =
+            Some(MessageInterceptor { filter: Box::new(filter), drops: true, captured: Vec::new() });
     }
 
     /// Captures a copy of all future messages that match `filter`, and still delivers them.
     pub fn capture_copies(&mut self, filter: impl Fn(usize, usize, &Message) -> bool + 'static) {
-        self.world.interceptor = Some(MessageInterceptor { filter: Box::new(filter), drops: false, captured: Vec::new() });
+        self.world.interceptor =
+            Some(MessageInterceptor { filter: Box::new(filter), drops: false, captured: Vec::new() });
     }
 
     /// Returns the messages captured so far.

@@ -9,34 +9,34 @@
 
 mod disks;
 mod faults;
+mod force_new_cluster;
 mod joins;
 mod messages;
 mod requests;
-mod force_new_cluster;
 
 use bytes::Bytes;
 use quorate_ids::{LogIndex, Revision, Term};
 use quorate_models::keys::{
-    self, Command, KeysError, LeaseStatus, Put, RangeEnd, RangeQuery, RangeResult, KeysResult,
+    self, Command, KeysError, KeysResult, LeaseStatus, Put, RangeEnd, RangeQuery, RangeResult,
 };
 use quorate_models::{ModelId, tree};
 use quorate_replica::joining::JoinPolicy;
-use quorate_replica::pipeline::{StageInput, LogInput, Stage};
-use quorate_replica::{ProposalResult as Replied, RequestError, ReplicaStatus};
+use quorate_replica::pipeline::{LogInput, Stage, StageInput};
+use quorate_replica::{ProposalResult as Replied, ReplicaStatus, RequestError};
 use quorate_store::Store;
 
-use super::clients::{SimClient, ClientResponse, PendingOperation};
+use super::clients::{ClientResponse, PendingOperation, SimClient};
 use super::joiners::JoinMethod;
 use super::tree::TreeClient;
-use super::{WorldEvent, WorldKind, MILLI, SECOND, MemberSettings, World};
+use super::{MILLI, MemberSettings, SECOND, World, WorldEvent, WorldKind};
 use crate::disk::CrashKind;
 use crate::nemesis::{FaultPlan, PartitionShape};
-use crate::oracle::{CheckResult, Oracle, Violation, KeyWatchCursor, ensure};
+use crate::oracle::{CheckResult, KeyWatchCursor, Oracle, Violation, ensure};
 use crate::report::{RunOptions, RunOutcome};
 use crate::rng::Rng;
-use crate::workload::{WorkloadMix, TreeMix};
-pub(super) use messages::MessageInterceptor;
+use crate::workload::{TreeMix, WorkloadMix};
 pub use force_new_cluster::OnDiskState;
+pub(super) use messages::MessageInterceptor;
 
 /// The timeout for every wait in a script.
 const WAIT_NANOS_MAX: u64 = 120 * SECOND;
@@ -82,7 +82,9 @@ pub enum RequestOutcome {
 impl RequestOutcome {
     pub(super) fn from_delivery(delivery: &ClientResponse) -> Option<Self> {
         Some(match delivery {
-            ClientResponse::Applied(applied) => Self::Applied { index: applied.index, reply: applied.reply.clone() },
+            ClientResponse::Applied(applied) => {
+                Self::Applied { index: applied.index, reply: applied.reply.clone() }
+            }
             // The result is reported after the read has been executed.
             ClientResponse::ReadIndex { .. } => return None,
             ClientResponse::Lease(result) => Self::Lease(*result),
@@ -132,7 +134,8 @@ pub fn run(options: RunOptions, config: ScriptConfig, steps: fn(&mut Script) -> 
 impl Script {
     fn new(options: RunOptions, config: ScriptConfig) -> Self {
         let mut rng = Rng::new(options.seed);
-        let mut plan = FaultPlan::quiet(&mut rng, config.initial_members, config.nodes, config.background_clients);
+        let mut plan =
+            FaultPlan::quiet(&mut rng, config.initial_members, config.nodes, config.background_clients);
         let mut settings = MemberSettings::generate(&mut rng);
         // Make the queues large enough that no request is rejected because one is full.
         (settings.proposals_max, settings.reads_max, settings.apply_lag_entries_max) = (1024, 1024, 5_000);
@@ -346,7 +349,11 @@ impl Script {
     pub fn watch_all(&mut self, watcher: ScriptedWatch, member: usize) -> CheckResult {
         let deadline = self.now() + WAIT_NANOS_MAX;
         while self.next_revision(watcher).0 <= self.oracle().reference().revision() {
-            ensure!(self.now() < deadline, "the watch on member {member} is stuck at revision {}", self.next_revision(watcher));
+            ensure!(
+                self.now() < deadline,
+                "the watch on member {member} is stuck at revision {}",
+                self.next_revision(watcher)
+            );
             self.poll_watch(watcher, member)?;
             self.advance(MILLI)?;
         }

@@ -9,7 +9,8 @@ impl Script {
     /// Returns an idle scripted client, creating one if necessary.
     pub(super) fn idle_client(&mut self) -> usize {
         let idle = |idle_client: &SimClient| {
-            idle_client.pending.is_none() && idle_client.script.as_ref().is_some_and(|script| !script.is_awaited)
+            idle_client.pending.is_none()
+                && idle_client.script.as_ref().is_some_and(|script| !script.is_awaited)
         };
         if let Some(idle_client) = self.world.clients.iter().position(idle) {
             return idle_client;
@@ -17,7 +18,8 @@ impl Script {
         let idle_client = self.world.clients.len();
         let rng = Rng::new(self.world.options.seed ^ 0x7363_7269).fork(idle_client as u64);
         let execute_tree = TreeClient::new(self.world.options.seed, idle_client, TreeMix::none());
-        let mut new_client = SimClient::new(rng, idle_client, WorkloadMix::leases_only(), self.members(), execute_tree);
+        let mut new_client =
+            SimClient::new(rng, idle_client, WorkloadMix::leases_only(), self.members(), execute_tree);
         new_client.script = Some(ScriptedClient::default());
         self.world.clients.push(new_client);
         idle_client
@@ -37,7 +39,12 @@ impl Script {
         self.send_model_command(member, ModelId::KEYS, keys::encode(command))
     }
 
-    pub fn send_model_command(&mut self, member: usize, model: ModelId, command: Bytes) -> CheckResult<PendingRequest> {
+    pub fn send_model_command(
+        &mut self,
+        member: usize,
+        model: ModelId,
+        command: Bytes,
+    ) -> CheckResult<PendingRequest> {
         let (idle_client, operation) = self.begin_request(member);
         self.world.propose(idle_client, operation, member, model, command)?;
         Ok(PendingRequest(idle_client))
@@ -63,7 +70,8 @@ impl Script {
     pub fn send_keep_alive(&mut self, member: usize, lease: i64) -> CheckResult<PendingRequest> {
         let (idle_client, operation) = self.begin_request(member);
         let (seq, _) = self.world.next_seq(member);
-        self.world.clients[idle_client].pending = Some(PendingOperation::Lease { id: lease, since: self.now() });
+        self.world.clients[idle_client].pending =
+            Some(PendingOperation::Lease { id: lease, since: self.now() });
         self.world.track_request(idle_client, operation, member, seq);
         self.world.push(member, StageInput::Log(LogInput::Query { seq, query: keep_alive(lease) }))?;
         Ok(PendingRequest(idle_client))
@@ -89,9 +97,13 @@ impl Script {
     pub fn execute(&mut self, member: usize, command: &Command) -> CheckResult<KeysResult> {
         let deadline = self.now() + WAIT_NANOS_MAX;
         while self.now() < deadline {
-            self.wait_until("the member is running", |script| script.world.serving_clients(member).is_some())?;
+            self.wait_until("the member is running", |script| {
+                script.world.serving_clients(member).is_some()
+            })?;
             let request = self.send_command(member, command)?;
-            if let RequestOutcome::Applied { reply: Replied::Model(ModelReply::Keys(reply)), .. } = self.wait_for_outcome(request)? {
+            if let RequestOutcome::Applied { reply: Replied::Model(ModelReply::Keys(reply)), .. } =
+                self.wait_for_outcome(request)?
+            {
                 return Ok(reply);
             }
             self.advance(RETRY_NANOS)?;
@@ -110,7 +122,9 @@ impl Script {
     pub fn read(&mut self, member: usize, key: &str) -> CheckResult<RangeResult> {
         let deadline = self.now() + WAIT_NANOS_MAX;
         while self.now() < deadline {
-            self.wait_until("the member is running", |script| script.world.serving_clients(member).is_some())?;
+            self.wait_until("the member is running", |script| {
+                script.world.serving_clients(member).is_some()
+            })?;
             let request = self.send_read(member, key)?;
             if let RequestOutcome::Read(reply) = self.wait_for_outcome(request)? {
                 return Ok(reply);
@@ -124,7 +138,9 @@ impl Script {
     pub fn query(&mut self, member: usize, query: &RangeQuery) -> CheckResult<RequestOutcome> {
         let deadline = self.now() + WAIT_NANOS_MAX;
         while self.now() < deadline {
-            self.wait_until("the member is running", |script| script.world.serving_clients(member).is_some())?;
+            self.wait_until("the member is running", |script| {
+                script.world.serving_clients(member).is_some()
+            })?;
             let request = self.send_query(member, query.clone())?;
             let outcome = self.wait_for_outcome(request)?;
             if matches!(outcome, RequestOutcome::Read(_) | RequestOutcome::ReadRejected(_)) {
@@ -139,9 +155,13 @@ impl Script {
     pub fn execute_tree(&mut self, member: usize, command: &tree::Command) -> CheckResult<tree::TreeResult> {
         let deadline = self.now() + WAIT_NANOS_MAX;
         while self.now() < deadline {
-            self.wait_until("the member is running", |script| script.world.serving_clients(member).is_some())?;
+            self.wait_until("the member is running", |script| {
+                script.world.serving_clients(member).is_some()
+            })?;
             let request = self.send_model_command(member, ModelId::TREE, tree::encode(command))?;
-            if let RequestOutcome::Applied { reply: Replied::Model(ModelReply::Tree(reply)), .. } = self.wait_for_outcome(request)? {
+            if let RequestOutcome::Applied { reply: Replied::Model(ModelReply::Tree(reply)), .. } =
+                self.wait_for_outcome(request)?
+            {
                 return Ok(reply);
             }
             self.advance(RETRY_NANOS)?;

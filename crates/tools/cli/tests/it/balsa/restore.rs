@@ -39,7 +39,12 @@ fn snapshot_label(node: &BalsaNode) -> String {
     let (last, pairs) = lines.split_last().expect("the snapshot has a trailer line");
     let starts: std::collections::BTreeSet<&str> =
         pairs.iter().map(|pair| pair["value"].as_str().expect("text").trim_end_matches('x')).collect();
-    assert_eq!((starts.len(), pairs.len()), (1, KEYS), "{} holds a mixture of snapshots: {starts:?} {last}", node.name);
+    assert_eq!(
+        (starts.len(), pairs.len()),
+        (1, KEYS),
+        "{} holds a mixture of snapshots: {starts:?} {last}",
+        node.name
+    );
     starts.into_iter().next().map(str::to_owned).expect("one")
 }
 
@@ -59,7 +64,8 @@ fn restore_is_atomic_while_nodes_are_killed() {
         let target_index = if send_to_leader { leader_index } else { (leader_index + 1) % 3 };
         let address = nodes[target_index].address();
         let body = snapshot(round);
-        let before = nodes[leader_index].json("/status")["last_log_index"].as_u64().expect("the value is a number");
+        let before =
+            nodes[leader_index].json("/status")["last_log_index"].as_u64().expect("the value is a number");
         let sending = std::thread::spawn(move || restore(&address, &body));
         wait_until("part of the restore is in the log", || {
             nodes[leader_index].json("/status")["last_log_index"].as_u64() > Some(before + 10)
@@ -74,9 +80,15 @@ fn restore_is_atomic_while_nodes_are_killed() {
             assert!(status != 200 || now == round, "{} holds {now}, and {round} was acknowledged", node.name);
         }
         current = snapshot_label(&nodes[0]);
-        assert!(nodes[1..].iter().all(|node| snapshot_label(node) == current), "all nodes hold the same snapshot");
+        assert!(
+            nodes[1..].iter().all(|node| snapshot_label(node) == current),
+            "all nodes hold the same snapshot"
+        );
     }
     let leader_index = leader(&nodes);
     assert_eq!(restore(&nodes[(leader_index + 1) % 3].address(), &snapshot("last")), 200);
-    wait_until("all nodes hold the last snapshot", || nodes.iter().all(|node| snapshot_label(node) == "last")).expect("the restore completes when no node is killed");
+    wait_until("all nodes hold the last snapshot", || {
+        nodes.iter().all(|node| snapshot_label(node) == "last")
+    })
+    .expect("the restore completes when no node is killed");
 }

@@ -85,7 +85,10 @@ fn tls_nodes_are_joined_and_queried_with_curl_cacert() {
     foreign.spawn();
     let untrusted_ca_file = path(&untrusted_ca.file);
     let healthz = format!("https://127.0.0.1:{}/healthz", foreign.http);
-    wait_until("the untrusted node is healthy", || curl(&["--cacert", &untrusted_ca_file, &healthz]).0 == 200).expect("the node starts");
+    wait_until("the untrusted node is healthy", || {
+        curl(&["--cacert", &untrusted_ca_file, &healthz]).0 == 200
+    })
+    .expect("the node starts");
     fixture.expect(&n1, &format!("/join?nodeId=n4&raftPort={}", foreign.raft), 502, "certificate");
     fixture.expect(&n1, "/members", 200, r#""node_id":"n2""#);
     let (_, members) = fixture.get(&n1, "/members");

@@ -138,8 +138,14 @@ impl HpackDecoder {
     }
 
     /// Decodes an indexed header, which refers to the static or the dynamic table.
-    fn decode_indexed(&self, index: usize, on_field: &mut impl FnMut(&HeaderField, usize)) -> Result<(), MalformedHeaderBlock> {
-        if let Some((name, value)) = index.checked_sub(1).and_then(|decode_indexed| STATIC_TABLE.get(decode_indexed)) {
+    fn decode_indexed(
+        &self,
+        index: usize,
+        on_field: &mut impl FnMut(&HeaderField, usize),
+    ) -> Result<(), MalformedHeaderBlock> {
+        if let Some((name, value)) =
+            index.checked_sub(1).and_then(|decode_indexed| STATIC_TABLE.get(decode_indexed))
+        {
             let field = match index {
                 2 => HeaderField::Method(Method::GET),
                 3 => HeaderField::Method(Method::POST),
@@ -154,11 +160,18 @@ impl HpackDecoder {
     }
 
     fn entry(&self, index: usize) -> Result<&TableEntry, MalformedHeaderBlock> {
-        index.checked_sub(STATIC_TABLE.len() + 1).and_then(|decode_indexed| self.table.get(decode_indexed)).ok_or(MalformedHeaderBlock)
+        index
+            .checked_sub(STATIC_TABLE.len() + 1)
+            .and_then(|decode_indexed| self.table.get(decode_indexed))
+            .ok_or(MalformedHeaderBlock)
     }
 
     /// Decodes a header with a literal value. If `index` is 0, the name is also a literal.
-    fn decode_literal(&mut self, index: usize, block: &mut &[u8]) -> Result<TableEntry, MalformedHeaderBlock> {
+    fn decode_literal(
+        &mut self,
+        index: usize,
+        block: &mut &[u8],
+    ) -> Result<TableEntry, MalformedHeaderBlock> {
         let (name, name_len) = if index == 0 {
             let name = self.text(block)?;
             (FieldName::parse(name), name.len())
@@ -169,7 +182,11 @@ impl HpackDecoder {
             (entry.field.name(), entry.name_len)
         };
         let value = self.text(block)?;
-        Ok(TableEntry { bytes: name_len + value.len() + ENTRY_OVERHEAD_BYTES, field: name.with_value(value), name_len })
+        Ok(TableEntry {
+            bytes: name_len + value.len() + ENTRY_OVERHEAD_BYTES,
+            field: name.with_value(value),
+            name_len,
+        })
     }
 
     /// Reads the next string literal, and decompresses it if it is Huffman-coded.

@@ -25,7 +25,12 @@ pub(in super::super) struct HpackEncoder {
 
 impl HpackEncoder {
     pub(in super::super) fn new() -> Self {
-        Self { table: Vec::new(), table_bytes: 0, table_bytes_max: TABLE_BYTES_MAX, size_update_pending: false }
+        Self {
+            table: Vec::new(),
+            table_bytes: 0,
+            table_bytes_max: TABLE_BYTES_MAX,
+            size_update_pending: false,
+        }
     }
 
     /// Applies the table size from the client's SETTINGS frame.
@@ -65,13 +70,21 @@ impl HpackEncoder {
 
     pub(in super::super) fn put_header(&mut self, out: &mut Vec<u8>, name: &HeaderName, value: &HeaderValue) {
         let use_table = INDEXED_HEADERS.contains(name);
-        if use_table && let Some(position) = self.table.iter().position(|(entry_name, entry_value)| entry_name == name && entry_value == value) {
+        if use_table
+            && let Some(position) = self
+                .table
+                .iter()
+                .position(|(entry_name, entry_value)| entry_name == name && entry_value == value)
+        {
             // The newest entry has the lowest index.
             return put_integer(out, 0x80, 7, STATIC_TABLE.len() + self.table.len() - position);
         }
         let bytes = name.as_str().len() + value.len() + ENTRY_OVERHEAD_BYTES;
         let use_table = use_table && self.table_bytes + bytes <= self.table_bytes_max;
-        let index = STATIC_TABLE.iter().position(|(entry_name, _)| entry_name == name).map_or(0, |position| position + 1);
+        let index = STATIC_TABLE
+            .iter()
+            .position(|(entry_name, _)| entry_name == name)
+            .map_or(0, |position| position + 1);
         if use_table {
             put_integer(out, 0x40, 6, index);
             self.table.push((name.clone(), value.clone()));

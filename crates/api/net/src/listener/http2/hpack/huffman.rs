@@ -89,8 +89,8 @@ pub(super) fn decode(encoded: &[u8], out: &mut Vec<u8>) -> Result<(), MalformedH
             let is_valid_padding = bit_count < 8 && bits.leading_ones() as usize >= bit_count;
             return if is_valid_padding { Ok(()) } else { Err(MalformedHeaderBlock) };
         }
-        let index =
-            usize::from(CODES.first_indexes[length]) + ((next - CODES.first_codes[length]) >> (32 - length)) as usize;
+        let index = usize::from(CODES.first_indexes[length])
+            + ((next - CODES.first_codes[length]) >> (32 - length)) as usize;
         match CODES.symbols[index] {
             symbol if usize::from(symbol) == EOS => return Err(MalformedHeaderBlock),
             symbol => out.push(symbol as u8),

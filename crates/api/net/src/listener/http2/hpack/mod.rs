@@ -10,7 +10,7 @@ mod static_table;
 #[cfg(test)]
 mod tests;
 
-pub(super) use decode::{HpackDecoder, HeaderField};
+pub(super) use decode::{HeaderField, HpackDecoder};
 pub(super) use encode::HpackEncoder;
 
 /// The default size limit of the dynamic table. This server never advertises a larger one.

@@ -62,7 +62,11 @@ fn huffman_decodes_long_codes_and_rejects_eos_and_bad_padding() {
     let mut text = Vec::new();
     assert_eq!(huffman::decode(&hex("ffff fbbf"), &mut text), Ok(()));
     assert_eq!(text, [0xff]);
-    assert_eq!(huffman::decode(&hex("ffff ffff"), &mut text), Err(MalformedHeaderBlock), "the EOS symbol is rejected");
+    assert_eq!(
+        huffman::decode(&hex("ffff ffff"), &mut text),
+        Err(MalformedHeaderBlock),
+        "the EOS symbol is rejected"
+    );
     assert_eq!(
         huffman::decode(&hex("1fff"), &mut Vec::new()),
         Err(MalformedHeaderBlock),
@@ -77,11 +81,27 @@ fn invalid_headers_are_flagged_and_keep_tables_in_sync() {
     // "Ab: c" is added to the dynamic table, then referenced by name and by index.
     let fields = decoded(&mut decoder, &hex("40 02 4162 01 63  7e 01 64  bf be"));
     assert_eq!(fields, Ok(vec![HeaderField::Invalid(FieldName::Invalid); 4]));
-    assert_eq!(decoded(&mut decoder, &hex("c0")), Err(MalformedHeaderBlock), "the table has only two entries");
+    assert_eq!(
+        decoded(&mut decoder, &hex("c0")),
+        Err(MalformedHeaderBlock),
+        "the table has only two entries"
+    );
     assert_eq!(decoded(&mut decoder, &hex("80")), Err(MalformedHeaderBlock), "index 0");
-    assert_eq!(decoded(&mut decoder, &hex("3fe2 1f")), Err(MalformedHeaderBlock), "the table size exceeds the negotiated limit");
-    assert_eq!(decoded(&mut decoder, &hex("20 be")), Err(MalformedHeaderBlock), "an empty table has no entries");
-    assert_eq!(decoded(&mut decoder, &hex("82 20")), Err(MalformedHeaderBlock), "a table size update must precede all headers");
+    assert_eq!(
+        decoded(&mut decoder, &hex("3fe2 1f")),
+        Err(MalformedHeaderBlock),
+        "the table size exceeds the negotiated limit"
+    );
+    assert_eq!(
+        decoded(&mut decoder, &hex("20 be")),
+        Err(MalformedHeaderBlock),
+        "an empty table has no entries"
+    );
+    assert_eq!(
+        decoded(&mut decoder, &hex("82 20")),
+        Err(MalformedHeaderBlock),
+        "a table size update must precede all headers"
+    );
     assert_eq!(
         decoded(&mut decoder, &hex("7fff ffff ffff ffff ff0f")),
         Err(MalformedHeaderBlock),
@@ -101,7 +121,11 @@ fn repeated_response_headers_take_one_byte_each() {
         encoder.put(&mut out, &headers);
         let fields = decoded(&mut decoder, &out).expect("the block can be decoded");
         let kind = HeaderField::Header(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        assert_eq!(fields, [HeaderField::Invalid(FieldName::Invalid), kind], "`:status` is not valid in a request");
+        assert_eq!(
+            fields,
+            [HeaderField::Invalid(FieldName::Invalid), kind],
+            "`:status` is not valid in a request"
+        );
         out.len()
     };
     assert!(block(&mut encoder) > 10);
