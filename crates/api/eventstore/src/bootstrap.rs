@@ -2,7 +2,7 @@
 //!
 //! Each node polls the others over HTTP in rounds. One node proposes a set of initial members that is at
 //! least a majority, and those nodes vote for it. Once all of them have voted, the proposer bootstraps the
-//! cluster and the others follow. See `docs/decisions/0028-founding-by-a-majority.md`.
+//! cluster and the others follow. See `docs/decisions/0028-bootstrap-by-gossip.md`.
 //!
 //! Invariants:
 //!

@@ -131,7 +131,7 @@ impl Client {
 
     async fn alarm(&self, action: AlarmAction, id: u64, kind: pb::AlarmType) -> Result<AlarmResponse, Error> {
         let request = pb::AlarmRequest { action: action.into(), member_id: id, alarm: kind.into() };
-        unary!(self, CallPolicy::Read, MaintenanceClient, timer, request)
+        unary!(self, CallPolicy::Read, MaintenanceClient, alarm, request)
     }
 
     /// Transfers leadership to the member `to`. The current leader is located as in

@@ -89,17 +89,17 @@ macro_rules! models {
         pub const TABLES: &[&[TableSpec]] = &[$(<$model>::TABLES),+];
 
         $(impl RegisteredModel for $model {
-            fn reply(reply: CommandResult) -> Option<Self::CommandResult> {
-                if let CommandResult::$name(reply) = reply { Some(reply) } else { None }
+            fn unwrap_result(result: CommandResult) -> Option<Self::CommandResult> {
+                if let CommandResult::$name(result) = result { Some(result) } else { None }
             }
 
-            fn question(question: <Self::LeaderState as LeaderState<Self>>::Query) -> Query {
-                Query::$name(question)
+            fn wrap_query(query: <Self::LeaderState as LeaderState<Self>>::Query) -> Query {
+                Query::$name(query)
             }
 
-            fn answer(answer: QueryResult) -> Option<<Self::LeaderState as LeaderState<Self>>::QueryResult> {
-                match answer {
-                    QueryResult::$name(answer) => Some(answer),
+            fn unwrap_query_result(result: QueryResult) -> Option<<Self::LeaderState as LeaderState<Self>>::QueryResult> {
+                match result {
+                    QueryResult::$name(result) => Some(result),
                     // Unreachable if no other model supports queries.
                     #[allow(unreachable_patterns)]
                     _ => None,
@@ -152,7 +152,7 @@ macro_rules! models {
             /// Creates empty feeds, each limited to `bytes_max`.
             #[must_use]
             pub fn new(bytes_max: usize) -> Self {
-                Self { $($field: Arc::new(<$model>::feed(bytes_max))),+ }
+                Self { $($field: Arc::new(<$model>::new_feed(bytes_max))),+ }
             }
         }
 
@@ -179,7 +179,7 @@ macro_rules! models {
                 &mut self,
                 tables: &mut Tables,
                 command: &Command,
-                stamps: &EntryTimestamps,
+                timestamps: &EntryTimestamps,
                 cursor: &mut ApplyCursor,
             ) -> ApplyStep<CommandResult> {
                 let auth_check = self.keys.model.auth_check;
@@ -189,17 +189,17 @@ macro_rules! models {
                         if auth_check.rejects(<$model>::authorized_at(command)) {
                             return ApplyStep::Done(CommandResult::$name(model.stale_auth_result(auth_check.revision)));
                         }
-                        model.apply(tables, command, stamps, cursor).map(CommandResult::$name)
+                        model.apply(tables, command, timestamps, cursor).map(CommandResult::$name)
                     })+
                 }
             }
 
             /// Publishes the changes of a completed command to the feeds.
-            pub fn publish(&mut self, reply: &CommandResult) {
-                match reply {
-                    $(CommandResult::$name(reply) => {
-                        let held = &mut self.$field;
-                        held.has_background_work |= held.model.publish(reply, &held.feed);
+            pub fn publish(&mut self, result: &CommandResult) {
+                match result {
+                    $(CommandResult::$name(result) => {
+                        let entry = &mut self.$field;
+                        entry.has_background_work |= entry.model.publish(result, &entry.feed);
                     })+
                 }
             }
@@ -237,25 +237,25 @@ macro_rules! models {
             pub fn on_command_applied(
                 &mut self,
                 command: &Command,
-                reply: &CommandResult,
-                led: (Term, ClusterTime),
+                result: &CommandResult,
+                leadership: (Term, ClusterTime),
                 now: Monotonic,
             ) -> Vec<(RequestOrigin, QueryResult)> {
-                match (command, reply) {
-                    $((Command::$name(command), CommandResult::$name(reply)) => {
-                        let mut answers = Vec::new();
-                        LeaderState::<$model>::on_command_applied(&mut self.$field, command, reply, led, now, &mut answers);
-                        answers.into_iter().map(|(asker, answer)| (asker, QueryResult::$name(answer))).collect()
+                match (command, result) {
+                    $((Command::$name(command), CommandResult::$name(result)) => {
+                        let mut results = Vec::new();
+                        LeaderState::<$model>::on_command_applied(&mut self.$field, command, result, leadership, now, &mut results);
+                        results.into_iter().map(|(origin, result)| (origin, QueryResult::$name(result))).collect()
                     })+
                     _ => unreachable!("a command and its result belong to the same model"),
                 }
             }
 
-            /// Runs a query. Returns `None` if [`Self::saw`] will return the result later.
-            pub fn query(&mut self, asker: RequestOrigin, question: Query, now: Monotonic) -> Option<QueryResult> {
-                match question {
-                    $(Query::$name(question) => {
-                        LeaderState::<$model>::query(&mut self.$field, asker, question, now).map(QueryResult::$name)
+            /// Runs a query. Returns `None` if [`Self::on_command_applied`] will return the result later.
+            pub fn query(&mut self, origin: RequestOrigin, query: Query, now: Monotonic) -> Option<QueryResult> {
+                match query {
+                    $(Query::$name(query) => {
+                        LeaderState::<$model>::query(&mut self.$field, origin, query, now).map(QueryResult::$name)
                     })+
                 }
             }

@@ -29,7 +29,7 @@ pub fn start_trimming() {
         libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES);
         libc::mallopt(libc::M_TOP_PAD, TOP_PAD_BYTES);
     }
-    let started = std::thread::Builder::new().name("quorate-sim-allocator".to_owned()).spawn(|| {
+    let started = std::thread::Builder::new().name("quorate-memory".to_owned()).spawn(|| {
         let mut policy = TrimPolicy::default();
         loop {
             let before = cpu_time();

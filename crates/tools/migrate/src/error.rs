@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 pub enum Error {
     #[error(
         "{dir} contains no etcd data: it has neither member/wal (2.x and 3.x) nor log or snapshot (0.4)",
-        dir = .folder.display()
+        dir = .dir.display()
     )]
     NoData { dir: PathBuf },
-    #[error("{dir} is already a Quorate data directory; there is nothing to migrate", dir = .folder.display())]
+    #[error("{dir} is already a Quorate data directory; there is nothing to migrate", dir = .dir.display())]
     AlreadyMigrated { dir: PathBuf },
     #[error("{file} is locked: etcd is still running on this directory; stop it first", file = .file.display())]
     InUse { file: PathBuf },
@@ -23,7 +23,7 @@ pub enum Error {
     Database { file: PathBuf, fault: quorate_bolt::Error },
     #[error("{file} has no key bucket: it is a bbolt database, but not one of etcd 3", file = .file.display())]
     NoBucket { file: PathBuf },
-    #[error("{dir} contains no etcd 3 keys: member/snap/db does not exist", dir = .folder.display())]
+    #[error("{dir} contains no etcd 3 keys: member/snap/db does not exist", dir = .dir.display())]
     NoKeys { dir: PathBuf },
     #[error(
         "{file} may be missing the latest changes ({missing} log entries are not marked as applied): \

@@ -2,7 +2,7 @@
 //!
 //! Usage: `interop-client 127.0.0.1:2379,127.0.0.1:2479,...`
 
-use anyhow::{ConfChangeContext as _, ensure};
+use anyhow::{Context as _, ensure};
 use etcd_client::{
     Client, Compare, CompareOp, DeleteOptions, EventType, GetOptions, LockOptions, PutOptions, SortOrder,
     SortTarget, Txn, TxnOp, WatchOptions,

@@ -1,7 +1,7 @@
 //! Inline execution: the thread that feeds an idle stage runs it, because waking the stage's own thread would
 //! cost more than most iterations do.
 //!
-//! Invariants (see `docs/decisions/0030-stages-run-in-place.md` for the reasons):
+//! Invariants (see `docs/decisions/0030-run-stages-in-place.md` for the reasons):
 //!
 //! - Only one thread holds a stage, from taking its inputs until its outputs are routed, so both stay in
 //!   order.

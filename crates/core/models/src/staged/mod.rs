@@ -2,7 +2,7 @@
 //! and take effect at a small commit entry.
 //!
 //! `command` splits a command into chunks and `model` stores them. `docs/formats/staged.md` specifies the
-//! encoding, and `docs/decisions/0024-commands-larger-than-a-message.md` explains the design. Invariants:
+//! encoding, and `docs/decisions/0024-stage-large-commands.md` explains the design. Invariants:
 //!
 //! - The staged data of one command is a *blob*. Its unique ID is the log index of the entry that began it.
 //! - Storing a chunk is idempotent, so a chunk can always be resent.

@@ -1,6 +1,6 @@
 //! Uploads for large appends. The content of the events is written in chunks ahead of the append and stays
 //! where it was stored. The append itself copies nothing, so it does not delay other commands
-//! (`docs/decisions/0036-large-appends-are-uploaded.md`).
+//! (`docs/decisions/0036-upload-large-appends.md`).
 //!
 //! Invariants:
 //!

@@ -1,5 +1,5 @@
 //! Delays requests and messages briefly so that they can be batched. The fixed cost of a batch is several
-//! times that of a request in it (see `docs/decisions/0035-what-waits-for-a-batch.md`).
+//! times that of a request in it (see `docs/decisions/0035-batching.md`).
 //!
 //! Invariants:
 //!

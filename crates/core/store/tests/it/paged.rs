@@ -101,7 +101,7 @@ fn run(steps: Vec<Operation>) {
                 }
             }
             Operation::Merge => {
-                drop(events.store.merge_step(200, &mut Unpaced).expect("the merge step succeeds"))
+                events.store.merge_step(200, &mut Unpaced).expect("the merge step succeeds");
             }
             Operation::Rewrite => {
                 let step = events.store.rewrite_step(20_000).expect("the rewrite step succeeds");

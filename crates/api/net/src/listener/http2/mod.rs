@@ -4,7 +4,7 @@
 //! connects it to a socket and timers, and [`ready_queue`] tracks which of its calls can make progress. A
 //! call runs on its connection's task, and all responses of one iteration are sent in one write.
 //!
-//! `docs/decisions/0020-a-layer-for-http2.md` explains why this is not a library.
+//! `docs/decisions/0020-own-http2-layer.md` explains why this is not a library.
 
 mod driver;
 mod frames;
