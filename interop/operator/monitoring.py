@@ -230,14 +230,14 @@ def check_traces_of_other_apis(spans):
     assert KurrentDBClient("kdb://127.0.0.1:2113?tls=false").get_stream("s")
     with socket.create_connection(("127.0.0.1", 1113)) as tcp_client:
         tcp_client.sendall(b"\x12\0\0\0\xf2\0" + bytes(16))
-        assert attributes("tcp/Authenticate")["quorate.face"] == "eventstore"
+        assert attributes("tcp/Authenticate")["quorate.api"] == "eventstore"
     for name, api in (
         ("PUT /v2/keys", "etcd2"),
         ("GET /set", "balsa"),
         ("POST /streams", "eventstore"),
         ("colonies/getcoloniesmsg", "colonies"),
     ):
-        assert attributes(name)["quorate.face"] == api
+        assert attributes(name)["quorate.api"] == api
     assert attributes("event_store.client.streams.Streams/Read")["rpc.grpc.status_code"] == 0, (
         "the span must include the gRPC trailers"
     )

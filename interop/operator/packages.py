@@ -70,7 +70,7 @@ def deb():
         m1("dpkg --verify quorate; ls /var/lib/quorate; systemctl show -P ActiveState quorate")
         == "inactive\n"
     )
-    page.run("systemctl enable", expect="this member leads")
+    page.run("systemctl enable", expect="became leader")
     m1(
         "zgrep -q prefix /usr/share/man/man1/quorate-ctl-get.1.gz; "
         ". /usr/share/bash-completion/completions/quorate; complete -p quorate"
@@ -94,7 +94,7 @@ def deb():
     m1(f"apt-get install -y ./newer.deb; systemctl is-active quorate; {read_key}")
     assert m1(pid) != before
     warnings = m1("journalctl --sync; journalctl -u quorate -p warning")
-    assert "ETCD_MISSPELT" in warnings and "leads" not in warnings
+    assert "ETCD_MISSPELT" in warnings and "became leader" not in warnings
     m1(
         "apt-get remove -y quorate; test ! -e /usr/bin/quorate; test -e /etc/quorate/quorate.env; "
         "! systemctl is-active quorate"
@@ -240,7 +240,7 @@ def chart():
     )
     page = Page("docs/installation.md")
     page.run("create secret", expect="deployed")
-    assert "are fixed" in sh("! helm upgrade store *.tgz --reuse-values --set members=5")
+    assert "cannot be changed" in sh("! helm upgrade store *.tgz --reuse-values --set members=5")
     first = pod(0, 1)
     eventually(sh, f"{first.startup_probe}; {first.liveness_probe}; ! {first.readiness_probe}")
     second, third = pod(1, 2), pod(2, 3)

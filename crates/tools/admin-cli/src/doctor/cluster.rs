@@ -19,8 +19,8 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 /// The age of the history backlog above which a warning is reported. A working export lags by about 0.1 s.
 const HISTORY_SECONDS_MAX: f64 = 30.0;
 pub(super) const DISK_IS_FULL: &str = "the disk is full";
-const NO_QUORUM_ADVICE: &str = "start the members that are down; if they are permanently lost, see 'Disaster recovery' in \
-     docs/operations.md";
+const NO_QUORUM_ADVICE: &str = "start the members that are down; if they are permanently lost, see \
+     docs/disaster-recovery.md";
 
 /// A member with its status and metrics, or the errors from fetching them.
 pub(super) struct MemberReport {
@@ -265,7 +265,7 @@ fn check_metrics(name: &str, metrics: &MetricsPage, findings: &mut DoctorReport)
                 severity,
                 "disk",
                 observed,
-                "replace its disk: see the section on disk corruption in docs/operations.md",
+                "replace its disk: see 'Disk corruption' in docs/troubleshooting.md",
             );
         }
     }

@@ -81,7 +81,7 @@ impl MachineArgs {
                 severity,
                 "backup",
                 observed,
-                "take a backup now, and then daily: see docs/operations.md",
+                "take a backup now, and then daily: see docs/backup-restore.md",
             );
         }
         findings

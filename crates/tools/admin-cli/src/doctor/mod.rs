@@ -18,7 +18,8 @@ use quorate_command::{command_line, print, process};
 use quorate_ctl::{ConnectionArgs, environment};
 use serde::Serialize;
 
-const FULL_DISK: &str = "add disk space, or delete keys and compact: see 'A full disk' in docs/operations.md";
+const FULL_DISK: &str =
+    "add disk space, or delete keys and compact: see 'A full disk' in docs/troubleshooting.md";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The time needed to obtain and distribute a new certificate.
 const CERTIFICATE_DAYS_MIN: u64 = 30;
