@@ -23,8 +23,8 @@ pub enum HandshakeRejection {
     #[error(
         "cluster ID mismatch: member {member} belongs to cluster {peer_cluster}, but this is member {} \
          of cluster {}",
-        me.member,
-        me.cluster
+        local.member,
+        local.cluster
     )]
     Cluster { member: MemberId, peer_cluster: ClusterId, local: MemberIdentity },
     #[error("member {member} was removed from the cluster")]

@@ -15,7 +15,7 @@ struct ReadRound<T> {
 
 /// The linearizable reads that are waiting for a quorum round.
 #[derive(Debug)]
-pub struct ReadQueue<T> {
+pub struct ReadIndexBatcher<T> {
     waiting: Vec<T>,
     round: Option<ReadRound<T>>,
     start: u64,
@@ -23,7 +23,7 @@ pub struct ReadQueue<T> {
     count_max: usize,
 }
 
-impl<T> ReadQueue<T> {
+impl<T> ReadIndexBatcher<T> {
     /// Creates an empty queue. `start` must differ on every start of the member.
     #[must_use]
     pub fn new(start: u64, count_max: usize) -> Self {
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn reads_that_come_during_a_round_share_the_next() {
-        let mut reads = ReadQueue::new(1, 8);
+        let mut reads = ReadIndexBatcher::new(1, 8);
         assert!(reads.accept(1));
         let first = reads.begin(Monotonic(0));
         assert!(reads.accept(2));
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn unanswered_rounds_keep_read_count_bounded() {
-        let mut reads = ReadQueue::new(1, 8);
+        let mut reads = ReadIndexBatcher::new(1, 8);
         for round in 0..100 {
             while reads.accept(round) {}
             assert!(reads.count() <= 16, "{}", reads.count());
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn timed_out_round_is_retried_with_new_token() {
-        let mut reads = ReadQueue::new(1, 8);
+        let mut reads = ReadIndexBatcher::new(1, 8);
         assert!(reads.accept(1));
         let first = reads.begin(Monotonic(0));
         reads.abandon_round(Some(Monotonic(0)));

@@ -136,7 +136,7 @@ pub enum Effect {
 
 macro_rules! inputs {
     ($($variant:ident($input:ty)),*) => {
-        $(impl From<$input> for Output {
+        $(impl From<$input> for StageOutput {
             fn from(input: $input) -> Self {
                 Self::ToStage(StageInput::$variant(input))
             }

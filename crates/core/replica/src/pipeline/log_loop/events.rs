@@ -21,16 +21,16 @@ fn describe_peer(members: &MemberList, id: MemberId) -> PeerInfo {
 }
 
 /// Publishes what Raft has observed since the last call.
-pub(super) fn publish_observations(consensus: &mut Consensus, roster: &MembershipState, out: &mut Outbox) {
+pub(super) fn publish_observations(consensus: &mut Consensus, membership_state: &MembershipState, out: &mut Outbox) {
     if !consensus.is_observed() {
         return;
     }
     for observation in consensus.take_observations() {
         let became_leader = matches!(observation, Observation::Leader { .. });
-        out.push(Effect::Event(to_event(observation, &roster.members)));
+        out.push(Effect::Event(to_event(observation, &membership_state.members)));
         if became_leader {
             // A new leader starts to replicate to every other member.
-            roster.others().for_each(|member| {
+            membership_state.others().for_each(|member| {
                 out.push(Effect::Event(MemberEvent::AddedPeer { peer: PeerInfo::from_member(member) }))
             });
         }
@@ -65,7 +65,7 @@ fn to_event(observation: Observation, members: &MemberList) -> MemberEvent {
 pub(super) fn publish_proposed_change(
     request: &MembershipRequest,
     consensus: &mut Consensus,
-    roster: &MembershipState,
+    membership_state: &MembershipState,
     out: &mut Outbox,
 ) {
     if !consensus.is_observed() {
@@ -73,13 +73,13 @@ pub(super) fn publish_proposed_change(
     }
     let Some(change) = membership_change_of(request) else { return };
     let id = change.member();
-    let mut after = roster.members.clone();
+    let mut after = membership_state.members.clone();
     if after.apply(request).is_err() {
         return;
     }
-    let server = after.get(id).map_or_else(|| describe_peer(&roster.members, id), PeerInfo::from_member);
+    let server = after.get(id).map_or_else(|| describe_peer(&membership_state.members, id), PeerInfo::from_member);
     let servers = after.iter().map(PeerInfo::from_member).collect();
-    publish_observations(consensus, roster, out);
+    publish_observations(consensus, membership_state, out);
     out.push(Effect::Event(MemberEvent::UpdatingConfiguration { change, server, servers }));
 }
 
@@ -103,15 +103,15 @@ pub(super) fn publish_applied_change(
     removed: Option<PeerInfo>,
     last_index: LogIndex,
     consensus: &mut Consensus,
-    roster: &MembershipState,
+    membership_state: &MembershipState,
     out: &mut Outbox,
 ) {
-    publish_observations(consensus, roster, out);
+    publish_observations(consensus, membership_state, out);
     if consensus.is_observed() && is_leader(consensus) {
-        let me = roster.identity.member;
+        let me = membership_state.identity.member;
         match (request, removed) {
             (MembershipRequest::Add { id, .. } | MembershipRequest::Join { id, .. }, _) if *id != me => {
-                out.push(Effect::Event(MemberEvent::AddedPeer { peer: describe_peer(&roster.members, *id) }));
+                out.push(Effect::Event(MemberEvent::AddedPeer { peer: describe_peer(&membership_state.members, *id) }));
             }
             (_, Some(peer)) if peer.id != me => {
                 out.push(Effect::Event(MemberEvent::RemovedPeer { peer, last: last_index }))
@@ -119,7 +119,7 @@ pub(super) fn publish_applied_change(
             _ => {}
         }
     }
-    log_applied_change(request, &roster.members);
+    log_applied_change(request, &membership_state.members);
 }
 
 fn name_of(members: &MemberList, id: MemberId) -> Option<&str> {

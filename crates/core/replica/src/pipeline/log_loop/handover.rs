@@ -4,7 +4,7 @@ use quorate_consensus::{Consensus, Membership, Role};
 use quorate_ids::{MemberId, Monotonic};
 
 use super::outbox::Outbox;
-use super::space::DiskSpace;
+use super::space::DiskSpaceTracker;
 use super::{LogLoopConfig, is_leader};
 use crate::frame::{Frame, Priority};
 use crate::pipeline::Effect;
@@ -58,7 +58,7 @@ impl LeadershipHandover {
         &mut self,
         consensus: &mut Consensus,
         membership: &Membership,
-        space: &DiskSpace,
+        space: &DiskSpaceTracker,
         is_disk_stalled: bool,
         now: Monotonic,
         out: &mut Outbox,

@@ -66,19 +66,19 @@ impl Lifecycle {
         Some(RequestError::Stopped { reason })
     }
 
-    pub fn participates_in_raft(&self, roster: &MembershipState) -> bool {
-        !self.has_failed() && !roster.removed && !matches!(self.merge, MergeState::Abandoned)
+    pub fn participates_in_raft(&self, membership_state: &MembershipState) -> bool {
+        !self.has_failed() && !membership_state.removed && !matches!(self.merge, MergeState::Abandoned)
     }
 
     /// Returns the error for new requests if this member no longer serves clients.
-    pub fn rejection(&self, roster: &MembershipState) -> Option<RequestError> {
+    pub fn rejection(&self, membership_state: &MembershipState) -> Option<RequestError> {
         if self.is_merging() {
             return Some(RequestError::JoiningOtherCluster);
         }
         if let Some(reason) = &self.failure {
             return Some(RequestError::Stopped { reason: reason.clone() });
         }
-        roster.is_removed().then(removed_error)
+        membership_state.is_removed().then(removed_error)
     }
 
     fn is_merging(&self) -> bool {
@@ -93,12 +93,12 @@ impl Lifecycle {
     /// is in the middle of admitting another one.
     pub fn check_available_for_merge(
         &self,
-        roster: &MembershipState,
+        membership_state: &MembershipState,
         admits: JoinPolicy,
         is_shutting_down: bool,
         is_admitting: bool,
     ) -> Result<(), MergeRejection> {
-        if self.has_failed() || roster.is_removed() || is_shutting_down {
+        if self.has_failed() || membership_state.is_removed() || is_shutting_down {
             Err(MergeRejection::NotServing)
         } else if admits.allows(JoinPolicy::Anyone).is_err() {
             Err(MergeRejection::JoinNotAllowed)
@@ -147,12 +147,12 @@ pub(super) fn removed_error() -> RequestError {
 /// Checks that the cluster has never had another member, and that its log holds only empty entries and this
 /// member's own publications.
 pub(super) fn check_cluster_unused(
-    roster: &MembershipState,
+    membership_state: &MembershipState,
     consensus: &Consensus,
     last_index: LogIndex,
 ) -> Result<(), MergeRejection> {
-    let me = roster.identity.member;
-    if !roster.members.has_only_ever_had(me) || roster.membership.voters != [me] {
+    let me = membership_state.identity.member;
+    if !membership_state.members.has_only_ever_had(me) || membership_state.membership.voters != [me] {
         return Err(MergeRejection::HadOtherMembers);
     }
     if last_index.0 > UNUSED_LOG_ENTRIES_MAX {

@@ -35,7 +35,7 @@ pub(super) enum LearnerAction {
 /// - A removed member serves no clients, but responds to Raft until enough of the other members know of its
 ///   removal.
 pub(super) struct MembershipManager {
-    roster: MembershipState,
+    membership_state: MembershipState,
     election_timeout_nanos: u64,
     checks_bootstrap: bool,
     promotes_all_learners: bool,
@@ -50,7 +50,7 @@ impl MembershipManager {
         out: &mut Outbox,
     ) -> Self {
         let manager = Self {
-            roster: MembershipState::new(config.identity, members, membership),
+            membership_state: MembershipState::new(config.identity, members, membership),
             election_timeout_nanos: config.election_timeout_nanos,
             checks_bootstrap: config.verify_bootstrap,
             promotes_all_learners: config.promote_learners,
@@ -60,49 +60,49 @@ impl MembershipManager {
         manager
     }
 
-    pub fn roster(&self) -> &MembershipState {
-        &self.roster
+    pub fn membership_state(&self) -> &MembershipState {
+        &self.membership_state
     }
 
     pub fn members(&self) -> &MemberList {
-        &self.roster.members
+        &self.membership_state.members
     }
 
     /// Returns the voters and learners as Raft sees them.
     pub fn raft_membership(&self) -> &Membership {
-        &self.roster.membership
+        &self.membership_state.membership
     }
 
     // Committed changes.
 
     /// Applies a committed request to the member list. Every member reaches the same result.
     pub fn apply(&mut self, request: &MembershipRequest) -> Result<(), MembershipRejection> {
-        self.roster.members.apply(request)?;
-        self.roster.joins.retain_members(&self.roster.members);
+        self.membership_state.members.apply(request)?;
+        self.membership_state.joins.retain_members(&self.membership_state.members);
         Ok(())
     }
 
     pub fn set_raft_membership(&mut self, membership: Membership) {
-        self.roster.membership = membership;
+        self.membership_state.membership = membership;
     }
 
     /// Replaces the member list with that of an installed snapshot.
     pub fn restore(&mut self, members: MemberList) {
-        self.roster.members = members;
+        self.membership_state.members = members;
     }
 
     /// Publishes the current member list to the member's runtime and to the transfer stage, and returns it.
     pub fn publish(&self, out: &mut Outbox) -> Arc<MemberList> {
-        let members = Arc::new(self.roster.members.clone());
+        let members = Arc::new(self.membership_state.members.clone());
         out.push(Effect::Members(members.clone()));
-        out.push(TransferInput::Peers(self.roster.others().map(|member| member.id).collect()));
+        out.push(TransferInput::Peers(self.membership_state.others().map(|member| member.id).collect()));
         members
     }
 
     /// Records that the commit of `members` is durable, and sends the list to the peers in it.
     pub fn mark_durable(&mut self, members: Arc<MemberList>, out: &mut Outbox) {
-        self.roster.durable_members = members.clone();
-        let peers = members.iter().filter(|member| member.id != self.roster.identity.member);
+        self.membership_state.durable_members = members.clone();
+        let peers = members.iter().filter(|member| member.id != self.membership_state.identity.member);
         peers.for_each(|peer| self.introduce_to(peer.id, out));
         out.push(Effect::MembersDurable(members));
     }
@@ -112,8 +112,8 @@ impl MembershipManager {
     pub fn introduce_to(&self, peer: MemberId, out: &mut Outbox) {
         if self.checks_bootstrap {
             let frame = Frame::Members {
-                cluster: self.roster.identity.cluster,
-                list: self.roster.durable_members.encode(),
+                cluster: self.membership_state.identity.cluster,
+                list: self.membership_state.durable_members.encode(),
             };
             out.send(peer, Priority::Control, &frame);
         }
@@ -122,27 +122,27 @@ impl MembershipManager {
     // The leader's duties.
 
     pub fn role_changed(&mut self, role: Role, now: Monotonic) {
-        self.roster.joins.set_leader_since((role == Role::Leader).then_some(now));
+        self.membership_state.joins.set_leader_since((role == Role::Leader).then_some(now));
         if role == Role::Leader {
-            self.roster.proposed_incarnations.clear();
+            self.membership_state.proposed_incarnations.clear();
         }
     }
 
     pub fn record_contact(&mut self, peer: MemberId, now: Monotonic) {
-        self.roster.joins.heard_from(peer, now);
+        self.membership_state.joins.heard_from(peer, now);
     }
 
     /// On the leader, decides which learners to promote, and which interrupted joins to resume or roll back.
     pub fn review_learners(&mut self, consensus: &Consensus, now: Monotonic) -> Vec<LearnerAction> {
         let mut actions = Vec::new();
-        if self.roster.membership.learners.is_empty() || !is_leader(consensus) {
+        if self.membership_state.membership.learners.is_empty() || !is_leader(consensus) {
             return actions;
         }
         let status = consensus.status();
         if !status.committed_in_term || status.transferring_to.is_some() {
             return actions;
         }
-        for learner in self.roster.members.iter().filter(|member| member.is_learner) {
+        for learner in self.membership_state.members.iter().filter(|member| member.is_learner) {
             let id = learner.id;
             let is_ready =
                 status.progress.get(&id).is_some_and(|progress| has_caught_up(progress, status.last_index));
@@ -152,10 +152,10 @@ impl MembershipManager {
             if !learner.is_joining {
                 continue;
             }
-            match self.roster.joins.next_action(learner, now) {
+            match self.membership_state.joins.next_action(learner, now) {
                 JoinAction::Wait => {}
                 JoinAction::Invite => {
-                    let offer = self.offer_to(learner, self.roster.members.clone());
+                    let offer = self.offer_to(learner, self.membership_state.members.clone());
                     actions.push(LearnerAction::Invite { urls: learner.peer_urls.clone(), offer });
                 }
                 JoinAction::Remove => {
@@ -169,7 +169,7 @@ impl MembershipManager {
 
     fn offer_to(&self, member: &Member, members: MemberList) -> MembershipOffer {
         MembershipOffer {
-            cluster: self.roster.identity.cluster,
+            cluster: self.membership_state.identity.cluster,
             member: member.id,
             incarnation: member.incarnation,
             members,
@@ -181,7 +181,7 @@ impl MembershipManager {
         if !is_leader(consensus) {
             return Vec::new();
         }
-        let incarnations = self.roster.incarnations_to_propose();
+        let incarnations = self.membership_state.incarnations_to_propose();
         if !incarnations.is_empty() && consensus.status().committed_in_term {
             incarnations
         } else {
@@ -192,21 +192,21 @@ impl MembershipManager {
     /// Records that the incarnation of `member` was proposed. Once per term is enough, since a leader never
     /// loses an entry.
     pub fn mark_incarnation_proposed(&mut self, member: MemberId) {
-        self.roster.proposed_incarnations.insert(member);
+        self.membership_state.proposed_incarnations.insert(member);
     }
 
     // Handshakes.
 
     pub fn record_handshake(&mut self, peer: MemberId, incarnation: Incarnation) {
-        self.roster.seen_incarnations.insert(peer, incarnation);
-        self.roster.wiped_peers.remove(&peer);
+        self.membership_state.seen_incarnations.insert(peer, incarnation);
+        self.membership_state.wiped_peers.remove(&peer);
     }
 
     /// Records that `peer` was rejected because it returned with a different data directory.
     pub fn record_wiped_peer(&mut self, peer: MemberId) {
-        if self.roster.record_wiped_peer(peer) {
+        if self.membership_state.record_wiped_peer(peer) {
             tracing::error!(
-                lost = ?self.roster.wiped_peers,
+                lost = ?self.membership_state.wiped_peers,
                 "a majority of the members has lost its data directories and no longer counts toward a \
                  quorum. Restore those directories or, if they are lost permanently, start the member \
                  with the newest data with --force-new-cluster and add the others to it again"
@@ -222,12 +222,12 @@ impl MembershipManager {
     pub fn rejected_by(&mut self, peer: MemberId, now: Monotonic, out: &mut Outbox) {
         let interval_nanos = self.election_timeout_nanos / 4;
         let asked_recently =
-            self.roster.members_requested_at.get(&peer).is_some_and(|at| now.since(*at) < interval_nanos);
-        let Some(member) = self.roster.members.get(peer).filter(|_| !asked_recently).cloned() else { return };
-        self.roster.members_requested_at.insert(peer, now);
-        let has_joined = self.roster.durable_members.get(self.roster.identity.member).is_some();
+            self.membership_state.members_requested_at.get(&peer).is_some_and(|at| now.since(*at) < interval_nanos);
+        let Some(member) = self.membership_state.members.get(peer).filter(|_| !asked_recently).cloned() else { return };
+        self.membership_state.members_requested_at.insert(peer, now);
+        let has_joined = self.membership_state.durable_members.get(self.membership_state.identity.member).is_some();
         if has_joined && member.incarnation != Incarnation::ZERO && !member.is_joining {
-            let offer = self.offer_to(&member, self.roster.member_list_report().members);
+            let offer = self.offer_to(&member, self.membership_state.member_list_report().members);
             out.push(Effect::SendOffer { urls: member.peer_urls.clone(), offer });
         }
         out.push(Effect::RequestMembers(vec![member]));
@@ -235,7 +235,7 @@ impl MembershipManager {
 
     /// Fails if `peer` has proof that this member used to have a different data directory.
     pub fn check_own_incarnation(&self, peer: MemberId, reported: &MemberList) -> Result<(), String> {
-        if !self.roster.is_wiped_according_to(peer, reported) {
+        if !self.membership_state.is_wiped_according_to(peer, reported) {
             return Ok(());
         }
         Err(format!(
@@ -255,24 +255,24 @@ impl MembershipManager {
         now: Monotonic,
         out: &mut Outbox,
     ) {
-        let is_known = self.roster.members.get(member).is_some() || self.roster.members.was_removed(member);
+        let is_known = self.membership_state.members.get(member).is_some() || self.membership_state.members.was_removed(member);
         let interval_nanos = self.election_timeout_nanos / 2;
-        if is_known || !self.roster.unknown_peers.record_attempt(member, incarnation, now, interval_nanos) {
+        if is_known || !self.membership_state.unknown_peers.record_attempt(member, incarnation, now, interval_nanos) {
             return;
         }
         tracing::info!(%member, "an unknown member tried to connect; asking the known members about it");
-        out.push(Effect::RequestMembers(self.roster.others().cloned().collect()));
+        out.push(Effect::RequestMembers(self.membership_state.others().cloned().collect()));
     }
 
     /// Returns whether a member list from `peer` is relevant. A member that is leaving also listens to newer
     /// members.
     pub fn accepts_list_from(&self, peer: MemberId) -> bool {
-        self.roster.members.get(peer).is_some() || self.roster.leaving.is_some()
+        self.membership_state.members.get(peer).is_some() || self.membership_state.leaving.is_some()
     }
 
     /// Admits the provisional peers that the list of a known member vouches for.
     pub fn admit_provisional_peers(&mut self, peer: MemberId, reported: &MemberList, out: &mut Outbox) {
-        if self.roster.members.get(peer).is_some() && self.roster.unknown_peers.on_reported_list(reported) {
+        if self.membership_state.members.get(peer).is_some() && self.membership_state.unknown_peers.on_reported_list(reported) {
             self.publish_provisional_peers(out);
         }
     }
@@ -283,16 +283,16 @@ impl MembershipManager {
     /// Anybody could send such a list. It therefore counts only after this member has had no contact with a
     /// leader or with any known peer for so long that they do seem to be gone.
     pub fn consider_list_of_unknown_peer(&mut self, reported: &MemberList, now: Monotonic, out: &mut Outbox) {
-        let (roster, timeout_nanos) = (&self.roster, self.election_timeout_nanos);
-        let is_alive = |member: &Member| roster.joins.is_responsive(member.id, now, 2 * timeout_nanos);
-        if !roster.leader_absence.is_prolonged(now, timeout_nanos) || roster.others().any(is_alive) {
+        let (membership_state, timeout_nanos) = (&self.membership_state, self.election_timeout_nanos);
+        let is_alive = |member: &Member| membership_state.joins.is_responsive(member.id, now, 2 * timeout_nanos);
+        if !membership_state.leader_absence.is_prolonged(now, timeout_nanos) || membership_state.others().any(is_alive) {
             return;
         }
         let all_replaced =
-            roster.others().next().is_some() && roster.others().all(|member| reported.was_removed(member.id));
+            membership_state.others().next().is_some() && membership_state.others().all(|member| reported.was_removed(member.id));
         let is_successor =
-            reported.is_no_older_than(&roster.members) && reported.get(roster.identity.member).is_some();
-        if all_replaced && is_successor && self.roster.unknown_peers.on_reported_list(reported) {
+            reported.is_no_older_than(&membership_state.members) && reported.get(membership_state.identity.member).is_some();
+        if all_replaced && is_successor && self.membership_state.unknown_peers.on_reported_list(reported) {
             tracing::info!(
                 "all previously known members have been replaced; using the member list of the new ones"
             );
@@ -302,13 +302,13 @@ impl MembershipManager {
 
     /// Ends the provisional status of the peers that the local list now contains.
     pub fn prune_provisional_peers(&mut self, out: &mut Outbox) {
-        if self.roster.unknown_peers.on_local_list(&self.roster.members) {
+        if self.membership_state.unknown_peers.on_local_list(&self.membership_state.members) {
             self.publish_provisional_peers(out);
         }
     }
 
     fn publish_provisional_peers(&self, out: &mut Outbox) {
-        let peers = self.roster.unknown_peers.provisional_peers();
+        let peers = self.membership_state.unknown_peers.provisional_peers();
         tracing::info!(guests = ?peers.iter().map(|peer| peer.id).collect::<Vec<_>>(), "admitting provisional peers that are not in the local member list yet");
         out.push(Effect::ProvisionalPeers(peers));
     }
@@ -317,27 +317,27 @@ impl MembershipManager {
 
     /// Returns whether `members` shows a removal of this member that it has not acted on yet.
     pub fn reveals_own_removal(&self, members: &MemberList) -> bool {
-        members.was_removed(self.roster.identity.member) && !self.roster.is_removed()
+        members.was_removed(self.membership_state.identity.member) && !self.membership_state.is_removed()
     }
 
     /// Starts to leave the cluster. `members` is a list from which this member was removed.
     pub fn begin_leaving(&mut self, members: MemberList, out: &mut Outbox) {
-        self.roster.leaving = Some(LeavingMember::new(members));
+        self.membership_state.leaving = Some(LeavingMember::new(members));
         self.finish_leaving_if_confirmed(out);
     }
 
     /// While leaving, records whether the list of `peer` confirms the removal.
     pub fn record_removal_confirmation(&mut self, peer: MemberId, reported: &MemberList, out: &mut Outbox) {
-        if let Some(leaving) = &mut self.roster.leaving {
-            leaving.reported(self.roster.identity.member, peer, reported);
+        if let Some(leaving) = &mut self.membership_state.leaving {
+            leaving.reported(self.membership_state.identity.member, peer, reported);
             self.finish_leaving_if_confirmed(out);
         }
     }
 
     fn finish_leaving_if_confirmed(&mut self, out: &mut Outbox) {
-        let is_confirmed = self.roster.leaving.as_ref().is_some_and(LeavingMember::is_confirmed_by_majority);
-        if (is_confirmed || planted!(LeaveAtOnce)) && !self.roster.removed {
-            self.roster.removed = true;
+        let is_confirmed = self.membership_state.leaving.as_ref().is_some_and(LeavingMember::is_confirmed_by_majority);
+        if (is_confirmed || planted!(LeaveAtOnce)) && !self.membership_state.removed {
+            self.membership_state.removed = true;
             out.push(Effect::Removed);
         }
     }
@@ -350,12 +350,12 @@ impl MembershipManager {
                 out.push(Effect::RequestMembers(peers));
             }
         };
-        if let Some(leaving) = &mut self.roster.leaving {
+        if let Some(leaving) = &mut self.membership_state.leaving {
             request_lists(leaving.members_to_ask(now, self.election_timeout_nanos / 2));
         }
-        let knows_its_state = has_leader || self.roster.leaving.is_some();
-        if self.roster.leader_absence.should_ask_peers(knows_its_state, now, self.election_timeout_nanos) {
-            request_lists(self.roster.others().cloned().collect());
+        let knows_its_state = has_leader || self.membership_state.leaving.is_some();
+        if self.membership_state.leader_absence.should_ask_peers(knows_its_state, now, self.election_timeout_nanos) {
+            request_lists(self.membership_state.others().cloned().collect());
         }
     }
 
@@ -364,8 +364,8 @@ impl MembershipManager {
     /// Describes this member to a cluster that considers merging with it. `refuses` is the reason why it
     /// can't merge.
     pub fn describe_self(&self, refuses: Option<MergeRejection>) -> MemberDescription {
-        let identity = self.roster.identity;
-        let me = self.roster.members.get(identity.member).cloned().unwrap_or_default();
+        let identity = self.membership_state.identity;
+        let me = self.membership_state.members.get(identity.member).cloned().unwrap_or_default();
         MemberDescription {
             cluster: identity.cluster,
             member: identity.member,
@@ -380,12 +380,12 @@ impl MembershipManager {
     /// Returns true if this member already has the identity in `offer`, and false if the offer is from
     /// another cluster. Fails if the offer can't apply to this member.
     pub fn has_offered_identity(&self, offer: &MembershipOffer) -> Result<bool, MergeRejection> {
-        let me = self.roster.identity;
+        let me = self.membership_state.identity;
         if offer.incarnation != me.incarnation {
             Err(MergeRejection::IncarnationChanged)
         } else if offer.cluster != me.cluster {
             Ok(false)
-        } else if offer.member == me.member && !self.roster.is_removed() {
+        } else if offer.member == me.member && !self.membership_state.is_removed() {
             Ok(true)
         } else {
             Err(MergeRejection::NotServing)

@@ -48,12 +48,12 @@ use self::outbox::Outbox;
 use self::proposer::Proposer;
 use self::read_queue::{PendingRead, ReadQueue};
 use self::snapshots::SnapshotTracker;
-use self::space::DiskSpace;
+use self::space::DiskSpaceTracker;
 use self::startup::Startup;
 use self::status::StatusPublisher;
 use self::ticker::Ticker;
 use self::transport::RaftTransport;
-use self::versions::FeatureVersions;
+use self::versions::VersionGate;
 use self::wal_pipeline::WalPipeline;
 use self::write_queue::{Expiry, WriteQueue};
 use crate::envelope::Envelope;
@@ -87,9 +87,9 @@ pub struct LogLoop {
 
     // The cluster.
     membership: MembershipManager,
-    versions: FeatureVersions,
+    versions: VersionGate,
     snapshots: SnapshotTracker,
-    space: DiskSpace,
+    space: DiskSpaceTracker,
     table_hashes: DivergenceDetector,
 
     // This member.
@@ -124,12 +124,12 @@ impl LogLoop {
             wal: WalPipeline::new(recovered.last_index, timeout_nanos),
             transport: RaftTransport::new(&config),
             backlog: ApplyBacklog::new(&config, recovered.applied),
-            versions: FeatureVersions::new(&config, versions),
+            versions: VersionGate::new(&config, versions),
             snapshots: SnapshotTracker::default(),
-            space: DiskSpace::new(&config),
+            space: DiskSpaceTracker::new(&config),
             table_hashes: DivergenceDetector::default(),
             ticker: Ticker::new(&config, now.monotonic),
-            startup: Startup::new(&config, membership.roster(), &consensus, now.monotonic),
+            startup: Startup::new(&config, membership.membership_state(), &consensus, now.monotonic),
             handover: LeadershipHandover::new(&config),
             lifecycle: Lifecycle::default(),
             status: StatusPublisher::new(replay),
@@ -304,7 +304,7 @@ impl LogLoop {
         }
         self.transport.end_iteration();
         self.ticker.plan_sleep(self.is_leader(), self.backlog.committed() == self.wal.last_index());
-        events::publish_observations(&mut self.consensus, self.membership.roster(), &mut self.out);
+        events::publish_observations(&mut self.consensus, self.membership.membership_state(), &mut self.out);
         self.publish_status(now);
         self.assert_invariants();
         self.out.take()
@@ -330,7 +330,7 @@ impl LogLoop {
             self.snapshots.retry_stalled_offers(&mut self.consensus, now.monotonic);
         }
         self.maintain_membership(now);
-        self.versions.tick(self.membership.roster(), now.monotonic, &mut self.out);
+        self.versions.tick(self.membership.membership_state(), now.monotonic, &mut self.out);
         self.update_space(now);
     }
 
@@ -358,7 +358,7 @@ impl LogLoop {
     }
 
     fn accept_write(&mut self, seq: u64, request: ProposalRequest, now: CurrentTime) {
-        let rejection = self.lifecycle.rejection(self.membership.roster());
+        let rejection = self.lifecycle.rejection(self.membership.membership_state());
         let rejection = rejection
             .or_else(|| self.space.rejects(&request, &self.backlog).then_some(RequestError::NoSpace));
         self.writes.accept(seq, request, rejection, now.monotonic, &mut self.out);
@@ -374,7 +374,7 @@ impl LogLoop {
                 let term = self.consensus.leadership().2;
                 self.out.push(ApplyInput::Queries { queries: vec![query], index, term });
             }
-            _ => match self.lifecycle.rejection(self.membership.roster()) {
+            _ => match self.lifecycle.rejection(self.membership.membership_state()) {
                 None => self.reads.accept(read, &mut self.out),
                 Some(error) => self.reads.reject(read, error, &mut self.out),
             },
@@ -404,7 +404,7 @@ impl LogLoop {
     fn split_for_proposing(&mut self) -> (&mut WriteQueue, Proposer<'_>) {
         let proposer = Proposer {
             config: &self.config,
-            roster: self.membership.roster(),
+            membership_state: self.membership.membership_state(),
             backlog: &self.backlog,
             snapshots: &self.snapshots,
             space: &self.space,
@@ -443,7 +443,7 @@ impl LogLoop {
 
     fn publish_status(&mut self, now: CurrentTime) {
         let (role, leader, term) = self.consensus.leadership();
-        let peering = self.membership.roster();
+        let peering = self.membership.membership_state();
         let applied = self.backlog.applied();
         let status = ReplicaStatus {
             leader: leader.filter(|_| !self.lifecycle.has_failed() && !peering.is_removed()),
@@ -476,7 +476,7 @@ impl LogLoop {
     }
 
     fn participates_in_raft(&self) -> bool {
-        self.lifecycle.participates_in_raft(self.membership.roster())
+        self.lifecycle.participates_in_raft(self.membership.membership_state())
     }
 
     /// Simulates a restart with a binary that supports `kinds`.

@@ -207,7 +207,7 @@ impl LogLoop {
             }
         };
         for message in
-            self.startup.compare_member_lists(from, &self.membership.roster().durable_members, &remote)
+            self.startup.compare_member_lists(from, &self.membership.membership_state().durable_members, &remote)
         {
             self.receive_raft_message(from, &message, now);
         }
@@ -268,7 +268,7 @@ impl LogLoop {
                 },
                 Err(refusal) => JoinResponse::Rejected(refusal.into()),
             },
-            JoinRequest::Members => JoinResponse::Members(self.membership.roster().member_list_report()),
+            JoinRequest::Members => JoinResponse::Members(self.membership.membership_state().member_list_report()),
             JoinRequest::Admit(_) | JoinRequest::VerifyToken { .. } | JoinRequest::Status { .. } => {
                 JoinResponse::RetryLater { reason: "the log loop does not handle this request".to_owned() }
             }
@@ -277,14 +277,14 @@ impl LogLoop {
     }
 
     fn check_may_merge(&self, is_admitting: bool) -> Result<(), MergeRejection> {
-        let (roster, is_shutting_down) = (self.membership.roster(), self.handover.is_shutting_down());
+        let (membership_state, is_shutting_down) = (self.membership.membership_state(), self.handover.is_shutting_down());
         self.lifecycle.check_available_for_merge(
-            roster,
+            membership_state,
             self.config.join_policy,
             is_shutting_down,
             is_admitting,
         )?;
-        check_cluster_unused(roster, &self.consensus, self.wal.last_index())
+        check_cluster_unused(membership_state, &self.consensus, self.wal.last_index())
     }
 
     /// Abandons this member's cluster for an accepted merge, once its whole log is durable and applied.
@@ -300,7 +300,7 @@ impl LogLoop {
         if !is_drained {
             return;
         }
-        let unused = check_cluster_unused(self.membership.roster(), &self.consensus, self.wal.last_index());
+        let unused = check_cluster_unused(self.membership.membership_state(), &self.consensus, self.wal.last_index());
         if let Some(AcceptedMerge { request_id, offer }) =
             self.lifecycle.finish_draining(unused, &mut self.out)
         {
@@ -314,7 +314,7 @@ impl LogLoop {
     /// Sends the hash of the local tables at `index` to all peers, and compares it with theirs.
     pub(super) fn share_table_hash(&mut self, index: LogIndex, hash: u64) {
         let frame = Frame::Hashes { index, hash };
-        for peer in self.membership.roster().others() {
+        for peer in self.membership.membership_state().others() {
             self.out.send(peer.id, Priority::Control, &frame);
         }
         self.compare_table_hash(self.config.identity.member, index, hash);

@@ -7,9 +7,9 @@ use quorate_models::ModelId;
 use super::backlog::ApplyBacklog;
 use super::outbox::Outbox;
 use super::snapshots::SnapshotTracker;
-use super::space::DiskSpace;
+use super::space::DiskSpaceTracker;
 use super::transport::RaftTransport;
-use super::versions::FeatureVersions;
+use super::versions::VersionGate;
 use super::{LogLoopConfig, envelope_of, events, membership_change_of};
 use crate::envelope::Envelope;
 use crate::frame::ForwardRejection;
@@ -33,13 +33,13 @@ const DEAD_AFTER_ELECTION_TIMEOUTS: u64 = 2;
 /// leaves the log unchanged.
 pub(super) struct Proposer<'a> {
     pub config: &'a LogLoopConfig,
-    pub roster: &'a MembershipState,
+    pub membership_state: &'a MembershipState,
     pub backlog: &'a ApplyBacklog,
     pub snapshots: &'a SnapshotTracker,
-    pub space: &'a DiskSpace,
+    pub space: &'a DiskSpaceTracker,
     pub consensus: &'a mut Consensus,
     pub clock: &'a mut TimestampAllocator,
-    pub versions: &'a mut FeatureVersions,
+    pub versions: &'a mut VersionGate,
     pub transport: &'a mut RaftTransport,
     pub out: &'a mut Outbox,
 }
@@ -68,7 +68,7 @@ impl Proposer<'_> {
                 (ModelId::MEMBER, request.encode(), Some(request))
             }
         };
-        self.versions.check_proposal(model, &command, self.roster)?;
+        self.versions.check_proposal(model, &command, self.membership_state)?;
         // A proposal can precede the `Ready` that reports the role change.
         self.resume_clock(self.consensus.leadership().2, now);
         let (cluster_time, mut wall_time) = self.clock.allocate(now);
@@ -88,7 +88,7 @@ impl Proposer<'_> {
             _ => ForwardRejection::Overloaded,
         })?;
         if let Some(request) = membership_request {
-            events::publish_proposed_change(&request, self.consensus, self.roster, self.out);
+            events::publish_proposed_change(&request, self.consensus, self.membership_state, self.out);
         }
         Ok(term)
     }
@@ -126,13 +126,13 @@ impl Proposer<'_> {
     ) -> Result<MembershipRequest, MembershipRejection> {
         let me = self.config.identity.member;
         let timeout_nanos = DEAD_AFTER_ELECTION_TIMEOUTS * self.config.election_timeout_nanos;
-        let is_alive = |id| id == me || self.roster.joins.is_responsive(id, now, timeout_nanos);
+        let is_alive = |id| id == me || self.membership_state.joins.is_responsive(id, now, timeout_nanos);
         let could_vote = |id| is_alive(id) && !self.versions.is_older_than_log(id);
         match &request {
             MembershipRequest::Join { .. } => self.config.join_policy.allows(JoinPolicy::Named)?,
             MembershipRequest::Demote { id, .. } if *id == me => return Err(MembershipRejection::IsLeader),
             MembershipRequest::Demote { id, silent_nanos } if *silent_nanos > 0 => {
-                if self.roster.joins.is_responsive(*id, now, *silent_nanos) {
+                if self.membership_state.joins.is_responsive(*id, now, *silent_nanos) {
                     return Err(MembershipRejection::StillResponding);
                 }
                 let status = self.consensus.status();
@@ -141,19 +141,19 @@ impl Proposer<'_> {
                     could_vote(*learner)
                         && progress.is_some_and(|progress| has_caught_up(progress, status.last_index))
                 };
-                if !self.roster.membership.learners.iter().any(is_replacement) {
+                if !self.membership_state.membership.learners.iter().any(is_replacement) {
                     return Err(MembershipRejection::LearnerNotReady);
                 }
             }
             // Promoting a member that is down, or about to stop, would only make a quorum harder to reach.
             MembershipRequest::Promote { id }
-                if self.roster.membership.is_learner(*id) && !could_vote(*id) =>
+                if self.membership_state.membership.is_learner(*id) && !could_vote(*id) =>
             {
                 return Err(MembershipRejection::LearnerNotReady);
             }
             _ => {}
         }
-        next_change_for(request, &self.roster.members, is_alive)
+        next_change_for(request, &self.membership_state.members, is_alive)
     }
 
     /// Runs the checks of a membership change that need the leader's view of the cluster.
@@ -162,8 +162,8 @@ impl Proposer<'_> {
         request: &MembershipRequest,
         now: Monotonic,
     ) -> Result<(), MembershipRejection> {
-        self.roster.members.validate(request)?;
-        let membership = &self.roster.membership;
+        self.membership_state.members.validate(request)?;
+        let membership = &self.membership_state.membership;
         let is_strict = self.config.strict_membership;
         match request {
             MembershipRequest::Add { is_learner, .. } => {
@@ -199,10 +199,10 @@ impl Proposer<'_> {
         let local_id = self.config.identity.member;
         let voter = |&id: &MemberId| {
             let is_alive = id == local_id
-                || self.roster.joins.has_recent_contact(id, now, self.config.election_timeout_nanos);
-            let has_name = self.roster.members.get(id).is_some_and(|member| !member.name.is_empty());
+                || self.membership_state.joins.has_recent_contact(id, now, self.config.election_timeout_nanos);
+            let has_name = self.membership_state.members.get(id).is_some_and(|member| !member.name.is_empty());
             VoterState { id, has_started: is_alive || has_name, is_responsive: is_alive }
         };
-        self.roster.membership.voters.iter().map(voter).collect()
+        self.membership_state.membership.voters.iter().map(voter).collect()
     }
 }

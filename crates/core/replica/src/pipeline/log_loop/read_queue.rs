@@ -6,7 +6,7 @@ use quorate_ids::{LogIndex, MemberId, Monotonic};
 use super::LogLoopConfig;
 use super::outbox::Outbox;
 use crate::frame::{Frame, Priority};
-use crate::pipeline::reads::ReadQueue;
+use crate::pipeline::reads::ReadIndexBatcher;
 use crate::pipeline::{ApplyInput, Effect, LeaderQuery};
 use crate::request::RequestError;
 
@@ -24,7 +24,7 @@ pub(super) enum PendingRead {
 pub(super) struct ReadQueue {
     me: MemberId,
     round_timeout_nanos: u64,
-    pending: ReadQueue<PendingRead>,
+    pending: ReadIndexBatcher<PendingRead>,
 }
 
 impl ReadQueue {
@@ -32,7 +32,7 @@ impl ReadQueue {
         Self {
             me: config.identity.member,
             round_timeout_nanos: config.election_timeout_nanos / 2,
-            pending: ReadQueue::new(config.start, config.reads_max),
+            pending: ReadIndexBatcher::new(config.start, config.reads_max),
         }
     }
 

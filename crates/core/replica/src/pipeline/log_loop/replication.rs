@@ -197,21 +197,21 @@ impl LogLoop {
             self.versions.retain_members(self.membership.members(), &mut self.out);
             self.wal.persist_membership(self.membership.publish(&mut self.out));
             self.membership.prune_provisional_peers(&mut self.out);
-            let (roster, last_index) = (self.membership.roster(), self.wal.last_index());
+            let (membership_state, last_index) = (self.membership.membership_state(), self.wal.last_index());
             events::publish_applied_change(
                 request,
                 removed,
                 last_index,
                 &mut self.consensus,
-                roster,
+                membership_state,
                 &mut self.out,
             );
         }
-        let roster = self.membership.roster();
+        let membership_state = self.membership.membership_state();
         Ok(MembershipDecision {
             outcome,
-            members: roster.members.clone(),
-            membership: roster.membership.clone(),
+            members: membership_state.members.clone(),
+            membership: membership_state.membership.clone(),
         })
     }
 

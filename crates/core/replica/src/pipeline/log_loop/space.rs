@@ -36,7 +36,7 @@ struct SpaceReport {
 ///
 /// Invariant: a write that frees space is rejected only if nothing at all can be written.
 #[derive(Default)]
-pub(super) struct DiskSpace {
+pub(super) struct DiskSpaceTracker {
     me: MemberId,
     election_timeout_nanos: u64,
     wal: DiskSpace,
@@ -58,7 +58,7 @@ pub(super) struct DiskSpace {
     checkpoint_requested_at: Monotonic,
 }
 
-impl DiskSpace {
+impl DiskSpaceTracker {
     pub fn new(config: &LogLoopConfig) -> Self {
         Self {
             me: config.identity.member,

@@ -134,8 +134,8 @@ impl Startup {
 }
 
 /// Returns the other members whose incarnation is recorded neither in the member list nor in the log.
-fn unmet_initial_members(roster: &MembershipState, consensus: &Consensus) -> BTreeSet<MemberId> {
-    let unrecorded = roster.others().filter(|member| member.incarnation == Incarnation::ZERO);
+fn unmet_initial_members(membership_state: &MembershipState, consensus: &Consensus) -> BTreeSet<MemberId> {
+    let unrecorded = membership_state.others().filter(|member| member.incarnation == Incarnation::ZERO);
     let mut unmet: BTreeSet<MemberId> = unrecorded.map(|member| member.id).collect();
     if unmet.is_empty() {
         return unmet;

@@ -27,7 +27,7 @@ const ANNOUNCE_INTERVAL_TIMEOUTS: u64 = 1;
 /// - A command is proposed only if every member has announced its feature version, or the log already
 ///   requires it.
 /// - Every change to the peers' versions is passed to the transfer stage, which persists it.
-pub(super) struct FeatureVersions {
+pub(super) struct VersionGate {
     me: MemberId,
     election_timeout_nanos: u64,
     supported: CommandKinds,
@@ -35,7 +35,7 @@ pub(super) struct FeatureVersions {
     next_announcement: Monotonic,
 }
 
-impl FeatureVersions {
+impl VersionGate {
     pub fn new(config: &LogLoopConfig, cluster: FeatureVersions) -> Self {
         Self {
             me: config.identity.member,
@@ -47,10 +47,10 @@ impl FeatureVersions {
     }
 
     /// Repeats the announcement when it is due.
-    pub fn tick(&mut self, roster: &MembershipState, now: Monotonic, out: &mut Outbox) {
+    pub fn tick(&mut self, membership_state: &MembershipState, now: Monotonic, out: &mut Outbox) {
         if now >= self.next_announcement {
             self.next_announcement = now.plus(ANNOUNCE_INTERVAL_TIMEOUTS * self.election_timeout_nanos);
-            roster.others().for_each(|member| self.announce_to(member.id, out));
+            membership_state.others().for_each(|member| self.announce_to(member.id, out));
         }
     }
 
@@ -94,19 +94,19 @@ impl FeatureVersions {
         &mut self,
         model: ModelId,
         command: &Bytes,
-        roster: &MembershipState,
+        membership_state: &MembershipState,
     ) -> Result<(), ForwardRejection> {
         let Some(required) = self.supported.required_version(model, command) else {
             return Err(ForwardRejection::UnsupportedCommand);
         };
-        match self.cluster.check_support(required, roster.others().map(|member| member.id)) {
+        match self.cluster.check_support(required, membership_state.others().map(|member| member.id)) {
             _ if planted!(IgnoreFeatureVersions) => Ok(()),
             VersionSupport::Supported => Ok(()),
             // The request is retried shortly.
             VersionSupport::NotYetReported => Err(ForwardRejection::Overloaded),
             VersionSupport::TooNewFor(member) => {
                 if self.cluster.mark_blocking(member) {
-                    let name = roster.members.get(member).map_or("", |member| &member.name);
+                    let name = membership_state.members.get(member).map_or("", |member| &member.name);
                     tracing::warn!(
                         %member, name,
                         "rejecting requests because a member runs an older version of Quorate that does \
