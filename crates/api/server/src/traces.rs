@@ -116,7 +116,7 @@ async fn collect_batch(finished: &mut FinishedSpans, stop_signal: &mut StopSigna
         tokio::select! {
             count = finished.spans.recv_many(&mut batch, remaining) => stopping = count == 0,
             _ = &mut *stop_signal => stopping = true,
-            () = &mut full => break,
+            () = &mut deadline => break,
         }
     }
     while stopping && batch.len() < BATCH_SPANS_MAX {

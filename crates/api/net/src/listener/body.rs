@@ -128,7 +128,7 @@ impl BodySender {
             let consumed = self.queue.consumed.notified();
             tokio::pin!(consumed);
             // Register before checking the state, so that no notification is missed in between.
-            taken.as_mut().enable();
+            consumed.as_mut().enable();
             {
                 let state = self.queue.lock();
                 if state.dropped {
@@ -138,7 +138,7 @@ impl BodySender {
                     return true;
                 }
             }
-            taken.await;
+            consumed.await;
         }
     }
 
@@ -147,11 +147,11 @@ impl BodySender {
         loop {
             let disconnected = self.queue.closed.notified();
             tokio::pin!(disconnected);
-            gone.as_mut().enable();
+            disconnected.as_mut().enable();
             if self.is_disconnected() {
                 return;
             }
-            gone.await;
+            disconnected.await;
         }
     }
 

@@ -46,7 +46,7 @@ pub use members::MembersOracle;
 pub use reference::KeysReference;
 use staged::{StagedReference, StagingOutcome};
 pub use tree::{TreeOracle, TreeWatchCursor};
-pub use tree_reference::Auth;
+pub use tree_reference::ReferenceAuth;
 pub use watch::KeyWatchCursor;
 
 /// A description of a violated property.
@@ -108,7 +108,7 @@ pub struct Oracle {
     leases: BTreeMap<i64, u64>,
     pub tree: TreeOracle,
     pub jobs: JobsOracle,
-    pub streams: streams_reference::Streams,
+    pub streams: streams_reference::ReferenceStreams,
     pub groups: group_reference::ReferenceSubscriptions,
     pub staged: StagedReference,
     pub members: MembersOracle,

@@ -11,15 +11,15 @@ use quorate_ids::{LogIndex, TreeIndex};
 use quorate_models::EntryTimestamps;
 use quorate_models::tree::{Command, GetQuery, Node, TreeAction, TreeError, TreeEvent, TreeResult, Watch};
 
-use super::tree_reference::Reference;
+use super::tree_reference::ReferenceTree;
 use super::{CheckResult, Violation, ensure};
 
 /// The reference implementation of the tree model, with its history.
 #[derive(Default)]
 pub struct TreeOracle {
-    reference: Reference,
+    reference: ReferenceTree,
     /// The tree after each change, by tree index.
-    states: BTreeMap<u64, Reference>,
+    states: BTreeMap<u64, ReferenceTree>,
     events: BTreeMap<u64, TreeEvent>,
     /// The tree index after each log index.
     indexes: Vec<u64>,
@@ -52,7 +52,7 @@ pub struct TreeWatchCursor {
 
 impl TreeOracle {
     #[must_use]
-    pub fn reference(&self) -> &Reference {
+    pub fn reference(&self) -> &ReferenceTree {
         &self.reference
     }
 

@@ -19,12 +19,12 @@ pub struct StagingWorkload {
     rng: Rng,
     /// The number of commands per thousand that are sent in chunks.
     per_mille: u64,
-    in_progress: Option<ChunkedCommand>,
+    in_progress: Option<StagingInProgress>,
 }
 
 /// A command that is being sent in chunks.
-struct ChunkedCommand {
-    cut: ChunkedCommand,
+struct StagingInProgress {
+    chunked: ChunkedCommand,
     /// Whether the client reserves the maximum command size and then abandons the command.
     abandons_reservation: bool,
     blob: Option<LogIndex>,
@@ -69,9 +69,9 @@ impl StagingWorkload {
             return false;
         }
         let chunks = self.rng.between(1, CHUNKS_MAX) as usize;
-        let cut =
+        let chunked =
             ChunkedCommand::with_chunk_size(command.len().div_ceil(chunks).max(1), model, command.clone());
-        let mut remaining: Vec<u32> = (0..cut.chunk_count()).rev().collect();
+        let mut remaining: Vec<u32> = (0..chunked.chunk_count()).rev().collect();
         if self.rng.one_in(3) {
             let (first, second) =
                 (self.rng.below(remaining.len() as u64), self.rng.below(remaining.len() as u64));
@@ -84,8 +84,8 @@ impl StagingWorkload {
         }
         let abandons_reservation = self.rng.one_in(12);
         let (blob, accepted, since, last_progress_at) = (None, BTreeSet::new(), now, now);
-        self.in_progress = Some(ChunkedCommand {
-            cut,
+        self.in_progress = Some(StagingInProgress {
+            chunked,
             abandons_reservation,
             blob,
             remaining,
@@ -100,12 +100,12 @@ impl StagingWorkload {
     /// Returns the client's next staging command, if a chunked command is in progress.
     #[must_use]
     pub fn next(&self) -> Option<Bytes> {
-        let ChunkedCommand { cut, abandons_reservation, blob, remaining, .. } = self.in_progress.as_ref()?;
+        let StagingInProgress { chunked, abandons_reservation, blob, remaining, .. } = self.in_progress.as_ref()?;
         Some(match (blob, remaining.last()) {
             (None, _) if *abandons_reservation => encode(&Command::Begin { bytes: COMMAND_BYTES_MAX as u64 }),
-            (None, _) => cut.begin(),
-            (Some(blob), Some(number)) => cut.chunk(*blob, *number),
-            (Some(blob), None) => cut.commit(*blob),
+            (None, _) => chunked.begin(),
+            (Some(blob), Some(number)) => chunked.chunk(*blob, *number),
+            (Some(blob), None) => chunked.commit(*blob),
         })
     }
 

@@ -31,7 +31,7 @@ impl World {
             let expected = self.oracle.streams.position;
             ensure!(position == expected, "member {member} has {position} events, expected {expected}");
             let (chunks, expected) =
-                (store.read().len(streams::tables::EVENTS_CHUNKS), self.oracle.streams.chunks());
+                (store.read().len(streams::tables::EVENTS_CHUNKS), self.oracle.streams.chunk_count());
             ensure!(chunks == expected, "member {member} stores {chunks} event chunks, expected {expected}");
             for (name, expected) in &self.oracle.streams.streams {
                 let Some(row) = streams::stream(&store.read(), name) else {
@@ -57,7 +57,7 @@ impl World {
                     ensure!(is_correct, "event {position} on member {member} differs from the uploaded data");
                 }
                 let actual: Vec<_> = actual.iter().map(|event| (event.row.id, event.position)).collect();
-                let retained = &expected.events[expected.freed as usize..];
+                let retained = &expected.events[expected.reclaimed_before as usize..];
                 ensure!(
                     actual == retained,
                     "stream {name:?} on member {member} has the events\n  {actual:?}\nbut the log \

@@ -10,7 +10,7 @@ use quorate_store::Store;
 
 use super::World;
 use super::clients::PendingOperation;
-use crate::oracle::{Auth, CheckResult, ObservedFloor, TreeWatchCursor, Violation, ensure};
+use crate::oracle::{ReferenceAuth, CheckResult, ObservedFloor, TreeWatchCursor, Violation, ensure};
 use crate::workload::{TreeMix, TreeRequest, TreeWorkload};
 
 /// The maximum number of events that a watcher receives at a time.
@@ -192,7 +192,7 @@ impl World {
         let Some(running) = &self.nodes[member].running else { return Ok(()) };
         let tables = running.stages.store.read();
         let state = tree::auth_state(&tables);
-        let actual = Auth {
+        let actual = ReferenceAuth {
             revision: state.revision.0,
             enabled: state.enabled,
             users: tree::user_names(&tables)
