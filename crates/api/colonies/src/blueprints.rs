@@ -5,7 +5,7 @@ use quorate_colonies_wire::objects::{
 };
 use quorate_colonies_wire::{format_time, normalize_json};
 use quorate_models::jobs::{
-    self, BlueprintChange, BlueprintDefinition, JobSpec, JobsAction, JobsRejection, Name, NewBlueprint,
+    self, BlueprintChange, JobSpec, JobsAction, JobsRejection, Name, NewBlueprint,
     NewCron, ObjectNumber, StoredObject, reconcile_cron_name,
 };
 use quorate_store::BodyLocation;
@@ -65,7 +65,7 @@ impl ColoniesState {
     async fn render_definition(
         &self,
         colony: &Name,
-        stored: &StoredObject<BlueprintDefinition>,
+        stored: &StoredObject<jobs::BlueprintDefinition>,
     ) -> Result<BlueprintDefinition, ColoniesError> {
         let mut rendered: BlueprintDefinition = self.load_normalized(stored.body, &[]).await?;
         rendered.blueprintdefinitionid = self.id(stored.number);
@@ -79,10 +79,10 @@ impl ColoniesState {
                 ColoniesError::bad_request("Failed to add blueprint definition, blueprint definition is nil")
             })?;
         let colony = name("colonyname", &definition.metadata.colonyname)?;
-        let row = BlueprintDefinition {
+        let row = jobs::BlueprintDefinition {
             name: name("name", &definition.metadata.name)?,
             kind: name("kind", &definition.spec.names.kind)?,
-            ..BlueprintDefinition::default()
+            ..jobs::BlueprintDefinition::default()
         };
         let action =
             JobsAction::AddDefinition { colony, definition: row, document: to_document(&definition) };
@@ -105,7 +105,7 @@ impl ColoniesState {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("name")?);
         self.read_index().await?;
         let stored =
-            self.find_object::<BlueprintDefinition>(self.member_or_owner(call.signer, &colony)?, &name);
+            self.find_object::<jobs::BlueprintDefinition>(self.member_or_owner(call.signer, &colony)?, &name);
         let stored = stored.ok_or_else(|| ColoniesError::not_found("Blueprint definition not found"))?;
         Ok(ResponsePayload::json(&self.render_definition(&colony, &stored).await?))
     }
@@ -115,7 +115,7 @@ impl ColoniesState {
         self.read_index().await?;
         let mut rendered = Vec::new();
         for definition in
-            self.list_objects::<BlueprintDefinition>(self.member_or_owner(call.signer, &colony)?, b"")
+            self.list_objects::<jobs::BlueprintDefinition>(self.member_or_owner(call.signer, &colony)?, b"")
         {
             rendered.push(self.render_definition(&colony, &definition).await?);
         }
@@ -129,7 +129,7 @@ impl ColoniesState {
             .await;
         let kind = || {
             Some(
-                self.find_object::<BlueprintDefinition>(
+                self.find_object::<jobs::BlueprintDefinition>(
                     self.member_or_owner(call.signer, &colony).ok()?,
                     &name,
                 )?
@@ -163,7 +163,7 @@ impl ColoniesState {
             return Err(ColoniesError::bad_request("blueprint kind is required"));
         }
         let stored = self
-            .list_objects::<BlueprintDefinition>(number, b"")
+            .list_objects::<jobs::BlueprintDefinition>(number, b"")
             .into_iter()
             .find(|stored| stored.value.kind.as_str() == kind);
         let stored = stored.ok_or_else(|| {
@@ -415,7 +415,7 @@ impl ColoniesState {
         let limit = if limit == 0 { HISTORY_MAX } else { limit.min(HISTORY_MAX) };
         let mut rendered = Vec::new();
         for change in self
-            .list_objects::<BlueprintChange>(stored.value.colony, &stored.number.key())
+            .list_objects::<jobs::BlueprintChange>(stored.value.colony, &stored.number.key())
             .iter()
             .rev()
             .take(limit)

@@ -9,7 +9,7 @@ use quorate_colonies_wire::objects::{
     attribute_type,
 };
 use quorate_models::jobs::{
-    self, Executor, GraphBody, Identity, ObjectId, ObjectNumber, Process, ProcessBody, ProcessGraph,
+    self, Executor, GraphBody, Identity, ObjectId, ObjectNumber, Process, ProcessBody,
     ProcessOutcome, ProcessState, Salt,
 };
 use quorate_store::{BodyLocation, Tables};
@@ -318,7 +318,7 @@ fn lay_out(
     shared: &ColoniesState,
     colony: &str,
     number: ObjectNumber,
-    graph: &ProcessGraph,
+    graph: &jobs::ProcessGraph,
     initiator: &GraphBody,
     members: &[DiagramNode],
     nodes: &HashMap<ObjectNumber, DiagramNode>,
