@@ -5,7 +5,7 @@ use quorate_colonies_wire::objects::{
 };
 use quorate_colonies_wire::{format_time, normalize_json};
 use quorate_models::jobs::{
-    self, BlueprintChange, JobSpec, JobsAction, JobsRejection, Name, NewBlueprint,
+    self, JobSpec, JobsAction, JobsRejection, Name, NewBlueprint,
     NewCron, ObjectNumber, StoredObject, reconcile_cron_name,
 };
 use quorate_store::BodyLocation;

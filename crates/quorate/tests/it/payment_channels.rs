@@ -15,7 +15,7 @@ fn temp_dir() -> tempfile::TempDir {
 #[test]
 fn example_runs_three_replicas_in_one_process() {
     let temp_dir = temp_dir();
-    example::in_one_process(temp_dir.path()).expect("the example completes");
+    example::run_in_one_process(temp_dir.path()).expect("the example completes");
 }
 
 /// The environment variable that passes the example's arguments to a child process.
@@ -67,7 +67,7 @@ fn serve(configuration: &Path) -> Child {
 fn killed_process_blocks_neither_the_channel_nor_the_storage() {
     if let Ok(args) = std::env::var(ARGS_VAR) {
         let args: Vec<&str> = args.split('\n').collect();
-        return example::as_a_process(&args).expect("the example completes");
+        return example::run_as_process(&args).expect("the example completes");
     }
     let temp_dir = temp_dir();
     let ports: Vec<(u16, u16)> = (0..3).map(|_| (free_port(), free_port())).collect();

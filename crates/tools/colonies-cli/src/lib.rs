@@ -29,7 +29,7 @@ use quorate_colonies_client::session::{self, GlobalOptions};
 use quorate_command::command_line;
 use quorate_command::logging::{self, Format};
 use quorate_command::print;
-use quorate_command::process as own;
+use quorate_command::process as os_process;
 use quorate_command::version;
 use tracing::error;
 use tracing::level_filters::LevelFilter;

@@ -273,14 +273,14 @@ async fn nospace_alarm_rejects_only_puts() {
     let mut maintenance = MaintenanceClient::new(cluster.channel().await);
     client.put(put("k", "v")).await.expect("the put succeeds");
     let activate = pb::AlarmRequest { action: 1, member_id: 1, alarm: 1 };
-    maintenance.timer(activate).await.expect("the alarm is activated");
+    maintenance.alarm(activate).await.expect("the alarm is activated");
     let error = client.put(put("k", "v")).await.expect_err("the NOSPACE alarm rejects puts");
     assert_eq!(error.message(), "etcdserver: mvcc: database space exceeded");
     assert_eq!(error.code(), Code::ResourceExhausted);
     client.range(all()).await.expect("reads still succeed");
     let delete = pb::DeleteRangeRequest { key: "k".into(), ..Default::default() };
     client.delete_range(delete).await.expect("deletes still succeed");
-    maintenance.timer(pb::AlarmRequest { action: 2, member_id: 0, alarm: 0 }).await.expect("cleared");
+    maintenance.alarm(pb::AlarmRequest { action: 2, member_id: 0, alarm: 0 }).await.expect("cleared");
     client.put(put("k", "v")).await.expect("the put succeeds");
     let status =
         maintenance.status(pb::StatusRequest {}).await.expect("the status request succeeds").into_inner();

@@ -41,7 +41,7 @@ async fn puts_over_quota_are_rejected_until_space_is_freed() {
     let mut maintenance = MaintenanceClient::new(cluster.channel().await);
     let get = pb::AlarmRequest::default();
     let raised = async {
-        while maintenance.timer(get).await.expect("alarms").into_inner().alarms.is_empty() {
+        while maintenance.alarm(get).await.expect("alarms").into_inner().alarms.is_empty() {
             tokio::task::yield_now().await;
         }
     };
@@ -62,7 +62,7 @@ async fn puts_over_quota_are_rejected_until_space_is_freed() {
     };
     tokio::time::timeout(TIMEOUT, accepted).await.expect("puts are accepted again without intervention");
     let mut maintenance = MaintenanceClient::new(cluster.channel().await);
-    let alarms = maintenance.timer(pb::AlarmRequest::default()).await.expect("alarms").into_inner().alarms;
+    let alarms = maintenance.alarm(pb::AlarmRequest::default()).await.expect("alarms").into_inner().alarms;
     assert_eq!(alarms, [], "the alarm is cleared automatically");
 }
 

@@ -10,9 +10,9 @@ use quorate::{Config, Server};
 use quorate_bolt::etcd::{BUCKETS, CONSISTENT_INDEX, KEYS, MEMBERS, META, RevisionKey};
 use quorate_bolt::write::{Bucket, DatabaseImage, ImageChunk};
 
-use self::written::{Field, Wal, message};
+use self::written::{ProtoField, WalWriter, message};
 
-/// The member ID and cluster ID that [`Wal`] writes.
+/// The member ID and cluster ID that [`WalWriter`] writes.
 const OWNER: (u64, u64) = (7, 8);
 
 /// Writes the data directory of an etcd with these members, in which the key `k` had each of `values` in
@@ -22,11 +22,11 @@ fn write_etcd(dir: &Path, values: &[&str], members: &[(u64, &str)]) {
         let revision = index as u64 + 2;
         let key = RevisionKey { main: revision, sub: 0, is_delete: false };
         let fields = [
-            (1, Field::Bytes(b"k")),
-            (2, Field::Number(2)),
-            (3, Field::Number(revision)),
-            (4, Field::Number(revision - 1)),
-            (5, Field::Bytes(value.as_bytes())),
+            (1, ProtoField::Bytes(b"k")),
+            (2, ProtoField::Number(2)),
+            (3, ProtoField::Number(revision)),
+            (4, ProtoField::Number(revision - 1)),
+            (5, ProtoField::Bytes(value.as_bytes())),
         ];
         (key.bytes(), message(&fields))
     };
@@ -51,8 +51,8 @@ fn write_etcd(dir: &Path, values: &[&str], members: &[(u64, &str)]) {
     }
     std::fs::create_dir_all(dir.join("member/snap")).expect("made");
     std::fs::write(dir.join("member/snap/db"), file).expect("written");
-    let mut wal = Wal::new(&dir.join("member/wal"));
-    wal.entry(1, 1, 0, &message(&[(4, Field::Bytes(b"put"))]));
+    let mut wal = WalWriter::new(&dir.join("member/wal"));
+    wal.entry(1, 1, 0, &message(&[(4, ProtoField::Bytes(b"put"))]));
     wal.state(1, 1);
     wal.end_file(4096);
 }
