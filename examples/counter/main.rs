@@ -6,7 +6,7 @@ mod api;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
-use quorate::{Config, ApiPort, Server};
+use quorate::{ApiPort, Config, Server};
 
 use crate::api::Counters;
 

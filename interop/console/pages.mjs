@@ -320,7 +320,7 @@ await browserTest("with TLS, a watch survives failover, and the cluster page wor
 await browserTest("an Event Store node has its own users", async ({ page, ...user }) => {
   const port = await freePorts();
   await start(`eventstore --mem-db --node-port ${port} --replication-port ${port + 1} --console ${port + 2} --certificate-file cert.pem
-    --certificate-private-key-file key.pem --trusted-root-certificates-path cert.pem`, "the console is at");
+    --certificate-private-key-file key.pem --trusted-root-certificates-path cert.pem`, "serving the web console at");
   await page.goto(`https://127.0.0.1:${port + 2}/`);
   await user.fills("Sign in", { name: "admin", password: "wrong" });
   await user.sees("Authentication failed");
@@ -340,7 +340,7 @@ await browserTest("an Event Store node has its own users", async ({ page, ...use
 await browserTest("a balsa node requires its token", async ({ page, ...user }) => {
   const port = await freePorts();
   const env = { HTTP_SERVER_PORT: port, RAFT_SERVER_PORT: port + 1, RAFT_NODE_ID: "n", RAFT_VOLUME_DIR: "n", HTTP_TOKEN: "t", LOG_LEVEL: "info" };
-  await start(`balsa --console=${port + 2}`, "the console is at", env);
+  await start(`balsa --console=${port + 2}`, "serving the web console at", env);
   await page.goto(at("cluster", port + 2));
   await user.fills("Sign in", { password: "t" });
   await user.sees("Healthy");

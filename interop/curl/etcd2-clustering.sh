@@ -72,7 +72,7 @@ reads_foo() { [ "$(get "$1" /v2/keys/foo)" = "$(foo get)" ]; }
 # ---- Example cluster of three machines ----
 start 1
 ready 1
-logged 1 "because -peer-addr is a flag of etcd 0.4 alone" || fail "the choice of etcd version was not logged"
+logged 1 "because -peer-addr is a flag that only etcd 0.4 has" || fail "the choice of etcd version was not logged"
 start 2 -peers "127.0.0.1:${peer[1]},127.0.0.1:${peer[3]}"
 ready 2
 start 3 -peers "127.0.0.1:${peer[1]},127.0.0.1:${peer[2]}"
@@ -101,7 +101,7 @@ is "an unknown machine" null "$(get "${peer[1]}" /v2/admin/machines/nobody)"
   "{\"name\":\"machine1\",\"mode\":\"peer\",\"state\":\"leader\",\"clientURL\":\"$(url "${client[1]}")\",\"peerURL\":\"$(url "${peer[1]}")\"}" ]] ||
   fail "machine1 on the peer port: $(get "${peer[1]}" /v2/admin/machines/machine1)"
 case "$(curl -sS --max-time 30 -d '{"name":"old","raftURL":"http://127.0.0.1:1"}' "http://127.0.0.1:${peer[1]}/join")" in
-  *"a machine of etcd 0.4 can't take part"*) echo "ok: a machine of etcd 0.4 is told that it can't join" ;;
+  *"which an etcd 0.4 machine cannot join"*) echo "ok: a machine of etcd 0.4 is told that it can't join" ;;
   *) fail "a join of etcd 0.4 was not rejected with an explanation" ;;
 esac
 
@@ -146,7 +146,7 @@ if ./etcd -peer-addr "127.0.0.1:${peer[4]}" -addr "127.0.0.1:${client[4]}" -bind
   -data-dir other -name machine2 -r 1 -retry-interval 5 -peers "127.0.0.1:${peer[1]}" 2> other.log; then
   fail "a second machine2 was accepted"
 fi
-grep -q "a member with this name exists already" other.log || { cat other.log >&2; fail "the second machine2 did not log the reason"; }
+grep -q "a member with this name already exists" other.log || { cat other.log >&2; fail "the second machine2 did not log the reason"; }
 grep -q "\[deprecated\] use -max-retry-attempts, not -r" other.log || fail "no warning about the deprecated flag"
 kill -0 "$pid2" || fail "machine2 went down"
 echo "ok: a second machine of the same name is refused"

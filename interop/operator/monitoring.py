@@ -158,14 +158,14 @@ def dashboard_queries():
     etcd_queries, eventstore_queries = [], []
     for panel in json.loads((ROOT / "packaging/monitoring/dashboard.json").read_text())["panels"]:
         for expression in (target["expr"] for target in panel.get("targets", [])):
-            if "quorate_group_" not in expression:
+            if "quorate_persistent_subscription_" not in expression:
                 etcd_queries.append(expression)
             if not re.search("grpc_|mvcc_|_request_", expression):
                 eventstore_queries.append(expression)
     check_queries("Quorate's dashboard on etcd ports", etcd_queries, "quorate-keys")
     check_queries("Quorate's dashboard on Event Store ports", eventstore_queries, "quorate-events")
     eventually(lambda: query('quorate_colonies_processes{state="waiting"}') == [1] * 6)
-    eventually(lambda: query('ALERTS{alertname="QuorateGroupUnattended",stream="s",group="g"}') == [1])
+    eventually(lambda: query('ALERTS{alertname="QuoratePersistentSubscriptionHasNoConsumers",stream="s",group="g"}') == [1])
     for metric in set(re.findall(r"(\w+)\{job", RULES.read_text())) - CONDITIONAL_METRICS:
         assert query(metric), f"an alert uses {metric}, which is not exported"
 

@@ -25,7 +25,7 @@ tests:
       - {series: 'etcd_server_has_leader{job="quorate-well",instance="m1"}', values: 0x90}
       - {series: 'etcd_server_has_leader{job="quorate-well",instance="m2"}', values: 0x90}
     promql_expr_test:
-      - {expr: 'count by (job) (ALERTS{alertname="QuorateMemberCutOff",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
+      - {expr: 'count by (job) (ALERTS{alertname="QuorateMemberIsolated",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
   - interval: 1m
     input_series:
       - {series: 'etcd_server_leader_changes_seen_total{job="quorate-ill",instance="m1"}', values: 1+1x90}
@@ -115,18 +115,18 @@ tests:
       - {expr: 'count by (job) (ALERTS{alertname="QuorateNoRecentBackup",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
   - interval: 1m
     input_series:
-      - {series: 'quorate_group_events_parked{job="quorate-ill",instance="m1",stream="s",group="g"}', values: 2x90}
-      - {series: 'quorate_group_events_parked{job="quorate-well",instance="m1",stream="s",group="g"}', values: 2x80 0x9}
+      - {series: 'quorate_persistent_subscription_events_parked{job="quorate-ill",instance="m1",stream="s",group="g"}', values: 2x90}
+      - {series: 'quorate_persistent_subscription_events_parked{job="quorate-well",instance="m1",stream="s",group="g"}', values: 2x80 0x9}
     promql_expr_test:
       - {expr: 'count by (job) (ALERTS{alertname="QuorateEventsParked",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
   - interval: 1m
     input_series:
-      - {series: 'quorate_group_events_behind{job="quorate-ill",instance="m1",stream="s",group="g"}', values: 5x90}
-      - {series: 'quorate_group_consumers{job="quorate-ill",instance="m1",stream="s",group="g"}', values: 0x90}
-      - {series: 'quorate_group_events_behind{job="quorate-well",instance="m1",stream="s",group="g"}', values: 5x90}
-      - {series: 'quorate_group_consumers{job="quorate-well",instance="m1",stream="s",group="g"}', values: 1x90}
+      - {series: 'quorate_persistent_subscription_events_behind{job="quorate-ill",instance="m1",stream="s",group="g"}', values: 5x90}
+      - {series: 'quorate_persistent_subscription_consumers{job="quorate-ill",instance="m1",stream="s",group="g"}', values: 0x90}
+      - {series: 'quorate_persistent_subscription_events_behind{job="quorate-well",instance="m1",stream="s",group="g"}', values: 5x90}
+      - {series: 'quorate_persistent_subscription_consumers{job="quorate-well",instance="m1",stream="s",group="g"}', values: 1x90}
     promql_expr_test:
-      - {expr: 'count by (job) (ALERTS{alertname="QuorateGroupUnattended",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
+      - {expr: 'count by (job) (ALERTS{alertname="QuoratePersistentSubscriptionHasNoConsumers",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
   - interval: 1m
     input_series:
       - {series: 'quorate_projection_faulted{job="quorate-ill",instance="m1",projection="p"}', values: 1x90}
@@ -144,4 +144,4 @@ tests:
       - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate-ill",instance="m1",port="peer"}', values: 1210000x90}
       - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate-well",instance="m1",port="peer"}', values: 1220000x90}
     promql_expr_test:
-      - {expr: 'count by (job) (ALERTS{alertname="QuorateCertificateEndsSoon",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
+      - {expr: 'count by (job) (ALERTS{alertname="QuorateCertificateExpiresSoon",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}

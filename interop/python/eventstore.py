@@ -162,7 +162,7 @@ def checks_and_limits() -> None:
     client.create_subscription_to_stream("slow", "flood")
     with client.read_subscription_to_stream("slow", "flood") as consumer:
         assert [next(consumer).id for _ in range(12)] == ids[:12]
-    assert b'quorate_group_events_parked{group="slow",stream="flood"} 0' in http_request("/metrics", node=2)[1]
+    assert b'quorate_persistent_subscription_events_parked{group="slow",stream="flood"} 0' in http_request("/metrics", node=2)[1]
 
 
 def atom() -> None:

@@ -16,7 +16,7 @@ groups:
         annotations:
           summary: "No member of {{ $labels.job }} has a leader."
           description: "Start the members that are down. If they are permanently lost, see docs/disaster-recovery.md."
-      - alert: QuorateMemberCutOff
+      - alert: QuorateMemberIsolated
         expr: etcd_server_has_leader{job=~".*quorate.*"} == 0 and on (job) etcd_server_has_leader{job=~".*quorate.*"} == 1
         for: 3m
         labels: {severity: warning}
@@ -105,14 +105,14 @@ groups:
           summary: "No backup of {{ $labels.job }} has been taken for more than a day."
           description: "Take a backup, and check why quorate-backup.timer did not."
       - alert: QuorateEventsParked
-        expr: max by (job, stream, group) (quorate_group_events_parked{job=~".*quorate.*"}) > 0
+        expr: max by (job, stream, group) (quorate_persistent_subscription_events_parked{job=~".*quorate.*"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "The persistent subscription {{ $labels.group }} of {{ $labels.stream }} has parked events."
           description: "Fix its consumers, then replay the parked events."
-      - alert: QuorateGroupUnattended
-        expr: max by (job, stream, group) (quorate_group_events_behind{job=~".*quorate.*"} > 0 and quorate_group_consumers{job=~".*quorate.*"} == 0)
+      - alert: QuoratePersistentSubscriptionHasNoConsumers
+        expr: max by (job, stream, group) (quorate_persistent_subscription_events_behind{job=~".*quorate.*"} > 0 and quorate_persistent_subscription_consumers{job=~".*quorate.*"} == 0)
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -132,7 +132,7 @@ groups:
         annotations:
           summary: "The export of Colonies history from {{ $labels.job }} to PostgreSQL is behind."
           description: "Check the database. The leader's log contains the error that it returned."
-      - alert: QuorateCertificateEndsSoon
+      - alert: QuorateCertificateExpiresSoon
         expr: quorate_certificate_expiry_timestamp_seconds{job=~".*quorate.*"} - time() < 14 * 86400
         for: 15m
         labels: {severity: warning}

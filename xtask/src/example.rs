@@ -20,7 +20,7 @@ const COPIED: [(&str, &str); 3] = [
 const ADDED: [(&str, &str, &str); 2] = [
     ("crates/core/models/src/lib.rs", "pub mod keys;", "pub mod counter;"),
     (
-        "crates/core/models/src/list.rs",
+        "crates/core/models/src/registry.rs",
         "models! {",
         "COUNTER = 9, Counter in counter: crate::counter::Counter;",
     ),

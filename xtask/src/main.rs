@@ -47,7 +47,7 @@ Tasks:
   bench against BASE [OPTIONS]
                         Benchmark this tree against the commit BASE.
   dist [OPTIONS]        Build the packages in target/packages: --arch amd64|arm64 (default: both), --profile NAME
-                        (default: dist), --guided (profile-guided optimisation). Or pass --binary PATH, once per
+                        (default: dist), --pgo (profile-guided optimisation). Or pass --binary PATH, once per
                         architecture, to package existing binaries.
 ";
 

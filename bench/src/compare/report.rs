@@ -120,8 +120,8 @@ impl ComparisonReport {
         let BenchScale { keys, rounds, point, .. } = self.extent;
         let mut text = format!(
             "{keys} keys, values of {VALUE_SIZE_BYTES} B, {rounds} rounds, {point:?} per measurement; \
-             medians. A ratio above 1 means that Quorate beats the best competitor.\n\n| | unit | Quorate \
-             | {} | ratio | lowest to highest | target |\n|---|---|{}\n",
+             medians. A ratio above 1 means that Quorate beats the best competitor.\n\n| measurement | unit \
+             | Quorate | {} | ratio | lowest to highest | target |\n|---|---|{}\n",
             self.names.join(" | "),
             "---:|".repeat(self.names.len() + 4),
         );

@@ -5,8 +5,11 @@ use std::sync::Arc;
 
 use http::{Method, Request, Response, StatusCode};
 use quorate::MemberHandle;
+use quorate::api::{
+    Api, ApiHandler, Body, HttpStatus as _, RequestBody, ResponseFuture, ShutdownSignal, TEXT, not_allowed,
+    reply,
+};
 use quorate_models::counter::{self, Counter};
-use quorate::api::{HttpStatus as _, Answering, Body, Face, RequestBody, ShutdownSignal, TEXT, ApiHandler, not_allowed, reply};
 
 const PATH: &str = "/counters/";
 
@@ -14,18 +17,18 @@ const PATH: &str = "/counters/";
 #[derive(Clone)]
 pub struct Counters(pub MemberHandle);
 
-impl Face for Counters {
+impl Api for Counters {
     fn thread_handler(&self, _: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         Arc::new(self.clone())
     }
 }
 
 impl ApiHandler for Counters {
-    fn takes(&self, path: &str) -> bool {
+    fn handles_path(&self, path: &str) -> bool {
         path.starts_with(PATH)
     }
 
-    fn call(&self, request: Request<RequestBody>) -> Answering {
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         let name = request.uri().path().as_bytes()[PATH.len()..].to_vec();
         Box::pin(respond(self.0.clone(), request.method().clone(), name))
     }

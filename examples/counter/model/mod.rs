@@ -6,7 +6,9 @@
 use bytes::Bytes;
 use quorate_store::{TableId, Tables};
 
-use crate::{Cursor, Kind, Level, Model, ModelId, EntryTimestamps, Step, Table};
+use crate::{
+    ApplyCursor, ApplyStep, CommandKind, EntryTimestamps, FeatureVersion, Model, ModelId, TableSpec,
+};
 
 const COUNTERS: TableId = TableId(0x70);
 const NEXT: u8 = 1;
@@ -18,15 +20,15 @@ pub struct Counter;
 
 /// The command that issues the next number of the named counter.
 #[derive(Clone, Debug, PartialEq)]
-pub struct BootstrapStep(Bytes);
+pub struct NextNumber(Bytes);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a counter's name must have from 1 to {NAME_BYTES_MAX} bytes")]
-pub struct Malformed;
+pub struct InvalidName;
 
 /// Encodes the command for the next number. It is validated here, because a command that members cannot
 /// decode must never reach the log.
-pub fn next(name: &[u8]) -> Result<Bytes, Malformed> {
+pub fn next(name: &[u8]) -> Result<Bytes, InvalidName> {
     let command = [&[NEXT, VERSION], name].concat().into();
     Counter::decode(&command).map(|_| command)
 }
@@ -39,40 +41,51 @@ pub fn last(tables: &Tables, name: &[u8]) -> u64 {
 
 impl Model for Counter {
     const ID: ModelId = ModelId::COUNTER;
-    const TABLES: &'static [Table] = &[Table::compared(COUNTERS, Self::ID).filled_by(NEXT)];
-    const KINDS: &'static [Kind] =
-        &[Kind { model: Self::ID, first: NEXT, last: NEXT, version: VERSION, since: Level(2) }];
-    type Command = BootstrapStep;
-    type Reply = u64;
-    type DecodeError = Malformed;
+    const TABLES: &'static [TableSpec] = &[TableSpec::compared(COUNTERS, Self::ID).filled_by(NEXT)];
+    const COMMAND_KINDS: &'static [CommandKind] = &[CommandKind {
+        model: Self::ID,
+        first: NEXT,
+        last: NEXT,
+        version: VERSION,
+        since: FeatureVersion(2),
+    }];
+    type Command = NextNumber;
+    type CommandResult = u64;
+    type DecodeError = InvalidName;
     type Feed = ();
-    type Leader = ();
+    type LeaderState = ();
 
     fn open(_: &Tables) -> Self {
         Self
     }
 
-    fn feed(_: usize) {}
+    fn new_feed(_: usize) {}
 
-    fn restart(&self, (): &()) {}
+    fn restart_feed(&self, (): &()) {}
 
-    fn decode(command: &Bytes) -> Result<BootstrapStep, Malformed> {
+    fn decode(command: &Bytes) -> Result<NextNumber, InvalidName> {
         match &command[..] {
             [NEXT, VERSION, name @ ..] if (1..=NAME_BYTES_MAX).contains(&name.len()) => {
-                Ok(BootstrapStep(command.slice(2..)))
+                Ok(NextNumber(command.slice(2..)))
             }
-            _ => Err(Malformed),
+            _ => Err(InvalidName),
         }
     }
 
-    fn takes_space(_: &BootstrapStep) -> bool {
+    fn takes_space(_: &NextNumber) -> bool {
         true
     }
 
-    fn apply(&mut self, tables: &mut Tables, BootstrapStep(name): &BootstrapStep, _: &EntryTimestamps, _: &mut Cursor) -> Step<u64> {
+    fn apply(
+        &mut self,
+        tables: &mut Tables,
+        NextNumber(name): &NextNumber,
+        _: &EntryTimestamps,
+        _: &mut ApplyCursor,
+    ) -> ApplyStep<u64> {
         let number = last(tables, name) + 1;
         tables.put(COUNTERS, name, &number.to_be_bytes(), None);
-        Step::Done(number)
+        ApplyStep::Done(number)
     }
 
     fn publish(&mut self, _: &u64, (): &()) -> bool {

@@ -82,8 +82,8 @@ pub fn native_static_architecture() -> Option<&'static Architecture> {
 /// Returns the binaries given with `--binary`, or else builds the requested ones.
 fn binaries(options: &[&str]) -> anyhow::Result<Vec<Binary>> {
     let (mut profile, mut requested, mut prebuilt) = (None, Vec::new(), Vec::<Binary>::new());
-    let is_guided = options.contains(&"--guided");
-    let options: Vec<&str> = options.iter().copied().filter(|option| *option != "--guided").collect();
+    let use_pgo = options.contains(&"--pgo");
+    let options: Vec<&str> = options.iter().copied().filter(|option| *option != "--pgo").collect();
     for option in options.chunks(2) {
         match *option {
             ["--profile", name] => profile = Some(name),
@@ -104,8 +104,8 @@ fn binaries(options: &[&str]) -> anyhow::Result<Vec<Binary>> {
     }
     if !prebuilt.is_empty() {
         ensure!(
-            profile.is_none() && requested.is_empty() && !is_guided,
-            "--binary builds nothing: omit --arch, --profile and --guided"
+            profile.is_none() && requested.is_empty() && !use_pgo,
+            "--binary builds nothing: omit --arch, --profile and --pgo"
         );
         return Ok(prebuilt);
     }
@@ -113,12 +113,12 @@ fn binaries(options: &[&str]) -> anyhow::Result<Vec<Binary>> {
         ARCHITECTURES.iter().filter(|candidate| requested.is_empty() || requested.contains(&candidate.name));
     selected.clone().try_for_each(|architecture| architecture.check_toolchain())?;
     ensure!(
-        !is_guided || selected.clone().any(Architecture::is_native),
-        "--guided requires building for this host's architecture"
+        !use_pgo || selected.clone().any(Architecture::is_native),
+        "--pgo requires building for this host's architecture"
     );
     let profile = profile.unwrap_or("dist");
     let build = |target_arch: &Architecture| {
-        if is_guided && target_arch.is_native() {
+        if use_pgo && target_arch.is_native() {
             pgo::build(target_arch, profile)
         } else {
             target_arch.build(profile, "")

@@ -26,7 +26,7 @@ const TRAINING: [&str; 3] = [
 pub fn build(architecture: &Architecture, profile: &str) -> anyhow::Result<Binary> {
     let libraries = PathBuf::from(output(Command::new("rustc").arg("--print=target-libdir"))?);
     let merger = libraries.with_file_name("bin/llvm-profdata");
-    ensure!(merger.exists(), "run 'rustup component add llvm-tools', or omit --guided");
+    ensure!(merger.exists(), "run 'rustup component add llvm-tools', or omit --pgo");
     let dir = target().join("xtask/guided");
     if dir.exists() {
         fs::remove_dir_all(&dir)?;

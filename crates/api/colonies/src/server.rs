@@ -41,8 +41,8 @@ pub struct Settings {
     pub initial_state: InitialState,
     /// See `Config::force_new_cluster`.
     pub force_new_cluster: bool,
-    /// See `Config::give_up_data`.
-    pub give_up_data: bool,
+    /// See `Config::discard_data`.
+    pub discard_data: bool,
     /// TLS settings for the Colonies API. TLS is enabled if they include a certificate.
     pub tls: TlsSettings,
     /// TLS settings for the etcd client port and the peer port. TLS is enabled if they include a certificate.
@@ -88,7 +88,7 @@ impl Settings {
             servers: Vec::new(),
             initial_state: InitialState::New,
             force_new_cluster: false,
-            give_up_data: false,
+            discard_data: false,
             tls: TlsSettings::default(),
             etcd_tls: TlsSettings::default(),
             nonces: NoncePolicy::default(),
@@ -151,7 +151,7 @@ pub fn server_config(settings: &Settings) -> ServerConfig {
     config.member.initial_cluster_token = "colonies".to_owned();
     config.member.initial_state = settings.initial_state;
     config.member.force_new_cluster = settings.force_new_cluster;
-    config.member.discard_data = settings.give_up_data;
+    config.member.discard_data = settings.discard_data;
     config.member.request_bytes_max = settings.request_bytes_max;
     if let Some(bootstrap_cluster) = settings.servers.iter().find(|server| server.name == settings.name) {
         let initial_members =

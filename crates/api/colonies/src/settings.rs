@@ -21,7 +21,7 @@ pub struct ServerStartFlags {
     /// Whether the server has been added to a running cluster.
     pub joins: bool,
     pub force_new_cluster: bool,
-    pub give_up_data: bool,
+    pub discard_data: bool,
     pub data_dir: Option<PathBuf>,
     pub insecure: bool,
     pub tls_cert: Option<PathBuf>,
@@ -90,7 +90,7 @@ pub fn read(
     }
     settings.initial_state = if flags.joins { InitialState::Existing } else { InitialState::New };
     settings.force_new_cluster = flags.force_new_cluster;
-    settings.give_up_data = flags.give_up_data;
+    settings.discard_data = flags.discard_data;
     settings.tls = tls(flags, &lookup)?;
     settings.etcd_tls = etcd_tls(flags)?;
     settings.nonces = match lookup("COLONIES_NONCES").as_deref() {

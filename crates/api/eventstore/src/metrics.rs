@@ -14,13 +14,19 @@ use super::subscriptions::metrics;
 
 /// The subscription metrics, in the order of the values that [`metrics`] returns.
 const SUBSCRIPTION_METRICS: [(&str, &str); 4] = [
-    ("quorate_group_consumers", "Number of consumers connected to a persistent subscription."),
-    ("quorate_group_events_in_flight", "Number of events delivered to consumers and not yet acknowledged."),
     (
-        "quorate_group_events_behind",
+        "quorate_persistent_subscription_consumers",
+        "Number of consumers connected to a persistent subscription.",
+    ),
+    (
+        "quorate_persistent_subscription_events_in_flight",
+        "Number of events delivered to consumers and not yet acknowledged.",
+    ),
+    (
+        "quorate_persistent_subscription_events_behind",
         "Number of events in the stream that the subscription has not reached yet.",
     ),
-    ("quorate_group_events_parked", "Number of events that the subscription has parked."),
+    ("quorate_persistent_subscription_events_parked", "Number of events that the subscription has parked."),
 ];
 
 const PROJECTION_METRICS: [(&str, &str); 4] = [

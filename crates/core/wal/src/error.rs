@@ -40,7 +40,7 @@ pub enum WalError {
     #[error(
         "the WAL is corrupt: {file} at offset {offset}: {reason}. This member has lost acknowledged \
          writes. If the cluster has other members, they have those writes: start this member once with \
-         --give-up-data to discard its WAL and store and rejoin as a new incarnation. Do not do this in a \
+         --discard-data to discard its WAL and store and rejoin as a new incarnation. Do not do this in a \
          single-member cluster, which would lose all data; instead, restore the data directory from a \
          copy, or create a new one from a backup (quorate restore)"
     )]

@@ -178,7 +178,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         .map(|(name, c)| (format!("tree-{name}"), envelope(ModelId::TREE, tree::encode(c))));
     let job = || jobs::JobSpec { spec: "{}".to_owned(), parents: vec![0], ..jobs::JobSpec::default() };
     let jobs_commands = [
-        ("found", jobs::JobsAction::Bootstrap { salt: jobs::Salt([1; 16]) }),
+        ("bootstrap", jobs::JobsAction::Bootstrap { salt: jobs::Salt([1; 16]) }),
         ("submit", jobs::JobsAction::Submit { colony: jobs::Name::default(), job: job() }),
         (
             "workflow",
@@ -225,7 +225,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let (upload, mut uploaded) = (LogIndex(300), append.clone());
     let chunks = uploaded.take_chunks(4).remove(0);
     let streams_commands = [
-        ("pieces", streams::Command::Upload(streams::UploadCommand::Chunks { upload, chunks })),
+        ("chunks", streams::Command::Upload(streams::UploadCommand::Chunks { upload, chunks })),
         ("uploaded", streams::Command::Upload(streams::UploadCommand::Append { upload, append: uploaded })),
         ("append", streams::Command::Append(append)),
         ("tombstone", tombstone),
@@ -238,7 +238,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let blob = LogIndex(300);
     let staged_commands = [
         ("begin", chunked.begin()),
-        ("piece", chunked.chunk(blob, 0)),
+        ("chunk", chunked.chunk(blob, 0)),
         ("commit", chunked.commit(blob)),
         ("expire", staged::encode(&staged::Command::Expire)),
     ];

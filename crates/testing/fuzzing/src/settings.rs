@@ -152,7 +152,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         seed("url", 0, "http://127.0.0.1:2379"),
         seed("url-ipv6", 0, "https://[::1]:2379/"),
         seed("url-unix", 0, "unix:///run/m1.sock"),
-        seed("founders", 1, "m1=http://127.0.0.1:2380,m2=http://h:2381,m2=http://[::1]:2382"),
+        seed("initial-cluster", 1, "m1=http://127.0.0.1:2380,m2=http://h:2381,m2=http://[::1]:2382"),
         seed("daemon", 2, config),
         seed("daemon-metadata", 2, &format!("{{}}\n{metadata}")),
         seed(

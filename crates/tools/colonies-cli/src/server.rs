@@ -76,8 +76,8 @@ pub struct StartArgs {
     #[arg(long = "force-new-cluster")]
     force_new_cluster: bool,
     /// Discard this server's data if it is corrupt, and start without it.
-    #[arg(long = "give-up-data")]
-    give_up_data: bool,
+    #[arg(long = "discard-data")]
+    discard_data: bool,
     /// Data directory; each server uses its own subdirectory.
     #[arg(long)]
     etcddatadir: Option<PathBuf>,
@@ -150,7 +150,7 @@ impl StartArgs {
             initial_cluster: self.initial_cluster,
             joins: self.initial_cluster_state == "existing",
             force_new_cluster: self.force_new_cluster,
-            give_up_data: self.give_up_data,
+            discard_data: self.discard_data,
             data_dir: self.etcddatadir,
             insecure: options.insecure,
             tls_cert: self.tlscert,

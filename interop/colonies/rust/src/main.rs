@@ -21,7 +21,8 @@ macro_rules! rpc {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let (server, owner, key) = (std::env::args().nth(2).expect("the second argument is the server key"), gen_prvkey(), gen_prvkey());
+    let (server, owner, key) =
+        (std::env::args().nth(2).expect("the second argument is the server key"), gen_prvkey(), gen_prvkey());
     rpc!(add_colony(&Colony::new(&gen_id(&owner), COLONY), &server));
     rpc!(add_executor(&Executor::new("e", &gen_id(&key), "rust", COLONY), &owner));
     rpc!(approve_executor(COLONY, "e", &owner));

@@ -42,10 +42,15 @@ async fn keys(client: &mut Client, prefix: &str) -> anyhow::Result<()> {
     for number in 0..10 {
         client.put(format!("{prefix}range/{number}"), number.to_string(), None).await?;
     }
-    let options = GetOptions::new().with_prefix().with_sort(SortTarget::Key, SortOrder::Descend).with_limit(3);
+    let options =
+        GetOptions::new().with_prefix().with_sort(SortTarget::Key, SortOrder::Descend).with_limit(3);
     let range = client.get(format!("{prefix}range/"), Some(options)).await?;
     let values: Vec<&[u8]> = range.kvs().iter().map(|kv| kv.value()).collect();
-    ensure!(values == [b"9", b"8", b"7"] && range.count() == 10 && range.more(), "{values:?} of {}", range.count());
+    ensure!(
+        values == [b"9", b"8", b"7"] && range.count() == 10 && range.more(),
+        "{values:?} of {}",
+        range.count()
+    );
     let txn = Txn::new()
         .when([Compare::value(key.as_str(), CompareOp::Equal, "two")])
         .and_then([TxnOp::put(key.as_str(), "three", None)])
@@ -60,7 +65,8 @@ async fn watches(client: &mut Client, prefix: &str) -> anyhow::Result<()> {
     let key = format!("{prefix}watched");
     let first = client.put(key.as_str(), "0", None).await?;
     let revision = first.header().context("the response has no header")?.revision();
-    let mut stream = client.watch(key.as_str(), Some(WatchOptions::new().with_start_revision(revision))).await?;
+    let mut stream =
+        client.watch(key.as_str(), Some(WatchOptions::new().with_start_revision(revision))).await?;
     client.put(key.as_str(), "1", None).await?;
     client.delete(key.as_str(), None).await?;
     let mut events = Vec::new();
@@ -75,7 +81,7 @@ async fn watches(client: &mut Client, prefix: &str) -> anyhow::Result<()> {
     }
     let expected = [(EventType::Put, "0"), (EventType::Put, "1"), (EventType::Delete, "")];
     let expected = expected.map(|(kind, value)| (kind, value.to_owned()));
-    ensure!(events == expected, "{seen:?}");
+    ensure!(events == expected, "{events:?}");
     stream.cancel(id).await?;
     Ok(())
 }
@@ -102,7 +108,8 @@ async fn locks(client: &mut Client, prefix: &str) -> anyhow::Result<()> {
     let campaign = client.campaign(name.as_str(), "me", lease).await?;
     let leader = client.leader(name.as_str()).await?;
     ensure!(leader.kv().is_some_and(|kv| kv.value() == b"me"), "another candidate was elected");
-    let resign = etcd_client::ResignOptions::new().with_leader(campaign.leader().context("the campaign response has no leader")?.clone());
+    let resign = etcd_client::ResignOptions::new()
+        .with_leader(campaign.leader().context("the campaign response has no leader")?.clone());
     client.resign(Some(resign)).await?;
     client.lease_revoke(lease).await?;
     Ok(())

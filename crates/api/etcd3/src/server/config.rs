@@ -335,7 +335,7 @@ impl Config {
     }
 
     /// Allows the member to discard its data if it is corrupt. The member then restarts as a new incarnation.
-    pub fn give_up_data(mut self, enabled: bool) -> Self {
+    pub fn discard_data(mut self, enabled: bool) -> Self {
         self.base.member.discard_data = enabled;
         self
     }

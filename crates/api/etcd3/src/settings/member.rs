@@ -137,7 +137,7 @@ fn config(values: &FlagValues) -> Result<Config, SettingsError> {
         .promote_learners(values.bool("promote-learners"))
         .slow_apply(non_zero(values.duration("warning-apply-duration")))
         .unsafe_no_sync(values.bool("unsafe-no-fsync"))
-        .give_up_data(values.bool("give-up-data"))
+        .discard_data(values.bool("discard-data"))
         .force_new_cluster(values.bool("force-new-cluster"));
     // 0 selects etcd's default, which a new `Config` already has. A negative value means unlimited.
     let quota = values.int("quota-backend-bytes");

@@ -480,7 +480,7 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "all ports use TLS if certificates are configured, including --int-tcp-port and --ext-tcp-port",
     ),
     rejected(
-        &["GiveUpData"],
+        &["DiscardData"],
         "start the node with an empty --db; it joins as a new node and fetches its data from the others",
     ),
     rejected(&["Dev"], "'quorate dev' starts a development cluster; a single node needs only --mem-db"),

@@ -57,7 +57,7 @@ pub fn pending(disk: &dyn Disk) -> io::Result<Option<MembershipOffer>> {
     let (body, crc) =
         bytes.split_last_chunk::<CRC_BYTES>().ok_or_else(|| invalid("the file is truncated"))?;
     if crc32c::crc32c(body) != u32::from_le_bytes(*crc) || body.len() < HEADER_BYTES {
-        return Err(invalid("checksum mismatch; start this member with --give-up-data"));
+        return Err(invalid("checksum mismatch; start this member with --discard-data"));
     }
     let word = |at: usize| u32::from_le_bytes(body[at..at + 4].try_into().expect("the slice has four bytes"));
     if word(0) != MAGIC || body[4..6] != VERSION.to_le_bytes() {

@@ -262,5 +262,5 @@ fn corrupt_merge_record_error_names_remedy() {
     let file = disk.open("joining", OpenMode::default()).expect("the record exists");
     file.write_at(&[0xff], 12).expect("written");
     let error = open_stages(&disk, Some(&bootstrap_spec(1))).err().expect("refused").to_string();
-    assert!(error.contains("--give-up-data"), "{error}");
+    assert!(error.contains("--discard-data"), "{error}");
 }

@@ -139,7 +139,7 @@ pub enum OpenError {
     SnapshotMeta(#[from] crate::pipeline::snapshot_meta::SnapshotMetaError),
     #[error(
         "the store is missing, and the WAL does not contain all entries from the beginning; restore the \
-         member from its peers with --give-up-data"
+         member from its peers with --discard-data"
     )]
     StoreMissing,
     /// An earlier run of this member detected that it had lost acknowledged entries, and recorded that.
@@ -347,7 +347,7 @@ fn recovery_advice(error: &quorate_store::OpenError) -> &'static str {
     match error {
         OpenError::Store(StoreError::Corrupt { .. }) | OpenError::Hash { .. } => {
             ". Restore the data directory from a copy or, if the cluster has other members, start this \
-             member once with --give-up-data to discard its WAL and store and rejoin as a new \
+             member once with --discard-data to discard its WAL and store and rejoin as a new \
              incarnation. Do not do this in a single-member cluster, which would lose all data; instead, \
              create a new data directory from a backup (quorate restore)"
         }

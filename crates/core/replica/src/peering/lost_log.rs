@@ -26,7 +26,7 @@ const FILE: &str = "lapse";
     "this member has lost log entries that it acknowledged: the leader knows that it had index \
      {acknowledged}, but its log ends at {end}. Either its disk lost them, or an older copy of its data \
      directory was restored. It must not vote again: remove it from the cluster, start it with \
-     --give-up-data and add it again"
+     --discard-data and add it again"
 )]
 pub struct LostLogError {
     pub acknowledged: LogIndex,

@@ -175,7 +175,7 @@ fn gap_before_later_batch_is_corruption_and_error_names_remedy() {
     let error = open(&disk).unwrap_err();
     let WalError::Corrupt { file, offset, .. } = &error else { panic!("{error}") };
     assert_eq!((file, *offset), (&path, first.0));
-    assert!(error.to_string().contains("--give-up-data"), "{error}");
+    assert!(error.to_string().contains("--discard-data"), "{error}");
 }
 
 #[test]

@@ -13,9 +13,9 @@ pub const ALL: &[Scenario] = &[
         .detects(&["skip-sync"]),
     Scenario::new("a-majority-acknowledges-before-its-disks-have-it", majority)
         .detects(&["skip-sync", "promise-before-write"]),
-    Scenario::new("a-member-comes-back-with-an-older-disk", older_disk).detects(&["overlook-amnesia"]),
+    Scenario::new("a-member-comes-back-with-an-older-disk", older_disk).detects(&["ignore-lost-log"]),
     Scenario::new("a-member-that-lags-leads-by-a-vote-that-forgot", lagging_leader)
-        .detects(&["overlook-committed"]),
+        .detects(&["ignore-known-commit"]),
     Scenario::new("a-member-votes-twice-as-its-disk-lost-the-vote", lost_vote)
         .tune(|plan, _| plan.pre_vote = true)
         .detects(&["trust-one-vote-write"]),

@@ -18,13 +18,13 @@ use crate::world::script::Script;
 pub const ALL: &[Scenario] = &[
     Scenario::new("a-dead-member-stops-writes-where-users-are-on", crashed_member_does_not_block_writes)
         .with_vacant_nodes(1)
-        .detects(&["forget-levels"]),
+        .detects(&["forget-feature-versions"]),
     Scenario::new(
         "a-dead-member-keeps-users-from-being-turned-on",
         crashed_member_does_not_block_enabling_auth,
     )
     .with_vacant_nodes(1)
-    .detects(&["forget-levels"]),
+    .detects(&["forget-feature-versions"]),
     // With three clients, some initial members start with an older binary.
     Scenario::new("members-of-two-versions-compare-what-they-have", two_versions)
         .tune(|plan, _| plan.clients = 3)

@@ -15,7 +15,7 @@ pub const ALL: &[Scenario] = &[Scenario::new(
 .with_vacant_nodes(1)
 // Use small segments, because every start reads them completely.
 .tune(|_, settings| settings.wal_segment_bytes = 512 << 10)
-.detects(&["commit-before-entries", "forget-the-survivor"])];
+.detects(&["commit-before-entries", "forget-force-new-cluster"])];
 
 /// Two of three members lose their disks permanently. The third has every acknowledged write but does not
 /// know that all of them are committed. It is recovered with force-new-cluster, and loses power before the

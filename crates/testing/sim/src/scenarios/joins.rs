@@ -28,14 +28,14 @@ pub const ALL: &[Scenario] = &[
         .with_standalone_nodes(1)
         .joining_by_request()
         .closed()
-        .detects(&["admit-unasked"]),
+        .detects(&["admit-every-join"]),
     Scenario::new("a-member-is-merged-into-an-unknown-cluster", merged_into_unknown_cluster)
         .with_standalone_nodes(2)
         .closed()
-        .detects(&["admit-unasked"]),
+        .detects(&["admit-every-join"]),
     Scenario::new("an-unknown-node-joins-while-auth-is-enabled", join_while_auth_is_enabled)
         .with_standalone_nodes(1)
-        .detects(&["admit-unasked"]),
+        .detects(&["admit-every-join"]),
 ];
 
 const CLUSTER_MISMATCH_COUNTER: &str = "handshake: rejected, different cluster";

@@ -28,7 +28,7 @@ pub const ALL: &[Scenario] = &[
         .with_vacant_nodes(1),
     Scenario::new("a-cluster-is-bootstrapped-twice", bootstrapped_twice)
         .with_vacant_nodes(1)
-        .detects(&["overlook-founding"]),
+        .detects(&["ignore-bootstrap-mismatch"]),
     Scenario::new("all-others-are-replaced-while-a-member-is-away", all_others_replaced).with_vacant_nodes(2),
 ];
 

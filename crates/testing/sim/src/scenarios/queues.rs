@@ -9,7 +9,7 @@ use crate::world::script::{Script, put};
 pub const ALL: &[Scenario] = &[
     Scenario::new("requests-pile-up-while-nobody-leads", requests_pile_up)
         .tune(|_, settings| settings.proposals_max = 2)
-        .detects(&["keep-given-up"]),
+        .detects(&["keep-abandoned-requests"]),
     Scenario::new("reads-pile-up-while-a-leader-does-not-hear", reads_pile_up)
         .tune(|_, settings| settings.reads_max = 1),
 ];

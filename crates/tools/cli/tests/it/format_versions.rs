@@ -81,7 +81,7 @@ fn a_data_directory_of_another_format_version_is_refused_and_left_unchanged() {
     let assert_all_refused = |file: &str, version: u32, advice: &str| {
         let expected = [&format!("{member}/{file}"), &format!("format version {version},"), advice];
         assert_refused(&dir, &["server", "--data-dir", &member], &expected);
-        assert_refused(&dir, &["server", "--data-dir", &member, "--give-up-data"], &expected);
+        assert_refused(&dir, &["server", "--data-dir", &member, "--discard-data"], &expected);
         assert_refused(
             &dir,
             &["dev", "--data-dir", &data, &format!("--port-base={}", free_ports(26))],

@@ -188,7 +188,7 @@ fn invalid_tls_settings_fail_startup_and_are_named() {
     for (flags, expected) in [
         (
             vec![],
-            "listen-client-urls: https://127.0.0.1:1 needs a certificate: give cert-file and key-file"
+            "listen-client-urls: https://127.0.0.1:1 needs a certificate: set cert-file and key-file"
                 .to_owned(),
         ),
         (vec![format!("--cert-file={}", path(&one.0))], "cert-file is set without key-file".to_owned()),

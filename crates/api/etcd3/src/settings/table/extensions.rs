@@ -7,7 +7,7 @@ use crate::settings::ValueKind::{Bool, Text, Uint};
 pub(super) const FLAGS: &[Flag] = &[
     Quorate.flag("console", Text, "", quorate_server::settings::CONSOLE_HELP),
     Quorate.flag(
-        "give-up-data",
+        "discard-data",
         Bool,
         "false",
         "Discard this member's corrupt WAL and store. The member restarts as a new incarnation and must \

@@ -21,7 +21,11 @@ fn describe_peer(members: &MemberList, id: MemberId) -> PeerInfo {
 }
 
 /// Publishes what Raft has observed since the last call.
-pub(super) fn publish_observations(consensus: &mut Consensus, membership_state: &MembershipState, out: &mut Outbox) {
+pub(super) fn publish_observations(
+    consensus: &mut Consensus,
+    membership_state: &MembershipState,
+    out: &mut Outbox,
+) {
     if !consensus.is_observed() {
         return;
     }
@@ -77,7 +81,8 @@ pub(super) fn publish_proposed_change(
     if after.apply(request).is_err() {
         return;
     }
-    let server = after.get(id).map_or_else(|| describe_peer(&membership_state.members, id), PeerInfo::from_member);
+    let server =
+        after.get(id).map_or_else(|| describe_peer(&membership_state.members, id), PeerInfo::from_member);
     let servers = after.iter().map(PeerInfo::from_member).collect();
     publish_observations(consensus, membership_state, out);
     out.push(Effect::Event(MemberEvent::UpdatingConfiguration { change, server, servers }));
@@ -111,7 +116,9 @@ pub(super) fn publish_applied_change(
         let me = membership_state.identity.member;
         match (request, removed) {
             (MembershipRequest::Add { id, .. } | MembershipRequest::Join { id, .. }, _) if *id != me => {
-                out.push(Effect::Event(MemberEvent::AddedPeer { peer: describe_peer(&membership_state.members, *id) }));
+                out.push(Effect::Event(MemberEvent::AddedPeer {
+                    peer: describe_peer(&membership_state.members, *id),
+                }));
             }
             (_, Some(peer)) if peer.id != me => {
                 out.push(Effect::Event(MemberEvent::RemovedPeer { peer, last: last_index }))

@@ -221,11 +221,18 @@ impl MembershipManager {
     /// replaced.
     pub fn rejected_by(&mut self, peer: MemberId, now: Monotonic, out: &mut Outbox) {
         let interval_nanos = self.election_timeout_nanos / 4;
-        let asked_recently =
-            self.membership_state.members_requested_at.get(&peer).is_some_and(|at| now.since(*at) < interval_nanos);
-        let Some(member) = self.membership_state.members.get(peer).filter(|_| !asked_recently).cloned() else { return };
+        let asked_recently = self
+            .membership_state
+            .members_requested_at
+            .get(&peer)
+            .is_some_and(|at| now.since(*at) < interval_nanos);
+        let Some(member) = self.membership_state.members.get(peer).filter(|_| !asked_recently).cloned()
+        else {
+            return;
+        };
         self.membership_state.members_requested_at.insert(peer, now);
-        let has_joined = self.membership_state.durable_members.get(self.membership_state.identity.member).is_some();
+        let has_joined =
+            self.membership_state.durable_members.get(self.membership_state.identity.member).is_some();
         if has_joined && member.incarnation != Incarnation::ZERO && !member.is_joining {
             let offer = self.offer_to(&member, self.membership_state.member_list_report().members);
             out.push(Effect::SendOffer { urls: member.peer_urls.clone(), offer });
@@ -255,9 +262,12 @@ impl MembershipManager {
         now: Monotonic,
         out: &mut Outbox,
     ) {
-        let is_known = self.membership_state.members.get(member).is_some() || self.membership_state.members.was_removed(member);
+        let is_known = self.membership_state.members.get(member).is_some()
+            || self.membership_state.members.was_removed(member);
         let interval_nanos = self.election_timeout_nanos / 2;
-        if is_known || !self.membership_state.unknown_peers.record_attempt(member, incarnation, now, interval_nanos) {
+        if is_known
+            || !self.membership_state.unknown_peers.record_attempt(member, incarnation, now, interval_nanos)
+        {
             return;
         }
         tracing::info!(%member, "an unknown member tried to connect; asking the known members about it");
@@ -272,7 +282,9 @@ impl MembershipManager {
 
     /// Admits the provisional peers that the list of a known member vouches for.
     pub fn admit_provisional_peers(&mut self, peer: MemberId, reported: &MemberList, out: &mut Outbox) {
-        if self.membership_state.members.get(peer).is_some() && self.membership_state.unknown_peers.on_reported_list(reported) {
+        if self.membership_state.members.get(peer).is_some()
+            && self.membership_state.unknown_peers.on_reported_list(reported)
+        {
             self.publish_provisional_peers(out);
         }
     }
@@ -284,14 +296,17 @@ impl MembershipManager {
     /// leader or with any known peer for so long that they do seem to be gone.
     pub fn consider_list_of_unknown_peer(&mut self, reported: &MemberList, now: Monotonic, out: &mut Outbox) {
         let (membership_state, timeout_nanos) = (&self.membership_state, self.election_timeout_nanos);
-        let is_alive = |member: &Member| membership_state.joins.is_responsive(member.id, now, 2 * timeout_nanos);
-        if !membership_state.leader_absence.is_prolonged(now, timeout_nanos) || membership_state.others().any(is_alive) {
+        let is_alive =
+            |member: &Member| membership_state.joins.is_responsive(member.id, now, 2 * timeout_nanos);
+        if !membership_state.leader_absence.is_prolonged(now, timeout_nanos)
+            || membership_state.others().any(is_alive)
+        {
             return;
         }
-        let all_replaced =
-            membership_state.others().next().is_some() && membership_state.others().all(|member| reported.was_removed(member.id));
-        let is_successor =
-            reported.is_no_older_than(&membership_state.members) && reported.get(membership_state.identity.member).is_some();
+        let all_replaced = membership_state.others().next().is_some()
+            && membership_state.others().all(|member| reported.was_removed(member.id));
+        let is_successor = reported.is_no_older_than(&membership_state.members)
+            && reported.get(membership_state.identity.member).is_some();
         if all_replaced && is_successor && self.membership_state.unknown_peers.on_reported_list(reported) {
             tracing::info!(
                 "all previously known members have been replaced; using the member list of the new ones"
@@ -335,7 +350,8 @@ impl MembershipManager {
     }
 
     fn finish_leaving_if_confirmed(&mut self, out: &mut Outbox) {
-        let is_confirmed = self.membership_state.leaving.as_ref().is_some_and(LeavingMember::is_confirmed_by_majority);
+        let is_confirmed =
+            self.membership_state.leaving.as_ref().is_some_and(LeavingMember::is_confirmed_by_majority);
         if (is_confirmed || planted!(LeaveAtOnce)) && !self.membership_state.removed {
             self.membership_state.removed = true;
             out.push(Effect::Removed);
@@ -354,7 +370,11 @@ impl MembershipManager {
             request_lists(leaving.members_to_ask(now, self.election_timeout_nanos / 2));
         }
         let knows_its_state = has_leader || self.membership_state.leaving.is_some();
-        if self.membership_state.leader_absence.should_ask_peers(knows_its_state, now, self.election_timeout_nanos) {
+        if self.membership_state.leader_absence.should_ask_peers(
+            knows_its_state,
+            now,
+            self.election_timeout_nanos,
+        ) {
             request_lists(self.membership_state.others().cloned().collect());
         }
     }

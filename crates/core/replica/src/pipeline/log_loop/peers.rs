@@ -206,9 +206,11 @@ impl LogLoop {
                 return tracing::warn!(peer = %from, %error, "dropped an invalid member list from a peer");
             }
         };
-        for message in
-            self.startup.compare_member_lists(from, &self.membership.membership_state().durable_members, &remote)
-        {
+        for message in self.startup.compare_member_lists(
+            from,
+            &self.membership.membership_state().durable_members,
+            &remote,
+        ) {
             self.receive_raft_message(from, &message, now);
         }
     }
@@ -268,7 +270,9 @@ impl LogLoop {
                 },
                 Err(refusal) => JoinResponse::Rejected(refusal.into()),
             },
-            JoinRequest::Members => JoinResponse::Members(self.membership.membership_state().member_list_report()),
+            JoinRequest::Members => {
+                JoinResponse::Members(self.membership.membership_state().member_list_report())
+            }
             JoinRequest::Admit(_) | JoinRequest::VerifyToken { .. } | JoinRequest::Status { .. } => {
                 JoinResponse::RetryLater { reason: "the log loop does not handle this request".to_owned() }
             }
@@ -277,7 +281,8 @@ impl LogLoop {
     }
 
     fn check_may_merge(&self, is_admitting: bool) -> Result<(), MergeRejection> {
-        let (membership_state, is_shutting_down) = (self.membership.membership_state(), self.handover.is_shutting_down());
+        let (membership_state, is_shutting_down) =
+            (self.membership.membership_state(), self.handover.is_shutting_down());
         self.lifecycle.check_available_for_merge(
             membership_state,
             self.config.join_policy,
@@ -300,7 +305,8 @@ impl LogLoop {
         if !is_drained {
             return;
         }
-        let unused = check_cluster_unused(self.membership.membership_state(), &self.consensus, self.wal.last_index());
+        let unused =
+            check_cluster_unused(self.membership.membership_state(), &self.consensus, self.wal.last_index());
         if let Some(AcceptedMerge { request_id, offer }) =
             self.lifecycle.finish_draining(unused, &mut self.out)
         {
@@ -325,7 +331,7 @@ impl LogLoop {
         match self.table_hashes.record(index, member, hash, local_id, voters) {
             Some(Divergence::Local { index }) => self.fail(format!(
                 "this member's data has diverged from the majority at log index {index}; remove it from \
-                 the cluster, start it with --give-up-data and add it again"
+                 the cluster, start it with --discard-data and add it again"
             )),
             Some(Divergence::Peer { index, member }) => {
                 tracing::error!(%member, %index, "a peer's data differs from this member's");

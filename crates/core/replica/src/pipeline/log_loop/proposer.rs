@@ -199,8 +199,13 @@ impl Proposer<'_> {
         let local_id = self.config.identity.member;
         let voter = |&id: &MemberId| {
             let is_alive = id == local_id
-                || self.membership_state.joins.has_recent_contact(id, now, self.config.election_timeout_nanos);
-            let has_name = self.membership_state.members.get(id).is_some_and(|member| !member.name.is_empty());
+                || self.membership_state.joins.has_recent_contact(
+                    id,
+                    now,
+                    self.config.election_timeout_nanos,
+                );
+            let has_name =
+                self.membership_state.members.get(id).is_some_and(|member| !member.name.is_empty());
             VoterState { id, has_started: is_alive || has_name, is_responsive: is_alive }
         };
         self.membership_state.membership.voters.iter().map(voter).collect()

@@ -79,7 +79,12 @@ fn tls_nodes_are_joined_and_queried_with_curl_cacert() {
     // Try to join a node without certificates, and one with certificates from an untrusted CA.
     let mut plain = BalsaNode::plan(&dir, "n3");
     plain.start();
-    fixture.expect(&n1, &format!("/join?nodeId=n3&raftPort={}", plain.raft), 502, "no answer of a member");
+    fixture.expect(
+        &n1,
+        &format!("/join?nodeId=n3&raftPort={}", plain.raft),
+        502,
+        "no valid response from a member",
+    );
     let untrusted_ca = Ca::new(&dir, "untrusted");
     let mut foreign = fixture.plan("n4", &untrusted_ca);
     foreign.spawn();

@@ -1,5 +1,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
-    quorate_fuzzing::etcd_folder(input);
+    quorate_fuzzing::etcd_data_dir(input);
 });
