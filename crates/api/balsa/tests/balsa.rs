@@ -236,7 +236,7 @@ async fn invalid_requests_are_rejected_with_a_reason() {
         ("/set?key=&value=v", 400, "is missing"),
         ("/set?key=k&vale=v", 400, "the parameters are: key, value, ttl, forward"),
         ("/set?key=%zz&value=v", 400, "hexadecimal"),
-        ("/set?key=k&value=v&forward=perhaps", 400, "must be true or false"),
+        ("/set?key=k&value=v&forward=perhaps", 400, "neither true nor false"),
         ("/get?key=k&level=fresh", 400, "not one of local, leader, linearizable"),
         ("/get?key=k&max_stale=soon", 400, "is not a duration"),
         ("/get?key=k&max_stale=-1s", 400, "is not a duration"),

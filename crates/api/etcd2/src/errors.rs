@@ -188,7 +188,7 @@ mod tests {
     fn oversized_request_gets_status_413() {
         let error = Error::from(RequestError::TooLarge { bytes: 9, bytes_max: 8 });
         assert_eq!(error.status(), StatusCode::PAYLOAD_TOO_LARGE);
-        assert_eq!(error.cause, "the request has 9 bytes; at most 8 are allowed");
+        assert_eq!(error.cause, "request of 9 bytes exceeds the limit of 8 bytes");
         assert_eq!(Error::from(RequestError::TimedOut).code, RAFT_INTERNAL);
     }
 }

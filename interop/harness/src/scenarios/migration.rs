@@ -196,7 +196,7 @@ fn to_server(
     migrate(tools, from, &to, &["--name", "m1", "--peer-url", &peer_url])?;
     let message = migration_error(tools, from, &to)?;
     ensure!(
-        message.contains("holds something already"),
+        message.contains("is not empty and was left unchanged"),
         "unexpected error for a second migration: {message}"
     );
     let mut arguments = vec!["server".to_owned(), "--enable-v2".to_owned()];

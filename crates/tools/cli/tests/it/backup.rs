@@ -87,7 +87,7 @@ fn all_models_are_restored_and_a_corrupt_backup_creates_no_dir() {
     let unused_dir = dir.join("never");
     let output = quorate(&["restore", &file, "--data-dir", &unused_dir.display().to_string()], &[]);
     assert!(
-        String::from_utf8_lossy(&output.stderr).contains("cut short") && !unused_dir.exists(),
+        String::from_utf8_lossy(&output.stderr).contains("the backup is truncated") && !unused_dir.exists(),
         "{output:?}"
     );
 }

@@ -150,7 +150,7 @@ fn corrupt_or_newer_wal_fails_startup_with_a_clear_error() {
     assert!(process.output().contains("wal"), "{}", process.output());
     cluster.members[0].kill();
     cluster.members[0].start_with(&["--discard-data"]).expect("started");
-    let logged = cluster.members[0].process().wait_for_output("giving up this member's log and store");
+    let logged = cluster.members[0].process().wait_for_output("discarding this member's log and store");
     logged.expect("the member discards its data as instructed");
 }
 

@@ -433,7 +433,7 @@ fn join_of_a_node_with_keys_is_rejected_with_advice_and_the_node_survives() {
     imposter.start();
     let (status, body) = nodes[0].get(&format!("/join?nodeId=n2&raftPort={}", imposter.raft));
     assert_eq!(status, 409, "{body}");
-    assert!(body.contains("a member with this name exists already"), "{body}");
+    assert!(body.contains("a member with this name already exists"), "{body}");
     assert_eq!(nodes[0].json("/members").as_array().map(Vec::len), Some(2));
     assert!(imposter.process.as_mut().is_some_and(Process::is_running));
 }
@@ -471,7 +471,7 @@ fn startup_error_names_missing_or_malformed_variables() {
     variables.push(("RAFT_VOLUME_DIR", &volume));
     let bad = quorate(&["balsa"], &variables);
     assert_eq!(bad.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&bad.stderr).contains("HTTP_SERVER_PORT: \"x\" is no port"));
+    assert!(String::from_utf8_lossy(&bad.stderr).contains("HTTP_SERVER_PORT: \"x\" is not a port"));
     assert!(!Path::new(&volume).exists(), "the volume must not be created");
     assert_eq!(quorate(&["balsa", "--data-dir", "x"], &variables).status.code(), Some(2));
     let help = quorate(&["balsa", "--help"], &[]);

@@ -232,7 +232,7 @@ fn requests_that_would_amplify_memory_are_rejected() {
 
     let (status, reason) =
         colony_env.call(&json!({ "msgtype": "getcoloniesmsg", "ballast": vec![json!({ "": 0 }); 250_000] }));
-    assert!(status == 503 && reason.contains("memory for bodies"), "{status} {reason}");
+    assert!(status == 503 && reason.contains("memory budget for request bodies"), "{status} {reason}");
 }
 
 /// A minimal WebSocket client.

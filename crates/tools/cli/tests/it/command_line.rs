@@ -81,11 +81,14 @@ fn invalid_command_line_prints_usage_and_exits_with_2() {
 fn invalid_settings_are_rejected_before_anything_is_opened() {
     for (arguments, expected) in [
         (&["extra"][..], "\"extra\" is not a valid flag"),
-        (&["--proxy=on"], "--proxy is not supported: etcd's version 2 proxy is gone"),
-        (&["--cipher-suites=X"], "cipher-suites: \"X\" is none that is known here; the names are: TLS_"),
+        (&["--proxy=on"], "--proxy is not supported: etcd's v2 proxy has been removed"),
+        (
+            &["--cipher-suites=X"],
+            "cipher-suites: \"X\" is not a supported cipher suite; the supported suites are: TLS_",
+        ),
         (
             &["--listen-peer-urls=127.0.0.1:1"],
-            "listen-peer-urls: \"127.0.0.1:1\" is no usable URL: it must start with",
+            "listen-peer-urls: \"127.0.0.1:1\" is not a valid URL: it must start with",
         ),
         (&["--listen-peer-urls=http://127.0.0.1:99999"], "the port must be a number between 0 and 65535"),
         (&["--listen-peer-urls="], "listen-peer-urls: at least one URL is required"),
@@ -94,18 +97,21 @@ fn invalid_settings_are_rejected_before_anything_is_opened() {
                 "--listen-client-urls=http://example.invalid:1",
                 "--advertise-client-urls=http://example.invalid:1",
             ],
-            "an IP address or localhost is needed",
+            "must use an IP address or localhost",
         ),
         (&["--listen-client-urls=http://127.0.0.1:1"], "advertise-client-urls is required"),
         (&["--initial-cluster=default"], "initial-cluster: \"default\" must have the form name=url"),
         (&["--initial-cluster=a=http://127.0.0.1:1"], "there is no member named \"default\""),
-        (&["--initial-cluster=default=http://127.0.0.1:1"], "they have to be the same"),
-        (&["--initial-cluster=default=http://localhost:2380,b=http://localhost:2380"], "is given twice"),
+        (&["--initial-cluster=default=http://127.0.0.1:1"], "they must match"),
+        (
+            &["--initial-cluster=default=http://localhost:2380,b=http://localhost:2380"],
+            "is listed more than once",
+        ),
         (&["--election-timeout=499"], "should be at least five times"),
         (&["--election-timeout=50001"], "is too long"),
-        (&["--max-request-bytes=0"], "max-request-bytes: must be from 1 to"),
-        (&["--max-request-bytes=268435457"], "larger requests can't be stored"),
-        (&["--enable-log-rotation"], "log-outputs has to be the path of one file"),
+        (&["--max-request-bytes=0"], "max-request-bytes: must be between 1 and"),
+        (&["--max-request-bytes=268435457"], "the largest request that can be stored"),
+        (&["--enable-log-rotation"], "log-outputs must be the path of exactly one file"),
         (
             &[
                 "--enable-log-rotation",
@@ -147,12 +153,12 @@ fn variables_and_files_are_checked_like_flags() {
 fn invalid_config_files_are_reported_with_the_location() {
     let (_guard, dir) = scratch();
     for (text, expected) in [
-        ("name: 'a\n", "q.yaml is no valid YAML: "),
-        ("{", "q.yaml is no valid YAML: "),
-        ("- a\n- b\n", "q.yaml is no valid YAML: "),
-        ("name: a\nname: b\n", "q.yaml is no valid YAML: "),
-        ("a: &a [*a]\n", "q.yaml is no valid YAML: "),
-        ("name: \"\\xff\n", "q.yaml is no valid YAML: "),
+        ("name: 'a\n", "q.yaml is not valid YAML: "),
+        ("{", "q.yaml is not valid YAML: "),
+        ("- a\n- b\n", "q.yaml is not valid YAML: "),
+        ("name: a\nname: b\n", "q.yaml is not valid YAML: "),
+        ("a: &a [*a]\n", "q.yaml is not valid YAML: "),
+        ("name: \"\\xff\n", "q.yaml is not valid YAML: "),
         ("heartbeat-interval: soon\n", "invalid value for \"heartbeat-interval\" in the configuration file"),
         ("heartbeat-interval: -1\n", "invalid value for \"heartbeat-interval\" in the configuration file"),
         ("election-timeout: 10\n", "should be at least five times"),
@@ -178,9 +184,9 @@ fn inconsistent_initial_cluster_is_rejected_before_anything_is_opened() {
     let listen = "--listen-peer-urls=http://127.0.0.1:1";
     for (initial_cluster, state, expected) in [
         // As in etcd, a name that appears twice denotes one member with two URLs.
-        ("a=http://127.0.0.1:1,a=http://127.0.0.1:2", "new", "they have to be the same"),
-        ("a=http://127.0.0.1:1,a=http://127.0.0.1:2", "existing", "they have to be the same"),
-        ("a=http://127.0.0.1:1,b=http://127.0.0.1:1", "new", "is given twice"),
+        ("a=http://127.0.0.1:1,a=http://127.0.0.1:2", "new", "they must match"),
+        ("a=http://127.0.0.1:1,a=http://127.0.0.1:2", "existing", "they must match"),
+        ("a=http://127.0.0.1:1,b=http://127.0.0.1:1", "new", "is listed more than once"),
         ("b=http://127.0.0.1:1,c=http://127.0.0.1:2", "new", "there is no member named \"a\""),
     ] {
         let (_guard, dir) = scratch();

@@ -150,7 +150,7 @@ fn console_requires_the_same_certificates_as_the_client_port() {
 #[test]
 fn console_cannot_be_exposed_more_widely_than_the_client_port() {
     for (address, expected) in
-        [("0.0.0.0:1", "can't reach the port for clients"), ("http://x", "neither PORT nor")]
+        [("0.0.0.0:1", "cannot reach the client port"), ("http://x", "must be PORT or HOST:PORT")]
     {
         let output = quorate(&["server", "--console", address], &[]);
         assert!(

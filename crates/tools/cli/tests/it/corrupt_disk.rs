@@ -130,7 +130,7 @@ fn corrupt_manifest_is_repaired_from_its_copy_and_startup_fails_if_both_are_corr
     assert_eq!(flip(&manifests[..1], |_| Some(60)), 1);
     cluster.start_all().expect("the member repairs the manifest and starts");
     let logged = cluster.members[0].process().output();
-    assert!(logged.contains("its copy was sound"), "{logged}");
+    assert!(logged.contains("restored from its intact copy"), "{logged}");
     assert_eq!(ctl(&cluster.endpoints(), &["get", "key", "--print-value-only"]).trim(), "the-third-value");
     cluster.terminate().expect("the member stops cleanly");
     assert_eq!(flip(&files(&data_dir, "manifest"), |_| Some(60)), 2);

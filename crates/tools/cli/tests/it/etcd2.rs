@@ -104,7 +104,7 @@ fn command_line_errors_explain_the_problem() {
         (&["-snapshot-count", "many"], "invalid value \"many\" for flag -snapshot-count"),
         (&["-cert-file", "a.pem"], "-cert-file and -key-file must be set together"),
         (&["-peers-file", "/no/such/file"], "-peers-file: cannot read /no/such/file"),
-        (&["-name", "a/b"], "-name: \"a/b\" holds a character"),
+        (&["-name", "a/b"], "-name: \"a/b\" must not contain"),
     ] {
         let (logged, status) = failure(&[&["etcd2", "-data-dir", "/no/such"], flags].concat());
         assert!(logged.contains(expected), "{flags:?}: {logged}");
@@ -168,7 +168,7 @@ fn data_dir_of_the_other_command_is_not_modified() {
     let logged = process.output();
     let path = machine.data_dir.display();
     assert!(
-        logged.contains(&format!("the folder {path} is of 'quorate etcd2', not of 'quorate server'")),
+        logged.contains(&format!("the directory {path} belongs to 'quorate etcd2', not to 'quorate server'")),
         "{logged}"
     );
     machine.run(&[]);
@@ -183,7 +183,7 @@ fn data_dir_of_the_other_command_is_not_modified() {
     for flags in [&[][..], &["-f"]] {
         assert_eq!(other.start(flags).wait(WAIT_MAX).expect("the process exits").code(), Some(1));
         let logged = other.process().output();
-        assert!(logged.contains("is of 'quorate server', not of 'quorate etcd2'"), "{logged}");
+        assert!(logged.contains("belongs to 'quorate server', not to 'quorate etcd2'"), "{logged}");
     }
     cluster.start_all().expect("the data directory is unchanged");
     cluster.terminate().expect("shutdown is clean");
@@ -384,5 +384,5 @@ fn both_ports_use_tls_and_plain_text_gets_an_explanation() {
     assert_eq!(process.wait(WAIT_MAX).expect("the process exits").code(), Some(1));
     let logged = process.output();
     assert!(logged.contains("peer port has TLS"), "{logged}");
-    first.process().wait_for_output("it speaks plain text").expect("the expected message is printed");
+    first.process().wait_for_output("it uses plain text").expect("the expected message is printed");
 }

@@ -52,11 +52,11 @@ fn two_wiped_initial_members_exit_and_the_member_with_data_recovers() {
     }
     cluster.members[2].start().expect("started");
     for member in &mut cluster.members[..2] {
-        assert_exits_with(member, "lost its data folder");
+        assert_exits_with(member, "lost its data directory");
     }
     let remaining = &cluster.members[2];
     wait_until("the remaining member reports the loss", || {
-        remaining.read_log().contains("a majority of the members lost")
+        remaining.read_log().contains("a majority of the members has lost")
     })
     .expect("the message is logged");
     // With the remaining member running, the two exit before they serve any request.
@@ -64,7 +64,7 @@ fn two_wiped_initial_members_exit_and_the_member_with_data_recovers() {
         member.start().expect("started");
     }
     for member in &mut cluster.members[..2] {
-        let logged = assert_exits_with(member, "lost its data folder");
+        let logged = assert_exits_with(member, "lost its data directory");
         assert!(!logged.contains("ready to serve"), "{logged}");
     }
 

@@ -105,7 +105,7 @@ fn low_open_file_limit_restricts_clients_but_not_peers_or_storage() {
     let connections: Vec<TcpStream> = (0..OPEN_FILES_MAX).filter_map(|_| open_idle(&full.client)).collect();
     assert!(!connections.is_empty() && connections.len() <= OPEN_FILES_MAX / 2, "{}", connections.len());
     assert!(!is_healthy(full), "an additional connection is closed");
-    assert!(full.read_log().contains("as many as allowed are open"), "{}", full.read_log());
+    assert!(full.read_log().contains("the connection limit is reached"), "{}", full.read_log());
 
     runtime
         .block_on(async {

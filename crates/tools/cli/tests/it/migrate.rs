@@ -82,7 +82,7 @@ fn migrated_etcd04_machine_keeps_keys_indexes_and_ttls_and_accepts_joins() {
         .expect("replicated");
     // The etcd directory is unchanged, and a second migration to the same target is rejected.
     let (succeeded, printed) = migrate(&from, &first.data_dir, &["--name", "machine1"]);
-    assert!(!succeeded && printed.contains("holds something already"), "{printed}");
+    assert!(!succeeded && printed.contains("is not empty and was left unchanged"), "{printed}");
     let (succeeded, printed) = migrate(&from, &dir.join("again"), &["--dry-run"]);
     assert!(succeeded && printed.contains("the log ends at entry 6 of term 1"), "{printed}");
     assert!(!dir.join("again").exists());
@@ -136,8 +136,8 @@ fn failed_migration_reports_the_reason_and_creates_no_dir() {
     assert!(!succeeded && printed.contains(&format!("{} is corrupt at byte", log.display())), "{printed}");
     std::fs::write(&log, &intact).expect("written");
     for (flags, expected) in [
-        (&["--name", "a/b"][..], "the name \"a/b\" is not possible"),
-        (&["--name", "m", "--peer-url", "h:1"], "the peer URL \"h:1\" is not usable"),
+        (&["--name", "a/b"][..], "invalid name \"a/b\""),
+        (&["--name", "m", "--peer-url", "h:1"], "the peer URL \"h:1\" is invalid"),
     ] {
         let (succeeded, printed) = migrate(&from, &to, flags);
         assert!(!succeeded && printed.contains(expected), "{printed}");
@@ -148,7 +148,7 @@ fn failed_migration_reports_the_reason_and_creates_no_dir() {
     std::fs::create_dir_all(&staging).expect("made");
     std::fs::write(staging.join("precious"), "x").expect("written");
     let (succeeded, printed) = migrate(&from, &to, &["--name", "m"]);
-    assert!(!succeeded && printed.contains("no migration left it there"), "{printed}");
+    assert!(!succeeded && printed.contains("was not left by a migration"), "{printed}");
     std::fs::write(staging.join("migrating"), "").expect("written");
     let (succeeded, printed) = migrate(&from, &to, &["--name", "m"]);
     assert!(succeeded, "{printed}");

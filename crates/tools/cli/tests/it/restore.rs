@@ -68,7 +68,7 @@ fn restored_snapshot_keeps_its_revisions_and_corrupt_files_are_rejected() {
     second.terminate().expect("stopped");
 
     let (succeeded, printed) = restore(&file, &home.data_dir, &[]);
-    assert!(!succeeded && printed.contains("holds something already"), "{printed}");
+    assert!(!succeeded && printed.contains("is not empty and was left unchanged"), "{printed}");
     // The command is also available under etcdctl's name.
     let (name, other) = (file.display().to_string(), dir.join("other").display().to_string());
     let (succeeded, printed) = run(&["ctl", "snapshot", "restore", &name, "--data-dir", &other]);

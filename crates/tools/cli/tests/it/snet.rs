@@ -58,8 +58,8 @@ fn invalid_configuration_is_reported_and_exits_with_1() {
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     let text = run(r#"{"payment_channel_storage_server": {"client_port": 99999, "log_level": "x"}}"#, &[]);
-    assert!(text.contains("payment_channel_storage_server.client_port: 99999 is no port"), "{text}");
-    assert!(text.contains("payment_channel_storage_server.log_level: \"x\" is no level"), "{text}");
+    assert!(text.contains("payment_channel_storage_server.client_port: 99999 is not a port"), "{text}");
+    assert!(text.contains("payment_channel_storage_server.log_level: \"x\" is not a log level"), "{text}");
     assert!(run("{}", &[]).contains("payment_channel_storage_server is missing or disabled"));
     let both = run("{}", &["--name", "m1"]);
     assert!(both.contains("--name cannot be combined with --snet-config"), "{both}");

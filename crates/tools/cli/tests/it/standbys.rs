@@ -130,5 +130,5 @@ fn history_window_and_forwarding_are_configured_by_flags() {
     assert_eq!(status, 201, "{body}");
     let stderr = super::quorate(&["etcd2", "-history-window", "2000000", "-data-dir", "/no/such"], &[]);
     let stderr = String::from_utf8_lossy(&stderr.stderr).into_owned();
-    assert!(stderr.contains("-history-window: at most 1000000 events are possible"), "{stderr}");
+    assert!(stderr.contains("-history-window: must be between 1 and 1000000 events"), "{stderr}");
 }

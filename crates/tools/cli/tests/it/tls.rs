@@ -106,7 +106,7 @@ fn members_require_client_and_peer_certificates_and_reload_them() {
     first.wait_ready().expect("two of three are enough");
     second.wait_ready().expect("two of three are enough");
     wait_for_log(first, "its certificate was not signed by a CA in");
-    wait_for_log(third, "it refuses our certificate");
+    wait_for_log(third, "it rejected our certificate");
 
     // Give the third member a certificate from the correct CA, without restarting it.
     ca.sign(&dir, "m3-peer");
@@ -120,17 +120,17 @@ fn members_require_client_and_peer_certificates_and_reload_them() {
     let addr = cluster.members[0].client.clone();
     let rejection = health(&addr, &ca.file, None).expect_err("a client without a certificate is rejected");
     assert!(rejection.contains("it requires a client certificate"), "{rejection}");
-    wait_for_log(&mut cluster.members[0], "it shows no certificate, and client-cert-auth demands one");
+    wait_for_log(&mut cluster.members[0], "it presented no certificate, but client-cert-auth requires one");
     let untrusted = other.sign(&dir, "untrusted");
     let rejection =
         health(&addr, &ca.file, Some(&untrusted)).expect_err("a client of another CA is rejected");
-    assert!(rejection.contains("it refuses our certificate"), "{rejection}");
+    assert!(rejection.contains("it rejected our certificate"), "{rejection}");
     let rejection =
         health(&addr, &other.file, Some(&client)).expect_err("a server of another CA is rejected");
     assert!(rejection.contains("was not signed by a CA in"), "{rejection}");
     let (status, text) = quorate_interop::http_get(&addr, "/health").expect("a response arrives");
     assert_eq!((status, text.as_str()), (400, "this port has TLS: use https://\n"));
-    wait_for_log(&mut cluster.members[0], "closed a connection that speaks plain text");
+    wait_for_log(&mut cluster.members[0], "closed a connection that uses plaintext");
     cluster.terminate().expect("shutdown is clean");
 }
 
@@ -206,11 +206,11 @@ fn invalid_tls_settings_fail_startup_and_are_named() {
         ),
         (
             vec!["--auto-tls".to_owned(), "--cipher-suites=TLS_RSA_WITH_RC4_128_SHA".to_owned()],
-            "cipher-suites: \"TLS_RSA_WITH_RC4_128_SHA\" is none that is known here".to_owned(),
+            "cipher-suites: \"TLS_RSA_WITH_RC4_128_SHA\" is not a supported cipher suite".to_owned(),
         ),
         (
             vec!["--auto-tls".to_owned(), "--tls-min-version=TLS1.1".to_owned()],
-            "tls-min-version: \"TLS1.1\" is no TLS version".to_owned(),
+            "tls-min-version: \"TLS1.1\" is not a supported TLS version".to_owned(),
         ),
     ] {
         let mut arguments = vec!["server"];
@@ -334,8 +334,9 @@ fn peer_with_wrong_san_or_expired_certificate_is_rejected_until_renewed() {
     let [first, second, third] = &mut cluster.members[..] else { panic!("the cluster has three members") };
     first.wait_ready().expect("two of three are enough");
     second.wait_ready().expect("two of three are enough");
-    let elsewhere = "its certificate is for 192.0.2.7, and it comes from 127.0.0.1: give it a certificate";
-    wait_for_log(first, &format!("refused: {elsewhere}"));
+    let elsewhere =
+        "its certificate is valid for 192.0.2.7, but it connected from 127.0.0.1; give it a certificate";
+    wait_for_log(first, &format!("rejected: {elsewhere}"));
     wait_for_log(third, &format!("rejected by the peer: {elsewhere}"));
     ca.sign_expired(&dir, "dials");
     wait_for_log(first, "its certificate has expired");
@@ -387,13 +388,13 @@ fn expired_or_wrong_host_certificates_are_reported_on_both_sides() {
     let elsewhere = ca.sign_for_host(&dir, "elsewhere", "db.example");
     let rejection = health(&member.client, &ca.file, Some(&elsewhere))
         .expect_err("a certificate for another host is rejected");
-    assert!(rejection.contains("it refuses our certificate"), "{rejection}");
+    assert!(rejection.contains("it rejected our certificate"), "{rejection}");
     wait_for_log(member, "it matches none of the allowed host names");
 
     // Replace the member's own certificate with an invalid one while it runs. Clients must see what is wrong
     // with it.
     for (name, expected) in
-        [("expired", "its certificate has expired"), ("elsewhere", "its certificate is refused")]
+        [("expired", "its certificate has expired"), ("elsewhere", "its certificate was rejected")]
     {
         match name {
             "expired" => ca.sign_expired(&dir, "server"),

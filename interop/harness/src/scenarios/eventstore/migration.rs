@@ -64,7 +64,7 @@ pub fn migration(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     quorate(tools, &["migrate", "eventstore", "--from", &from, "--to", &to, "--groups"])?;
     let expected = client(tools, &from, "show")?;
     assert_contents(tools, &to, &expected)?;
-    assert_fails(tools, &["migrate", "eventstore", "--from", &to, "--to", &from], "streams of its own")?;
+    assert_fails(tools, &["migrate", "eventstore", "--from", &to, "--to", &from], "already has streams")?;
     assert_fails(
         tools,
         &["migrate", "eventstore", "--from", &to, "--to", &to],
