@@ -29,7 +29,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Configures a machine on free ports, with its data under `folder`, without starting it.
+    /// Configures a machine on free ports, with its data under `dir`, without starting it.
     #[must_use]
     pub fn new(binary: &Path, dir: &Path, name: &str) -> Self {
         let peer = format!("127.0.0.1:{}", free_port());

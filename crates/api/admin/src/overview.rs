@@ -12,7 +12,7 @@ use quorate_store::Tables;
 
 use crate::metrics::add;
 
-/// The state labels, in the order of [`jobs::Counts`].
+/// The state labels, in the order of [`jobs::ColonyCounts`].
 const STATES: [&str; 5] = ["waiting", "running", "successful", "failed", "cancelled"];
 
 /// Returns a registry with the current values, read from this member's local state.

@@ -1,13 +1,14 @@
-//! balsa's face: a key-value store and its cluster by plain HTTP, simple enough for curl.
+//! The balsa API: a key-value store and its cluster management over plain HTTP, simple enough for curl.
 //!
-//! Each endpoint takes any method, with its parameters in the query or in a form ([`parameters`]). What it
-//! answers is JSON but for a key's value, which comes as it is. Its keys are keys of the keys model under a
-//! prefix, so that etcd's clients see them, too. [`console`] tells people what goes on, in the lines that
-//! balsa's users know.
+//! Each endpoint accepts any method, with its parameters in the query string or in a form ([`parameters`]).
+//! Responses are JSON, except that a key's value is returned as it is. Keys are stored in the keys model
+//! under a prefix, so etcd clients can see them too. [`console`] prints the status lines that balsa's users
+//! know.
 //!
-//! Invariants: a `/set` is answered only after its command is committed and applied; nothing that a client
-//! sends ends the process; a parameter that an endpoint does not know is refused, so that no slip of the pen
-//! passes for a request.
+//! Invariants:
+//! - The response to a `/set` is sent only after its command is committed and applied.
+//! - No client input terminates the process.
+//! - An unknown parameter is rejected, so that a typo is never taken for a valid request.
 //!
 //! [`server`] configures and starts a node, and [`settings`] reads balsa's environment variables.
 
@@ -79,8 +80,8 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of a body. The largest bodies are snapshots to restore.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// The face. On a port with etcd3's it comes first. Both have `/readyz`: where that is to be etcd's, its
-/// [`Observation`](quorate_api_etcd3::Observation) comes before this one.
+/// The balsa API. On a port shared with the etcd v3 API, register it first. Both serve `/readyz`; to get
+/// etcd's, register its [`MonitoringApi`](quorate_api_etcd3::MonitoringApi) before this API.
 #[derive(Clone)]
 pub struct BalsaApi(Arc<BalsaState>);
 

@@ -69,7 +69,7 @@ pub struct Settings {
     pub snapshot_entries: u64,
     /// The number of bytes of log retained for lagging nodes, beyond what the checkpoint requires.
     pub log_retained_bytes: usize,
-    /// Where the console for browsers is: see [`ServerConfig::console`].
+    /// The address of the web console. See [`ServerConfig::console`].
     pub console: String,
     /// Where to export request traces. `None` disables tracing.
     pub traces: Option<quorate_server::traces::TraceSettings>,

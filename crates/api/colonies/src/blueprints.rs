@@ -5,8 +5,8 @@ use quorate_colonies_wire::objects::{
 };
 use quorate_colonies_wire::{format_time, normalize_json};
 use quorate_models::jobs::{
-    self, JobSpec, JobsAction, JobsRejection, Name, NewBlueprint,
-    NewCron, ObjectNumber, StoredObject, reconcile_cron_name,
+    self, JobSpec, JobsAction, JobsRejection, Name, NewBlueprint, NewCron, ObjectNumber, StoredObject,
+    reconcile_cron_name,
 };
 use quorate_store::BodyLocation;
 use serde::de::DeserializeOwned;

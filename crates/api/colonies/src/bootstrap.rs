@@ -26,7 +26,7 @@ pub struct ClusterSettings {
     pub history_bytes_max: u64,
     /// An executor that has not been seen for this long loses its running processes. 0 disables leases.
     pub lease_secs: u32,
-    /// The maximum number of entries waiting for a writer of the [`History`](super::History). 0 disables the
+    /// The maximum number of entries waiting for the [history](super::HistoryBacklog) writer. 0 disables the
     /// history, and `None` keeps the current value.
     pub backlog_max: Option<u32>,
 }

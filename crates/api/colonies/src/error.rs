@@ -45,8 +45,8 @@ pub(super) enum ProposalError {
 }
 
 impl ProposalError {
-    /// Converts this to the client's error. `say` supplies the request-specific error for a rejection, if
-    /// there is one.
+    /// Converts this to the client's error. `specific` supplies the request-specific error for a rejection,
+    /// if there is one.
     pub fn into_error_with(
         self,
         specific: impl FnOnce(&JobsRejection) -> Option<ColoniesError>,

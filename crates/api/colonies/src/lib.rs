@@ -1,13 +1,15 @@
-//! The face for clients and executors of Colonies: signed calls as JSON by `POST /api`, and subscriptions by
-//! WebSocket.
+//! The API for Colonies clients and executors: signed JSON calls over `POST /api`, and WebSocket
+//! subscriptions.
 //!
-//! Each call is a message that names its kind, and a signature of it. Who signed is found here; whether that
-//! one may is judged by the model: for changes in the log, for reads by the tables that are read. Any member
-//! takes any call.
+//! Each call consists of a message that names its type, and a signature of that message. This crate recovers
+//! the signer's identity. The model authorizes the call: a write when it is applied, a read against the
+//! tables that it reads. Any member accepts any call.
 //!
-//! Invariants: nothing is shown that was not committed, nor anything older than what was acknowledged
-//! anywhere before; whoever waits for work waits here, so that a change of leader loses nobody; a signature
-//! or a private key is in no log and no error.
+//! Invariants:
+//! - Responses contain only committed data, and reflect every write that was acknowledged earlier on any
+//!   member.
+//! - An executor waits for work on the member that it called, so a leader change drops no waiter.
+//! - Signatures and private keys never appear in logs or errors.
 //!
 //! [`server`] configures a server, and [`settings`] reads the environment variables of Colonies. Keys,
 //! signatures and the JSON objects are in the nested crate `quorate-colonies-wire`.

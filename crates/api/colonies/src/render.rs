@@ -9,8 +9,8 @@ use quorate_colonies_wire::objects::{
     attribute_type,
 };
 use quorate_models::jobs::{
-    self, Executor, GraphBody, Identity, ObjectId, ObjectNumber, Process, ProcessBody,
-    ProcessOutcome, ProcessState, Salt,
+    self, Executor, GraphBody, Identity, ObjectId, ObjectNumber, Process, ProcessBody, ProcessOutcome,
+    ProcessState, Salt,
 };
 use quorate_store::{BodyLocation, Tables};
 use serde::{Deserialize, Serialize};

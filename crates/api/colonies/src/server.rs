@@ -56,7 +56,7 @@ pub struct Settings {
     pub request_bytes_max: usize,
     /// The server's owner and the settings that apply to all servers of the cluster.
     pub policy: ClusterSettings,
-    /// Where the console for browsers is: see [`ServerConfig::console`].
+    /// The address of the web console. See [`ServerConfig::console`].
     pub console: String,
     /// Where to export request traces. `None` disables tracing.
     pub traces: Option<quorate_server::traces::TraceSettings>,

@@ -1,8 +1,8 @@
-//! etcd's v2 API over HTTP, in the two dialects that its clients know: that of etcd 0.4, where followers
-//! redirect to the leader, and that of 2.x, which later servers speak beside v3.
+//! The etcd v2 API over HTTP, in two dialects: that of etcd 0.4, where followers redirect to the leader, and
+//! that of etcd 2.x, which later servers offer alongside v3.
 //!
-//! [`params`] turns a request into a wish, [`json`] and [`errors`] write what comes back; both are pure. No
-//! write is answered before it is committed and applied here.
+//! [`params`] parses requests, and [`json`] and [`errors`] serialize responses; none of them does I/O. The
+//! response to a write is sent only after the write is committed and applied on this member.
 //!
 //! [`server`] starts a member as etcd 0.4 does, including discovery, and `settings` reads the flags,
 //! environment variables and configuration file of etcd 0.4.
@@ -117,8 +117,8 @@ const LARGE_READS_MAX: usize = 8;
 /// The delay between attempts to apply a cluster-wide setting.
 const SETTING_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The face. Register it with [`quorate_net::listener::serve`]; in 2.x's dialect, before the face that has
-/// the other paths.
+/// The etcd v2 API. Register it with [`quorate_net::listener::serve`]. In the 2.x dialect, register it before
+/// the API that serves the remaining paths.
 pub struct Etcd2Api {
     shared: Arc<Etcd2State>,
 }

@@ -1,8 +1,8 @@
-//! etcd v3, as its clients know it: gRPC services and the HTTP endpoints beside them, on one port.
+//! The etcd v3 API: the gRPC services and the accompanying HTTP endpoints, on one port.
 //!
-//! Calls come as bytes and go as bytes: [`methods`] finds a call by its path, [`quorate_net::grpc`] frames
-//! messages, [`requests`] turns them into commands and queries, [`responses`] turns what the model says into
-//! messages. [`gateway`] makes such calls of JSON.
+//! [`methods`] looks up a call by its path, [`quorate_net::grpc`] frames messages, [`requests`] converts them
+//! to commands and queries, and [`responses`] converts the model's results to messages. [`gateway`]
+//! translates JSON requests into such calls.
 //!
 //! [`server`] configures and starts a member with this API, `settings` reads etcd's flags, environment
 //! variables and configuration file, [`discovery`] finds the initial members, and [`migrate`] imports etcd's
@@ -146,7 +146,7 @@ impl Config {
     }
 }
 
-/// The face. Register it with [`quorate_net::listener::serve`].
+/// The etcd v3 API. Register it with [`quorate_net::listener::serve`].
 pub struct Etcd3Api {
     shared: Arc<Etcd3State>,
 }

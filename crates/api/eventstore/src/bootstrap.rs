@@ -39,8 +39,9 @@ pub struct BootstrapVote {
     pub proposer: String,
     /// Distinguishes a proposal from earlier ones with the same members.
     pub id: u64,
-    /// The proposed initial members. The field name is part of the gossip format and of the persisted vote.
-    pub founders: BTreeSet<String>,
+    /// The proposed initial members. The serialized name is part of the gossip format and of the stored vote.
+    #[serde(rename = "founders")]
+    pub initial_members: BTreeSet<String>,
 }
 
 /// The bootstrap state that a node publishes to its peers.
@@ -124,10 +125,11 @@ impl BootstrapState {
                 (!is_abandoned).then(|| own_vote.clone())
             }
             Some(own_vote) => {
-                let rest = own_vote.founders.iter().filter(|initial_member| **initial_member != self.own);
+                let rest =
+                    own_vote.initial_members.iter().filter(|initial_member| **initial_member != self.own);
                 let mut votes = rest.map(|initial_member| others.get(initial_member)?.pledge.as_ref());
                 if votes.clone().all(|vote| vote == Some(own_vote)) {
-                    return Ok(BootstrapStep::Bootstrap(own_vote.founders.clone()));
+                    return Ok(BootstrapStep::Bootstrap(own_vote.initial_members.clone()));
                 }
                 let yields = votes.any(|vote| vote.is_some_and(|vote| vote.proposer < self.own));
                 (!yields && self.rounds < VOTE_ROUNDS).then(|| own_vote.clone())
@@ -150,9 +152,9 @@ impl BootstrapState {
         let is_majority = |nodes: &BTreeSet<String>| nodes.len() > size / 2;
         let mut proposals =
             others.values().filter_map(|peer| peer.pledge.as_ref().filter(|vote| vote.proposer == peer.own));
-        if let Some(proposal) = proposals
-            .find(|candidate| candidate.founders.contains(&self.own) && is_majority(&candidate.founders))
-        {
+        if let Some(proposal) = proposals.find(|candidate| {
+            candidate.initial_members.contains(&self.own) && is_majority(&candidate.initial_members)
+        }) {
             return Some(proposal.clone());
         }
         let unvoted =
@@ -173,7 +175,7 @@ impl BootstrapState {
         (self.rounds >= wait).then(|| BootstrapVote {
             proposer: self.own.clone(),
             id: random,
-            founders: initial_members,
+            initial_members,
         })
     }
 }

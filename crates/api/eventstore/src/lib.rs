@@ -1,13 +1,15 @@
-//! The face for clients of Event Store and KurrentDB: streams by gRPC, and what they ask by HTTP of a node
-//! and its cluster.
+//! The API for Event Store and KurrentDB clients: streams over gRPC, and node and cluster information over
+//! HTTP.
 //!
-//! Any node takes any call: writes reach the leader through the log, reads are answered here once everything
-//! that was acknowledged anywhere before can be seen. So no client is sent to another node, whichever it
-//! would like best.
+//! Any node accepts any call. Writes are forwarded to the leader, and reads are served locally once every
+//! previously acknowledged write is visible. Clients are therefore never redirected, whatever their node
+//! preference.
 //!
-//! Invariants: an event is answered for after it was committed; a subscription shows each event once, in
-//! order, whoever leads; what a slow client has yet to read is bounded; whoever may not is told so before
-//! anything happens.
+//! Invariants:
+//! - An append is acknowledged only after it is committed.
+//! - A subscription delivers each event once and in order, even across leader changes.
+//! - The data buffered for a slow client is bounded.
+//! - An unauthorized request is rejected before it has any effect.
 //!
 //! [`server`] configures and starts a node, including gossip discovery, and `settings` reads Event Store's
 //! options. The nested crates are `quorate-eventstore-wire` for the protobuf messages and

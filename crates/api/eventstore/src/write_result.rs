@@ -2,7 +2,7 @@
 //!
 //! An append takes this path, whichever protocol it arrives by:
 //!
-//! 1. The protocol handler collects the events in a `Batch`, which enforces the size limits.
+//! 1. The protocol handler collects the events in an `AppendBatch`, which enforces the size limits.
 //! 2. `CallContext::append_to` (one stream) or `CallContext::append_all` (several) builds the command, and
 //!    retries it if it has to recreate a soft-deleted stream.
 //! 3. [`CallContext::write`] authorizes and proposes the command, and converts the state machine's reply to

@@ -1,9 +1,11 @@
 //! The network layer that all client APIs share: the listener with HTTP/1, HTTP/2 and WebSockets, gRPC
 //! framing, password checks, tracing spans, and parsers for forms and JSON. It knows no client protocol; an
-//! API implements [`listener::Face`].
+//! API implements [`listener::Api`].
 //!
-//! Invariants: only [`listener`] binds client ports; a face never blocks a net thread on a disk or a lock
-//! that is held for long; no bytes from a client make it panic.
+//! Invariants:
+//! - Only [`listener`] binds client ports.
+//! - An API never blocks a network thread on disk I/O or on a lock that is held for long.
+//! - No client input causes a panic.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! The settings that every server has, whichever API it serves. [`crate::plan`] validates them.
+//! The settings that every server has, whichever API it serves. [`crate::validation`] validates them.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! The protocol-independent part of a server, on which the API crates build.
 //!
 //! An API crate translates its settings into a [`config::ServerConfig`], validates that into a
-//! [`validation::Plan`], describes its ports in a [`server::ServerParts`], and starts a [`server::Server`].
+//! [`validation::ValidatedConfig`], describes its ports in a [`server::ServerParts`], and starts a
+//! [`server::Server`].
 //! This crate also inspects data directories, exports traces, and has the helpers for reading flags and
 //! environment variables ([`settings`]).
 

@@ -1,6 +1,6 @@
-//! The ports of a server's clients, and what they show of its member.
+//! A server's client ports and the APIs that they serve.
 //!
-//! Invariant: all ports show one member at a time: when it moves to another cluster,
+//! Invariant: all ports serve the same member. When that member moves to another cluster,
 //! [`ApiBinder::bind`](crate::server::ApiBinder::bind) gives all of them its new handle.
 
 use std::fmt;
@@ -20,7 +20,7 @@ const KEEPALIVE_NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 type ApiFactory = dyn Fn(&MemberHandle, &BodyBudget) -> Arc<dyn Api> + Send + Sync;
 
-/// Ports with a face of their own, besides those of etcd's clients: see `Config::api_port`.
+/// Additional ports that serve their own API, besides the etcd client ports. See `Config::api_port`.
 #[derive(Clone)]
 pub struct ApiPort {
     pub(crate) setting: &'static str,

@@ -1,12 +1,13 @@
-//! A running member with its client ports: the composition of the member and the faces.
+//! A running member together with its client ports and APIs.
 //!
-//! `quorate server`, `quorate balsa` and `quorate etcd2` are the same server, put together from different
-//! values: see [`ServerParts`].
+//! `quorate server`, `quorate balsa` and `quorate etcd2` run the same server, assembled from different
+//! [`ServerParts`].
 //!
-//! Invariants: nothing here ends the process, installs a logger or touches anything global; two servers in
-//! one process know nothing of each other; after [`Server::shutdown`], no thread, socket or file of the
-//! server is left. A member that is joined to another cluster goes on there behind the same ports (see the
-//! module `supervisor`).
+//! Invariants:
+//! - This module never exits the process, installs a logger or touches global state.
+//! - Two servers in one process are independent of each other.
+//! - After [`Server::shutdown`], the server has no threads, sockets or open files left.
+//! - A member that is merged into another cluster keeps its ports (see the `supervisor` module).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -243,7 +244,7 @@ impl Server {
         self.addrs.api_ports.iter().find(|(name, _)| *name == setting).map_or(&[], |(_, addrs)| addrs)
     }
 
-    /// Where a browser finds the console, if there is one: see
+    /// Returns the address of the web console, if it is enabled. See
     /// [`ServerConfig::console`](crate::config::ServerConfig::console).
     #[must_use]
     pub fn console_url(&self) -> Option<&str> {
@@ -287,9 +288,9 @@ impl Server {
         self.serving.local()
     }
 
-    /// The member's parts as faces use them: for programs that bring a protocol of their own. See
-    /// [`Server::local_port`] for reading and writing keys. After the member was joined to another cluster it
-    /// is another one.
+    /// Returns the handle through which APIs use the member, for applications that implement their own
+    /// protocol. To read and write keys, use [`Server::local_port`]. The handle changes when the member is
+    /// merged into another cluster.
     #[must_use]
     pub fn handle(&self) -> MemberHandle {
         self.supervisor.handle()

@@ -1,7 +1,8 @@
-//! Settings that passed every check: what a server starts from.
+//! Validation of a server's configuration.
 //!
-//! Invariants: a [`ValidatedConfig`] is the only thing a server starts from, and only [`ServerConfig::check`]
-//! makes one; checking opens no port and changes nothing on disk.
+//! Invariants:
+//! - A server starts only from a [`ValidatedConfig`], and only [`ServerConfig::check`] creates one.
+//! - Validation opens no port and changes nothing on disk.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -79,7 +79,7 @@ pub struct Config {
     /// The WAL directory. With `None`, the WAL is stored in `data_dir`.
     pub wal_dir: Option<PathBuf>,
     /// Addresses to listen on for plaintext peer connections. Port 0 selects a free port; see
-    /// [`crate::Running::peer_addrs`].
+    /// [`crate::RunningMember::peer_addrs`].
     pub listen_peer: Vec<ListenAddress>,
     pub peer_tls: PeerTls,
     /// The handler for HTTP/1 requests on the peer ports. Without it, those ports serve only the peer

@@ -1,16 +1,17 @@
-//! Which kinds of commands a cluster may have in its log.
+//! Controls which command kinds may enter a cluster's log. A member stops applying when it reaches a kind
+//! that it does not support, so a kind is proposed only once every member supports it.
 //!
-//! A member that meets a kind that it does not know stops applying; so one is proposed only once every member
-//! knows it. Each binary has a feature version, and each model lists the feature version that introduced each
-//! of its kinds ([`CommandKind`]). Members announce their feature versions periodically and store those of
-//! the others (`peering/feature_versions.rs`). The leader rejects a command that some member does not
-//! support, unless the log already contains one of that feature version. A follower does not forward a
-//! command that its leader does not support. To add a kind, or a version of one, add a row to its model with
-//! the next feature version.
+//! Each binary has a feature version, and each model lists the feature version that introduced each of its
+//! kinds ([`CommandKind`]). Members announce their feature versions periodically and store those of the
+//! others (`peering/feature_versions.rs`). The leader rejects a command that some member does not support,
+//! unless the log already contains one of that feature version. A follower does not forward a command that
+//! its leader does not support.
 //!
-//! Invariant: what a member tells of itself is what its models go up to, so a kind is in no log before all
-//! members that were ever heard of could apply it. One that is added later, or comes back, with an older
-//! program stops, and says so.
+//! To add a kind, or a version of one, add a row to its model with the next feature version.
+//!
+//! Invariant: a member announces the highest feature version of its models, so a kind enters the log only
+//! after every member that has ever announced a version could apply it. A member that is added or restarted
+//! later with an older binary stops with an error.
 
 use bytes::Bytes;
 pub use quorate_models::FeatureVersion;

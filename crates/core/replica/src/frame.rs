@@ -193,7 +193,7 @@ pub enum Frame {
     JoinResponse(Bytes),
     /// Asks the leader of `term` to transfer leadership to `to`.
     Transfer { term: Term, to: MemberId },
-    /// How much of what may stand in the log the sender knows; see [`crate::command_kinds`].
+    /// The sender's feature version. See [`crate::command_kinds`].
     FeatureVersion(FeatureVersion),
     /// A token that the dialing side sends after its handshake. See [`crate::peering::PeerTokens`].
     Pass(PeerToken),

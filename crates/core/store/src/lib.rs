@@ -144,7 +144,8 @@ impl Store {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Locks for reading. Hold it for at most a few hundred keys or 50 us, then resume by key.
+    /// Locks the tables for reading. Hold the lock for at most a few hundred keys or 50 us, then resume by
+    /// key.
     ///
     /// # Panics
     /// In builds with debug assertions, if this thread already holds the lock. Other builds may deadlock
@@ -155,7 +156,7 @@ impl Store {
         TablesReadGuard::acquire(&self.inner.tables)
     }
 
-    /// Locks for writing: the apply stage, for one slice of a command.
+    /// Locks the tables for writing. The apply stage holds the lock for one slice of a command.
     ///
     /// # Panics
     /// In builds with debug assertions, if this thread already holds the lock. Other builds may deadlock

@@ -256,7 +256,7 @@ impl Tables {
     }
 
     /// Sets a row. `body` must be the location of a record that has this table and key as an owner. For a
-    /// paged table, the row must have been read with [`Self::look`] since the lock was acquired.
+    /// paged table, the row must have been read with [`Self::get_row`] since the lock was acquired.
     pub fn put(&mut self, table: TableId, key: &[u8], row: &[u8], body: Option<BodyLocation>) {
         assert!(key.len() <= KEY_BYTES_MAX && row.len() <= ROW_BYTES_MAX, "key or row is too long");
         let internal =
@@ -290,8 +290,8 @@ impl Tables {
     }
 
     /// Removes a row, and returns false if it did not exist. The caller must [`Self::retire`] a body that no
-    /// row needs any more. For a paged table, the row must have been read with [`Self::look`] since the lock
-    /// was acquired.
+    /// row needs any more. For a paged table, the row must have been read with [`Self::get_row`] since the
+    /// lock was acquired.
     pub fn remove(&mut self, table: TableId, key: &[u8]) -> bool {
         if self.is_paged(table) { self.remove_paged(table, key) } else { self.remove_in_memory(table, key) }
     }

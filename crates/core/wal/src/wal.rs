@@ -155,12 +155,13 @@ impl Wal {
         }
     }
 
-    /// Opens the log and gives back what it holds. Everything given back is durable.
+    /// Opens the log and returns its contents, all of which are durable.
     ///
-    /// Removes what a crash left half made. A torn tail is overwritten by the first append.
+    /// Removes files that a crash left incomplete. A torn tail is overwritten by the first append.
     ///
-    /// Errors: [`WalError::Missing`], [`WalError::WrongIdentity`] (where `expected` is given),
-    /// [`WalError::UnsupportedFormat`], [`WalError::NewerFormat`], [`WalError::UnknownFile`],
+    /// # Errors
+    /// [`WalError::Missing`], [`WalError::WrongIdentity`] (if `expected` is given),
+    /// [`WalError::UnsupportedFormat`], [`WalError::NewerFormat`], [`WalError::UnknownFile`] or
     /// [`WalError::Corrupt`].
     pub fn open(
         disk: Arc<dyn Disk>,

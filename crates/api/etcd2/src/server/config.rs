@@ -90,7 +90,7 @@ pub struct Config {
     pub read_timeout: Duration,
     /// If set, the machine admits no other machines and accepts no cluster changes on its peer port.
     pub closed: bool,
-    /// Where the console for browsers is: see [`ServerConfig::console`].
+    /// The address of the web console. See [`ServerConfig::console`].
     pub console: String,
     /// Where to export request traces. `None` disables tracing.
     pub traces: Option<quorate_server::traces::TraceSettings>,

@@ -13,8 +13,8 @@ use crate::{Config, Dialect, Etcd2Api};
 /// tree as client data, so a single etcd 3.4 member has used three indexes before the first client request.
 const V2_INITIAL_INDEX: u64 = 3;
 
-/// Returns ports for etcd 0.4 clients at `urls`. Writes are passed on to the leader: clients can't be told to
-/// go there, because the member list has the members' other ports.
+/// Returns ports for etcd 0.4 clients at `urls`. Writes are forwarded to the leader. Clients cannot be
+/// redirected, because the member list contains only the members' other ports.
 pub fn extra_port(name: &str, urls: impl IntoIterator<Item = impl Into<String>>) -> ApiPort {
     let config = Config { forward: true, ..Config::new(Dialect::V04, name) };
     ApiPort::new("listen-etcd2-urls", urls, move |handle, bodies| {

@@ -1,7 +1,7 @@
 //! Creates the data directory of an initial member whose state is built from a sequence of commands.
 //!
 //! The data is written to a staging directory and renamed into place once it is complete. The staging
-//! directory is next to the target, or inside it if the target contains etcd's files (see [`super::within`]).
+//! directory is next to the target, or inside it if the target contains etcd's files (see `in_place`).
 //!
 //! Invariant: whenever the machine crashes, a member finds either a complete directory or none.
 

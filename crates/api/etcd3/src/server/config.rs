@@ -277,7 +277,7 @@ impl Config {
         self
     }
 
-    /// Whether the client ports speak etcd's v2 API, too, as 2.x does.
+    /// Sets whether the client ports also serve the etcd v2 API, in the dialect of etcd 2.x.
     ///
     /// Requires the cargo feature `etcd2`; without it, the server fails to start.
     pub fn enable_v2(self, enabled: bool) -> Self {
@@ -350,8 +350,8 @@ impl Config {
         self
     }
 
-    /// Whether the client ports serve balsa's endpoints, too, and with which prefix of its keys. `/readyz`
-    /// stays etcd's.
+    /// Sets whether the client ports also serve balsa's endpoints, and the prefix under which its keys are
+    /// stored. `/readyz` keeps etcd's behaviour.
     ///
     /// Requires the cargo feature `balsa`; without it, the server fails to start.
     pub fn balsa(self, key_prefix: impl Into<String>) -> Self {
@@ -364,8 +364,9 @@ impl Config {
         self
     }
 
-    /// Serves the console for browsers, with the TLS and the users of the client ports: at `HOST:PORT`, at a
-    /// `PORT` of 127.0.0.1, or with `true` at 127.0.0.1:2384. Empty or `false`: nowhere, as if not set.
+    /// Serves the web console, with the same TLS settings and users as the client ports. The value is
+    /// `HOST:PORT`, a `PORT` on 127.0.0.1, or `true` for 127.0.0.1:2384. An empty value or `false` disables
+    /// the console, which is the default.
     ///
     /// Requires the cargo feature `console`; without it, the server fails to start.
     pub fn console(mut self, address: impl Into<String>) -> Self {

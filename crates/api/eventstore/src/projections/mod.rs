@@ -31,8 +31,8 @@ pub(super) use storage::PREFIX;
 /// The configuration for running projections on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProjectionsConfig {
-    /// A program that calls `quorate_projection_runtime::serve` where its argument is [`Self::ARGUMENT`], as
-    /// the binary `quorate` does.
+    /// An executable that calls `quorate_projection_runtime::serve` when it is run with [`Self::ARGUMENT`],
+    /// as the `quorate` binary does.
     pub engine: PathBuf,
     /// The CPU time that a script may use for its initial evaluation, in which it declares its sources and
     /// handlers.

@@ -1,5 +1,5 @@
-//! How a node without data finds the others, by the addresses that it was given. See [`crate::bootstrap`] for
-//! what they agree on.
+//! Gossip discovery: a node without data finds the other nodes through its configured seed addresses. See
+//! [`crate::bootstrap`] for how they agree on the initial members.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

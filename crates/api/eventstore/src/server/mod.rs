@@ -1,8 +1,8 @@
 //! Configures and starts a member that serves Event Store and KurrentDB clients.
 //!
-//! Nodes have no names of their own: a node is called by the address at which the others find it. Where there
-//! are to be several, a node without data waits until a majority found each other, or joins the cluster that
-//! is there (module `gossip`).
+//! Nodes have no configured names: a node is identified by the address that it advertises to the others. In a
+//! cluster of several nodes, a node without data waits until a majority has discovered each other, or joins
+//! the existing cluster (see the `gossip` module).
 
 mod bootstrap_vote;
 mod gossip;
@@ -55,7 +55,7 @@ pub struct Settings {
     pub internal_http_port: Option<u16>,
     /// An optional port on the external network that serves the legacy TCP protocol.
     pub tcp_port: Option<u16>,
-    /// Where the console for browsers is: see [`ServerConfig::console`].
+    /// The address of the web console. See [`ServerConfig::console`].
     pub console: String,
     /// The host names that browsers may use to reach the node without TLS, besides `localhost` and the
     /// advertised hosts.
@@ -337,7 +337,7 @@ async fn start_member(settings: &Settings, shared: SharedApis) -> Result<Server,
         // An interrupted bootstrap resumes with the same initial members.
         let config = match bootstrap_vote::read(settings.data_dir.as_deref())? {
             Some(vote) if config.has_data() => {
-                ServerConfig { initial_peer_urls: vote.founders.into_iter().collect(), ..config }
+                ServerConfig { initial_peer_urls: vote.initial_members.into_iter().collect(), ..config }
             }
             _ => config,
         };
@@ -567,7 +567,7 @@ mod tests {
         };
         let proposer = "http://proposer:1".to_owned();
         let vote = crate::bootstrap::BootstrapVote {
-            founders: [proposer.clone(), settings.peer_url()].into(),
+            initial_members: [proposer.clone(), settings.peer_url()].into(),
             proposer,
             id: 7,
         };

@@ -13,7 +13,7 @@
 //! - The number of connections, the size of headers and the time to identify the protocol are limited. A
 //!   connection that exceeds a limit is closed and logged.
 //! - A TLS port sends no plaintext, except for an error that says that it requires TLS.
-//! - [`Serving::stop`] returns within its timeout.
+//! - [`RunningListener::stop`] returns within its timeout.
 
 mod api_set;
 mod body;
@@ -123,9 +123,10 @@ pub const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
 /// The ports and limits of the listener.
 #[derive(Clone, Debug)]
 pub struct ListenConfig {
-    /// The ports to listen on. [`Serving::listen_addresses`] returns the addresses that were actually bound.
+    /// The ports to listen on. [`RunningListener::listen_addresses`] returns the addresses that were actually
+    /// bound.
     pub ports: Vec<ListenPort>,
-    /// The APIs served to in-process clients (see [`Serving::local`]).
+    /// The APIs served to in-process clients (see [`RunningListener::local`]).
     pub local: ApiSet,
     /// The number of network threads. 0 means one per core.
     pub net_threads: usize,
@@ -145,7 +146,7 @@ pub struct ListenConfig {
     pub keepalive_interval: Duration,
     /// How long to wait for the response to a keep-alive ping before closing the connection.
     pub keepalive_timeout: Duration,
-    /// How long [`Serving::stop`] waits for in-flight requests.
+    /// How long [`RunningListener::stop`] waits for in-flight requests.
     pub stop_timeout: Duration,
     pub reuse_port: bool,
     /// The tracer for requests. `None` disables tracing.
@@ -195,7 +196,7 @@ pub enum ListenError {
     Thread(io::Error),
 }
 
-/// Binds the ports and serves their APIs until [`Serving::stop`] is called.
+/// Binds the ports and serves their APIs until [`RunningListener::stop`] is called.
 pub fn serve(config: ListenConfig) -> Result<RunningListener, ListenError> {
     let bound = config.ports.iter().map(|port| port::BoundPort::new(port.clone(), &config));
     let ports = bound.collect::<Result<Vec<_>, ListenError>>()?;

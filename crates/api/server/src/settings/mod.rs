@@ -3,8 +3,8 @@
 //! Each API crate has a `settings` module that uses them to read the settings of the system that it replaces.
 //! Those modules do not open ports, log or print, and the only files they read are configuration files.
 //!
-//! Invariant: whatever is written down gets an answer in words: a setting takes effect, is refused by its
-//! name, or a [`Notice`] says that it has no meaning here.
+//! Invariant: no setting is silently ignored. It takes effect, is rejected with an error that names it, or
+//! produces a [`Notice`] that it has no effect.
 
 pub mod go_flags;
 pub mod go_values;

@@ -1,7 +1,7 @@
-//! By which attempt each process that runs was assigned.
+//! Records the attempt through which each running process was assigned.
 //!
-//! A server that did not hear what became of an assignment asks again with the same attempt, and gives a
-//! process back by it. An executor may have many attempts in flight at once.
+//! A server that does not learn the outcome of an assignment retries with the same attempt, and also uses the
+//! attempt to release the process. An executor may have many attempts in flight concurrently.
 
 use quorate_store::Tables;
 

@@ -1,6 +1,6 @@
-//! Attributes: what executors and users note on a process.
+//! Attributes: key-value pairs that executors and users attach to a process.
 //!
-//! Clients work out the id of an attribute themselves, so a table maps each ID to its process.
+//! Clients compute an attribute's ID themselves, so a table maps each ID to its process.
 
 use quorate_store::Tables;
 use sha3::{Digest as _, Sha3_256};

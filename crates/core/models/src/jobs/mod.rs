@@ -1,19 +1,22 @@
-//! The jobs model: colonies with their executors, and the processes that these take, run and close.
+//! The jobs model: colonies, their executors, and the processes that the executors run.
 //!
-//! A process waits in a lane of its colony until an executor asks for work; it is given to exactly one, which
-//! closes it or loses it at its deadline. Workflows are graphs of processes; crons and generators start them.
-//! What clients send as JSON is kept as it came and never read here: a command says beside it what matters.
+//! A process waits in a queue of its colony until an executor requests work. It is assigned to exactly one
+//! executor, which either closes it or loses it at its deadline. Workflows are graphs of processes, and crons
+//! and generators start them. JSON from clients is stored verbatim and never parsed here; a command carries
+//! the relevant fields separately.
 //!
-//! See `command` for what can be asked, `result` for what comes back, `access` for who may, `dispatch` for
-//! which function applies a command, `apply_context` for the context that it gets, `process` and `graph` for
-//! the rows, `indexes` for all that follows from them, `queues` for who gets what, `timer` for what only a
-//! leader does, `query` for reads, `feed` for who waits.
+//! See `command` for the commands, `result` for their results, `access` for authorization, `dispatch` for the
+//! function that applies each command, `apply_context` for the context that it receives, `process` and
+//! `graph` for the rows, `indexes` for the data derived from them, `queues` for assignment order, `timer` for
+//! the leader's timers, `query` for reads, and `feed` for notifying waiters.
 //!
-//! Invariants: whoever sent a command is judged in the log, by the tables that it changes; all indexes follow
-//! from the rows of processes and graphs alone; what is due is due by the stamps of the entry that ends it,
-//! so that nothing is done twice.
+//! Invariants:
+//! - A command is authorized when it is applied, against the same tables that it changes.
+//! - All indexes are derived from the process and graph rows alone.
+//! - Whether a deadline has passed is decided by the timestamps of the entry that acts on it, so nothing is
+//!   done twice.
 //!
-//! `docs/formats/jobs.md` specifies the bytes.
+//! `docs/formats/jobs.md` specifies the encoding.
 
 mod access;
 mod aliases;

@@ -15,7 +15,7 @@ use super::ids::ObjectNumber;
 /// catches up.
 const NANOS_PER_NUMBER: u64 = 1 << 14;
 
-/// What is made at this time has a greater number.
+/// Returns a lower bound: every object created at `time` has a greater number.
 #[must_use]
 pub fn number_at(time: WallTime) -> ObjectNumber {
     ObjectNumber(time.0 / NANOS_PER_NUMBER)

@@ -1,9 +1,9 @@
-//! What goes for good: processes with all that belongs to them, workflows, whole colonies; and by itself what
-//! is old.
+//! Permanent removal of processes with their dependent rows, of workflows and of entire colonies, and
+//! automatic removal of old data.
 //!
-//! What is many goes in slices: what belongs to a thing before the thing itself, so that the next slice finds
-//! the rest. A slice never ends in the middle of a process or a workflow: only their logs, attributes and
-//! channels are removed ahead of them.
+//! Large removals run in slices. Dependent rows are removed before their owner, so that the next slice can
+//! find the remainder. A slice never ends in the middle of a process or a workflow; only their logs,
+//! attributes and channels are removed ahead of them.
 
 use std::ops::ControlFlow;
 

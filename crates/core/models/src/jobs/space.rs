@@ -53,7 +53,7 @@ fn meter(tables: &Tables) -> SpaceMeter {
     tables.get(JOBS_SPACE, b"").map(|entry| rows::decode(entry.row)).unwrap_or_default()
 }
 
-/// The bytes of history that each colony may keep; 0: any.
+/// The bytes of history that each colony may keep. 0 means no limit.
 #[must_use]
 pub fn space_max(tables: &Tables) -> u64 {
     meter(tables).bytes_max

@@ -97,7 +97,7 @@ impl LeaseClock {
         Some(timer.deadline.map_or(0, |deadline| deadline.since(now)))
     }
 
-    /// Returns the earliest time at which [`Self::due`] will return a lease.
+    /// Returns the earliest time at which [`Self::take_expired`] will return a lease.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Monotonic> {
         self.deadlines.first().map(|(deadline, _)| *deadline)

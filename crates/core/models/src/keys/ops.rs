@@ -26,7 +26,7 @@ use super::rows::{
 use crate::keys::tables::{GRAVEYARD, HISTORY, HISTORY_KEYS, KEYS};
 use crate::{SLICE_RECORDS_MAX, scans};
 
-/// The maximum number of uncached bodies that one [`crate::Step::NeedBodies`] requests.
+/// The maximum number of uncached bodies that one [`crate::ApplyStep::NeedBodies`] requests.
 pub(super) const NEED_BODIES_MAX: usize = 1024;
 
 /// The maximum combined size of a key and its value. The rest of a record's body is reserved for the length

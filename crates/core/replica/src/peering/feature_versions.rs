@@ -1,17 +1,16 @@
-//! Which kinds of commands each member knows, as far as this one was told.
+//! The feature version that each member last announced to this one.
 //!
 //! Invariants:
+//! - An announcement stays valid until the member announces another version, even while that member is down
+//!   and across restarts of this member.
+//! - A member that has never announced a version holds no data that could be lost. It is treated like a
+//!   member that is added later: it stops with an error if its binary is too old for the log.
+//! - A member that cannot apply a command kind never gets past the first entry of that kind. A kind that is
+//!   already in the log may therefore be proposed again, even if members are down, new or older.
 //!
-//! - What a member said of itself counts until it says otherwise, whether it is there or not, and after a
-//!   start of this member too.
-//! - A member of which nothing was ever heard holds nothing that could be lost: it is like one that is added
-//!   later, and stops, and says so, where it turns out to be older than the log.
-//! - Whoever can't apply a kind does not get past its first entry. So what is in the log already may come
-//!   again, whoever is away, new or older.
-//!
-//! The file `versions`: magic u32, version u16, count u32, then member u64 and level u16 each, then CRC32C of
-//! all that; little-endian. It is replaced as a whole. A member that finds none, or a damaged one, asks anew
-//! by listening.
+//! The `versions` file is little-endian: magic u32, version u16, count u32, then a member ID u64 and a
+//! feature version u16 per member, then a CRC32C of all preceding bytes. It is replaced atomically. If it is
+//! missing or corrupt, the member learns the versions again from later announcements.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

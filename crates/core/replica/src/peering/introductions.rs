@@ -1,13 +1,14 @@
-//! Peers that say who the members are before consensus hears them.
+//! The exchange of member lists that precedes Raft traffic from a peer.
 //!
-//! Founders that lost their disks can found a cluster anew while all that met them are away, together with
-//! one that never met them (`peering/initial_members.rs`). Cluster and members have the same ids then, and
-//! places in the two logs may look the same: once the others are back, two histories would become one. But
-//! both logs name somebody who lost a data folder, each with another one.
+//! Initial members that lost their disks can bootstrap the cluster again, together with a member that never
+//! met them, while every member that did meet them is down (`peering/initial_members.rs`). The cluster ID and
+//! member IDs are then the same, and positions in the two logs may look identical, so the two histories would
+//! be mixed when the other members return. However, the two logs record different data directories for a
+//! member that lost its disk.
 //!
-//! Invariant: consensus hears no peer whose log contradicts the own one. A peer's list comes first on each
-//! connection; until then its messages are held back, but only until a timeout, because the frame with the
-//! list may have been dropped.
+//! Invariant: Raft receives no messages from a peer whose log contradicts the local one. A peer sends its
+//! member list first on each connection. Its messages are held back until the list arrives, but only until a
+//! timeout, because the frame with the list may have been dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 

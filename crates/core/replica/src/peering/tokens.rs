@@ -1,10 +1,12 @@
-//! Whether a connection is of the member that it says it is of. No input or output of its own.
+//! Verifies that a connection comes from the member that it claims to come from. This module does no I/O.
 //!
-//! Nothing that a hello says is a secret: who reaches a peer port learns it by asking who the members are. So
-//! each member draws a *pass* for each other one when it starts, and shows it behind its hello. Whoever does
-//! not know the pass yet asks the member itself, at its address in the member list, whether it is its own.
-//! Invariant: nobody speaks for a member who cannot answer at its address. With certificates between members
-//! the address is proven by them; without, it is what the network makes of it.
+//! Nothing in a handshake is secret: anyone who can reach a peer port can obtain it by requesting the member
+//! list. Each member therefore generates a random token (a *pass*) for every other member at startup, and
+//! sends it after its handshake. A receiver that does not know the token yet asks the member to confirm it,
+//! at the member's address in the member list.
+//!
+//! Invariant: only a process that can respond at a member's address can act as that member. With peer
+//! certificates, TLS authenticates the address; without them, it is only as trustworthy as the network.
 
 use std::collections::BTreeMap;
 

@@ -115,7 +115,8 @@ pub enum LogInput {
     Reachable { peer: MemberId },
     /// A peer rejected this member's handshake.
     RejectedByPeer { by: MemberId },
-    /// A peer was rejected because it returned with a different data directory ([`handshake::Shut::Wiped`]).
+    /// A peer was rejected because it returned with a different data directory
+    /// ([`Wiped`](crate::peering::handshake::HandshakeRejection::Wiped)).
     PeerWasWiped { member: MemberId },
     /// A peer is unreachable, or its send queue is full.
     Unreachable { to: MemberId },
@@ -153,13 +154,13 @@ pub enum LogInput {
         /// The tables that are not empty, which indicate the command kinds that the log has contained.
         non_empty_tables: Vec<TableId>,
     },
-    /// A join request arrived on the peer port. It is never [`joining::Question::Admit`]. `is_admitting` is
+    /// A join request arrived on the peer port. It is never `JoinRequest::Admit`. `is_admitting` is
     /// true if this member is currently admitting another one.
     JoinRequest { request_id: u64, request: joining::JoinRequest, is_admitting: bool },
     /// A peer completed a handshake with this incarnation, in this run or an earlier one.
     PeerSeen { member: MemberId, incarnation: Incarnation },
     /// A peer of this cluster that is not in the local member list tried to connect
-    /// ([`handshake::Shut::Unknown`]).
+    /// ([`Unknown`](crate::peering::handshake::HandshakeRejection::Unknown)).
     UnknownPeer { member: MemberId, incarnation: Incarnation },
     /// A peer reported its member list.
     MembersReported { by: MemberId, members: MemberList },

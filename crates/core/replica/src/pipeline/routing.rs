@@ -123,7 +123,7 @@ pub enum Effect {
     /// This member was removed from the cluster, and enough of the other members know that.
     Removed,
     /// This member has lost acknowledged entries and has stopped. Record that on its disk with
-    /// [`Amnesia::persist`].
+    /// [`LostLogError::persist`].
     LostLog(LostLogError),
     /// This member has accepted a merge and abandons the cluster that it bootstrapped. Record the merge
     /// durably ([`record_merge`]), respond to `request_id` ([`respond_to_offer`]) and restart the member. The

@@ -141,7 +141,7 @@ impl PagedTable {
 }
 
 impl Tables {
-    /// Returns whether `table` is paged. Its rows are read with [`Self::look`], [`Self::walk`],
+    /// Returns whether `table` is paged. Its rows are read with [`Self::get_row`], [`Self::walk`],
     /// [`Self::count_rows`] and [`Self::nth`], which may report a leaf that must be loaded first.
     #[must_use]
     pub fn is_paged(&self, table: TableId) -> bool {

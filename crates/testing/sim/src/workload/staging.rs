@@ -100,7 +100,8 @@ impl StagingWorkload {
     /// Returns the client's next staging command, if a chunked command is in progress.
     #[must_use]
     pub fn next(&self) -> Option<Bytes> {
-        let StagingInProgress { chunked, abandons_reservation, blob, remaining, .. } = self.in_progress.as_ref()?;
+        let StagingInProgress { chunked, abandons_reservation, blob, remaining, .. } =
+            self.in_progress.as_ref()?;
         Some(match (blob, remaining.last()) {
             (None, _) if *abandons_reservation => encode(&Command::Begin { bytes: COMMAND_BYTES_MAX as u64 }),
             (None, _) => chunked.begin(),

@@ -290,7 +290,7 @@ impl World {
 }
 
 /// Returns whether a membership change that the leader makes on its own keeps enough healthy voters while the
-/// disk of `ill` is corrupt.
+/// disk of `corrupted` is corrupt.
 pub(super) fn is_safe_for(corrupted: Option<MemberId>, request: &MembershipRequest) -> bool {
     match request {
         MembershipRequest::Demote { id, .. } | MembershipRequest::Remove { id } => {

@@ -10,7 +10,7 @@ use quorate_store::Store;
 
 use super::World;
 use super::clients::PendingOperation;
-use crate::oracle::{ReferenceAuth, CheckResult, ObservedFloor, TreeWatchCursor, Violation, ensure};
+use crate::oracle::{CheckResult, ObservedFloor, ReferenceAuth, TreeWatchCursor, Violation, ensure};
 use crate::workload::{TreeMix, TreeRequest, TreeWorkload};
 
 /// The maximum number of events that a watcher receives at a time.

@@ -1,16 +1,16 @@
-//! Members of two versions in one cluster, as while it is upgraded member by member.
+//! Simulates a cluster with members of two versions, as during a rolling upgrade.
 //!
-//! In some worlds a part of the founders, and of those that come later, runs an older program until it is
-//! started again, at the latest once the faults have ended. The newer binary has a synthetic next feature
-//! version. Invariants checked here:
+//! In some worlds, some of the initial and joining members run an older binary until they are restarted, at
+//! the latest after the faults have ended. The newer binary has a synthetic next feature version.
 //!
-//! - A leader that has heard from a member whose program does not know a kind puts none of it into a log that
-//!   has none yet.
-//! - Where such an entry reaches such a member all the same, the member stops, and says why; a newer program
-//!   goes on there.
-//! - Nothing is refused for the sake of older members where there are none, whoever is away or new. But a
-//!   member whose clock stands still does not repeat its announcement: if the first one after its upgrade was
-//!   lost, it is still treated as older meanwhile.
+//! Invariants checked here:
+//! - A leader that knows of a member whose binary does not support a command kind never appends the first
+//!   entry of that kind.
+//! - If such an entry still reaches such a member, the member stops with an error, and a newer binary can
+//!   continue from there.
+//! - No command is rejected because of older members if there are none, even if members are down or new. The
+//!   exception is a member whose clock is frozen, which does not repeat its announcement: if the first one
+//!   after its upgrade was lost, it is still treated as older meanwhile.
 
 use std::sync::LazyLock;
 

@@ -3,9 +3,9 @@
 //!
 //! The apply stage pushes each revision's events to the feed. A thread with watchers reads the feed starting
 //! at [`WatchSet::next_revision`] and passes each revision to [`WatchSet::deliver`]. If the feed returns
-//! [`EventsEvicted`], the thread calls [`WatchSet::skip_to`]. Watchers that missed events then become
-//! *unsynced*, and catch up at their own pace through [`crate::keys::history_slice`] and
-//! [`WatchSet::catch_up`].
+//! [`EventsEvicted`](crate::feed::EventsEvicted), the thread calls [`WatchSet::skip_to`]. Watchers that
+//! missed events then become *unsynced*, and catch up at their own pace through
+//! [`crate::keys::history_slice`] and [`WatchSet::catch_up`].
 
 mod feed;
 mod intervals;

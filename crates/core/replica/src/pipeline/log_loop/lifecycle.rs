@@ -127,7 +127,7 @@ impl Lifecycle {
             unreachable!("the caller has checked that the member is draining")
         };
         if let Err(refusal) = unused {
-            tracing::warn!(%refusal, "cancelled the merge into another cluster");
+            tracing::warn!(reason = %refusal, "cancelled the merge into another cluster");
             out.push(Effect::JoinResponse {
                 request_id: merge.request_id,
                 response: JoinResponse::Rejected(refusal.into()),

@@ -246,9 +246,10 @@ impl MembershipManager {
             return Ok(());
         }
         Err(format!(
-            "{LOST_DATA_DIR_MESSAGE}: member {peer} knows it with another one, and has data of the cluster. If a majority of the \
-             members still has its data, remove this one, add it again and start it with an empty folder. If not, \
-             bring a lost folder back, or start a member that has data with --force-new-cluster"
+            "{LOST_DATA_DIR_MESSAGE}: member {peer}, which has the cluster's data, knows it with a different \
+             data directory. If a majority of the members still has its data, remove this member, add it \
+             again and start it with an empty data directory. Otherwise, restore a lost data directory, or \
+             start a member that has data with --force-new-cluster"
         ))
     }
 
@@ -324,7 +325,7 @@ impl MembershipManager {
 
     fn publish_provisional_peers(&self, out: &mut Outbox) {
         let peers = self.membership_state.unknown_peers.provisional_peers();
-        tracing::info!(guests = ?peers.iter().map(|peer| peer.id).collect::<Vec<_>>(), "admitting provisional peers that are not in the local member list yet");
+        tracing::info!(peers = ?peers.iter().map(|peer| peer.id).collect::<Vec<_>>(), "admitting provisional peers that are not in the local member list yet");
         out.push(Effect::ProvisionalPeers(peers));
     }
 

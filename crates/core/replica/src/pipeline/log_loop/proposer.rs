@@ -98,7 +98,7 @@ impl Proposer<'_> {
     pub fn propose_internal(&mut self, request: MembershipRequest, now: CurrentTime) -> bool {
         let proposed = self.propose(self.config.origin(0), ProposalRequest::Membership(request), now);
         if let Err(refusal) = &proposed {
-            tracing::debug!(?refusal, "an automatic membership change was postponed");
+            tracing::debug!(reason = ?refusal, "an automatic membership change was postponed");
         }
         proposed.is_ok()
     }
