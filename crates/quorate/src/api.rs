@@ -1,6 +1,6 @@
 //! The items needed to serve a protocol of your own on a member.
 //!
-//! Implement [`Api`] and [`ApiHandler`], and register the implementation with a [`ApiPort`](crate::ApiPort).
+//! Implement [`Api`] and [`ApiHandler`], and register the implementation with an [`ApiPort`](crate::ApiPort).
 //! The handler reads and writes through the member's [`MemberHandle`](crate::MemberHandle).
 //! `examples/counter` in the repository is a complete example.
 

@@ -1,4 +1,4 @@
-//! A node for clients of Event Store and KurrentDB: a member with that system's interface on its HTTP ports.
+//! An Event Store node: a member that serves the Event Store and KurrentDB API on its HTTP ports.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -13,9 +13,9 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Nodes have no names of their own: a node is called by the address at which the others find it. Where there
-//! are to be several, a node without data waits until a majority found each other, or joins the cluster that
-//! is there.
+//! A node is named after the address at which the other nodes reach it. In a cluster of several nodes, a node
+//! without data joins the existing cluster, or waits until a majority of the nodes have discovered each other
+//! and then bootstraps a new one.
 
 use crate::Server;
 use crate::server::SHARED_APIS;

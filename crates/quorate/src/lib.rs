@@ -1,9 +1,9 @@
 //! Quorate: a Raft-replicated store that existing clients talk to unchanged, and that a Rust program can
 //! embed.
 //!
-//! [`Server`] starts a member inside a program: settings are checked, data is opened, ports are bound, and a
-//! bounded number of threads of its own does the work. It never uses the host's runtime, and never ends the
-//! process. Several members can live in one process.
+//! [`Server`] runs a member inside your program. It validates the configuration, opens the data directory,
+//! binds the ports, and does its work on a bounded number of its own threads. It never runs on your program's
+//! async runtime and never exits the process. Several members can run in one process.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -20,7 +20,7 @@
 //! let client = server.client();
 //! let mut watch = client.watch(Keys::prefix("color/"), WatchOptions::new()).await?;
 //! client.put("color/sky", "blue").await?;
-//! let seen = watch.next().await.expect("the watch stands")?;
+//! let seen = watch.next().await.expect("the watch is active")?;
 //! assert_eq!(seen.events[0].kv.value, "blue");
 //! let all = client.range(Keys::prefix("color/"), RangeOptions::new()).await?;
 //! assert_eq!(all.count, 1);
@@ -28,11 +28,11 @@
 //! # Ok(()) }
 //! ```
 //!
-//! [`Server::client`] speaks to the member without a socket. [`Client::new`] speaks to members anywhere: with
-//! Quorate, and with anything else that speaks etcd v3. It stays with one member until that fails and then
-//! moves on; its watches go on elsewhere without a gap.
+//! [`Server::client`] returns an in-process client that needs no socket. [`Client::new`] connects over the
+//! network to Quorate or any other server that implements the etcd v3 API. It fails over to another member
+//! when the current one fails, and its watches resume there without missing events.
 //!
-//! `examples/embedded.rs` and `examples/three_members.rs` are whole programs.
+//! `examples/embedded.rs` and `examples/three_members.rs` are complete programs.
 //!
 //! # Cargo features
 //!
@@ -50,6 +50,7 @@
 //! | `snet` | the storage and the embedded server of snet-daemon: the modules `storage` and `snet`; implies `etcd3` |
 
 #![forbid(unsafe_code)]
+#![warn(missing_docs, clippy::missing_errors_doc)]
 
 pub mod api;
 #[cfg(feature = "balsa")]

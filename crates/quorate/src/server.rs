@@ -50,6 +50,18 @@ impl Server {
     /// # Errors
     /// Returns a [`StartError`] if the configuration is invalid, the data directory cannot be used, or a port
     /// cannot be bound. Nothing is left running, so fix the cause named in the message and call it again.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// let config = quorate::Config::new("m1").data_dir("/var/lib/quorate");
+    /// let server = quorate::Server::start(config)?;
+    /// server.ready().await?;
+    /// println!("listening on {:?}", server.client_addrs());
+    /// server.shutdown().await;
+    /// # Ok(()) }
+    /// ```
     #[cfg(feature = "etcd3")]
     pub fn start(config: Config) -> Result<Self, StartError> {
         quorate_api_etcd3::server::start(&config, SHARED_APIS, CLIENT_PORT_APIS).map(Self)

@@ -51,12 +51,15 @@ impl Default for ClusterSettings {
 /// The reason why a server cannot serve its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapError {
+    /// The server ID does not have 64 hexadecimal digits.
     #[error("the server ID {0:?} must have 64 hexadecimal digits")]
     InvalidId(String),
+    /// The cluster is owned by a different server ID.
     #[error(
         "this cluster is owned by a different server ID; start this server with the same ID as the others"
     )]
     AnotherOwner,
+    /// The cluster has no owner yet, and this server has no server ID.
     #[error("this cluster has no owner yet; start a server with the owner's ID in COLONIES_SERVER_ID")]
     NoOwner,
     /// A proposal or read failed. The caller should retry.

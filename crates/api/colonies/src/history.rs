@@ -41,6 +41,7 @@ impl From<ColoniesError> for HistoryError {
 /// later times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistoryMark {
+    /// The entry's position in the backlog.
     pub position: u64,
     /// Wall clock time in nanoseconds.
     pub time_ns: u64,
@@ -61,16 +62,22 @@ pub struct HistoryPage {
     pub mark: HistoryMark,
     /// The number of entries before this page that the backlog has dropped.
     pub missed: u64,
+    /// The processes to write to the history.
     pub processes: Vec<objects::Process>,
+    /// The process graphs to write to the history.
     pub graphs: Vec<objects::ProcessGraph>,
+    /// The log entries to write to the history.
     pub logs: Vec<objects::Log>,
 }
 
 /// The state of a colony at one point in time.
 #[derive(Clone, Debug)]
 pub struct ColonyCensus {
+    /// The colony.
     pub colony: objects::Colony,
+    /// The colony's statistics.
     pub statistics: objects::Statistics,
+    /// The colony's executors.
     pub executors: Vec<objects::Executor>,
 }
 
@@ -82,6 +89,7 @@ pub struct HistoryBacklog {
 }
 
 impl HistoryBacklog {
+    /// Returns the backlog of the member behind `handle`.
     #[must_use]
     pub fn new(handle: MemberHandle) -> Self {
         let [backlog_len, backlog_age] = [

@@ -105,10 +105,15 @@ impl Default for Config {
 /// The ports of one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerPorts {
+    /// The server's name.
     pub name: String,
+    /// The server's host name or IP address.
     pub host: String,
+    /// The port of the Colonies API.
     pub api: u16,
+    /// The port for traffic between members.
     pub peer: u16,
+    /// The relay port in the Colonies cluster configuration.
     pub relay: u16,
 }
 

@@ -117,8 +117,11 @@ pub struct Config {
 /// The address at which clients reach a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeAddress {
+    /// The node's member name.
     pub name: String,
+    /// The host name or IP address.
     pub host: String,
+    /// The HTTP port.
     pub port: u16,
 }
 

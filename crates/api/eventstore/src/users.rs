@@ -422,6 +422,7 @@ fn details(users: Vec<User>) -> Bytes {
 /// The passwords of the initial accounts of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialAccounts {
+    /// The password of `admin`.
     pub admin: String,
     /// The password of `ops`.
     pub operator: String,

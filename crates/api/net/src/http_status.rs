@@ -7,6 +7,7 @@ use crate::listener::BodyError;
 
 /// An error that has a corresponding HTTP status code.
 pub trait HttpStatus {
+    /// Returns the status code with which to report this error.
     fn http_status(&self) -> StatusCode;
 }
 

@@ -19,8 +19,10 @@ pub struct ListDirError {
 /// A server cannot start with its data directory. Nothing in the directory was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
+    /// The directory cannot be listed.
     #[error("data-dir: {source}; it must be a directory that this process can read and write")]
     Closed { source: ListDirError },
+    /// The directory contains etcd data that this mode cannot start from.
     #[error(
         "data-dir: {dir} contains data from {etcd_version}, which 'quorate {mode}' cannot start from. \
          {advice}"

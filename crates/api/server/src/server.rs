@@ -44,6 +44,7 @@ pub enum StartError {
          another directory"
     )]
     OtherProtocol { dir: String, protocol: String },
+    /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// The data directory belongs to an etcd, and its keys could not be imported.

@@ -134,8 +134,10 @@ pub enum ConfigError {
          at {clients}; use the same host for both, or keep the console on loopback and use a tunnel"
     )]
     ConsoleExposed { console: std::net::SocketAddr, clients: String },
+    /// `setting` requires the cargo feature `feature`, which is not enabled.
     #[error("{setting}: this binary was built without the `{feature}` feature of the quorate crate")]
     MissingFeature { setting: &'static str, feature: &'static str },
+    /// The data directory has a format that this version does not support.
     #[error("data-dir: {0}")]
     DataFormat(quorate_member::UnsupportedFormat),
 }

@@ -7,8 +7,9 @@ use crate::Client;
 use crate::call::CallPolicy;
 use crate::error::Error;
 use crate::kv::ResponseHeader;
+use crate::response::FromWire;
 
-pub use quorate_etcd3_wire::etcdserverpb::{MemberAddResponse, MemberListResponse};
+pub use crate::response::{Member, MemberAddResponse, MemberListResponse};
 
 /// The response to a membership change.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -16,7 +17,7 @@ pub struct MemberUpdated {
     /// The response header.
     pub header: Option<ResponseHeader>,
     /// All members after the change.
-    pub members: Vec<pb::Member>,
+    pub members: Vec<Member>,
 }
 
 impl Client {
@@ -33,6 +34,7 @@ impl Client {
             member_list,
             pb::MemberListRequest { linearizable: true }
         )
+        .map(FromWire::from_wire)
     }
 
     /// Lists the members as known to the responding member. The list may be stale, but is available without a
@@ -42,7 +44,7 @@ impl Client {
     /// - `Unreachable`, `Timeout`: no response arrived within the request timeout; it is safe to retry.
     pub async fn member_list_local(&self) -> Result<MemberListResponse, Error> {
         let request = pb::MemberListRequest { linearizable: false };
-        unary!(self, CallPolicy::LocalRead, ClusterClient, member_list, request)
+        unary!(self, CallPolicy::LocalRead, ClusterClient, member_list, request).map(FromWire::from_wire)
     }
 
     /// Adds a member with the given peer URLs. Start the new member afterwards.
@@ -65,7 +67,7 @@ impl Client {
     ) -> Result<MemberAddResponse, Error> {
         let peer_ur_ls = peer_urls.into_iter().map(Into::into).collect();
         let request = pb::MemberAddRequest { peer_ur_ls, is_learner: as_learner };
-        unary!(self, CallPolicy::Write, ClusterClient, member_add, request)
+        unary!(self, CallPolicy::Write, ClusterClient, member_add, request).map(FromWire::from_wire)
     }
 
     /// Permanently removes a member.
@@ -80,7 +82,10 @@ impl Client {
     pub async fn member_remove(&self, id: u64) -> Result<MemberUpdated, Error> {
         let response =
             unary!(self, CallPolicy::Write, ClusterClient, member_remove, pb::MemberRemoveRequest { id })?;
-        Ok(MemberUpdated { header: response.header, members: response.members })
+        Ok(MemberUpdated {
+            header: FromWire::from_wire(response.header),
+            members: FromWire::from_wire(response.members),
+        })
     }
 
     /// Changes the peer URLs of a member.
@@ -99,7 +104,10 @@ impl Client {
         let peer_ur_ls = peer_urls.into_iter().map(Into::into).collect();
         let request = pb::MemberUpdateRequest { id, peer_ur_ls };
         let response = unary!(self, CallPolicy::Write, ClusterClient, member_update, request)?;
-        Ok(MemberUpdated { header: response.header, members: response.members })
+        Ok(MemberUpdated {
+            header: FromWire::from_wire(response.header),
+            members: FromWire::from_wire(response.members),
+        })
     }
 
     /// Promotes a learner that has caught up to a voter.
@@ -113,6 +121,9 @@ impl Client {
     pub async fn member_promote(&self, id: u64) -> Result<MemberUpdated, Error> {
         let request = pb::MemberPromoteRequest { id };
         let response = unary!(self, CallPolicy::Write, ClusterClient, member_promote, request)?;
-        Ok(MemberUpdated { header: response.header, members: response.members })
+        Ok(MemberUpdated {
+            header: FromWire::from_wire(response.header),
+            members: FromWire::from_wire(response.members),
+        })
     }
 }

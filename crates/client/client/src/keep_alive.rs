@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use quorate_etcd3_wire::etcdserverpb::lease_client::LeaseClient;
-use quorate_etcd3_wire::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use quorate_etcd3_wire::etcdserverpb::{self as pb, LeaseKeepAliveRequest};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -16,6 +16,7 @@ use tonic::Streaming;
 use crate::Client;
 use crate::call::Backoff;
 use crate::error::{Error, ErrorKind, Outcome};
+use crate::response::{FromWire, LeaseKeepAliveResponse};
 
 /// The number of renewals per TTL.
 const RENEWALS_PER_TTL: u32 = 3;
@@ -93,7 +94,7 @@ impl Drop for KeepAlive {
 /// A keep-alive stream to one member.
 struct KeepAliveStream {
     requests: mpsc::Sender<LeaseKeepAliveRequest>,
-    responses: Streaming<LeaseKeepAliveResponse>,
+    responses: Streaming<pb::LeaseKeepAliveResponse>,
 }
 
 impl Client {
@@ -231,7 +232,7 @@ impl KeepAliveStream {
     /// Receives the next response. Fails if the lease no longer exists.
     async fn receive(&mut self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         match self.responses.message().await.map_err(Error::from_status)? {
-            Some(response) if response.ttl > 0 => Ok(response),
+            Some(response) if response.ttl > 0 => Ok(FromWire::from_wire(response)),
             Some(_) => {
                 Err(Error::new(ErrorKind::LeaseNotFound, format!("lease {id:x} expired or was revoked")))
             }

@@ -9,11 +9,11 @@ use crate::Client;
 use crate::call::CallPolicy;
 use crate::error::Error;
 use crate::keys::Keys;
+use crate::response::FromWire;
 
-pub use quorate_etcd3_wire::etcdserverpb::{
-    CompactionResponse, DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader,
+pub use crate::response::{
+    CompactionResponse, DeleteRangeResponse, KeyValue, PutResponse, RangeResponse, ResponseHeader,
 };
-pub use quorate_etcd3_wire::mvccpb::KeyValue;
 
 /// The maximum size of a response. It matches the largest length that the standard gRPC clients support.
 pub(crate) const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
@@ -220,10 +220,21 @@ impl Client {
     /// - `Compacted`, `FutureRevision`: the requested revision is not available; read at another one.
     /// - `Unreachable`, `NoLeader`, `Timeout`: the cluster did not respond within the request timeout; it is
     ///   safe to retry.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use quorate_client::{Client, Keys, RangeOptions};
+    ///
+    /// # async fn example(client: Client) -> Result<(), quorate_client::Error> {
+    /// let page = client.range(Keys::prefix("jobs/"), RangeOptions::new().limit(100)).await?;
+    /// println!("read {} of {} keys", page.kvs.len(), page.count);
+    /// # Ok(()) }
+    /// ```
     pub async fn range(&self, keys: impl Into<Keys>, options: RangeOptions) -> Result<RangeResponse, Error> {
         let request = options.request(keys.into());
         let policy = if request.serializable { CallPolicy::LocalRead } else { CallPolicy::Read };
-        unary!(self, policy, KvClient, range, request)
+        unary!(self, policy, KvClient, range, request).map(FromWire::from_wire)
     }
 
     /// Sets `key` to `value`. The response header holds the revision of the write.
@@ -253,7 +264,7 @@ impl Client {
         value: impl AsRef<[u8]>,
         options: PutOptions,
     ) -> Result<PutResponse, Error> {
-        unary!(self, CallPolicy::Write, KvClient, put, options.request(key, value))
+        unary!(self, CallPolicy::Write, KvClient, put, options.request(key, value)).map(FromWire::from_wire)
     }
 
     /// Deletes keys atomically. The response holds the number of deleted keys.
@@ -278,6 +289,7 @@ impl Client {
         options: DeleteOptions,
     ) -> Result<DeleteRangeResponse, Error> {
         unary!(self, CallPolicy::Write, KvClient, delete_range, options.request(keys.into()))
+            .map(FromWire::from_wire)
     }
 
     /// Discards the history before `revision`. With `physical`, the call returns only after the old revisions
@@ -291,5 +303,6 @@ impl Client {
     ///   the current state before retrying.
     pub async fn compact(&self, revision: i64, physical: bool) -> Result<CompactionResponse, Error> {
         unary!(self, CallPolicy::Write, KvClient, compact, pb::CompactionRequest { revision, physical })
+            .map(FromWire::from_wire)
     }
 }

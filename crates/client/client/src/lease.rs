@@ -7,9 +7,10 @@ use quorate_etcd3_wire::etcdserverpb::lease_client::LeaseClient;
 use crate::Client;
 use crate::call::CallPolicy;
 use crate::error::Error;
+use crate::response::FromWire;
 
-pub use quorate_etcd3_wire::etcdserverpb::{
-    LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse,
+pub use crate::response::{
+    LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveResponse,
 };
 
@@ -54,6 +55,7 @@ impl Client {
             lease_grant,
             pb::LeaseGrantRequest { ttl: ttl_seconds, id }
         )
+        .map(FromWire::from_wire)
     }
 
     /// Revokes a lease and deletes its keys.
@@ -65,6 +67,7 @@ impl Client {
     ///   the current state before retrying.
     pub async fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse, Error> {
         unary!(self, CallPolicy::Write, LeaseClient, lease_revoke, pb::LeaseRevokeRequest { id })
+            .map(FromWire::from_wire)
     }
 
     /// Returns the remaining lifetime of a lease, or `None` if it does not exist. With `with_keys`, the
@@ -95,7 +98,7 @@ impl Client {
         with_keys: bool,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         let request = pb::LeaseTimeToLiveRequest { id, keys: with_keys };
-        unary!(self, CallPolicy::Read, LeaseClient, lease_time_to_live, request)
+        unary!(self, CallPolicy::Read, LeaseClient, lease_time_to_live, request).map(FromWire::from_wire)
     }
 
     /// Lists all leases.
@@ -105,5 +108,6 @@ impl Client {
     ///   safe to retry.
     pub async fn lease_list(&self) -> Result<LeaseLeasesResponse, Error> {
         unary!(self, CallPolicy::Read, LeaseClient, lease_leases, pb::LeaseLeasesRequest {})
+            .map(FromWire::from_wire)
     }
 }

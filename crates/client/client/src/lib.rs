@@ -36,6 +36,7 @@
 //! - `Config`, `Gone`: retrying cannot succeed; correct the settings, or create a new client.
 
 #![forbid(unsafe_code)]
+#![warn(missing_docs, clippy::missing_errors_doc)]
 
 /// Makes a unary call. The arguments are the client, the retry policy, the generated service client, its
 /// method, and the request, which is cloned for each attempt.
@@ -68,6 +69,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod pool;
+mod response;
 mod tls;
 mod txn;
 mod users;
@@ -83,7 +85,7 @@ use pool::{ClientSettings, ConnectionPool};
 
 pub use builder::ClientBuilder;
 pub use channel::Channel;
-pub use cluster::{MemberAddResponse, MemberListResponse, MemberUpdated};
+pub use cluster::{Member, MemberAddResponse, MemberListResponse, MemberUpdated};
 pub use election::{Leadership, Observation};
 pub use error::{Error, ErrorKind, Outcome};
 pub use keep_alive::{KeepAlive, LeaseLost};
@@ -93,14 +95,13 @@ pub use kv::{
     RangeResponse, ResponseHeader, SortBy,
 };
 pub use lease::{
-    LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse,
+    LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveResponse, TimeToLive,
 };
 pub use lock::{Lock, LockLost};
 pub use maintenance::{
     Alarm, AlarmMember, AlarmResponse, DowngradeInfo, HashKvResponse, Snapshot, StatusResponse,
 };
-pub use quorate_etcd3_wire::etcdserverpb::Member;
 pub use tls::ClientTls;
 pub use txn::{Compare, Is, Op, OpResponse, Txn, TxnResponse};
 pub use users::{
@@ -189,7 +190,7 @@ impl Client {
     ///   safe to retry.
     pub async fn discover_endpoints(&self) -> Result<(), Error> {
         let members = self.member_list().await?.members;
-        let urls: Vec<String> = members.into_iter().flat_map(|member| member.client_ur_ls).collect();
+        let urls: Vec<String> = members.into_iter().flat_map(|member| member.client_urls).collect();
         if urls.is_empty() {
             return Err(Error::new(ErrorKind::Other, "no member advertises a client URL"));
         }

@@ -10,10 +10,9 @@ use quorate_etcd3_wire::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::Client;
 use crate::call::CallPolicy;
 use crate::error::{Error, ErrorKind};
+use crate::response::FromWire;
 
-pub use quorate_etcd3_wire::etcdserverpb::{
-    AlarmMember, AlarmResponse, DowngradeInfo, HashKvResponse, StatusResponse,
-};
+pub use crate::response::{AlarmMember, AlarmResponse, DowngradeInfo, HashKvResponse, StatusResponse};
 
 /// A type of alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +80,7 @@ impl Client {
     pub async fn status(&self, endpoint: &str) -> Result<StatusResponse, Error> {
         let client = self.at(endpoint)?;
         unary!(client, CallPolicy::LocalRead, MaintenanceClient, status, pb::StatusRequest {})
+            .map(FromWire::from_wire)
     }
 
     /// Returns the hash of one member's keys at `revision` (0 means the latest). All members have the same
@@ -93,6 +93,7 @@ impl Client {
     pub async fn hash_kv(&self, endpoint: &str, revision: i64) -> Result<HashKvResponse, Error> {
         let client = self.at(endpoint)?;
         unary!(client, CallPolicy::LocalRead, MaintenanceClient, hash_kv, pb::HashKvRequest { revision })
+            .map(FromWire::from_wire)
     }
 
     /// Defragments the store of the member at `endpoint`. Quorate members do not need this and do nothing.
@@ -131,7 +132,7 @@ impl Client {
 
     async fn alarm(&self, action: AlarmAction, id: u64, kind: pb::AlarmType) -> Result<AlarmResponse, Error> {
         let request = pb::AlarmRequest { action: action.into(), member_id: id, alarm: kind.into() };
-        unary!(self, CallPolicy::Read, MaintenanceClient, alarm, request)
+        unary!(self, CallPolicy::Read, MaintenanceClient, alarm, request).map(FromWire::from_wire)
     }
 
     /// Transfers leadership to the member `to`. The current leader is located as in
@@ -162,8 +163,7 @@ impl Client {
             return Ok(leader);
         }
         let members = self.member_list_local().await?.members;
-        let mut advertised: Vec<String> =
-            members.into_iter().flat_map(|member| member.client_ur_ls).collect();
+        let mut advertised: Vec<String> = members.into_iter().flat_map(|member| member.client_urls).collect();
         advertised.retain(|url| !tried.contains(url));
         if let Some(leader) = self.leader_among(&advertised).await {
             return Ok(leader);

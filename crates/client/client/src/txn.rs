@@ -14,6 +14,7 @@ use crate::keys::Keys;
 use crate::kv::{
     DeleteOptions, DeleteRangeResponse, PutOptions, PutResponse, RangeOptions, RangeResponse, ResponseHeader,
 };
+use crate::response::FromWire;
 
 /// A comparison operator. The key's current state is the left operand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -196,9 +197,9 @@ pub struct TxnResponse {
 impl TxnResponse {
     fn read(reply: pb::TxnResponse) -> Result<Self, Error> {
         let read = |op: pb::ResponseOp| match op.response {
-            Some(Response::ResponseRange(reply)) => Ok(OpResponse::Get(reply)),
-            Some(Response::ResponsePut(reply)) => Ok(OpResponse::Put(reply)),
-            Some(Response::ResponseDeleteRange(reply)) => Ok(OpResponse::Delete(reply)),
+            Some(Response::ResponseRange(reply)) => Ok(OpResponse::Get(FromWire::from_wire(reply))),
+            Some(Response::ResponsePut(reply)) => Ok(OpResponse::Put(FromWire::from_wire(reply))),
+            Some(Response::ResponseDeleteRange(reply)) => Ok(OpResponse::Delete(FromWire::from_wire(reply))),
             Some(Response::ResponseTxn(reply)) => Self::read(reply).map(OpResponse::Txn),
             None => {
                 Err(Error::new(ErrorKind::Other, "the server returned an empty response for an operation")
@@ -206,7 +207,7 @@ impl TxnResponse {
             }
         };
         let responses = reply.responses.into_iter().map(read).collect::<Result<_, _>>()?;
-        Ok(Self { header: reply.header, succeeded: reply.succeeded, responses })
+        Ok(Self { header: FromWire::from_wire(reply.header), succeeded: reply.succeeded, responses })
     }
 }
 

@@ -7,9 +7,10 @@ use quorate_etcd3_wire::{authpb, etcdserverpb as pb};
 
 use crate::call::CallPolicy;
 use crate::error::Error;
+use crate::response::FromWire;
 use crate::{Client, Keys, ResponseHeader};
 
-pub use quorate_etcd3_wire::etcdserverpb::{
+pub use crate::response::{
     AuthRoleListResponse, AuthStatusResponse, AuthUserGetResponse, AuthUserListResponse,
 };
 
@@ -36,8 +37,8 @@ pub struct Permission {
     pub range_end: Bytes,
 }
 
-impl From<authpb::Permission> for Permission {
-    fn from(permission: authpb::Permission) -> Self {
+impl FromWire<authpb::Permission> for Permission {
+    fn from_wire(permission: authpb::Permission) -> Self {
         let access = match permission.perm_type() {
             Type::Read => Access::Read,
             Type::Write => Access::Write,
@@ -62,7 +63,8 @@ type HeaderResult = Result<Option<ResponseHeader>, Error>;
 /// Makes a write call and returns only the response header.
 macro_rules! change {
     ($self:expr, $method:ident, $request:expr) => {
-        unary!($self, CallPolicy::Write, AuthClient, $method, $request).map(|response| response.header)
+        unary!($self, CallPolicy::Write, AuthClient, $method, $request)
+            .map(|response| FromWire::from_wire(response.header))
     };
 }
 
@@ -93,6 +95,7 @@ impl Client {
     ///   safe to retry.
     pub async fn auth_status(&self) -> Result<AuthStatusResponse, Error> {
         unary!(self, CallPolicy::Read, AuthClient, auth_status, pb::AuthStatusRequest {})
+            .map(FromWire::from_wire)
     }
 
     /// Adds a user. A user without a password can authenticate only with a client certificate.
@@ -128,6 +131,7 @@ impl Client {
     /// - Other failures: see [errors and retries](crate#errors-and-retries).
     pub async fn user_get(&self, name: &str) -> Result<AuthUserGetResponse, Error> {
         unary!(self, CallPolicy::Read, AuthClient, user_get, pb::AuthUserGetRequest { name: name.to_owned() })
+            .map(FromWire::from_wire)
     }
 
     /// Lists the names of all users.
@@ -137,6 +141,7 @@ impl Client {
     /// - Other failures: see [errors and retries](crate#errors-and-retries).
     pub async fn user_list(&self) -> Result<AuthUserListResponse, Error> {
         unary!(self, CallPolicy::Read, AuthClient, user_list, pb::AuthUserListRequest {})
+            .map(FromWire::from_wire)
     }
 
     /// Changes the password of a user.
@@ -200,8 +205,8 @@ impl Client {
     pub async fn role_get(&self, role: &str) -> Result<RoleGetResponse, Error> {
         let request = pb::AuthRoleGetRequest { role: role.to_owned() };
         let role = unary!(self, CallPolicy::Read, AuthClient, role_get, request)?;
-        let permissions = role.perm.into_iter().map(Permission::from).collect();
-        Ok(RoleGetResponse { header: role.header, permissions })
+        let permissions = role.perm.into_iter().map(Permission::from_wire).collect();
+        Ok(RoleGetResponse { header: FromWire::from_wire(role.header), permissions })
     }
 
     /// Lists the names of all roles.
@@ -211,6 +216,7 @@ impl Client {
     /// - Other failures: see [errors and retries](crate#errors-and-retries).
     pub async fn role_list(&self) -> Result<AuthRoleListResponse, Error> {
         unary!(self, CallPolicy::Read, AuthClient, role_list, pb::AuthRoleListRequest {})
+            .map(FromWire::from_wire)
     }
 
     /// Grants a role access to keys, replacing any earlier permission for exactly these keys.

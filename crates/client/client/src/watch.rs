@@ -25,6 +25,7 @@ use crate::error::{Error, ErrorKind};
 use crate::keys::Keys;
 use crate::kv::{KeyValue, MESSAGE_BYTES_MAX, ResponseHeader};
 use crate::pool::PoolMember;
+use crate::response::FromWire;
 
 /// The maximum number of responses queued for the reader. Beyond that, backpressure leaves them on the
 /// member.
@@ -304,7 +305,7 @@ impl WatchTask {
                 events.push(event);
             }
         }
-        Ok(WatchResponse { header: response.header, revision, events })
+        Ok(WatchResponse { header: FromWire::from_wire(response.header), revision, events })
     }
 
     /// Opens the watch on the first member that accepts it, retrying indefinitely. Any error returned is
@@ -382,7 +383,7 @@ fn convert_event(event: mvccpb::Event) -> Result<Event, Error> {
         }
     };
     let kv = event.kv.ok_or_else(|| Error::new(ErrorKind::Other, "received an event without a key"))?;
-    Ok(Event { kind, kv, previous: event.prev_kv })
+    Ok(Event { kind, kv: KeyValue::from_wire(kv), previous: FromWire::from_wire(event.prev_kv) })
 }
 
 fn canceled(response: &pb::WatchResponse) -> Error {

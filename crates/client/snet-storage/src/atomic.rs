@@ -93,9 +93,19 @@ impl Condition {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
     /// Sets `key` to `value`, attached to `lease` unless that is 0.
-    Put { key: Bytes, value: Bytes, lease: i64 },
+    Put {
+        /// The key to set.
+        key: Bytes,
+        /// The new value.
+        value: Bytes,
+        /// The ID of the lease to attach the key to, or 0 for none.
+        lease: i64,
+    },
     /// Deletes `key` if it exists.
-    Delete { key: Bytes },
+    Delete {
+        /// The key to delete.
+        key: Bytes,
+    },
 }
 
 impl Write {
@@ -121,6 +131,7 @@ impl Write {
         Self::Delete { key: Bytes::copy_from_slice(key.as_ref()) }
     }
 
+    /// Returns the key that this write changes.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         self.key_bytes()
@@ -148,7 +159,8 @@ pub struct Commit {
     pub tokens: Vec<FencingToken>,
     /// The writes to apply. Each key may be written only once.
     pub writes: Vec<Write>,
-    /// Whether the commit is idempotent. If so, it is sent again when a response is lost.
+    /// Whether the commit is idempotent. If so, it is sent again when a response is lost. An earlier attempt
+    /// may then have been applied even if the result is an error or [`Committed::No`].
     pub repeatable: bool,
     /// The storage whose revisions the conditions refer to ([`Reading::source`]). If that storage is no
     /// longer in use, the conditions fail.
@@ -189,7 +201,8 @@ pub enum Committed {
         /// The number of deleted keys that existed.
         deleted: usize,
     },
-    /// A condition or token check failed, and nothing was changed.
+    /// A condition or token check failed, and this attempt changed nothing. An earlier attempt of a
+    /// repeatable commit may have been applied.
     No {
         /// The current state of the conditions' keys, in the order of the conditions.
         reading: Reading,
@@ -202,6 +215,7 @@ pub enum Committed {
 ///
 /// Keys and values are byte strings, and keys must not be empty. All reads are linearizable. A write whose
 /// outcome is unknown fails with [`StorageError::OutcomeUnknown`], and is not retried automatically.
+/// The exception is a repeatable commit; see [`AtomicStorage::commit`].
 pub trait AtomicStorage: Send + Sync {
     /// Reads `keys` at a single revision.
     ///
@@ -230,8 +244,10 @@ pub trait AtomicStorage: Send + Sync {
     /// With [`crate::Cluster`], applied writes have been synced to disk by a majority of the members.
     ///
     /// # Errors
-    /// - `Unavailable`: nothing was changed; it is safe to retry.
-    /// - `OutcomeUnknown`: the write may or may not have been applied; read the key before retrying.
+    /// - `Unavailable`: it is safe to retry. Nothing was changed, unless the commit is repeatable: such a
+    ///   commit also reports a timeout or a lost connection this way, and may then have been applied.
+    /// - `OutcomeUnknown`: the commit timed out or its response was lost, so it may or may not have been
+    ///   applied; read the keys before retrying.
     /// - Other variants of [`StorageError`] say what to change.
     fn commit(&self, commit: Commit) -> StorageFuture<'_, Committed>;
 
@@ -418,7 +434,7 @@ pub trait LeaseStorage: AtomicStorage {
     /// Waits until the `key` that was created at `create_revision` no longer exists.
     ///
     /// # Errors
-    /// - `Refused`: the cluster rejected the read or the watch; check the user's permissions.
+    /// - `Rejected`: the cluster rejected the read or the watch; check the user's permissions.
     fn wait_gone<'a>(&'a self, key: &'a [u8], create_revision: i64) -> StorageFuture<'a, ()>;
 }
 

@@ -67,10 +67,18 @@ impl fmt::Display for Difference {
 pub enum CopyError {
     /// The target already contains `key`. Clear the target, or pass `replace`.
     #[error("the target already contains keys ({}): clear it, or allow its contents to be replaced", display_key(.key))]
-    TargetNotEmpty { key: Bytes },
+    TargetNotEmpty {
+        /// The first key in the target.
+        key: Bytes,
+    },
     /// Verification found the difference `first` and `more` others. Stop other writers and retry.
     #[error("source and target differ: {first}, and {more} more keys differ; the storage was not switched")]
-    NotEqual { first: Difference, more: usize },
+    NotEqual {
+        /// The first difference, in key order.
+        first: Difference,
+        /// The number of further differences found before the comparison stopped.
+        more: usize,
+    },
     /// An operation on the source or the target failed.
     #[error(transparent)]
     Storage(#[from] StorageError),

@@ -14,41 +14,76 @@ pub enum StorageError {
     EmptyKey,
     /// The request has `bytes` bytes, more than the limit `max`. Split it.
     #[error("the request has {bytes} bytes, but the limit is {max}: write less at a time")]
-    TooLarge { bytes: usize, max: usize },
+    TooLarge {
+        /// The total size of the keys and values in bytes.
+        bytes: usize,
+        /// The limit in bytes.
+        max: usize,
+    },
     /// The request has `keys` keys, more than the limit `max`. Split it.
     #[error("the transaction has {keys} keys, but the limit is {max}: split it")]
-    TooManyKeys { keys: usize, max: usize },
+    TooManyKeys {
+        /// The number of keys in the request.
+        keys: usize,
+        /// The maximum number of keys.
+        max: usize,
+    },
     /// The commit writes `key` more than once.
     #[error("the transaction writes the key {} twice", display_key(.key))]
-    DuplicateKey { key: Bytes },
+    DuplicateKey {
+        /// The key that is written more than once.
+        key: Bytes,
+    },
     /// The transaction accessed `key` without having read it. Add it to the plan.
     #[error("the key {} was not read by the transaction: add it to the plan", display_key(.key))]
-    NotInSnapshot { key: Bytes },
+    NotInSnapshot {
+        /// The key that was not read.
+        key: Bytes,
+    },
     /// The key or value of `key` cannot be encoded or decoded.
     #[error("cannot encode or decode the key or value of {}: {source}", display_key(.key))]
-    Codec { key: Bytes, source: CodecError },
+    Codec {
+        /// The affected key, or a placeholder if the key itself cannot be encoded.
+        key: Bytes,
+        /// The codec's error.
+        source: CodecError,
+    },
     /// The lease has expired or was revoked. Grant a new one.
     #[error("lease {lease:x} does not exist: it expired or was revoked")]
-    NoLease { lease: i64 },
+    NoLease {
+        /// The lease ID.
+        lease: i64,
+    },
     /// The store is full. Delete keys, or raise the quota.
     #[error("the store is full: delete keys, or raise its quota")]
     NoSpace,
-    /// No member served the request. It is safe to retry.
+    /// No member served the request. It is safe to retry. Nothing was changed, except that a repeatable
+    /// [`Commit`](crate::Commit) may have been applied.
     #[error("no member of the cluster served the request, and nothing was changed: {source}")]
-    Unavailable { source: quorate_client::Error },
+    Unavailable {
+        /// The client's error.
+        source: quorate_client::Error,
+    },
     /// The request may or may not have been applied. Read the current state before retrying.
     #[error("the request may or may not have been applied; check the state before retrying: {source}")]
-    OutcomeUnknown { source: quorate_client::Error },
+    OutcomeUnknown {
+        /// The client's error.
+        source: quorate_client::Error,
+    },
     /// The cluster or the client rejected the request; `source` gives the reason.
     #[error("the cluster rejected the request: {source}")]
-    Rejected { source: quorate_client::Error },
+    Rejected {
+        /// The client's error.
+        source: quorate_client::Error,
+    },
     /// The server's response does not match the request. A write may have been applied.
     #[error("the server's response does not match the request: {0}")]
     InvalidResponse(&'static str),
 }
 
 impl StorageError {
-    /// Returns whether the operation may have had an effect despite the error.
+    /// Returns whether the operation may have had an effect despite the error. A repeatable
+    /// [`Commit`](crate::Commit) may have been applied even if this returns false.
     #[must_use]
     pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, Self::OutcomeUnknown { .. } | Self::InvalidResponse(_))

@@ -28,10 +28,21 @@
 //!     .await?;
 //! assert!(outcome.is_committed());
 //! # Ok(()) }
-//! # tokio::runtime::IndexBuilder::new_current_thread().enable_all().build().unwrap().block_on(example()).unwrap();
+//! # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(example()).unwrap();
 //! ```
+//!
+//! # Durability
+//!
+//! With [`Cluster`], a successful commit has been synced to disk by a majority of the members. A commit that
+//! times out may still have been applied; see [`AtomicStorage::commit`]. [`Memory`] loses its data when the
+//! process exits.
+//!
+//! # Cargo features
+//!
+//! `conformance` adds the module of the same name: the test suite that every back end must pass.
 
 #![forbid(unsafe_code)]
+#![warn(missing_docs, clippy::missing_errors_doc)]
 
 mod atomic;
 mod cluster;

@@ -72,16 +72,37 @@ pub struct Holder {
 pub enum LockError {
     /// The lock `name` is held by `holder`. Retry later.
     #[error("the lock {} is held by {} (lease {:x})", display_key(.name), display_key(&.holder.owner), .holder.lease)]
-    Held { name: Bytes, holder: Holder },
+    Held {
+        /// The name of the lock.
+        name: Bytes,
+        /// The current holder.
+        holder: Holder,
+    },
     /// The caller's lease ended while it waited for the lock `name`. It is safe to retry.
     #[error("the lease ended while waiting for the lock {}", display_key(.name))]
-    LeaseEnded { name: Bytes },
+    LeaseEnded {
+        /// The name of the lock.
+        name: Bytes,
+    },
     /// A storage operation failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
 /// Acquires locks in a storage on behalf of one owner.
+///
+/// ```no_run
+/// use std::sync::Arc;
+/// use std::time::Duration;
+/// use quorate_snet_storage::{Locks, Memory};
+///
+/// # async fn example() -> Result<(), quorate_snet_storage::LockError> {
+/// let locks = Locks::new(Arc::new(Memory::new()), "replica-1");
+/// let lock = locks.lock(b"channels/7", Duration::from_secs(5)).await?;
+/// println!("fencing token: {}", lock.token().number());
+/// lock.unlock().await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct Locks {
     storage: Arc<dyn LeaseStorage>,
@@ -348,6 +369,7 @@ impl fmt::Debug for Lock {
 }
 
 impl Lock {
+    /// Returns the name of the lock.
     #[must_use]
     pub fn name(&self) -> &[u8] {
         &self.name

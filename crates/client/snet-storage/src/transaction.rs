@@ -104,7 +104,10 @@ impl Transaction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completed {
     /// The writes were applied at `revision`.
-    Committed { revision: i64 },
+    Committed {
+        /// The storage's revision after the commit.
+        revision: i64,
+    },
     /// A key has changed or a lock was lost, and nothing was written.
     ConditionFailed {
         /// Whether a lock was lost, in which case a retry would fail too.
@@ -125,14 +128,20 @@ pub enum Decision<E> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<E> {
     /// The writes were applied at `revision`.
-    Committed { revision: i64 },
+    Committed {
+        /// The storage's revision after the commit.
+        revision: i64,
+    },
     /// A condition failed, and a retry was either not allowed or could not succeed. Nothing was changed.
     ConditionFailed {
         /// Whether a lock that fences the plan was lost.
         stale_token: bool,
     },
     /// The keys were changed concurrently in each of the `attempts` attempts. Nothing was changed.
-    RetriesExhausted { attempts: u32 },
+    RetriesExhausted {
+        /// The number of attempts that were made.
+        attempts: u32,
+    },
     /// The transaction function aborted. Nothing was changed.
     Aborted(E),
 }
@@ -172,6 +181,7 @@ impl Plan {
         self
     }
 
+    /// Sets the policy for retrying after a conflict. The default is [`RetryPolicy::default`].
     pub fn retry(self, policy: RetryPolicy) -> Self {
         Self { retry: policy, ..self }
     }

@@ -77,6 +77,7 @@ impl<K> TypedPlan<K> {
         self
     }
 
+    /// Sets the policy for retrying after a conflict. The default is [`RetryPolicy::default`].
     pub fn retry(self, policy: RetryPolicy) -> Self {
         Self { retry: policy, ..self }
     }

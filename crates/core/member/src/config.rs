@@ -24,8 +24,10 @@ pub const CLUSTER_TOKEN_DEFAULT: &str = "etcd-cluster";
 /// Whether a member without data bootstraps a new cluster or joins an existing one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum InitialState {
+    /// Bootstrap a new cluster.
     #[default]
     New,
+    /// Join an existing cluster.
     Existing,
 }
 

@@ -97,6 +97,7 @@ pub struct MemberHandle {
 }
 
 impl MemberHandle {
+    /// Returns this member's identity.
     #[must_use]
     pub fn identity(&self) -> MemberIdentity {
         self.shared.identity
@@ -127,6 +128,7 @@ impl MemberHandle {
         &self.shared.feeds.tree
     }
 
+    /// Returns this member's metrics.
     #[must_use]
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.shared.metrics
@@ -144,6 +146,7 @@ impl MemberHandle {
         self.shared.visible.subscribe()
     }
 
+    /// Returns this member's local replication status.
     #[must_use]
     pub fn status(&self) -> ReplicaStatus {
         let mut status = self.shared.status.read().unwrap_or_else(PoisonError::into_inner).clone();
@@ -154,6 +157,7 @@ impl MemberHandle {
         status
     }
 
+    /// Returns the members of the cluster as this member knows them. The list may be stale.
     #[must_use]
     pub fn members(&self) -> Arc<Vec<Member>> {
         self.shared.members.read().unwrap_or_else(PoisonError::into_inner).clone()

@@ -27,24 +27,41 @@ pub enum EmbeddedError {
     Log(#[from] LogError),
     /// The member could not open its data or its ports.
     #[error("etcd server {id} cannot start: {source}")]
-    Start { id: String, source: StartError },
+    Start {
+        /// The member's name.
+        id: String,
+        /// The reason why the start failed.
+        source: StartError,
+    },
     /// The member stopped before it became ready.
     #[error("etcd server {id} stopped during startup: {source}")]
-    Stopped { id: String, source: MemberStopped },
+    Stopped {
+        /// The member's name.
+        id: String,
+        /// The reason why the member stopped.
+        source: MemberStopped,
+    },
     /// The member did not become ready within `startup_timeout`.
     #[error(
         "etcd server took too long to start: {id}: no leader within {timeout:?}; start the other members \
          of payment_channel_storage_server.cluster, or raise startup_timeout"
     )]
-    StartupTimeout { id: String, timeout: Duration },
+    StartupTimeout {
+        /// The member's name.
+        id: String,
+        /// The configured `startup_timeout`.
+        timeout: Duration,
+    },
     /// The thread that starts the member panicked or was cancelled.
     #[error("etcd server {id}: the startup thread exited unexpectedly")]
-    Thread { id: String },
+    Thread {
+        /// The member's name.
+        id: String,
+    },
 }
 
 /// A running embedded member with its own log output.
 pub struct EmbeddedServer {
-    /// Returns the member's name, which is the `id` setting.
     id: String,
     scheme: &'static str,
     server: Server,
@@ -117,6 +134,7 @@ impl EmbeddedServer {
         Ok(embedded)
     }
 
+    /// Returns the member's name, which is the `id` setting.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id

@@ -19,7 +19,12 @@ pub enum OpenError {
         "etcd not healthy: no endpoint in {endpoints} is serving: {last_error}; check \
          payment_channel_storage_client.endpoints and that the cluster is running"
     )]
-    NotHealthy { endpoints: String, last_error: String },
+    NotHealthy {
+        /// The endpoints that were probed, separated by commas.
+        endpoints: String,
+        /// The reason why the last probe failed.
+        last_error: String,
+    },
 }
 
 /// An opened payment channel storage.

@@ -158,7 +158,7 @@ async fn clients_connect_over_a_unix_socket() {
     let client = Client::new([&url]).expect("the endpoint is valid");
     client.put("k", "v").await.expect("put");
     let members = client.member_list().await.expect("members").members;
-    assert_eq!(members[0].client_ur_ls.concat(), url);
+    assert_eq!(members[0].client_urls.concat(), url);
     let second =
         Server::start(config("second").listen_client_urls([&url])).err().expect("the socket is in use");
     assert!(second.to_string().contains("member.sock"), "{second}");
@@ -196,7 +196,7 @@ async fn members_on_one_machine_reach_each_other_by_unix_sockets() {
     third.ready().await.expect("the restarted member reconnects to its peers");
     let members = third.client().member_list().await.expect("members").members;
     let mut urls: Vec<&str> =
-        members.iter().flat_map(|member| &member.peer_ur_ls).map(String::as_str).collect();
+        members.iter().flat_map(|member| &member.peer_urls).map(String::as_str).collect();
     urls.sort_unstable();
     assert_eq!(urls, NAMES.map(url));
     let entry = third.client().get("k").await.expect("read");

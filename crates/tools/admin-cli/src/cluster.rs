@@ -62,7 +62,7 @@ struct MemberRow {
 /// Returns the status from the first client URL at which `member` responds, or the error from the last URL.
 pub async fn status(client: &Client, member: &Member) -> anyhow::Result<StatusResponse> {
     let mut last_error = anyhow!("the member has not started yet");
-    for url in &member.client_ur_ls {
+    for url in &member.client_urls {
         last_error = match client.status(url).await {
             Ok(status) if status.header.is_some_and(|header| header.member_id == member.id) => {
                 return Ok(status);
@@ -85,7 +85,7 @@ impl MemberRow {
     }
 
     fn host(&self) -> String {
-        let urls = self.member.client_ur_ls.first().or(self.member.peer_ur_ls.first());
+        let urls = self.member.client_urls.first().or(self.member.peer_urls.first());
         urls.map(|url| host_and_port(url).0).unwrap_or_default()
     }
 }
@@ -120,7 +120,7 @@ fn print(rows: &[MemberRow], out: &mut Printer) -> anyhow::Result<()> {
         return out.json(&json!({ "members": members }));
     }
     let cells = |row: &MemberRow| {
-        let (clients, peers) = (ports(&row.member.client_ur_ls), ports(&row.member.peer_ur_ls));
+        let (clients, peers) = (ports(&row.member.client_urls), ports(&row.member.peer_urls));
         let is_leader = if is_leader(row) { "True" } else { "False" };
         [row.member.name.clone(), row.host(), clients, peers, row.state().to_owned(), is_leader.to_owned()]
     };
@@ -133,8 +133,8 @@ fn to_json(row: &MemberRow, is_leader: bool) -> Value {
         "name": member.name,
         "id": format!("{:x}", member.id),
         "host": row.host(),
-        "clientURLs": member.client_ur_ls,
-        "peerURLs": member.peer_ur_ls,
+        "clientURLs": member.client_urls,
+        "peerURLs": member.peer_urls,
         "state": row.state(),
         "learner": member.is_learner,
         "leader": is_leader,

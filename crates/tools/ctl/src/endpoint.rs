@@ -43,7 +43,7 @@ impl EndpointSelection {
             return Ok(client.endpoints());
         }
         let members = client.member_list().await?.members;
-        let urls: Vec<String> = members.into_iter().flat_map(|member| member.client_ur_ls).collect();
+        let urls: Vec<String> = members.into_iter().flat_map(|member| member.client_urls).collect();
         ensure!(!urls.is_empty(), "no member advertises a client URL");
         Ok(urls)
     }

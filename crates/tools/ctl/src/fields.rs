@@ -130,8 +130,8 @@ impl FieldsWriter {
         for member in &response.members {
             self.id("ID", member.id);
             self.quoted("Name", &member.name);
-            member.peer_ur_ls.iter().for_each(|url| self.quoted("PeerURL", url));
-            member.client_ur_ls.iter().for_each(|url| self.quoted("ClientURL", url));
+            member.peer_urls.iter().for_each(|url| self.quoted("PeerURL", url));
+            member.client_urls.iter().for_each(|url| self.quoted("ClientURL", url));
             self.field("IsLearner", member.is_learner);
             self.blank_line();
         }

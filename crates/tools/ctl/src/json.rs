@@ -128,8 +128,8 @@ pub fn member(member: &Member) -> Value {
     JsonObjectBuilder::default()
         .field("ID", member.id)
         .field_if_set("name", member.name.as_str())
-        .field_if_set("peerURLs", member.peer_ur_ls.clone())
-        .field_if_set("clientURLs", member.client_ur_ls.clone())
+        .field_if_set("peerURLs", member.peer_urls.clone())
+        .field_if_set("clientURLs", member.client_urls.clone())
         .field_if_set("isLearner", member.is_learner)
         .finish()
 }

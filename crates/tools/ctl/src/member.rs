@@ -77,8 +77,8 @@ fn columns(member: &Info) -> [String; 6] {
         format!("{:x}", member.id),
         status.to_owned(),
         member.name.clone(),
-        member.peer_ur_ls.join(","),
-        member.client_ur_ls.join(","),
+        member.peer_urls.join(","),
+        member.client_urls.join(","),
         member.is_learner.to_string(),
     ]
 }
@@ -110,7 +110,7 @@ impl AddMemberArgs {
         let initial_cluster: Vec<String> = response
             .members
             .iter()
-            .flat_map(|member| member.peer_ur_ls.iter().map(|url| format!("{}={url}", name(member))))
+            .flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", name(member))))
             .collect();
         for (variable, text) in [
             ("ETCD_NAME", self.name.as_str()),

@@ -76,6 +76,7 @@ impl ClusterSettings {
         Ok(changed.clamped())
     }
 
+    /// Returns the settings as a JSON object.
     #[must_use]
     pub fn json(&self) -> String {
         format!(

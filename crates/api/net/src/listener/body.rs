@@ -24,19 +24,19 @@ pub struct BodyAborted(pub String);
 /// The body of a response.
 pub enum Body {
     /// A single buffer and an optional static trailer, which avoids allocating a header map.
-    Full {
-        data: Option<Bytes>,
-        trailer: Option<&'static (HeaderName, HeaderValue)>,
-    },
+    Full { data: Option<Bytes>, trailer: Option<&'static (HeaderName, HeaderValue)> },
+    /// Chunks that are sent as they are produced.
     Streamed(Arc<ChunkQueue>),
 }
 
 impl Body {
+    /// Returns an empty body.
     #[must_use]
     pub fn empty() -> Self {
         Self::Full { data: None, trailer: None }
     }
 
+    /// Returns a body that consists of `data`.
     #[must_use]
     pub fn full(data: Bytes) -> Self {
         Self::Full { data: Some(data), trailer: None }
@@ -117,6 +117,7 @@ impl BodySender {
         self.queue.lock().bytes
     }
 
+    /// Returns whether the receiving body has been dropped, so that nothing more can be sent.
     #[must_use]
     pub fn is_disconnected(&self) -> bool {
         self.queue.lock().dropped

@@ -34,7 +34,9 @@ const DISCARDED_BYTES_MAX: usize = 32 << 20;
 
 /// The body of an incoming request.
 pub enum RequestBody {
+    /// The body of an HTTP/1 request.
     Http1(Incoming),
+    /// The body of an HTTP/2 request.
     Http2(Http2Body),
     /// Chunks sent from within this process.
     InProcess(mpsc::Receiver<Bytes>),
@@ -203,8 +205,10 @@ impl BodyReservation {
 /// The reason why a request body could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
+    /// The body was not received completely, for the given reason.
     #[error("the request body is incomplete: {0}")]
     Incomplete(String),
+    /// The body is larger than `bytes_max` bytes.
     #[error("the request body is larger than {bytes_max} bytes")]
     TooLong { bytes_max: usize },
     /// The budget is exhausted. Nothing was changed, so the request can be retried.

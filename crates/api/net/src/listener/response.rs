@@ -7,7 +7,9 @@ use http_body::Body as _;
 
 use super::Body;
 
+/// The content type of plain text.
 pub const TEXT: &str = "text/plain; charset=utf-8";
+/// The content type of JSON.
 pub const JSON: &str = "application/json";
 
 /// Returns a response with the given status, content type and body.
@@ -19,6 +21,7 @@ pub fn reply(status: StatusCode, content_type: &'static str, body: impl Into<Byt
     response
 }
 
+/// Returns a response with the status 404 Not Found.
 #[must_use]
 pub fn not_found() -> Response<Body> {
     reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n")

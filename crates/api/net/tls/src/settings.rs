@@ -52,7 +52,9 @@ impl PortKind {
 /// A TLS protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TlsVersion {
+    /// TLS 1.2.
     Tls12,
+    /// TLS 1.3.
     Tls13,
 }
 
@@ -79,7 +81,9 @@ impl std::fmt::Display for TlsVersion {
 /// The range of enabled TLS versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TlsVersionRange {
+    /// The lowest allowed version.
     pub min: TlsVersion,
+    /// The highest allowed version.
     pub max: TlsVersion,
 }
 
@@ -104,9 +108,11 @@ impl TlsVersionRange {
 pub struct TlsSettings {
     /// The PEM certificate chain: the port's own certificate, followed by any intermediate certificates.
     pub cert_file: Option<PathBuf>,
+    /// The PEM private key of `cert_file`.
     pub key_file: Option<PathBuf>,
     /// The certificate to present on outgoing connections. Defaults to `cert_file`.
     pub client_cert_file: Option<PathBuf>,
+    /// The PEM private key of `client_cert_file`.
     pub client_key_file: Option<PathBuf>,
     /// The file or directory with the CA certificates against which the remote certificate is verified. As in
     /// etcd, setting it makes client certificates mandatory.
@@ -128,6 +134,7 @@ pub struct TlsSettings {
     pub check_addresses: bool,
     /// The certificate revocation list, in PEM or DER format. The certificates on it are rejected.
     pub crl_file: Option<PathBuf>,
+    /// The allowed TLS versions.
     pub versions: TlsVersionRange,
     /// If not empty, the IANA names of the TLS 1.2 cipher suites to offer. All TLS 1.3 suites are offered
     /// unless the list names some of them.

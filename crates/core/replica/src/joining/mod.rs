@@ -59,7 +59,9 @@ pub struct JoiningMember {
 /// The result of a successful admission.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdmittedMember {
+    /// The ID of the cluster that admitted the member.
     pub cluster: ClusterId,
+    /// The member's ID in that cluster.
     pub member: MemberId,
     /// All members, including the new one.
     pub members: Vec<Member>,
@@ -83,10 +85,13 @@ pub enum JoinError {
 /// The reason why a joining member was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JoinRejection {
+    /// The joining member has no name or no peer URL.
     #[error("a joining member needs a name and a peer URL")]
     MissingNameOrUrl,
+    /// The member at the given address has an unexpected name.
     #[error("the member at this address is named {found:?}, not {expected:?}")]
     WrongName { expected: String, found: String },
+    /// The member was asked to admit itself.
     #[error("a member cannot admit itself")]
     SelfJoin,
     /// The host's cluster rejected the join.

@@ -103,7 +103,7 @@ async fn check_endpoints(
 }
 
 async fn query_member(client: Client, settings: ConnectionSettings, member: Member) -> MemberReport {
-    let url = member.client_ur_ls.first().map_or("", String::as_str);
+    let url = member.client_urls.first().map_or("", String::as_str);
     let (status, metrics) =
         tokio::join!(status(&client, &member), MetricsPage::fetch_from_member(url, &settings));
     MemberReport { member, status, metrics }
@@ -162,7 +162,7 @@ impl MemberReport {
 fn check_placement(all: &[MemberReport], findings: &mut DoctorReport) {
     let mut hosts: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for item in all.iter().filter(|item| !item.member.is_learner) {
-        let host = item.member.peer_ur_ls.first().map(|url| host_and_port(url).0).unwrap_or_default();
+        let host = item.member.peer_urls.first().map(|url| host_and_port(url).0).unwrap_or_default();
         let is_local = host.starts_with("127.") || ["", "[::1]"].contains(&host.as_str());
         hosts.entry(if is_local { "localhost".to_owned() } else { host }).or_default().push(item.name());
     }
@@ -217,7 +217,7 @@ fn check_peers(
     let reaches = |peer| active.iter().any(|(id, up)| *up > 0.0 && u64::from_str_radix(id, 16) == Ok(peer));
     for peer in all.iter().filter(|peer| peer.status.is_ok() && peer.member.id != report.member.id) {
         if !reaches(peer.member.id) {
-            let urls = peer.member.peer_ur_ls.join(", ");
+            let urls = peer.member.peer_urls.join(", ");
             let report = format!("{} cannot reach {} at {urls}", report.name(), peer.name());
             findings.add(
                 Problem,
@@ -284,7 +284,7 @@ mod tests {
                etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.004\"} 995\n\
                etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.064\"} 1000\n";
         MemberReport {
-            member: Member { id, peer_ur_ls: vec![format!("http://host{id}:2380")], ..Member::default() },
+            member: Member { id, peer_urls: vec![format!("http://host{id}:2380")], ..Member::default() },
             status: Ok(StatusResponse { db_size_quota: 100, ..StatusResponse::default() }),
             metrics: Ok(MetricsPage { text, ..MetricsPage::default() }),
         }
@@ -302,7 +302,7 @@ mod tests {
         assert_eq!(flagged_topics(|_| ()), [""; 0]);
         assert_eq!(flagged_topics(|report| report.member.is_learner = true), ["voters"]);
         assert_eq!(
-            flagged_topics(|report| report.member.peer_ur_ls[0] = "http://host2:1".to_owned()),
+            flagged_topics(|report| report.member.peer_urls[0] = "http://host2:1".to_owned()),
             ["hosts"]
         );
         assert_eq!(

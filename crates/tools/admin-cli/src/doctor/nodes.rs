@@ -46,7 +46,7 @@ async fn query_node(node: GossipNode, scheme: String, settings: ConnectionSettin
     let member = Member {
         id: local_series.and_then(|(id, _)| u64::from_str_radix(id, 16).ok()).unwrap_or_default(),
         name,
-        peer_ur_ls: vec![format!("{scheme}://{}:{}", node.internal_tcp_ip, node.internal_tcp_port)],
+        peer_urls: vec![format!("{scheme}://{}:{}", node.internal_tcp_ip, node.internal_tcp_port)],
         is_learner: node.is_read_only_replica,
         ..Member::default()
     };
