@@ -66,9 +66,9 @@ pub enum Is {
     Present,
     /// The key exists and has this value.
     Value(Bytes),
-    /// The key was last modified at this revision.
+    /// The key was last modified at this revision. 0 matches a key that does not exist.
     ModRevision(i64),
-    /// The key was created at this revision.
+    /// The key was created at this revision. 0 matches a key that does not exist.
     CreateRevision(i64),
 }
 

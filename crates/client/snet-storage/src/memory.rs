@@ -108,8 +108,9 @@ impl MemoryState {
             Is::Absent => row.is_none(),
             Is::Present => row.is_some(),
             Is::Value(value) => row.is_some_and(|row| row.value == *value),
-            Is::ModRevision(revision) => row.is_some_and(|row| row.mod_revision == *revision),
-            Is::CreateRevision(revision) => row.is_some_and(|row| row.create_revision == *revision),
+            // As in a cluster, the revisions of a key that does not exist are 0.
+            Is::ModRevision(revision) => row.map_or(0, |row| row.mod_revision) == *revision,
+            Is::CreateRevision(revision) => row.map_or(0, |row| row.create_revision) == *revision,
         }
     }
 

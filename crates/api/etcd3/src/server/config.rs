@@ -103,10 +103,9 @@ impl Config {
         with_default_options(ServerConfig::new(name))
     }
 
-    /// Sets the data directory. This also resets [`Config::wal_dir`], so call it first.
+    /// Sets the data directory. The write-ahead log is stored there too, unless [`Config::wal_dir`] is set.
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.base.member.data_dir = Some(dir.into());
-        self.base.member.wal_dir = None;
         self
     }
 
@@ -378,5 +377,17 @@ impl Config {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.base.member.name
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_dir_keeps_an_earlier_wal_dir() {
+        let member = Config::new("m1").wal_dir("wal").data_dir("data").base.member;
+        assert_eq!(member.data_dir, Some(PathBuf::from("data")));
+        assert_eq!(member.wal_dir, Some(PathBuf::from("wal")));
     }
 }

@@ -42,6 +42,7 @@ cases! {
         swaps_and_deletes_compare_values, a_prefix_is_listed_in_order_and_in_pages, limits_are_the_same_everywhere,
         a_key_is_deleted_with_its_lease;
     transactions: a_conflict_fails_the_transaction_and_refreshes_its_snapshot, absent_keys_are_conditions_too,
+        revision_zero_matches_only_an_absent_key,
         other_keys_may_be_written_and_keys_deleted, an_abort_is_final_and_changes_nothing,
         retries_see_the_latest_state_and_are_limited, a_snapshot_rejects_keys_it_did_not_read, increments_are_never_lost,
         three_keys_keep_their_invariant, typed_keys_and_values, a_prefix_adds_and_strips_exactly_one_slash;

@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Subject, bytes, number};
-use crate::atomic::{AtomicStorage, Write};
+use crate::atomic::{AtomicStorage, Commit, Committed, Condition, Is, Write};
 use crate::error::StorageError;
 use crate::prefixed::Prefixed;
 use crate::retry::RetryPolicy;
@@ -52,6 +52,16 @@ pub async fn absent_keys_are_conditions_too(storage: Subject) {
     storage.delete(b"also absent").await.expect("delete");
     let failed = storage.complete_transaction(&mut transaction, vec![Write::put("here", "y")]).await;
     assert_eq!(failed.expect("complete"), Completed::ConditionFailed { stale_token: false });
+}
+
+pub async fn revision_zero_matches_only_an_absent_key(storage: Subject) {
+    for (key, is) in [("modified", Is::ModRevision(0)), ("created", Is::CreateRevision(0))] {
+        let commit = Commit::new(vec![Condition::new(key, is)], vec![Write::put(key, "x")]);
+        let absent = storage.commit(commit.clone()).await.expect("commit");
+        assert!(matches!(absent, Committed::Yes { .. }), "{key}: {absent:?}");
+        let present = storage.commit(commit).await.expect("commit");
+        assert!(matches!(present, Committed::No { .. }), "{key}: {present:?}");
+    }
 }
 
 pub async fn other_keys_may_be_written_and_keys_deleted(storage: Subject) {
