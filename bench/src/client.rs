@@ -104,11 +104,11 @@ impl GrpcConnection {
         let connect = |source| CallError::Connect { endpoint: endpoint.to_owned(), source };
         let stream = TcpStream::connect(endpoint).await.map_err(connect)?;
         stream.set_nodelay(true).map_err(connect)?;
-        Self::over(stream, endpoint).await
+        Self::handshake(stream, endpoint).await
     }
 
     /// Performs the HTTP/2 handshake over `io`.
-    pub async fn over<T>(io: T, endpoint: &str) -> Result<Self, CallError>
+    pub async fn handshake<T>(io: T, endpoint: &str) -> Result<Self, CallError>
     where
         T: AsyncRead + AsyncWrite + Unpin + 'static,
     {
@@ -137,11 +137,11 @@ impl GrpcConnection {
         Ok(Self { sender, endpoint: endpoint.to_owned(), uris })
     }
 
-    /// Makes a unary call. `request` comes from [`framed`]; the result is the response message without its
-    /// prefix.
+    /// Makes a unary call. `request` comes from [`encode_frame`]; the result is the response message without
+    /// its prefix.
     pub async fn unary(&mut self, method: Rpc, request: Bytes) -> Result<Bytes, CallError> {
         let (response, mut stream) = self.start(method).await?;
-        stream.send_data(request, true).map_err(|source| self.broken(source))?;
+        stream.send_data(request, true).map_err(|source| self.http2_error(source))?;
         let (headers, mut body) = self.response_head(response).await?;
         if headers.contains_key("grpc-status") {
             // An error response without a body has its status in the headers.
@@ -150,7 +150,7 @@ impl GrpcConnection {
         let mut message = Bytes::new();
         let mut joined = BytesMut::new();
         while let Some(chunk) = body.data().await {
-            let chunk = chunk.map_err(|source| self.broken(source))?;
+            let chunk = chunk.map_err(|source| self.http2_error(source))?;
             // A failure here means that the stream has ended, which the next poll reports.
             body.flow_control().release_capacity(chunk.len()).ok();
             if message.is_empty() && joined.is_empty() {
@@ -161,19 +161,20 @@ impl GrpcConnection {
                 joined.put(std::mem::take(&mut message));
             }
             if joined.len() + chunk.len() > RESPONSE_BYTES_MAX {
-                return Err(self.malformed("larger than 64 MiB"));
+                return Err(self.malformed_error("larger than 64 MiB"));
             }
             joined.put(chunk);
         }
-        let trailers = body.trailers().await.map_err(|source| self.broken(source))?;
-        self.check_status(&trailers.ok_or_else(|| self.malformed("no trailers"))?)?;
+        let trailers = body.trailers().await.map_err(|source| self.http2_error(source))?;
+        self.check_status(&trailers.ok_or_else(|| self.malformed_error("no trailers"))?)?;
         if !joined.is_empty() {
             message = joined.freeze();
         }
-        let length = message_length(&message).ok_or_else(|| self.malformed("incomplete message prefix"))?;
+        let length =
+            message_length(&message).ok_or_else(|| self.malformed_error("incomplete message prefix"))?;
         message.advance(PREFIX_BYTES);
         if message.len() != length {
-            return Err(self.malformed("not exactly one message"));
+            return Err(self.malformed_error("not exactly one message"));
         }
         Ok(message)
     }
@@ -195,7 +196,7 @@ impl GrpcConnection {
         is_last: bool,
     ) -> Result<GrpcStream, CallError> {
         let (response, mut requests) = self.start(method).await?;
-        requests.send_data(request, is_last).map_err(|source| self.broken(source))?;
+        requests.send_data(request, is_last).map_err(|source| self.http2_error(source))?;
         let (headers, responses) = self.response_head(response).await?;
         if headers.contains_key("grpc-status") {
             self.check_status(&headers)?;
@@ -205,18 +206,18 @@ impl GrpcConnection {
 
     async fn start(&mut self, method: Rpc) -> Result<(ResponseFuture, h2::SendStream<Bytes>), CallError> {
         let ready = poll_fn(|context| self.sender.poll_ready(context)).await;
-        ready.map_err(|source| self.broken(source))?;
+        ready.map_err(|source| self.http2_error(source))?;
         let mut request = Request::new(());
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.uris[method as usize].clone();
         let headers = request.headers_mut();
         headers.insert(TE, HeaderValue::from_static("trailers"));
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        self.sender.send_request(request, false).map_err(|source| self.broken(source))
+        self.sender.send_request(request, false).map_err(|source| self.http2_error(source))
     }
 
     async fn response_head(&self, response: ResponseFuture) -> Result<(HeaderMap, RecvStream), CallError> {
-        let (head, body) = response.await.map_err(|source| self.broken(source))?.into_parts();
+        let (head, body) = response.await.map_err(|source| self.http2_error(source))?.into_parts();
         if head.status != http::StatusCode::OK {
             return Err(CallError::HttpStatus {
                 endpoint: self.endpoint.clone(),
@@ -229,7 +230,7 @@ impl GrpcConnection {
     fn check_status(&self, headers: &HeaderMap) -> Result<(), CallError> {
         let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let code = text("grpc-status").and_then(|code| code.parse().ok());
-        match code.ok_or_else(|| self.malformed("no grpc-status"))? {
+        match code.ok_or_else(|| self.malformed_error("no grpc-status"))? {
             0 => Ok(()),
             code => Err(CallError::Status {
                 endpoint: self.endpoint.clone(),
@@ -239,11 +240,11 @@ impl GrpcConnection {
         }
     }
 
-    fn broken(&self, source: h2::Error) -> CallError {
+    fn http2_error(&self, source: h2::Error) -> CallError {
         CallError::Http2 { endpoint: self.endpoint.clone(), source }
     }
 
-    fn malformed(&self, reason: &'static str) -> CallError {
+    fn malformed_error(&self, reason: &'static str) -> CallError {
         CallError::Malformed { endpoint: self.endpoint.clone(), reason }
     }
 }
@@ -259,7 +260,7 @@ pub struct GrpcStream {
 impl GrpcStream {
     /// Sends another request.
     pub fn send(&mut self, request: Bytes) -> Result<(), CallError> {
-        self.requests.send_data(request, false).map_err(|source| self.connection.broken(source))
+        self.requests.send_data(request, false).map_err(|source| self.connection.http2_error(source))
     }
 
     /// Returns the next response. The end of the stream is an error.
@@ -273,16 +274,16 @@ impl GrpcStream {
             }
             match self.responses.data().await {
                 Some(chunk) => {
-                    let chunk = chunk.map_err(|source| self.connection.broken(source))?;
+                    let chunk = chunk.map_err(|source| self.connection.http2_error(source))?;
                     // A failure here means that the stream has ended, which the next poll reports.
                     self.responses.flow_control().release_capacity(chunk.len()).ok();
                     self.received.extend_from_slice(&chunk);
                 }
                 None => {
                     let trailers = self.responses.trailers().await;
-                    let trailers = trailers.map_err(|source| self.connection.broken(source))?;
+                    let trailers = trailers.map_err(|source| self.connection.http2_error(source))?;
                     self.connection.check_status(&trailers.unwrap_or_default())?;
-                    return Err(self.connection.malformed("the stream ended"));
+                    return Err(self.connection.malformed_error("the stream ended"));
                 }
             }
         }
@@ -290,7 +291,7 @@ impl GrpcStream {
 }
 
 /// Encodes a message with its gRPC prefix.
-pub fn framed(message: &impl prost::Message) -> Bytes {
+pub fn encode_frame(message: &impl prost::Message) -> Bytes {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
     frame.put_u8(0);

@@ -15,7 +15,7 @@ use quorate_etcd3_wire::etcdserverpb::{MemberAddRequest, RangeRequest, StatusReq
 use serde::Serialize;
 use tokio::task::LocalSet;
 
-use crate::client::{GrpcConnection, Rpc, framed};
+use crate::client::{GrpcConnection, Rpc, encode_frame};
 use crate::usage;
 use crate::workload::key;
 
@@ -23,8 +23,8 @@ const MEMBERS: usize = 3;
 /// The timeout of every wait in this module.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// The polling interval, which is also the resolution of the measured startup times.
-const POLL: Duration = Duration::from_millis(2);
-const ATTEMPT_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A server binary that implements the etcd v3 API.
 #[derive(Clone, Debug)]
@@ -35,6 +35,7 @@ pub struct SystemUnderTest {
     pub leading_args: Vec<String>,
 }
 
+/// One member's addresses, and its process while it is running.
 #[derive(Debug)]
 struct BenchMember {
     name: String,
@@ -91,7 +92,7 @@ impl BenchCluster {
     }
 
     fn start_member(&mut self, number: usize) -> anyhow::Result<()> {
-        let all: Vec<String> =
+        let initial_cluster: Vec<String> =
             self.members.iter().map(|member| format!("{}=http://{}", member.name, member.peer)).collect();
         let member = &mut self.members[number];
         let log = OpenOptions::new()
@@ -100,7 +101,7 @@ impl BenchCluster {
             .open(self.dir.join(format!("{}.log", member.name)))?;
         let child = Command::new(&self.system.program)
             .args(&self.system.leading_args)
-            .args(["--name", &member.name, "--initial-cluster", &all.join(",")])
+            .args(["--name", &member.name, "--initial-cluster", &initial_cluster.join(",")])
             .args(["--initial-cluster-state", if number < MEMBERS { "new" } else { "existing" }])
             .arg("--data-dir")
             .arg(self.dir.join(&member.name))
@@ -123,7 +124,7 @@ impl BenchCluster {
     pub fn endpoints(&self) -> anyhow::Result<Vec<String>> {
         let mut leader_first = Vec::new();
         for member in &self.members {
-            let request = framed(&StatusRequest {});
+            let request = encode_frame(&StatusRequest {});
             let response = call(&member.client, Rpc::Status, &request)?;
             let status = StatusResponse::decode(response)?;
             let is_leader = status.header.is_some_and(|header| header.member_id == status.leader);
@@ -138,7 +139,7 @@ impl BenchCluster {
     }
 
     fn wait_member_serving(&mut self, number: usize) -> anyhow::Result<()> {
-        let request = framed(&RangeRequest { key: key(0), ..RangeRequest::default() });
+        let request = encode_frame(&RangeRequest { key: key(0), ..RangeRequest::default() });
         let deadline = Instant::now() + WAIT_MAX;
         let member = &mut self.members[number];
         loop {
@@ -156,13 +157,13 @@ impl BenchCluster {
             if Instant::now() > deadline {
                 bail!("{} {} is not serving after {WAIT_MAX:?}", self.system.name, member.name);
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    fn stop_member(&mut self, number: usize, end: StopMethod) -> anyhow::Result<()> {
+    fn stop_member(&mut self, number: usize, stop_method: StopMethod) -> anyhow::Result<()> {
         let Some(child) = &mut self.members[number].child else { return Ok(()) };
-        match end {
+        match stop_method {
             StopMethod::Kill => child.kill()?,
             StopMethod::Stop => {
                 let status = Command::new("kill").args(["-TERM", &child.id().to_string()]).status()?;
@@ -173,19 +174,19 @@ impl BenchCluster {
         while child.try_wait()?.is_none() {
             anyhow::ensure!(
                 Instant::now() < deadline,
-                "a member is still running {WAIT_MAX:?} after {end:?}"
+                "a member is still running {WAIT_MAX:?} after {stop_method:?}"
             );
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
         self.members[number].child = None;
         Ok(())
     }
 
     /// Restarts the member at a client address. Returns the time from its start until it serves requests.
-    pub fn restart_one(&mut self, client: &str, end: StopMethod) -> anyhow::Result<Duration> {
+    pub fn restart_one(&mut self, client: &str, stop_method: StopMethod) -> anyhow::Result<Duration> {
         let number = self.members.iter().position(|member| member.client == client);
         let number = number.context("no such member")?;
-        self.stop_member(number, end)?;
+        self.stop_member(number, stop_method)?;
         let start = Instant::now();
         self.start_member(number)?;
         self.wait_member_serving(number)?;
@@ -193,9 +194,9 @@ impl BenchCluster {
     }
 
     /// Stops all members and starts them again. Returns the time from the start until all serve requests.
-    pub fn restart_all(&mut self, end: StopMethod) -> anyhow::Result<Duration> {
+    pub fn restart_all(&mut self, stop_method: StopMethod) -> anyhow::Result<Duration> {
         for number in 0..self.members.len() {
-            self.stop_member(number, end)?;
+            self.stop_member(number, stop_method)?;
         }
         let start = Instant::now();
         for number in 0..self.members.len() {
@@ -210,7 +211,7 @@ impl BenchCluster {
         let (number, ports) = (self.members.len(), free_addresses(2)?);
         let request = MemberAddRequest { peer_ur_ls: vec![format!("http://{}", ports[1])], is_learner: true };
         // etcd rejects membership changes for a few seconds after a member has restarted.
-        retry(|| call(leader, Rpc::MemberAdd, &framed(&request)))?;
+        retry(|| call(leader, Rpc::MemberAdd, &encode_frame(&request)))?;
         let (client, peer) = (ports[0].clone(), ports[1].clone());
         self.members.push(BenchMember { name: format!("m{}", number + 1), client, peer, child: None });
         Ok(number)
@@ -234,7 +235,7 @@ impl BenchCluster {
         self.pids().map(usage::cpu_time).sum()
     }
 
-    pub fn counts(&self) -> anyhow::Result<usage::KernelCounters> {
+    pub fn kernel_counters(&self) -> anyhow::Result<usage::KernelCounters> {
         self.pids().try_fold(usage::KernelCounters::default(), usage::KernelCounters::add_process)
     }
 
@@ -274,13 +275,13 @@ pub fn with_connection<T>(
 /// Makes one call with a short timeout.
 fn call(endpoint: &str, rpc: Rpc, request: &bytes::Bytes) -> anyhow::Result<bytes::Bytes> {
     with_connection(endpoint, async |connection| {
-        Ok(tokio::time::timeout(ATTEMPT_MAX, connection.unary(rpc, request.clone())).await??)
+        Ok(tokio::time::timeout(ATTEMPT_TIMEOUT, connection.unary(rpc, request.clone())).await??)
     })
 }
 
 /// Returns a member's current revision.
 pub fn revision(endpoint: &str) -> anyhow::Result<i64> {
-    let status = StatusResponse::decode(call(endpoint, Rpc::Status, &framed(&StatusRequest {}))?)?;
+    let status = StatusResponse::decode(call(endpoint, Rpc::Status, &encode_frame(&StatusRequest {}))?)?;
     Ok(status.header.context("the status response has no header")?.revision)
 }
 
@@ -289,7 +290,7 @@ fn retry<T>(mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T>
     let deadline = Instant::now() + WAIT_MAX;
     loop {
         match attempt() {
-            Err(_) if Instant::now() < deadline => std::thread::sleep(25 * POLL),
+            Err(_) if Instant::now() < deadline => std::thread::sleep(25 * POLL_INTERVAL),
             result => return result,
         }
     }

@@ -17,14 +17,14 @@ use tokio::sync::Notify;
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
-use crate::client::{GrpcConnection, GrpcStream, Rpc, framed};
+use crate::client::{GrpcConnection, GrpcStream, Rpc, encode_frame};
 use crate::latency::{Latencies, Quantiles};
 use crate::workload::{KeyOrder, Operation, RequestKind, Workload, all_keys};
 
 /// The number of watchers that share a connection, each on its own stream.
 const STREAMS_PER_CONNECTION: usize = 32;
 /// The maximum wait for outstanding events after the last put.
-const DRAIN_MAX: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of a fan-out run.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +73,7 @@ pub fn run<T>(
         for endpoint in endpoints {
             watch(endpoint, watchers, &state).await.with_context(|| format!("cannot watch {endpoint}"))?;
         }
-        let all = u64::try_from(endpoints.len() * watchers)?;
+        let total_watchers = u64::try_from(endpoints.len() * watchers)?;
         let mut writer = GrpcConnection::open(&endpoints[0]).await?;
         let mut requests = workload.requests(0);
         let before = probe();
@@ -89,18 +89,22 @@ pub fn run<T>(
                 tokio::time::sleep_until(sent + pause).await;
             }
         }
-        state.expected.set(Some(puts * all));
+        state.expected.set(Some(puts * total_watchers));
         let drained = async {
-            while state.events.get() < puts * all && state.failed.borrow().is_none() {
+            while state.events.get() < puts * total_watchers && state.failed.borrow().is_none() {
                 state.changed.notified().await;
             }
         };
-        let in_time = tokio::time::timeout(DRAIN_MAX, drained).await;
+        let in_time = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
         let (elapsed, after, events) = (start.elapsed(), probe(), state.events.get());
         if let Some(error) = state.failed.take() {
             return Err(error);
         }
-        ensure!(in_time.is_ok(), "only {events} of {} events arrived within {DRAIN_MAX:?}", puts * all);
+        ensure!(
+            in_time.is_ok(),
+            "only {events} of {} events arrived within {DRAIN_TIMEOUT:?}",
+            puts * total_watchers
+        );
         let delays = state.delays.borrow().quantiles_of(RequestKind::Read).context("no event arrived")?;
         Ok(FanoutResult { puts, events, elapsed, delays, before, after })
     })
@@ -111,7 +115,7 @@ async fn watch(endpoint: &str, watchers: usize, state: &Rc<FanoutState>) -> anyh
     let (key, range_end) = all_keys();
     let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let create = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
-    let create = framed(&create);
+    let create = encode_frame(&create);
     let mut remaining = watchers;
     while remaining > 0 {
         let mut connection = GrpcConnection::open(endpoint).await?;

@@ -6,7 +6,7 @@ use prost::Message as _;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use tokio::task::{JoinSet, LocalSet};
 
-use crate::client::{GrpcConnection, Rpc, framed};
+use crate::client::{GrpcConnection, Rpc, encode_frame};
 
 const CONNECTIONS: usize = 64;
 const STREAMS_PER_CONNECTION: usize = 10;
@@ -23,10 +23,10 @@ pub fn run(
         for endpoint in endpoints.iter().cycle().take(CONNECTIONS) {
             for mut connection in vec![GrpcConnection::open(endpoint).await?; STREAMS_PER_CONNECTION] {
                 opening.spawn_local(async move {
-                    let grant = framed(&pb::LeaseGrantRequest { ttl: 3600, id: 0 });
+                    let grant = encode_frame(&pb::LeaseGrantRequest { ttl: 3600, id: 0 });
                     let id =
                         pb::LeaseGrantResponse::decode(connection.unary(Rpc::LeaseGrant, grant).await?)?.id;
-                    anyhow::Ok((connection, framed(&pb::LeaseKeepAliveRequest { id })))
+                    anyhow::Ok((connection, encode_frame(&pb::LeaseKeepAliveRequest { id })))
                 });
             }
         }

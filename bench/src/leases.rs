@@ -21,7 +21,7 @@ use quorate_etcd3_wire::etcdserverpb::{
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
-use crate::client::{GrpcConnection, GrpcStream, Rpc, framed};
+use crate::client::{GrpcConnection, GrpcStream, Rpc, encode_frame};
 use crate::cluster::{BenchCluster, SystemUnderTest};
 use crate::load::{self, LoadSpec, Pace, RunLength};
 use crate::workload::{KeyOrder, Operation, RequestKind, Workload};
@@ -29,15 +29,15 @@ use crate::workload::{KeyOrder, Operation, RequestKind, Workload};
 const CLIENTS: usize = 64;
 const CONNECTIONS: usize = 16;
 /// The maximum number of outstanding keep-alives per client.
-const IN_FLIGHT: usize = 16;
+const IN_FLIGHT_MAX: usize = 16;
 /// The duration of the idle measurement.
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE_DURATION: Duration = Duration::from_secs(5);
 /// The number of concurrent writers while leases are renewed.
 const WRITERS: usize = 16;
 const WRITERS_KEYS: u64 = 20_000;
 const VALUE_SIZE_BYTES: usize = 256;
 /// The maximum delay with which the last lease may expire.
-const LATE_MAX: Duration = Duration::from_secs(300);
+const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(300);
 const KEY_PREFIX: &str = "/lease/";
 
 /// The parameters of a lease benchmark.
@@ -75,8 +75,8 @@ pub fn run(system: &SystemUnderTest, dir: &Path, params: &LeaseBenchParams) -> a
     results.push(("memory of all members".to_owned(), "MB", footprint.resident_bytes as f64 / 1e6));
 
     let before = cluster.cpu_time()?;
-    std::thread::sleep(IDLE);
-    let idle = cluster.cpu_time()?.saturating_sub(before).as_secs_f64() / IDLE.as_secs_f64();
+    std::thread::sleep(IDLE_DURATION);
+    let idle = cluster.cpu_time()?.saturating_sub(before).as_secs_f64() / IDLE_DURATION.as_secs_f64();
     results.push(("CPU of all members, idle".to_owned(), "ms/s", idle * 1e3));
 
     let ids: Rc<[i64]> = ids.into();
@@ -90,7 +90,7 @@ pub fn run(system: &SystemUnderTest, dir: &Path, params: &LeaseBenchParams) -> a
             threads: 1,
             pace: Pace::Closed,
             warm_up: Duration::ZERO,
-            until: RunLength::Elapsed(time),
+            length: RunLength::Elapsed(time),
         };
         let endpoints_of_writers = endpoints.clone();
         let writers = scope.spawn(move || load::run(&load, &endpoints_of_writers, &workload, || ()));
@@ -139,7 +139,7 @@ fn key(lease: i64) -> Bytes {
 }
 
 /// Waits for all tasks, and returns the first error if any failed.
-async fn joined<T>(tasks: Vec<tokio::task::JoinHandle<anyhow::Result<T>>>) -> anyhow::Result<Vec<T>> {
+async fn join_all<T>(tasks: Vec<tokio::task::JoinHandle<anyhow::Result<T>>>) -> anyhow::Result<Vec<T>> {
     let mut all = Vec::new();
     for task in tasks {
         all.push(task.await.context("a client task ended early")??);
@@ -162,36 +162,36 @@ async fn grant(endpoints: &[String], params: &LeaseBenchParams) -> anyhow::Resul
                     return Ok(ids);
                 }
                 let request = LeaseGrantRequest { ttl: params.ttl_seconds, id: 0 };
-                let response = connection.unary(Rpc::LeaseGrant, framed(&request)).await?;
+                let response = connection.unary(Rpc::LeaseGrant, encode_frame(&request)).await?;
                 let id = LeaseGrantResponse::decode(response)?.id;
                 if number % params.key_of_each == 0 {
                     let put = PutRequest { key: key(id), lease: id, ..PutRequest::default() };
-                    connection.unary(Rpc::Put, framed(&put)).await?;
+                    connection.unary(Rpc::Put, encode_frame(&put)).await?;
                 }
                 ids.push(id);
             }
         })
     });
-    Ok(joined(tasks.collect()).await?.concat())
+    Ok(join_all(tasks.collect()).await?.concat())
 }
 
 /// Renews each lease once, and returns when each keep-alive was sent.
 async fn keep_alive(endpoints: &[String], ids: &Rc<[i64]>) -> anyhow::Result<RenewalTimes> {
     let connections = connections(endpoints).await?;
-    let share = ids.len().div_ceil(CLIENTS);
+    let leases_per_client = ids.len().div_ceil(CLIENTS);
     let tasks = (0..CLIENTS).map(|client| {
         let (mut connection, ids) = (connections[client % CONNECTIONS].clone(), Rc::clone(ids));
         tokio::task::spawn_local(async move {
-            let from = (client * share).min(ids.len());
-            let mut remaining = ids[from..(from + share).min(ids.len())].iter().copied();
+            let from = (client * leases_per_client).min(ids.len());
+            let mut remaining = ids[from..(from + leases_per_client).min(ids.len())].iter().copied();
             let mut renewed_at = RenewalTimes::new();
             let Some(first) = remaining.next() else { return Ok(renewed_at) };
-            let request = |id| framed(&LeaseKeepAliveRequest { id });
+            let request = |id| encode_frame(&LeaseKeepAliveRequest { id });
             renewed_at.insert(first, Instant::now());
             let mut stream = connection.stream(Rpc::LeaseKeepAlive, request(first)).await?;
             let mut waiting = 1;
             loop {
-                while waiting < IN_FLIGHT
+                while waiting < IN_FLIGHT_MAX
                     && let Some(id) = remaining.next()
                 {
                     renewed_at.insert(id, Instant::now());
@@ -207,7 +207,7 @@ async fn keep_alive(endpoints: &[String], ids: &Rc<[i64]>) -> anyhow::Result<Ren
             }
         })
     });
-    Ok(joined(tasks.collect()).await?.into_iter().flatten().collect())
+    Ok(join_all(tasks.collect()).await?.into_iter().flatten().collect())
 }
 
 /// Waits until all leases with a key have expired. Returns their expiry delays in ascending order.
@@ -229,7 +229,7 @@ async fn wait_for_expiry(
         ..WatchCreateRequest::default()
     };
     let create = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
-    let mut stream: GrpcStream = connection.stream(Rpc::Watch, framed(&create)).await?;
+    let mut stream: GrpcStream = connection.stream(Rpc::Watch, encode_frame(&create)).await?;
     let expected = (ids.len() as u64).div_ceil(params.key_of_each);
     let mut delays = Vec::new();
     let expiries = async {
@@ -250,7 +250,9 @@ async fn wait_for_expiry(
         }
         Ok(())
     };
-    tokio::time::timeout(ttl + LATE_MAX, expiries).await.context("not all leases expired in time")??;
+    tokio::time::timeout(ttl + EXPIRY_DELAY_MAX, expiries)
+        .await
+        .context("not all leases expired in time")??;
     delays.sort_unstable();
     Ok(delays)
 }

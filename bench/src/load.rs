@@ -42,9 +42,10 @@ pub struct LoadSpec {
     pub pace: Pace,
     /// The duration of unmeasured load before the measured window.
     pub warm_up: Duration,
-    pub until: RunLength,
+    pub length: RunLength,
 }
 
+/// How the clients decide when to send their next request.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pace {
     /// Each client sends its next request when it receives a response.
@@ -53,6 +54,7 @@ pub enum Pace {
     Open { requests_per_second: f64 },
 }
 
+/// The condition that ends a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunLength {
     Elapsed(Duration),
@@ -109,11 +111,11 @@ pub fn run<T>(
         load.clients > 0 && load.connections > 0 && load.threads > 0,
         "the numbers of clients, connections and threads must be at least 1"
     );
-    if let (Pace::Open { .. }, RunLength::Requests(_)) = (load.pace, load.until) {
+    if let (Pace::Open { .. }, RunLength::Requests(_)) = (load.pace, load.length) {
         anyhow::bail!("a rate needs a duration, not a number of requests");
     }
     let threads = load.threads.min(load.clients);
-    let budget = Arc::new(AtomicU64::new(match load.until {
+    let budget = Arc::new(AtomicU64::new(match load.length {
         RunLength::Elapsed(_) => u64::MAX,
         RunLength::Requests(requests) => requests,
     }));
@@ -132,18 +134,18 @@ pub fn run<T>(
         connected = connected.and(ready.blocking_recv().context("a load thread ended early")?);
     }
     connected?;
-    let window = MeasuredWindow::from(Instant::now() + START_DELAY, load);
+    let window = MeasuredWindow::new(Instant::now() + START_DELAY, load);
     for worker in &mut workers {
         let go = worker.go.take().expect("a worker is released once");
         go.send(window).ok().context("a load thread ended early")?;
     }
     std::thread::sleep(window.start.saturating_duration_since(Instant::now()));
     let before = probe();
-    if let RunLength::Elapsed(_) = load.until {
+    if let RunLength::Elapsed(_) = load.length {
         std::thread::sleep(window.end.saturating_duration_since(Instant::now()));
     }
     let mut outcome = LoadResult::default();
-    if let RunLength::Elapsed(_) = load.until {
+    if let RunLength::Elapsed(_) = load.length {
         let after = probe();
         for worker in workers {
             outcome.add(worker.finish()?);
@@ -167,9 +169,9 @@ struct MeasuredWindow {
 }
 
 impl MeasuredWindow {
-    fn from(first_request: Instant, load: &LoadSpec) -> Self {
+    fn new(first_request: Instant, load: &LoadSpec) -> Self {
         let start = first_request + load.warm_up;
-        match load.until {
+        match load.length {
             RunLength::Elapsed(duration) => {
                 let end = start + duration;
                 Self { first_request, start, end, fixed_end: Some(end) }

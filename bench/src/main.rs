@@ -233,14 +233,14 @@ fn run(options: &RunOptions) -> anyhow::Result<()> {
     };
     let order = if options.sequential { KeyOrder::Sequential } else { order };
     let workload = Workload::new(operation, order, options.keys, options.value_size_bytes, options.seed);
-    let fills = matches!(options.what, WorkloadKind::Fill);
+    let is_fill = matches!(options.what, WorkloadKind::Fill);
     let load = LoadSpec {
         clients: options.clients,
         connections: options.connections.unwrap_or(options.clients.min(64)),
         threads: options.threads,
         pace: options.rate.map_or(Pace::Closed, |requests_per_second| Pace::Open { requests_per_second }),
-        warm_up: if fills { Duration::ZERO } else { Duration::try_from_secs_f64(options.warm_up_seconds)? },
-        until: if fills {
+        warm_up: if is_fill { Duration::ZERO } else { Duration::try_from_secs_f64(options.warm_up_seconds)? },
+        length: if is_fill {
             RunLength::Requests(options.keys.div_ceil(workload::FILL_BATCH))
         } else {
             RunLength::Elapsed(Duration::try_from_secs_f64(options.seconds)?)
@@ -286,10 +286,10 @@ fn run(options: &RunOptions) -> anyhow::Result<()> {
         }
         println!("client CPU: {client_cpu_us:.1} us per request");
     }
-    let bad = outcome.errors + outcome.unfinished;
+    let failed = outcome.errors + outcome.unfinished;
     let first = outcome.first_error.unwrap_or_default();
     anyhow::ensure!(
-        bad == 0,
+        failed == 0,
         "{} errors, {} unfinished requests {first}",
         outcome.errors,
         outcome.unfinished
@@ -341,7 +341,7 @@ fn compare(options: CompareOptions) -> anyhow::Result<()> {
     }
     let dir = std::path::absolute(options.dir.join(format!("compare-{}", std::process::id())))?;
     let programs =
-        compare::ComparedPrograms { quorate: options.quorate, etcds: options.etcd, bases: options.base };
+        compare::ComparedBinaries { quorate: options.quorate, etcds: options.etcd, bases: options.base };
     let is_selected = |part: &BenchPart| {
         options.only.contains(part) || (options.only.is_empty() && *part != BenchPart::SystemCalls)
     };
@@ -380,7 +380,7 @@ fn soak(options: SoakOptions) -> anyhow::Result<()> {
         read_percent: options.read_percent,
         keys: options.keys,
         value_size_bytes: options.value_size_bytes,
-        elapsed: Duration::try_from_secs_f64(options.minutes * 60.0)?,
+        duration: Duration::try_from_secs_f64(options.minutes * 60.0)?,
         window: Duration::try_from_secs_f64(options.window_seconds)?,
     };
     std::fs::create_dir_all(&options.dir)?;

@@ -15,7 +15,7 @@ use anyhow::Context as _;
 use plotters::prelude::*;
 
 use crate::cluster::{BenchCluster, SystemUnderTest};
-use crate::compare::{check, fill};
+use crate::compare::{ensure_successful, fill};
 use crate::latency::Quantiles;
 use crate::load::{self, LoadSpec, Pace, RunLength};
 use crate::workload::{KeyOrder, Operation, RequestKind, Workload};
@@ -32,7 +32,7 @@ pub struct SoakParams {
     pub read_percent: u8,
     pub keys: u64,
     pub value_size_bytes: usize,
-    pub elapsed: Duration,
+    pub duration: Duration,
     /// The time covered by each row.
     pub window: Duration,
 }
@@ -94,7 +94,7 @@ pub fn soak(
     println!("{HEADER}");
     let start = Instant::now();
     let mut rows = Vec::new();
-    while start.elapsed() < soak.elapsed {
+    while start.elapsed() < soak.duration {
         let row = window(&cluster, soak, start, rows.len() as u64)?;
         writeln!(csv, "{}", row.csv())?;
         println!("{}", row.csv());
@@ -113,11 +113,11 @@ fn window(cluster: &BenchCluster, soak: &SoakParams, start: Instant, number: u64
         threads: 1,
         pace: Pace::Open { requests_per_second: soak.requests_per_second },
         warm_up: Duration::ZERO,
-        until: RunLength::Elapsed(soak.window),
+        length: RunLength::Elapsed(soak.window),
     };
     let (outcome, before, after) = load::run(&load, &cluster.endpoints()?, &workload, || cluster.cpu_time())?;
     let elapsed = start.elapsed();
-    check(&outcome).with_context(|| format!("after {elapsed:.0?}"))?;
+    ensure_successful(&outcome).with_context(|| format!("after {elapsed:.0?}"))?;
     let footprint = cluster.footprint()?;
     #[expect(clippy::cast_precision_loss, reason = "far fewer than 2^53 responses")]
     let cpu_us = (after? - before?).as_secs_f64() * 1e6 / outcome.responses as f64;
@@ -205,13 +205,13 @@ mod tests {
             read_percent: 50,
             keys: 10,
             value_size_bytes: 1,
-            elapsed: Duration::from_secs(60),
+            duration: Duration::from_secs(60),
             window: Duration::from_secs(30),
         };
         let path = std::env::temp_dir().join(format!("quorate-soak-{}.svg", std::process::id()));
         plot(&[row(30), row(60)], &soak, &path).expect("draw the plot");
         let text = std::fs::read_to_string(&path).expect("read the plot");
-        std::fs::remove_file(&path).expect("removed");
+        std::fs::remove_file(&path).expect("the removal succeeds");
         for (caption, _) in CHARTS {
             assert!(text.contains(caption), "{caption}");
         }

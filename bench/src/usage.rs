@@ -18,10 +18,10 @@ const STAT_BLOCK_BYTES: u64 = 512;
 pub fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))
         .with_context(|| format!("process {pid} does not exist"))?;
-    cpu_time_in(&stat).with_context(|| format!("cannot parse /proc/{pid}/stat"))
+    parse_cpu_time(&stat).with_context(|| format!("cannot parse /proc/{pid}/stat"))
 }
 
-fn cpu_time_in(stat: &str) -> Option<Duration> {
+fn parse_cpu_time(stat: &str) -> Option<Duration> {
     // The program name may contain any character. Field 3 is the first one after the last parenthesis.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
@@ -29,7 +29,7 @@ fn cpu_time_in(stat: &str) -> Option<Duration> {
 }
 
 /// Returns the CPU time of a process and all its descendants, including those that have exited.
-pub fn family_cpu_time(pid: u32) -> anyhow::Result<Duration> {
+pub fn process_tree_cpu_time(pid: u32) -> anyhow::Result<Duration> {
     let parent_and_ticks = |entry: std::fs::DirEntry| {
         let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
@@ -80,7 +80,7 @@ impl KernelCounters {
 }
 
 /// Counts the system calls that the processes make during `work`.
-pub fn system_calls<T>(
+pub fn count_system_calls<T>(
     pids: impl Iterator<Item = u32>,
     work: impl FnOnce() -> T,
 ) -> anyhow::Result<(u64, T)> {
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn cpu_time_is_parsed_after_any_program_name() {
         let stat = "7 (a) b (c) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0";
-        assert_eq!(cpu_time_in(stat), Some(Duration::from_secs(2)));
+        assert_eq!(parse_cpu_time(stat), Some(Duration::from_secs(2)));
     }
 
     #[test]

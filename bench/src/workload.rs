@@ -16,13 +16,13 @@ use quorate_etcd3_wire::etcdserverpb::{
 use rand::rngs::SmallRng;
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
 
-use crate::client::{Rpc, framed};
+use crate::client::{Rpc, encode_frame};
 
 /// The number of digits in a key's number.
 const KEY_DIGITS: usize = 9;
 /// The number of keys that share the prefix of a prefix range.
 pub const KEYS_PER_PREFIX: u64 = 100;
-const PREFIX_DIGITS_CUT: usize = 2;
+const DIGITS_AFTER_PREFIX: usize = 2;
 const KEY_PREFIX: &str = "/bench/";
 /// Values are slices of this many random bytes, so that compression gains nothing.
 const VALUE_POOL_BYTES: usize = 1 << 20;
@@ -106,8 +106,14 @@ impl Workload {
     /// MiB.
     #[must_use]
     pub fn new(operation: Operation, order: KeyOrder, keys: u64, value_size_bytes: usize, seed: u64) -> Self {
-        assert!(keys > 0 && keys <= 10_u64.pow(KEY_DIGITS as u32), "1 to 10^9 keys, not {keys}");
-        assert!(value_size_bytes <= VALUE_POOL_BYTES, "values of at most 1 MiB, not {value_size_bytes}");
+        assert!(
+            keys > 0 && keys <= 10_u64.pow(KEY_DIGITS as u32),
+            "the number of keys must be between 1 and 10^9, but is {keys}"
+        );
+        assert!(
+            value_size_bytes <= VALUE_POOL_BYTES,
+            "values must be at most 1 MiB, but the size is {value_size_bytes} bytes"
+        );
         let mut values = vec![0; 2 * VALUE_POOL_BYTES];
         SmallRng::seed_from_u64(seed).fill_bytes(&mut values);
         Self {
@@ -153,7 +159,7 @@ impl RequestSequence {
                 PreparedRequest {
                     rpc: Rpc::Range,
                     kind: RequestKind::Read,
-                    message: framed(&request),
+                    message: encode_frame(&request),
                     keys_expected: 1,
                 }
             }
@@ -167,7 +173,7 @@ impl RequestSequence {
         PreparedRequest {
             rpc: Rpc::Put,
             kind: RequestKind::Write,
-            message: framed(&request),
+            message: encode_frame(&request),
             keys_expected: 0,
         }
     }
@@ -177,7 +183,7 @@ impl RequestSequence {
         PreparedRequest {
             rpc: Rpc::Range,
             kind: RequestKind::Read,
-            message: framed(&request),
+            message: encode_frame(&request),
             keys_expected: 1,
         }
     }
@@ -185,7 +191,7 @@ impl RequestSequence {
     fn prefix_range(&mut self, limit: u32, serializable: bool) -> PreparedRequest {
         let number = self.key_number();
         let first = key(number);
-        let prefix = first.slice(..first.len() - PREFIX_DIGITS_CUT);
+        let prefix = first.slice(..first.len() - DIGITS_AFTER_PREFIX);
         let mut end = prefix.to_vec();
         *end.last_mut().expect("a prefix is not empty") += 1;
         let request = RangeRequest {
@@ -198,8 +204,13 @@ impl RequestSequence {
         let start = number - number % KEYS_PER_PREFIX;
         let stored = KEYS_PER_PREFIX.min(self.workload.keys - start);
         let expected = if limit == 0 { stored } else { stored.min(u64::from(limit)) };
-        let keys_expected = usize::try_from(expected).expect("at most 100");
-        PreparedRequest { rpc: Rpc::Range, kind: RequestKind::Read, message: framed(&request), keys_expected }
+        let keys_expected = usize::try_from(expected).expect("a prefix covers at most 100 keys");
+        PreparedRequest {
+            rpc: Rpc::Range,
+            kind: RequestKind::Read,
+            message: encode_frame(&request),
+            keys_expected,
+        }
     }
 
     fn fill(&mut self) -> PreparedRequest {
@@ -215,7 +226,7 @@ impl RequestSequence {
         PreparedRequest {
             rpc: Rpc::Txn,
             kind: RequestKind::Write,
-            message: framed(&request),
+            message: encode_frame(&request),
             keys_expected: 0,
         }
     }

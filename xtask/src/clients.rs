@@ -221,7 +221,7 @@ pub fn debian(job: &mut Job, scratch: &Path, package: &str, name: &str) -> anyho
     let packages = apt.join("packages");
     let _ = std::fs::remove_dir_all(&packages);
     std::fs::create_dir_all(&packages)?;
-    let options = private_lists(&apt)?;
+    let options = private_apt_options(&apt)?;
     job.run(Command::new("apt-get").args(&options).args(["-q", "update"]))?;
     job.run(Command::new("apt-get").current_dir(&packages).args(&options).args(["-q", "download", package]))?;
     let package = std::fs::read_dir(&packages)?
@@ -238,12 +238,12 @@ fn find(dir: &Path, name: &str) -> Option<PathBuf> {
     let entries = std::fs::read_dir(dir).ok()?.filter_map(Result::ok);
     let (subdirs, files): (Vec<PathBuf>, Vec<PathBuf>) =
         entries.map(|entry| entry.path()).partition(|path| path.is_dir());
-    let matched = files.into_iter().find(|path| path.file_name().is_some_and(|matched| matched == name));
+    let matched = files.into_iter().find(|path| path.file_name().is_some_and(|file_name| file_name == name));
     matched.or_else(|| subdirs.iter().find_map(|subdir| find(subdir, name)))
 }
 
 /// Returns options that keep apt's lists and caches in `dir`, because the host's own may be missing or stale.
-fn private_lists(dir: &Path) -> anyhow::Result<Vec<String>> {
+fn private_apt_options(dir: &Path) -> anyhow::Result<Vec<String>> {
     let mut options = Vec::new();
     for (option, name, part) in
         [("Dir::State::lists", "lists", "partial"), ("Dir::Cache", "cache", "archives/partial")]
@@ -418,7 +418,7 @@ fn kubernetes(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Builds a program from the module in `interop/etcd`.
-fn with_newest_etcd(job: &mut Job, scratch: &Path, name: &str, package: &str) -> anyhow::Result<PathBuf> {
+fn build_in_etcd_module(job: &mut Job, scratch: &Path, name: &str, package: &str) -> anyhow::Result<PathBuf> {
     // Share the directory with `interop/go`, so that common dependencies are built once.
     let dir = scratch.join("go");
     let program = dir.join(name);
@@ -427,12 +427,12 @@ fn with_newest_etcd(job: &mut Job, scratch: &Path, name: &str, package: &str) ->
 }
 
 fn compare(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
-    with_newest_etcd(job, scratch, "compare", ".")
+    build_in_etcd_module(job, scratch, "compare", ".")
 }
 
 /// Builds the etcd version whose API Quorate implements.
 fn newest_etcd(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
-    with_newest_etcd(job, scratch, "newest-etcd", "go.etcd.io/etcd/server/v3")
+    build_in_etcd_module(job, scratch, "newest-etcd", "go.etcd.io/etcd/server/v3")
 }
 
 /// Installs PyPI's `aetcd` in its own environment, because it needs a different protobuf version than

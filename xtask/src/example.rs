@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::Context as _;
 
 use crate::command::{Job, cargo, root, target};
-use crate::steps::Outcome;
+use crate::steps::StepOutcome;
 
 /// The parts of `examples/counter`, and where each is copied to.
 const COPIED: [(&str, &str); 3] = [
@@ -26,7 +26,7 @@ const ADDED: [(&str, &str, &str); 2] = [
     ),
 ];
 
-pub fn add_counters(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn add_counters(job: &mut Job) -> anyhow::Result<StepOutcome> {
     let dir = target().join("example");
     let copy = dir.join("workspace");
     if copy.exists() {
@@ -49,5 +49,5 @@ pub fn add_counters(job: &mut Job) -> anyhow::Result<Outcome> {
     }
     let mut run = cargo(&["run", "-pquorate", "--example=counter"]);
     job.run(run.current_dir(&copy).env("CARGO_TARGET_DIR", &dir))?;
-    Ok(Outcome::Passed(job.tail(1)))
+    Ok(StepOutcome::Passed(job.tail(1)))
 }

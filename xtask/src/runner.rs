@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 
 use crate::command::{self, Job, cpu_time};
-use crate::steps::{self, Outcome, ServerBuild, Step};
+use crate::steps::{self, ServerBuild, Step, StepOutcome};
 
 /// The number of log lines that are printed when a step fails.
 const FAILURE_LOG_LINES: usize = 60;
@@ -83,12 +83,12 @@ fn run_steps(steps: &[&Step], slow_build: ServerBuild, cases: &[&str]) -> anyhow
         let outcome = (step.run)(&mut job);
         let time = format_time(step_start.elapsed(), cpu_start);
         match outcome {
-            Ok(Outcome::Passed(summary)) => {
+            Ok(StepOutcome::Passed(summary)) => {
                 passed += 1;
                 job.remove_temp_dir();
                 println!("    passed   {time}  {summary}");
             }
-            Ok(Outcome::Skipped(reason)) => {
+            Ok(StepOutcome::Skipped(reason)) => {
                 skipped += 1;
                 println!("    skipped  {reason}");
             }

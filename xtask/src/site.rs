@@ -11,7 +11,7 @@ use std::process::Command;
 use anyhow::ensure;
 
 use crate::command::{Job, files_below, root, target, write_file};
-use crate::steps::Outcome;
+use crate::steps::StepOutcome;
 use crate::tools::{LYCHEE, MDBOOK};
 
 /// The subdirectories of `docs` whose pages are added to the table of contents automatically.
@@ -65,7 +65,7 @@ fn link_resolves(page: &Path, link: &str) -> bool {
     file.exists() && (part.is_empty() || fs::read_to_string(file).is_ok_and(has_part))
 }
 
-pub fn links(_: &mut Job) -> anyhow::Result<Outcome> {
+pub fn check_links(_: &mut Job) -> anyhow::Result<StepOutcome> {
     let (mut count, mut broken) = (0, String::new());
     for page in sources()?.iter().filter(|path| is_page(path)) {
         for link in local_links(&fs::read_to_string(page)?) {
@@ -76,7 +76,7 @@ pub fn links(_: &mut Job) -> anyhow::Result<Outcome> {
         }
     }
     ensure!(broken.is_empty(), "no such file or heading:{broken}");
-    Ok(Outcome::Passed(format!("{count} links")))
+    Ok(StepOutcome::Passed(format!("{count} links")))
 }
 
 /// Copies a file to its location in the site, and rewrites its links accordingly.
@@ -98,7 +98,7 @@ fn stage(file: &Path, source: &Path) -> anyhow::Result<()> {
     )
 }
 
-pub fn site(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn site(job: &mut Job) -> anyhow::Result<StepOutcome> {
     let (book, site) = (target().join("xtask/site.tmp"), target().join("site"));
     let source = book.join("src");
     sources()?.iter().try_for_each(|file| stage(file, &source))?;
@@ -125,7 +125,7 @@ pub fn site(job: &mut Job) -> anyhow::Result<Outcome> {
     let options =
         ["--offline", "--no-progress", "--include-fragments", "--index-files=index.html", "--root-dir"];
     job.run(Command::new(lychee).args(options).arg(&site).arg(site.join("**/*.html")))?;
-    Ok(Outcome::Passed(site.join("index.html").display().to_string()))
+    Ok(StepOutcome::Passed(site.join("index.html").display().to_string()))
 }
 
 #[cfg(test)]

@@ -72,10 +72,11 @@ enum BenchCall {
     Close,
 }
 
+/// A registered executor, with the processes that it has been assigned and has not closed yet.
 struct BenchExecutor {
     caller: SignedClient,
     /// The executor type of the processes that it submits.
-    kind: String,
+    executor_type: String,
     running: Vec<AssignedProcess>,
 }
 
@@ -90,7 +91,7 @@ impl BenchExecutor {
             match call {
                 BenchCall::Submit => {
                     // Make each request unique, so that the signatures differ too.
-                    let mut spec = spec(&self.kind);
+                    let mut spec = spec(&self.executor_type);
                     spec["args"][0] = time.to_string().into();
                     self.caller.send("submitfuncspecmsg", json!({ "spec": spec })).await?
                 }
@@ -110,6 +111,7 @@ impl BenchExecutor {
     }
 }
 
+/// A running benchmark: the servers, and the counts of what has been created on them.
 struct ColoniesBench {
     servers: ColoniesServers,
     /// The key that owns the servers and the colony.
@@ -123,13 +125,13 @@ pub fn run(options: &ColoniesBenchOptions) -> anyhow::Result<()> {
     let dir = options.dir.join(format!("colonies-{}", std::process::id()));
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         if let (Some(peer), Some(postgres)) = (&options.peer, &options.postgres) {
-            return compare(options, peer, postgres, &dir).await;
+            return compare_with_original(options, peer, postgres, &dir).await;
         }
         let mut bench = ColoniesBench::start(&options.quorate, &dir, None).await?;
-        bench.round(options).await?;
+        bench.run_round(options).await?;
         if options.fill > 0 {
             bench.fill(options.fill).await?;
-            bench.round(options).await?;
+            bench.run_round(options).await?;
         }
         anyhow::Ok(())
     })?;
@@ -137,7 +139,7 @@ pub fn run(options: &ColoniesBenchOptions) -> anyhow::Result<()> {
 }
 
 /// Runs both servers alternately, each time with fresh data.
-async fn compare(
+async fn compare_with_original(
     options: &ColoniesBenchOptions,
     peer: &Path,
     postgres: &Path,
@@ -179,10 +181,10 @@ impl ColoniesBench {
     }
 
     async fn owner(&self) -> anyhow::Result<SignedClient> {
-        self.servers.caller(0, self.owner.clone()).await
+        self.servers.connect(0, self.owner.clone()).await
     }
 
-    async fn executor(&mut self, kind: &str) -> anyhow::Result<BenchExecutor> {
+    async fn register_executor(&mut self, kind: &str) -> anyhow::Result<BenchExecutor> {
         let (key, name, mut owner) =
             (PrivateKey::generate()?, format!("e{}", self.executors), self.owner().await?);
         self.executors += 1;
@@ -192,13 +194,13 @@ impl ColoniesBench {
         owner.send("addexecutormsg", json!({ "executor": registration })).await?;
         owner.send("approveexecutormsg", registration).await?;
         Ok(BenchExecutor {
-            caller: self.servers.caller(self.executors, key).await?,
-            kind: kind.to_owned(),
+            caller: self.servers.connect(self.executors, key).await?,
+            executor_type: kind.to_owned(),
             running: Vec::new(),
         })
     }
 
-    async fn round(&mut self, options: &ColoniesBenchOptions) -> anyhow::Result<()> {
+    async fn run_round(&mut self, options: &ColoniesBenchOptions) -> anyhow::Result<()> {
         println!("{TABLE_HEADER}");
         for &count in &options.executors {
             self.measure_throughput(count.into(), options.processes, "").await?;
@@ -230,15 +232,17 @@ impl ColoniesBench {
         processes: u32,
         label: &str,
     ) -> anyhow::Result<Vec<f64>> {
-        let (each, mut costs) = (processes.div_ceil(count).min(PROCESSES_PER_EXECUTOR_MAX), Vec::new());
+        let (calls_per_executor, mut costs) =
+            (processes.div_ceil(count).min(PROCESSES_PER_EXECUTOR_MAX), Vec::new());
         let mut executors = Vec::new();
         for _ in 0..count {
-            executors.push(self.executor(WORKER).await?);
+            executors.push(self.register_executor(WORKER).await?);
         }
-        let (calls, mut row) = (count * each, format!("| {count}{label} |"));
+        let (calls, mut row) = (count * calls_per_executor, format!("| {count}{label} |"));
         for call in [BenchCall::Submit, BenchCall::Assign, BenchCall::Close] {
             let (cpu, start) = (self.servers.cpu_time()?, Instant::now());
-            let tasks: JoinSet<_> = executors.into_iter().map(|executor| executor.call(call, each)).collect();
+            let tasks: JoinSet<_> =
+                executors.into_iter().map(|executor| executor.call(call, calls_per_executor)).collect();
             executors = tasks.join_all().await.into_iter().collect::<Result<_, _>>()?;
             let rate = f64::from(calls) / start.elapsed().as_secs_f64();
             let cost = self.servers.cpu_time()?.saturating_sub(cpu).as_secs_f64() * 1e6 / f64::from(calls);
@@ -257,9 +261,9 @@ impl ColoniesBench {
             anyhow::Ok((executor.call(BenchCall::Assign, 1).await?, Instant::now()))
         };
         for _ in 0..count {
-            waiting.spawn(wait(self.executor(&kind).await?));
+            waiting.spawn(wait(self.register_executor(&kind).await?));
         }
-        let (mut submitter, mut latencies) = (self.executor(&kind).await?, Latencies::default());
+        let (mut submitter, mut latencies) = (self.register_executor(&kind).await?, Latencies::default());
         for _ in 0..processes {
             // Give the executor that was woken last time to start waiting again.
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;

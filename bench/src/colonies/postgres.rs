@@ -12,7 +12,7 @@ use crate::usage;
 
 /// Options for `unshare`. PostgreSQL refuses to run as root, and all its processes must be killed together.
 const UNSHARE_OPTIONS: [&str; 5] = ["--user", "--map-user=1000", "--map-group=1000", "--pid", "--kill-child"];
-const START_MAX: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Postgres {
     pub port: String,
@@ -20,38 +20,38 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    pub fn start(programs: &Path, dir: &Path) -> anyhow::Result<Self> {
+    pub fn start(bin_dir: &Path, dir: &Path) -> anyhow::Result<Self> {
         let program = |name| {
             let mut command = Command::new("unshare");
-            command.args(UNSHARE_OPTIONS).arg(programs.join(name)).arg("-D").arg(dir);
+            command.args(UNSHARE_OPTIONS).arg(bin_dir.join(name)).arg("-D").arg(dir);
             command
         };
         run_checked(program("initdb").args(["-U", "postgres", "-A", "trust", "-E", "UTF8"]))?;
         let port = free_addresses(1)?[0].rsplit(':').next().unwrap_or_default().to_owned();
         let log = std::fs::File::create(dir.join("log"))?;
         let options = ["-p", &port, "-k", "", "-c", "dynamic_shared_memory_type=mmap"];
-        let this = Self { child: program("postgres").args(options).stderr(log).spawn()?, port };
+        let postgres = Self { child: program("postgres").args(options).stderr(log).spawn()?, port };
         let started = Instant::now();
-        while run_checked(Command::new(programs.join("pg_isready")).args([
+        while run_checked(Command::new(bin_dir.join("pg_isready")).args([
             "-h",
             "localhost",
             "-p",
-            &this.port,
+            &postgres.port,
         ]))
         .is_err()
         {
             ensure!(
-                started.elapsed() < START_MAX,
+                started.elapsed() < START_TIMEOUT,
                 "PostgreSQL did not start; its log is in {}",
                 dir.display()
             );
             std::thread::sleep(Duration::from_millis(50));
         }
-        Ok(this)
+        Ok(postgres)
     }
 
     pub fn cpu_time(&self) -> anyhow::Result<Duration> {
-        usage::family_cpu_time(self.child.id())
+        usage::process_tree_cpu_time(self.child.id())
     }
 }
 

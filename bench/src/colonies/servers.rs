@@ -22,7 +22,7 @@ use crate::usage;
 
 const SERVERS: usize = 3;
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
-const START_MAX: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 const COLONIES_ENVIRONMENT: [(&str, &str); 6] = [
     ("TZ", "UTC"),
     ("COLONIES_TLS", "false"),
@@ -32,6 +32,7 @@ const COLONIES_ENVIRONMENT: [(&str, &str); 6] = [
     ("COLONIES_DB_PASSWORD", "unused"),
 ];
 
+/// Three running Colonies servers, and their database if they are the original implementation.
 pub struct ColoniesServers {
     children: Vec<Child>,
     data: PathBuf,
@@ -97,10 +98,10 @@ impl ColoniesServers {
                 .children
                 .push(command.spawn().with_context(|| format!("cannot start {}", program.display()))?);
         }
-        let deadline = Instant::now() + START_MAX;
+        let deadline = Instant::now() + START_TIMEOUT;
         for index in 0..SERVERS {
             let probe =
-                async || servers.caller(index, owner.clone()).await?.send("getcoloniesmsg", json!({})).await;
+                async || servers.connect(index, owner.clone()).await?.send("getcoloniesmsg", json!({})).await;
             while let Err(error) = probe().await {
                 ensure!(Instant::now() < deadline, "{error}; the logs are in {}", dir.display());
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -110,7 +111,7 @@ impl ColoniesServers {
     }
 
     /// Opens a connection to the server selected round-robin by `number`.
-    pub async fn caller(&self, number: usize, key: PrivateKey) -> anyhow::Result<SignedClient> {
+    pub async fn connect(&self, number: usize, key: PrivateKey) -> anyhow::Result<SignedClient> {
         let stream = TcpStream::connect(&self.apis[number % SERVERS])
             .await
             .context("cannot connect (check ulimit -n)")?;

@@ -38,6 +38,7 @@ const QUOTA_BYTES: u64 = 8 << 30;
 pub struct BenchScale {
     pub keys: u64,
     pub rounds: u64,
+    /// The duration of one measurement.
     pub point: Duration,
     pub warm_up: Duration,
 }
@@ -55,7 +56,7 @@ impl BenchScale {
 
 /// The binaries to compare.
 #[derive(Debug)]
-pub struct ComparedPrograms {
+pub struct ComparedBinaries {
     pub quorate: PathBuf,
     pub etcds: Vec<PathBuf>,
     /// Other builds of Quorate.
@@ -64,7 +65,7 @@ pub struct ComparedPrograms {
 
 /// Runs all rounds, storing data under `dir`.
 pub fn compare(
-    programs: ComparedPrograms,
+    programs: ComparedBinaries,
     dir: &Path,
     scale: BenchScale,
     parts: &[BenchPart],
@@ -79,7 +80,7 @@ pub fn compare(
     let others = programs.etcds.into_iter().map(etcd).chain(programs.bases.into_iter().map(quorate_system));
     let systems: Vec<SystemUnderTest> =
         std::iter::once(quorate_system(programs.quorate)).chain(others).collect();
-    let mut names = systems.iter().map(name).collect::<anyhow::Result<Vec<_>>>()?;
+    let mut names = systems.iter().map(display_name).collect::<anyhow::Result<Vec<_>>>()?;
     let mut rounds = Vec::new();
     for round in 0..scale.rounds {
         let mut results: Vec<RoundResults> = systems.iter().map(|_| RoundResults::default()).collect();
@@ -96,7 +97,7 @@ pub fn compare(
 }
 
 /// Returns the display name of a system: the version for etcd, and the file name for a Quorate build.
-fn name(system: &SystemUnderTest) -> anyhow::Result<String> {
+fn display_name(system: &SystemUnderTest) -> anyhow::Result<String> {
     if system.name != "etcd" {
         return Ok(system.program.file_name().unwrap_or_default().to_string_lossy().into_owned());
     }
@@ -118,14 +119,14 @@ pub fn fill(cluster: &BenchCluster, keys: u64, value_size_bytes: usize, seed: u6
         threads: 1,
         pace: Pace::Closed,
         warm_up: Duration::ZERO,
-        until: RunLength::Requests(keys.div_ceil(FILL_BATCH)),
+        length: RunLength::Requests(keys.div_ceil(FILL_BATCH)),
     };
     let (outcome, ..) = load::run(&load, &cluster.endpoints()?, &workload, || ())?;
-    check(&outcome).context("cannot fill the store")
+    ensure_successful(&outcome).context("cannot fill the store")
 }
 
 /// Fails if the run had errors, unfinished requests, or no responses at all.
-pub fn check(outcome: &LoadResult) -> anyhow::Result<()> {
+pub fn ensure_successful(outcome: &LoadResult) -> anyhow::Result<()> {
     let first = outcome.first_error.as_deref().unwrap_or("no response within 10 s");
     let (errors, unfinished) = (outcome.errors, outcome.unfinished);
     anyhow::ensure!(

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use super::report::{BetterDirection, RoundResults};
-use super::{BenchScale, VALUE_SIZE_BYTES, check, fill};
+use super::{BenchScale, VALUE_SIZE_BYTES, ensure_successful, fill};
 use crate::cluster::{BenchCluster, StopMethod, SystemUnderTest};
 use crate::load::{self, LoadResult, LoadSpec, Pace, RunLength};
 use crate::workload::{KeyOrder, Operation, RequestKind, Workload};
@@ -69,17 +69,17 @@ pub(super) fn measure(
             fill(&system_run.cluster, scale.keys, VALUE_SIZE_BYTES, seed)?;
             std::thread::sleep(SETTLE);
         }
-        system_run.part(part).with_context(|| format!("{part:?}"))?;
+        system_run.measure_part(part).with_context(|| format!("{part:?}"))?;
     }
     Ok(system_run.results)
 }
 
 impl SystemRun {
-    fn part(&mut self, part: BenchPart) -> anyhow::Result<()> {
+    fn measure_part(&mut self, part: BenchPart) -> anyhow::Result<()> {
         let all = self.cluster.endpoints()?;
         let get = |serializable| Operation::Get { serializable };
         match part {
-            BenchPart::Idle => self.idle()?,
+            BenchPart::Idle => self.measure_idle()?,
             BenchPart::Footprint => {
                 let (footprint, keys) = (self.cluster.footprint()?, self.scale.keys);
                 self.record_cost(
@@ -94,29 +94,33 @@ impl SystemRun {
                 );
             }
             BenchPart::Puts => {
-                for load in
-                    [self.closed(1), self.open(500.0), self.open(2000.0), self.closed(64), self.closed(640)]
-                {
+                for load in [
+                    self.closed_loop(1),
+                    self.open_loop(500.0),
+                    self.open_loop(2000.0),
+                    self.closed_loop(64),
+                    self.closed_loop(640),
+                ] {
                     self.measure_load("put", Operation::Put, &load, &all)?;
                 }
             }
             BenchPart::Gets => {
-                self.measure_load("serializable get", get(true), &self.closed(640), &all)?;
-                for load in [self.closed(1), self.closed(640)] {
+                self.measure_load("serializable get", get(true), &self.closed_loop(640), &all)?;
+                for load in [self.closed_loop(1), self.closed_loop(640)] {
                     self.measure_load("linearizable get on the leader", get(false), &load, &all[..1])?;
                     self.measure_load("linearizable get on a follower", get(false), &load, &all[1..2])?;
                 }
             }
             BenchPart::Ranges => {
                 let range = Operation::PrefixRange { limit: 100, serializable: false };
-                self.measure_load("range of 100 keys", range, &self.closed(64), &all)?;
+                self.measure_load("range of 100 keys", range, &self.closed_loop(64), &all)?;
                 let mixed = Operation::Mixed { read_percent: 80, serializable: false };
-                self.measure_load("80 % get, 20 % put", mixed, &self.closed(64), &all)?;
+                self.measure_load("80 % get, 20 % put", mixed, &self.closed_loop(64), &all)?;
             }
             BenchPart::Count => {
                 let name = "limit 1 with the count, during puts";
                 self.during_puts(100.0, &all, |system_run| {
-                    system_run.measure_load(name, Operation::Count, &system_run.closed(16), &all)
+                    system_run.measure_load(name, Operation::Count, &system_run.closed_loop(16), &all)
                 })?;
             }
             BenchPart::KeepAlives => {
@@ -125,16 +129,16 @@ impl SystemRun {
                 self.record_cost("keep-alive: server CPU".to_owned(), "us", micros_each(cpu, responses));
             }
             BenchPart::Watches => {
-                [1000, 10_000].into_iter().try_for_each(|watchers| self.fan_out(watchers, &all))?
+                [1000, 10_000].into_iter().try_for_each(|watchers| self.measure_fan_out(watchers, &all))?
             }
             BenchPart::SystemCalls => {
                 for clients in [1, 640] {
-                    self.system_calls("put", Operation::Put, clients, &all)?;
-                    self.system_calls("linearizable get", get(false), clients, &all)?;
+                    self.measure_system_calls("put", Operation::Put, clients, &all)?;
+                    self.measure_system_calls("linearizable get", get(false), clients, &all)?;
                 }
             }
-            BenchPart::Restarts => self.restarts()?,
-            BenchPart::Steady => self.steady()?,
+            BenchPart::Restarts => self.measure_restarts()?,
+            BenchPart::Steady => self.measure_steady_puts()?,
         }
         Ok(())
     }
@@ -152,7 +156,7 @@ impl SystemRun {
         Workload::new(operation, KeyOrder::Random, self.scale.keys, VALUE_SIZE_BYTES, self.seed)
     }
 
-    fn closed(&self, clients: usize) -> LoadSpec {
+    fn closed_loop(&self, clients: usize) -> LoadSpec {
         let (warm_up, until) = (self.scale.warm_up, RunLength::Elapsed(self.scale.point));
         LoadSpec {
             clients,
@@ -160,16 +164,16 @@ impl SystemRun {
             threads: 1,
             pace: Pace::Closed,
             warm_up,
-            until,
+            length: until,
         }
     }
 
-    fn open(&self, requests_per_second: f64) -> LoadSpec {
-        LoadSpec { pace: Pace::Open { requests_per_second }, ..self.closed(OPEN_CLIENTS) }
+    fn open_loop(&self, requests_per_second: f64) -> LoadSpec {
+        LoadSpec { pace: Pace::Open { requests_per_second }, ..self.closed_loop(OPEN_CLIENTS) }
     }
 
-    /// Runs `work` while puts are scheduled at `rate`, repeating the measurement interval until it finishes.
-    /// Returns the result of the puts.
+    /// Runs `work` while puts are scheduled at `puts_per_second`, repeating the measurement interval until it
+    /// finishes. Returns the result of the puts.
     pub fn during_puts(
         &mut self,
         puts_per_second: f64,
@@ -177,7 +181,7 @@ impl SystemRun {
         work: impl FnOnce(&mut Self) -> anyhow::Result<()> + Send,
     ) -> anyhow::Result<LoadResult> {
         let (mut load, workload) =
-            (LoadSpec { connections: 6, ..self.open(puts_per_second) }, self.workload(Operation::Put));
+            (LoadSpec { connections: 6, ..self.open_loop(puts_per_second) }, self.workload(Operation::Put));
         let (begin, started) = std::sync::mpsc::channel();
         std::thread::scope(move |scope| {
             let worker = scope.spawn(move || started.recv().map_or(Ok(()), |()| work(self)));
@@ -187,17 +191,18 @@ impl SystemRun {
                 load.warm_up = Duration::ZERO;
             }
             worker.join().map_err(|_| anyhow::anyhow!("a thread panicked"))??;
-            check(&outcome).map(|()| outcome)
+            ensure_successful(&outcome).map(|()| outcome)
         })
     }
 
-    fn idle(&mut self) -> anyhow::Result<()> {
+    fn measure_idle(&mut self) -> anyhow::Result<()> {
         // Wait this long for startup work to finish, and measure this long to include the slower timers.
         const OBSERVATION_TIME: Duration = Duration::from_secs(4);
         std::thread::sleep(OBSERVATION_TIME);
-        let before = self.cluster.counts()?.running;
+        let before = self.cluster.kernel_counters()?.running;
         std::thread::sleep(OBSERVATION_TIME);
-        let idle = self.cluster.counts()?.running.saturating_sub(before).div_duration_f64(OBSERVATION_TIME);
+        let idle =
+            self.cluster.kernel_counters()?.running.saturating_sub(before).div_duration_f64(OBSERVATION_TIME);
         self.record_cost("idle: server CPU".to_owned(), "ms/s", idle * 1e3);
         self.record_cost(
             "empty: disk".to_owned(),
@@ -216,10 +221,15 @@ impl SystemRun {
         endpoints: &[String],
     ) -> anyhow::Result<()> {
         let cluster = &self.cluster;
-        let probe =
-            || anyhow::Ok((cluster.cpu_time()?, cluster.counts()?, usage::cpu_time(std::process::id())?));
+        let probe = || {
+            anyhow::Ok((
+                cluster.cpu_time()?,
+                cluster.kernel_counters()?,
+                usage::cpu_time(std::process::id())?,
+            ))
+        };
         let (outcome, before, after) = load::run(load, endpoints, &self.workload(operation), probe)?;
-        check(&outcome).with_context(|| load_label(name, load))?;
+        ensure_successful(&outcome).with_context(|| load_label(name, load))?;
         let metric = |suffix: &str| format!("{}: {suffix}", load_label(name, load));
         // In an open loop the throughput is just the scheduled rate, so it is not reported.
         if load.pace == Pace::Closed {
@@ -247,18 +257,18 @@ impl SystemRun {
     }
 
     /// Counts system calls in a separate run, because tracing makes each call more expensive.
-    fn system_calls(
+    fn measure_system_calls(
         &mut self,
         name: &str,
         operation: Operation,
         clients: usize,
         endpoints: &[String],
     ) -> anyhow::Result<()> {
-        let load = LoadSpec { warm_up: Duration::ZERO, ..self.closed(clients) };
+        let load = LoadSpec { warm_up: Duration::ZERO, ..self.closed_loop(clients) };
         let run = || load::run(&load, endpoints, &self.workload(operation), || ());
-        let (calls, ran) = usage::system_calls(self.cluster.pids(), run)?;
+        let (calls, ran) = usage::count_system_calls(self.cluster.pids(), run)?;
         let outcome = ran?.0;
-        check(&outcome)?;
+        ensure_successful(&outcome)?;
         self.record_cost(
             format!("{}: system calls", load_label(name, &load)),
             "",
@@ -267,13 +277,13 @@ impl SystemRun {
         Ok(())
     }
 
-    fn fan_out(&mut self, watchers: usize, endpoints: &[String]) -> anyhow::Result<()> {
+    fn measure_fan_out(&mut self, watchers: usize, endpoints: &[String]) -> anyhow::Result<()> {
         /// The event rate, low enough that the client is not the bottleneck.
         const EVENTS_PER_SECOND: f64 = 30_000.0;
         let metric = |suffix: &str| format!("{watchers} watchers of one key: {suffix}");
         let pause = Duration::from_secs_f64(watchers as f64 / EVENTS_PER_SECOND);
         let workload = Workload::new(Operation::Put, KeyOrder::Random, 1, VALUE_SIZE_BYTES, self.seed);
-        let (each, probe) = (watchers.div_ceil(endpoints.len()), || self.cluster.counts());
+        let (each, probe) = (watchers.div_ceil(endpoints.len()), || self.cluster.kernel_counters());
         let result = fanout::run(endpoints, each, &workload, (self.scale.point, pause), probe)?;
         let cpu = result.after?.running.saturating_sub(result.before?.running);
         self.record_cost(metric("server CPU"), "us", micros_each(cpu, result.events));
@@ -281,13 +291,17 @@ impl SystemRun {
         Ok(())
     }
 
-    fn restarts(&mut self) -> anyhow::Result<()> {
-        for (end, how) in [(StopMethod::Kill, "kill -9"), (StopMethod::Stop, "a clean stop")] {
+    fn measure_restarts(&mut self) -> anyhow::Result<()> {
+        for (stop_method, stop_label) in [(StopMethod::Kill, "kill -9"), (StopMethod::Stop, "a clean stop")] {
             let follower = self.cluster.endpoints()?.pop().context("the cluster has no members")?;
-            let one_restart = self.cluster.restart_one(&follower, end)?;
-            self.record_cost(format!("follower serves after {how}"), "ms", one_restart.as_secs_f64() * 1e3);
-            let all = self.cluster.restart_all(end)?;
-            self.record_cost(format!("all members serve after {how}"), "ms", all.as_secs_f64() * 1e3);
+            let one_restart = self.cluster.restart_one(&follower, stop_method)?;
+            self.record_cost(
+                format!("follower serves after {stop_label}"),
+                "ms",
+                one_restart.as_secs_f64() * 1e3,
+            );
+            let all = self.cluster.restart_all(stop_method)?;
+            self.record_cost(format!("all members serve after {stop_label}"), "ms", all.as_secs_f64() * 1e3);
         }
         Ok(())
     }

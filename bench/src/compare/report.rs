@@ -42,6 +42,7 @@ pub enum BetterDirection {
 /// One row of the table.
 #[derive(Clone, Debug, Serialize)]
 pub struct ReportRow {
+    /// The name of the metric.
     pub what: String,
     pub unit: &'static str,
     pub better: BetterDirection,
@@ -52,9 +53,11 @@ pub struct ReportRow {
     pub ratio: f64,
     pub ratio_min: f64,
     pub ratio_max: f64,
+    /// The target for `ratio`, if the metric has one.
     pub aim: Option<f64>,
 }
 
+/// The results of a comparison, with one row for each metric.
 #[derive(Debug, Serialize)]
 pub struct ComparisonReport {
     pub extent: BenchScale,
@@ -128,7 +131,8 @@ impl ComparisonReport {
         for ReportRow { what, unit, quorate, others, ratio, ratio_min, ratio_max, aim, .. } in &self.lines {
             let aim = aim.map_or_else(String::new, |aim| aim.to_string());
             let results = std::iter::once(quorate).chain(others);
-            let results: String = results.map(|value| format!(" {value:.0$} |", digits(*value))).collect();
+            let results: String =
+                results.map(|value| format!(" {value:.0$} |", decimal_places(*value))).collect();
             text += &format!(
                 "| {what} | {unit} |{results} {ratio:.2} | {ratio_min:.2} to {ratio_max:.2} | {aim} |\n"
             );
@@ -167,7 +171,7 @@ impl ComparisonReport {
     }
 }
 
-fn digits(value: f64) -> usize {
+fn decimal_places(value: f64) -> usize {
     if value < 10.0 {
         2
     } else if value < 100.0 {

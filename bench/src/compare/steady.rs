@@ -7,7 +7,7 @@ use prost::Message as _;
 use quorate_etcd3_wire::etcdserverpb as pb;
 
 use super::parts::SystemRun;
-use crate::client::{Rpc, framed};
+use crate::client::{Rpc, encode_frame};
 use crate::cluster::{StopMethod, with_connection};
 use crate::workload::{RequestKind, key};
 
@@ -17,22 +17,22 @@ const LISTED_KEYS: u64 = 100_000;
 const BUSY_FOR: Duration = Duration::from_millis(250);
 
 impl SystemRun {
-    pub(super) fn steady(&mut self) -> anyhow::Result<()> {
+    pub(super) fn measure_steady_puts(&mut self) -> anyhow::Result<()> {
         let all = self.cluster.endpoints()?;
-        let (written, leader, last) = (&all[..2], &all[0], &all[2]);
-        self.measure_during("", written, |_| Ok(()))?;
-        self.measure_during(" while another program is busy", written, |_| {
+        let (put_endpoints, leader, last) = (&all[..2], &all[0], &all[2]);
+        self.measure_during("", put_endpoints, |_| Ok(()))?;
+        self.measure_during(" while another program is busy", put_endpoints, |_| {
             keep_busy();
             Ok(())
         })?;
-        self.measure_during(" while keys are listed", written, |_| list(leader))?;
-        self.measure_during(" while keys are compacted", written, |_| compact(leader))?;
-        self.measure_during(" while keys are saved", written, |_| save(leader))?;
-        self.measure_during(" while a member restarts", written, |system_run| {
+        self.measure_during(" while keys are listed", put_endpoints, |_| list_keys(leader))?;
+        self.measure_during(" while keys are compacted", put_endpoints, |_| compact(leader))?;
+        self.measure_during(" while keys are saved", put_endpoints, |_| save_snapshot(leader))?;
+        self.measure_during(" while a member restarts", put_endpoints, |system_run| {
             system_run.cluster.restart_one(last, StopMethod::Kill).map(drop)
         })?;
         let learner = self.cluster.add_learner(leader)?;
-        self.measure_during(" while a member joins", written, |system_run| {
+        self.measure_during(" while a member joins", put_endpoints, |system_run| {
             system_run.cluster.catch_up(learner, leader)
         })
     }
@@ -74,23 +74,24 @@ fn keep_busy() {
     });
 }
 
-fn list(endpoint: &str) -> anyhow::Result<()> {
+fn list_keys(endpoint: &str) -> anyhow::Result<()> {
     let request = pb::RangeRequest { key: key(0), range_end: key(LISTED_KEYS), ..Default::default() };
     with_connection(endpoint, async |connection| {
-        Ok(connection.unary(Rpc::Range, framed(&request)).await.map(drop)?)
+        Ok(connection.unary(Rpc::Range, encode_frame(&request)).await.map(drop)?)
     })
 }
 
 fn compact(endpoint: &str) -> anyhow::Result<()> {
     let request = pb::CompactionRequest { revision: crate::cluster::revision(endpoint)?, physical: true };
     with_connection(endpoint, async |connection| {
-        Ok(connection.unary(Rpc::Compact, framed(&request)).await.map(drop)?)
+        Ok(connection.unary(Rpc::Compact, encode_frame(&request)).await.map(drop)?)
     })
 }
 
-fn save(endpoint: &str) -> anyhow::Result<()> {
+fn save_snapshot(endpoint: &str) -> anyhow::Result<()> {
     with_connection(endpoint, async |connection| {
-        let mut chunks = connection.server_stream(Rpc::Snapshot, framed(&pb::SnapshotRequest {})).await?;
+        let mut chunks =
+            connection.server_stream(Rpc::Snapshot, encode_frame(&pb::SnapshotRequest {})).await?;
         while pb::SnapshotResponse::decode(chunks.next().await?)?.remaining_bytes > 0 {}
         Ok(())
     })

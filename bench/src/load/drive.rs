@@ -213,7 +213,7 @@ mod tests {
     use tokio::task::LocalSet;
 
     use super::*;
-    use crate::client::framed;
+    use crate::client::encode_frame;
     use crate::workload::{KeyOrder, Operation, RequestKind};
 
     /// Runs a server that responds to each put after `delay`, and not at all during `stall`.
@@ -233,12 +233,14 @@ mod tests {
                     tokio::time::sleep_until(stall.1).await;
                 }
                 served.set(served.get() + 1);
-                let mut body =
-                    respond.send_response(Response::new(()), false).expect("send the response headers");
-                body.send_data(framed(&PutResponse::default()), false).expect("send the response body");
+                let mut body = respond
+                    .send_response(Response::new(()), false)
+                    .expect("the response headers can be sent");
+                body.send_data(encode_frame(&PutResponse::default()), false)
+                    .expect("the response body can be sent");
                 let mut trailers = HeaderMap::new();
                 trailers.insert("grpc-status", HeaderValue::from_static("0"));
-                body.send_trailers(trailers).expect("trailers");
+                body.send_trailers(trailers).expect("the trailers can be sent");
             });
         }
     }
@@ -253,7 +255,9 @@ mod tests {
         let served = Rc::new(Cell::new(0));
         tokio::task::spawn_local(serve(server_io, delay, stall, Rc::clone(&served)));
         TestServer {
-            connection: GrpcConnection::over(client_io, "127.0.0.1:1").await.expect("the connection opens"),
+            connection: GrpcConnection::handshake(client_io, "127.0.0.1:1")
+                .await
+                .expect("the connection opens"),
             served,
         }
     }
@@ -282,7 +286,7 @@ mod tests {
             .enable_time()
             .start_paused(true)
             .build()
-            .expect("create a runtime");
+            .expect("the runtime can be created");
         LocalSet::new().block_on(&runtime, test);
     }
 
@@ -313,7 +317,8 @@ mod tests {
             let window = window(start, 10);
             let pacer = due_every(Duration::from_millis(10), window);
             let outcome = drive_clients(&share(1), &[test_server.connection], &puts(), window, &pacer).await;
-            let writes = outcome.latencies.quantiles_of(RequestKind::Write).expect("writes");
+            let writes =
+                outcome.latencies.quantiles_of(RequestKind::Write).expect("write latencies were recorded");
             assert_eq!((writes.count, outcome.errors, outcome.unfinished), (1000, 0, 0));
             assert_eq!(test_server.served.get(), 1000);
             // 100 of the 1,000 requests were scheduled during the stall, so 10 percent were delayed, and 2
@@ -379,11 +384,11 @@ mod tests {
                     response
                         .headers_mut()
                         .insert("grpc-message", HeaderValue::from_static("too many requests"));
-                    respond.send_response(response, true).expect("send the response headers");
+                    respond.send_response(response, true).expect("the response headers can be sent");
                 }
             });
             let mut connection =
-                GrpcConnection::over(client_io, "127.0.0.1:1").await.expect("the connection opens");
+                GrpcConnection::handshake(client_io, "127.0.0.1:1").await.expect("the connection opens");
             let error = connection
                 .unary(crate::client::Rpc::Put, Bytes::new())
                 .await

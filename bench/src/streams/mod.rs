@@ -82,10 +82,13 @@ async fn measure(options: &StreamsBenchOptions) -> anyhow::Result<()> {
         };
         println!(
             "appends, {writers} writers: {}",
-            load(&nodes, RequestKind::Write, writers, time, next).await?
+            run_load(&nodes, RequestKind::Write, writers, time, next).await?
         );
     }
-    println!("latency from an append to its delivery on another node: {}", delay(&nodes, time).await?);
+    println!(
+        "latency from an append to its delivery on another node: {}",
+        measure_delivery_latency(&nodes, time).await?
+    );
     let filled_bytes = options.filled_bytes;
     let next = move |client, iteration, random: &mut _| {
         let stream = iteration * CLIENTS + client;
@@ -94,20 +97,20 @@ async fn measure(options: &StreamsBenchOptions) -> anyhow::Result<()> {
     };
     println!(
         "appends of {events} events: {}",
-        load(&nodes, RequestKind::Write, CLIENTS, Duration::MAX, next).await?
+        run_load(&nodes, RequestKind::Write, CLIENTS, Duration::MAX, next).await?
     );
     println!("with {} events in {streams} streams {}", streams * events, nodes.footprint()?);
-    for (readers, among) in [(1, streams), (CLIENTS, streams.min(1000)), (CLIENTS, streams)] {
+    for (readers, stream_count) in [(1, streams), (CLIENTS, streams.min(1000)), (CLIENTS, streams)] {
         let next = move |_, _, random: &mut SmallRng| {
             Some(requests::read(
-                &format!("filled-{}", random.random_range(0..among)),
+                &format!("filled-{}", random.random_range(0..stream_count)),
                 random.random_range(0..events),
             ))
         };
-        let summary = load(&nodes, RequestKind::Read, readers, time, next).await?;
-        println!("reads of one event of {among} streams, {readers} readers: {summary}");
+        let summary = run_load(&nodes, RequestKind::Read, readers, time, next).await?;
+        println!("reads of one event of {stream_count} streams, {readers} readers: {summary}");
     }
-    println!("catch-up subscription: {:.0} events per second", catch_up(&nodes, time).await?);
+    println!("catch-up subscription: {:.0} events per second", measure_catch_up(&nodes, time).await?);
     println!("after that {}", nodes.footprint()?);
     for count in [1, options.nodes.into()] {
         nodes.kill(count);
@@ -151,7 +154,7 @@ async fn measure_during_large_append(
 }
 
 /// Runs `clients` clients for `time`, or until `next` returns no request for a client and its iteration.
-async fn load(
+async fn run_load(
     nodes: &EventStoreNodes,
     kind: RequestKind,
     clients: u64,
@@ -218,7 +221,7 @@ fn quantiles(samples: &[Duration]) -> anyhow::Result<String> {
     Ok(format!("p50 {:.2} ms, p99 {:.2} ms", percentiles.p50_us / 1000.0, percentiles.p99_us / 1000.0))
 }
 
-async fn delay(nodes: &EventStoreNodes, time: Duration) -> anyhow::Result<String> {
+async fn measure_delivery_latency(nodes: &EventStoreNodes, time: Duration) -> anyhow::Result<String> {
     let (mut writer, mut reader) = (nodes.connect(0).await?, nodes.connect(1).await?);
     let mut events = reader.stream(Rpc::Read, requests::subscribe(AllOption::End(Empty {}))).await?;
     // Skip the subscription confirmation.
@@ -237,7 +240,7 @@ async fn delay(nodes: &EventStoreNodes, time: Duration) -> anyhow::Result<String
 }
 
 /// Returns the events per second that one subscription receives from the start of `$all`.
-async fn catch_up(nodes: &EventStoreNodes, time: Duration) -> anyhow::Result<f64> {
+async fn measure_catch_up(nodes: &EventStoreNodes, time: Duration) -> anyhow::Result<f64> {
     let request = requests::subscribe(AllOption::Start(Empty {}));
     let (started, mut received) = (Instant::now(), 0);
     let mut events = nodes.connect(0).await?.stream(Rpc::Read, request).await?;

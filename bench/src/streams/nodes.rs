@@ -17,6 +17,7 @@ use crate::usage;
 const WAIT_MAX: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(10);
 
+/// A cluster of running `quorate eventstore` processes.
 pub struct EventStoreNodes {
     count: usize,
     program: PathBuf,

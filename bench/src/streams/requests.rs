@@ -13,7 +13,7 @@ use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier, Uuid, uuid};
 use rand::Rng as _;
 use rand::rngs::SmallRng;
 
-use crate::client::framed;
+use crate::client::encode_frame;
 
 fn stream_identifier(stream: &str) -> Option<StreamIdentifier> {
     Some(StreamIdentifier { stream_name: stream.to_owned().into() })
@@ -44,7 +44,7 @@ pub fn append(stream: &str, revisions: Range<u64>, bytes: usize, random: &mut Sm
         })
     });
     let all = std::iter::once(append_req::Content::Options(options)).chain(events);
-    all.map(|content| framed(&AppendReq { content: Some(content) })).collect::<Vec<_>>().concat().into()
+    all.map(|content| encode_frame(&AppendReq { content: Some(content) })).collect::<Vec<_>>().concat().into()
 }
 
 fn read_request(source: StreamOption, count: CountOption) -> Bytes {
@@ -54,7 +54,7 @@ fn read_request(source: StreamOption, count: CountOption) -> Bytes {
         uuid_option: Some(UuidOption { content: Some(uuid_option::Content::Structured(Empty {})) }),
         ..read_req::Options::default()
     };
-    framed(&ReadReq { options: Some(options) })
+    encode_frame(&ReadReq { options: Some(options) })
 }
 
 /// Builds a read of one event.

@@ -154,8 +154,7 @@ impl Member {
         self.process.as_mut().is_some_and(Process::is_running)
     }
 
-    /// Returns the flags that switch this member's URLs, and those of the initial members `initial_members`,
-    /// to `https_flags://`.
+    /// Returns the flags that switch this member's URLs, and those of `initial_members`, to `https://`.
     #[must_use]
     pub fn https_flags(&self, initial_members: &[Self]) -> Vec<String> {
         let (client, peer) = (format!("https://{}", self.client), format!("https://{}", self.peer));
@@ -334,7 +333,7 @@ impl Cluster {
         self.members.iter().map(|member| member.client.as_str()).collect::<Vec<_>>().join(",")
     }
 
-    /// Returns all client addresses as `https_flags://` URLs, separated by commas.
+    /// Returns all client addresses as `https://` URLs, separated by commas.
     #[must_use]
     pub fn secured_endpoints(&self) -> String {
         let urls: Vec<String> =

@@ -19,17 +19,17 @@ pub struct DelayProxy {
 }
 
 impl DelayProxy {
-    /// Starts a proxy to the address `to`, initially without a delay.
-    pub fn start(start: &str) -> anyhow::Result<Self> {
+    /// Starts a proxy to `target_addr`, initially without a delay.
+    pub fn start(target_addr: &str) -> anyhow::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").context("cannot bind a port for the delay proxy")?;
         let addr = listener.local_addr()?.to_string();
         let delay_millis = Arc::new(AtomicU64::new(0));
-        let (start, set_delay) = (start.to_owned(), Arc::clone(&delay_millis));
+        let (target_addr, shared_delay) = (target_addr.to_owned(), Arc::clone(&delay_millis));
         std::thread::spawn(move || {
             for inbound in listener.incoming().map_while(Result::ok) {
                 // If the target refuses the connection, close the inbound connection too.
-                let Ok(outbound) = TcpStream::connect(&start) else { continue };
-                let _ = spawn_forwarders(&inbound, &outbound, &set_delay);
+                let Ok(outbound) = TcpStream::connect(&target_addr) else { continue };
+                let _ = spawn_forwarders(&inbound, &outbound, &shared_delay);
             }
         });
         Ok(Self { addr, delay_millis })

@@ -37,7 +37,7 @@ pub fn free_ports(count: u16) -> u16 {
         if start + u32::from(count) > PORT_COUNT {
             continue;
         }
-        let first = u16::try_from(FIRST_PORT + start).expect("below 65,536");
+        let first = u16::try_from(FIRST_PORT + start).expect("the port number is below 65,536");
         if (first..first + count).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
             return first;
         }

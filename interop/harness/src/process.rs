@@ -112,8 +112,7 @@ impl Drop for Process {
     }
 }
 
-/// Waits until `condition` is true. On timeout, the error includes `description`, a description of the
-/// condition.
+/// Waits until `condition` is true. On timeout, the error includes `description`.
 pub fn wait_until(description: &str, mut condition: impl FnMut() -> bool) -> anyhow::Result<()> {
     let deadline = Instant::now() + WAIT_MAX;
     while !condition() {

@@ -38,7 +38,7 @@ pub fn snetd(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     cluster.terminate()
 }
 
-fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(work)
 }
 
@@ -46,7 +46,7 @@ fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
 pub fn library(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&tools.binary, scratch, CLUSTER_SIZE)?;
     let endpoints = cluster.endpoints();
-    run(check_with_etcdctl(tools, &endpoints))?;
+    block_on(check_with_etcdctl(tools, &endpoints))?;
     cluster.terminate()
 }
 
@@ -118,7 +118,7 @@ pub fn python(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         let output = crate::tools::output(command.arg(script).arg(first).arg(&file))?;
         Ok(serde_json::from_str(&output)?)
     };
-    run(check_opaque_keys(&endpoints, &call_python))?;
+    block_on(check_opaque_keys(&endpoints, &call_python))?;
     cluster.terminate()
 }
 
@@ -202,7 +202,7 @@ pub fn on_etcd(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     wait_until("etcd is healthy", || {
         http_get(&client, "/health").is_ok_and(|(_, body)| body.contains("true"))
     })?;
-    run(async {
+    block_on(async {
         let storage = Storage::new(Client::new([client])?);
         for case in CASES {
             // A failing case panics, so run it in its own task.

@@ -270,7 +270,7 @@ impl WriteWorkload {
         std::fs::read(&self.acknowledged).map_or(0, |list| list.iter().filter(|&&byte| byte == b'\n').count())
     }
 
-    /// Waits until `additional` additional puts have been acknowledged.
+    /// Waits until `additional` more puts have been acknowledged.
     pub fn wait_for(&self, additional: usize) -> anyhow::Result<()> {
         let target = self.acknowledged() + additional;
         quorate_interop::wait_until(&format!("{additional} more puts are acknowledged"), || {
@@ -307,7 +307,7 @@ pub struct ContentionWorkload {
 }
 
 impl ContentionWorkload {
-    /// Waits until `additional` additional locks have been acquired.
+    /// Waits until `additional` more locks have been acquired.
     pub fn wait_for(&self, additional: usize) -> anyhow::Result<()> {
         let acquired_count = || self.acquired.load(Ordering::Relaxed);
         let target = acquired_count() + additional;

@@ -41,7 +41,10 @@ pub fn dist(options: &[&str]) -> anyhow::Result<bool> {
         let tree = workspace.scratch.join(&name);
         // Manual pages and completions are the same for all architectures, so prefer the native binary, which
         // needs no emulator.
-        manuals(binaries.iter().find(|other| other.architecture.is_native()).unwrap_or(binary), &tree)?;
+        generate_manuals(
+            binaries.iter().find(|other| other.architecture.is_native()).unwrap_or(binary),
+            &tree,
+        )?;
         binary.install(&tree.join("bin/quorate"))?;
         copy(&root().join("packaging/monitoring"), &tree.join("share/quorate"))?;
         let documents = tree.join("share/doc/quorate");
@@ -128,7 +131,7 @@ fn binaries(options: &[&str]) -> anyhow::Result<Vec<Binary>> {
 }
 
 /// Generates the manual pages and shell completions.
-fn manuals(binary: &Binary, tree: &Path) -> anyhow::Result<()> {
+fn generate_manuals(binary: &Binary, tree: &Path) -> anyhow::Result<()> {
     let version_text = output(binary.command().arg("version"))?;
     ensure!(
         version_text.ends_with(&format!(" {VERSION}")),

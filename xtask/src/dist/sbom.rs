@@ -35,7 +35,7 @@ impl BillOfMaterials {
         }));
     }
 
-    fn notice(&mut self, name: &str, file: &Path) -> anyhow::Result<()> {
+    fn add_notice(&mut self, name: &str, file: &Path) -> anyhow::Result<()> {
         let text = fs::read(file)
             .with_context(|| format!("cannot read the licence of {name}, {}", file.display()))?;
         self.notices
@@ -65,7 +65,7 @@ impl BillOfMaterials {
             }
             // Subdirectories hold the licences of bundled C or JavaScript code, in our own crates too.
             let files = files_below(&Path::new(text("manifest_path")?).with_file_name(""))?;
-            files.iter().filter(|file| is_notice(file)).try_for_each(|file| self.notice(name, file))?;
+            files.iter().filter(|file| is_notice(file)).try_for_each(|file| self.add_notice(name, file))?;
         }
         Ok(())
     }
@@ -82,7 +82,7 @@ fn is_notice(file: &Path) -> bool {
 pub fn write(binary: &Binary, dir: &Path) -> anyhow::Result<()> {
     let mut contents = BillOfMaterials::default();
     contents.add_crates(&binary.architecture.triple())?;
-    contents.notice("Quorate", &root().join("LICENSE"))?;
+    contents.add_notice("Quorate", &root().join("LICENSE"))?;
     let rustc = output(Command::new("rustc").arg("--version"))?;
     contents.add("generic", "rust-std", rustc.split(' ').nth(1).unwrap_or_default(), "MIT OR Apache-2.0");
     if binary.is_static {
@@ -92,7 +92,7 @@ pub fn write(binary: &Binary, dir: &Path) -> anyhow::Result<()> {
             &format!("2.{}", binary.architecture.glibc_minor()?),
             "LGPL-2.1-or-later",
         );
-        GLIBC_NOTICES.iter().try_for_each(|file| contents.notice("glibc", Path::new(file)))?;
+        GLIBC_NOTICES.iter().try_for_each(|file| contents.add_notice("glibc", Path::new(file)))?;
     }
     let licence = env!("CARGO_PKG_LICENSE");
     let application = json!({"type": "application", "name": "quorate", "version": VERSION, "licenses": [{"expression": licence}]});

@@ -4,29 +4,30 @@ use std::process::Command;
 
 use anyhow::Context as _;
 
-use super::Outcome;
+use super::StepOutcome;
 use crate::command::{Job, cargo, files_below, in_ci, is_installed, output, root, target};
 use crate::tools::{ACTIONLINT, CARGO_DENY, MINIMUM_RUST};
 
-pub fn format(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn format(job: &mut Job) -> anyhow::Result<StepOutcome> {
     job.run(&mut cargo(&["fmt", "--all", "--check"]))?;
-    Ok(Outcome::Passed(String::new()))
+    Ok(StepOutcome::Passed(String::new()))
 }
 
-pub fn clippy(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn clippy(job: &mut Job) -> anyhow::Result<StepOutcome> {
     job.run(&mut cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
-    Ok(Outcome::Passed(String::new()))
+    Ok(StepOutcome::Passed(String::new()))
 }
 
-/// Private items are included, so that links in internal comments are checked too.
-pub fn rustdoc(job: &mut Job) -> anyhow::Result<Outcome> {
+/// Builds the API documentation. Private items are included, so that links in internal comments are checked
+/// too.
+pub fn rustdoc(job: &mut Job) -> anyhow::Result<StepOutcome> {
     let mut command = cargo(&["doc", "--workspace", "--no-deps", "--document-private-items", "--keep-going"]);
     job.run(command.env("RUSTDOCFLAGS", "-D warnings"))?;
-    Ok(Outcome::Passed(String::new()))
+    Ok(StepOutcome::Passed(String::new()))
 }
 
 /// Checks the `quorate` library without any feature, and with each feature on its own.
-pub fn library_features(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn library_features(job: &mut Job) -> anyhow::Result<StepOutcome> {
     let metadata = output(&mut cargo(&["metadata", "--no-deps", "--format-version=1"]))?;
     let metadata: serde_json::Value = serde_json::from_str(&metadata)?;
     let mut packages = metadata["packages"].as_array().into_iter().flatten();
@@ -39,35 +40,35 @@ pub fn library_features(job: &mut Job) -> anyhow::Result<Outcome> {
         let mut command = cargo(&["clippy", "-pquorate", "--no-default-features", "--features", feature]);
         job.run(command.args(["--no-deps", "--", "-D", "warnings"]))?;
     }
-    Ok(Outcome::Passed(features.join(", ")))
+    Ok(StepOutcome::Passed(features.join(", ")))
 }
 
-pub fn dependencies(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn dependencies(job: &mut Job) -> anyhow::Result<StepOutcome> {
     let cargo_deny = match CARGO_DENY.get(job) {
         Ok(path) => path,
-        Err(error) => return Ok(Outcome::Skipped(format!("{error:#}"))),
+        Err(error) => return Ok(StepOutcome::Skipped(format!("{error:#}"))),
     };
     job.run(Command::new(cargo_deny).current_dir(root()).args(["check", "bans", "licenses", "sources"]))?;
-    Ok(Outcome::Passed(String::new()))
+    Ok(StepOutcome::Passed(String::new()))
 }
 
-pub fn workflows(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn workflows(job: &mut Job) -> anyhow::Result<StepOutcome> {
     let actionlint = match ACTIONLINT.get(job) {
         Ok(path) => path,
-        Err(error) => return Ok(Outcome::Skipped(format!("{error:#}"))),
+        Err(error) => return Ok(StepOutcome::Skipped(format!("{error:#}"))),
     };
     job.run(
         Command::new(actionlint).current_dir(root()).args(files_below(&root().join(".github/workflows"))?),
     )?;
-    Ok(Outcome::Passed(String::new()))
+    Ok(StepOutcome::Passed(String::new()))
 }
 
 /// Checks the workspace with the toolchain that `rust-version` in Cargo.toml names.
-pub fn minimum_rust(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn minimum_rust(job: &mut Job) -> anyhow::Result<StepOutcome> {
     let old_cargo = match MINIMUM_RUST.fetch(job) {
         Ok(path) => path,
         Err(error) if in_ci() && is_installed("micromamba") => return Err(error),
-        Err(error) => return Ok(Outcome::Skipped(format!("{error:#}"))),
+        Err(error) => return Ok(StepOutcome::Skipped(format!("{error:#}"))),
     };
     let rustc = old_cargo.with_file_name("rustc");
     let mut command = Command::new(old_cargo);
@@ -76,5 +77,5 @@ pub fn minimum_rust(job: &mut Job) -> anyhow::Result<Outcome> {
     // conda-forge's rustc defaults to the linker of conda's own compiler package, which is not activated
     // here.
     job.run(command.env("RUSTFLAGS", "-Clinker=cc"))?;
-    Ok(Outcome::Passed(output(Command::new(rustc).arg("--version"))?))
+    Ok(StepOutcome::Passed(output(Command::new(rustc).arg("--version"))?))
 }

@@ -4,23 +4,23 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use super::{Outcome, build_workspace, commit_seed, debug_binary, server_binary};
+use super::{StepOutcome, build_workspace, commit_seed, debug_binary, server_binary};
 use crate::clients::{self, ClientSource, FetchedClient, SOURCES};
 use crate::command::{Job, root, target};
 
 /// The flag of libfaketime, which only the chaos test uses.
 const FAKETIME: &str = "--faketime";
 
-pub fn clients(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn clients(job: &mut Job) -> anyhow::Result<StepOutcome> {
     let fetched = FetchedClients::fetch(job, SOURCES.iter().filter(|source| source.flag != FAKETIME))?;
     fetched.run_scenarios(job, &[])
 }
 
-pub fn kubernetes(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn kubernetes(job: &mut Job) -> anyhow::Result<StepOutcome> {
     FetchedClients::fetch(job, [&clients::KUBERNETES])?.run_scenarios(job, &[])
 }
 
-pub fn colonies(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn colonies(job: &mut Job) -> anyhow::Result<StepOutcome> {
     let fetched = FetchedClients::fetch(job, &clients::COLONIES)?;
     if !fetched.has(clients::COLONIES[0].flag) {
         return Ok(fetched.skipped());
@@ -28,7 +28,7 @@ pub fn colonies(job: &mut Job) -> anyhow::Result<Outcome> {
     fetched.run_scenarios(job, &[])
 }
 
-pub fn patroni(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn patroni(job: &mut Job) -> anyhow::Result<StepOutcome> {
     let fetched = FetchedClients::fetch(job, [&clients::GATEWAY, &clients::POSTGRESQL])?;
     if !fetched.missing.is_empty() {
         return Ok(fetched.skipped());
@@ -36,38 +36,38 @@ pub fn patroni(job: &mut Job) -> anyhow::Result<Outcome> {
     fetched.run_scenarios(job, &[])
 }
 
-pub fn versions(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn versions(job: &mut Job) -> anyhow::Result<StepOutcome> {
     let current = SOURCES.iter().filter(|source| ["--go", "--python", "--jetcd"].contains(&source.flag));
     let fetched = FetchedClients::fetch(job, current.chain(&clients::OTHER_GO))?;
     fetched.run_scenarios(job, &["--only", "locks, leases"])
 }
 
-pub fn console(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn console(job: &mut Job) -> anyhow::Result<StepOutcome> {
     let packages = match clients::BROWSER.get(job, &target().join("interop"))? {
         FetchedClient::Available(path) => path,
-        FetchedClient::Missing(reason) => return Ok(Outcome::Skipped(reason)),
+        FetchedClient::Missing(reason) => return Ok(StepOutcome::Skipped(reason)),
     };
     let screenshots = target().join("console");
     let mut node = Command::new("node");
     node.arg(root().join("interop/console/pages.mjs")).arg(server_binary(job)?);
     job.run(node.arg(packages).arg(&screenshots))?;
-    Ok(Outcome::Passed(format!("screenshots are in {}", screenshots.display())))
+    Ok(StepOutcome::Passed(format!("screenshots are in {}", screenshots.display())))
 }
 
-pub fn compare_with_etcd(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn compare_with_etcd(job: &mut Job) -> anyhow::Result<StepOutcome> {
     let download_dir = target().join("interop");
     std::fs::create_dir_all(&download_dir)?;
     let mut binaries = Vec::new();
     for source in [clients::COMPARE, clients::NEWEST_ETCD] {
         match source.get(job, &download_dir)? {
             FetchedClient::Available(path) => binaries.push(path),
-            FetchedClient::Missing(reason) => return Ok(Outcome::Skipped(reason)),
+            FetchedClient::Missing(reason) => return Ok(StepOutcome::Skipped(reason)),
         }
     }
     let mut compare = Command::new(&binaries[0]);
     compare.arg("-etcd").arg(&binaries[1]).arg("-quorate").arg(server_binary(job)?);
     job.run(&mut compare)?;
-    Ok(Outcome::Passed(job.tail(1)))
+    Ok(StepOutcome::Passed(job.tail(1)))
 }
 
 /// Returns the clients that the chaos test uses.
@@ -78,7 +78,7 @@ pub fn chaos_clients() -> impl Iterator<Item = &'static ClientSource> {
 
 /// Runs two short chaos tests whose faults depend on the commit: one in network namespaces, if the machine
 /// allows them, and one through proxies on loopback.
-pub fn chaos(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn chaos(job: &mut Job) -> anyhow::Result<StepOutcome> {
     const SECONDS: &str = "25";
     let fetched = FetchedClients::fetch(job, chaos_clients())?;
     if !fetched.has("--go") {
@@ -99,7 +99,7 @@ pub fn chaos(job: &mut Job) -> anyhow::Result<Outcome> {
         let counts = counts.trim().strip_prefix("chaos: ").unwrap_or(&counts).to_owned();
         summaries.push(format!("seed {seed}: {} operations, {counts}", operations.unwrap_or_default()));
     }
-    Ok(Outcome::Passed(summaries.join("; ")))
+    Ok(StepOutcome::Passed(summaries.join("; ")))
 }
 
 /// Runs `cargo xtask chaos`, with the harness's output on the terminal.
@@ -146,8 +146,8 @@ impl FetchedClients {
         self.arguments.iter().any(|argument| argument == flag)
     }
 
-    fn skipped(&self) -> Outcome {
-        Outcome::Skipped(self.missing.join("; "))
+    fn skipped(&self) -> StepOutcome {
+        StepOutcome::Skipped(self.missing.join("; "))
     }
 
     /// Builds the interop harness and the server, and returns a command that runs the harness with these
@@ -161,7 +161,7 @@ impl FetchedClients {
     }
 
     /// Runs every scenario whose clients are available.
-    fn run_scenarios(&self, job: &mut Job, options: &[&str]) -> anyhow::Result<Outcome> {
+    fn run_scenarios(&self, job: &mut Job, options: &[&str]) -> anyhow::Result<StepOutcome> {
         if self.arguments.is_empty() {
             return Ok(self.skipped());
         }
@@ -169,6 +169,6 @@ impl FetchedClients {
         job.run(harness.args(options))?;
         let mut summary = vec![job.tail(1)];
         summary.extend(self.missing.iter().map(|reason| format!("without {reason}")));
-        Ok(Outcome::Passed(summary.join("; ")))
+        Ok(StepOutcome::Passed(summary.join("; ")))
     }
 }

@@ -12,23 +12,24 @@ use crate::command::{Job, cargo, output, root, target};
 use crate::{dist, example, site};
 
 /// The result of a step that did not fail.
-pub enum Outcome {
+pub enum StepOutcome {
     /// The step passed, with a summary that may be empty.
     Passed(String),
     /// The step could not run on this machine, for this reason.
     Skipped(String),
 }
 
+/// A named step of `cargo xtask test`.
 pub struct Step {
     pub name: &'static str,
     pub description: &'static str,
-    pub run: fn(&mut Job) -> anyhow::Result<Outcome>,
+    pub run: fn(&mut Job) -> anyhow::Result<StepOutcome>,
 }
 
 const fn step(
     name: &'static str,
     description: &'static str,
-    run: fn(&mut Job) -> anyhow::Result<Outcome>,
+    run: fn(&mut Job) -> anyhow::Result<StepOutcome>,
 ) -> Step {
     Step { name, description, run }
 }
@@ -36,7 +37,7 @@ const fn step(
 /// The steps that every change must pass. Those that fail quickly come first.
 pub const DEFAULT: &[Step] = &[
     step("fmt", "check formatting", checks::format),
-    step("links", "check the links in the documentation", site::links),
+    step("links", "check the links in the documentation", site::check_links),
     step("workflows", "check the GitHub Actions workflows with actionlint", checks::workflows),
     step("deny", "check the licences, bans and sources of dependencies", checks::dependencies),
     step("clippy", "lint all code, with warnings as errors", checks::clippy),
@@ -121,7 +122,7 @@ fn commit_seed() -> u64 {
 }
 
 /// Runs `cargo test` and adds up the test runners' counts. A run without any tests is a failure.
-fn workspace_tests(job: &mut Job) -> anyhow::Result<Outcome> {
+fn workspace_tests(job: &mut Job) -> anyhow::Result<StepOutcome> {
     job.run(&mut workspace_command("test"))?;
     let (mut passed, mut ignored) = (0_u64, 0_u64);
     // test result: ok. 12 passed; 0 failed; 1 ignored; 0 measured; 0 filtered out; finished in 0.01s
@@ -136,5 +137,5 @@ fn workspace_tests(job: &mut Job) -> anyhow::Result<Outcome> {
     }
     anyhow::ensure!(passed > 0, "no test ran");
     let ignored = if ignored > 0 { format!(", {ignored} ignored") } else { String::new() };
-    Ok(Outcome::Passed(format!("{passed} tests{ignored}")))
+    Ok(StepOutcome::Passed(format!("{passed} tests{ignored}")))
 }

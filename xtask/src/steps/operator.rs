@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::{Outcome, ServerBuild, build_workspace, interop, server_binary, workspace_command};
+use super::{ServerBuild, StepOutcome, build_workspace, interop, server_binary, workspace_command};
 use crate::clients::{BROWSER, FetchedClient, POSTGRESQL, debian, go_command, virtual_environment};
 use crate::command::{Job, is_installed, output, root, target};
 use crate::tools::{HELM, KUBE_APISERVER, KUBECTL, SEAWEEDFS};
@@ -23,9 +23,9 @@ const PACKAGE_TEST_TOOLS: [(&str, &str); 7] = [
     ("ip", "iproute2"),
 ];
 
-pub fn docs(job: &mut Job) -> anyhow::Result<Outcome> {
-    if let Some(reason) = unsupported_machine() {
-        return Ok(Outcome::Skipped(reason));
+pub fn docs(job: &mut Job) -> anyhow::Result<StepOutcome> {
+    if let Some(reason) = unsupported_machine_reason() {
+        return Ok(StepOutcome::Skipped(reason));
     }
     let download_dir = target().join("interop");
     let mut binaries = vec![
@@ -46,7 +46,7 @@ pub fn docs(job: &mut Job) -> anyhow::Result<Outcome> {
                 binaries.extend(["initdb", "postgres", "psql"].map(|name| dir.join(name)))
             }
             FetchedClient::Available(_) => {}
-            FetchedClient::Missing(reason) => return Ok(Outcome::Skipped(reason)),
+            FetchedClient::Missing(reason) => return Ok(StepOutcome::Skipped(reason)),
         }
     }
     // The script finds the examples and test binaries through cargo's build messages.
@@ -59,9 +59,9 @@ pub fn docs(job: &mut Job) -> anyhow::Result<Outcome> {
     run_script(job, script)
 }
 
-pub fn monitoring(job: &mut Job) -> anyhow::Result<Outcome> {
-    if let Some(reason) = unsupported_machine() {
-        return Ok(Outcome::Skipped(reason));
+pub fn monitoring(job: &mut Job) -> anyhow::Result<StepOutcome> {
+    if let Some(reason) = unsupported_machine_reason() {
+        return Ok(StepOutcome::Skipped(reason));
     }
     let download_dir = target().join("interop");
     let promtool = debian(job, &download_dir, "prometheus", "promtool")?;
@@ -76,12 +76,12 @@ pub fn monitoring(job: &mut Job) -> anyhow::Result<Outcome> {
 }
 
 /// Tests the packages in `target/packages`. The full suite first builds them from the release binary.
-pub fn packages(job: &mut Job) -> anyhow::Result<Outcome> {
-    if let Some(reason) = unsupported_machine() {
-        return Ok(Outcome::Skipped(reason));
+pub fn packages(job: &mut Job) -> anyhow::Result<StepOutcome> {
+    if let Some(reason) = unsupported_machine_reason() {
+        return Ok(StepOutcome::Skipped(reason));
     }
     if !rustix::process::geteuid().is_root() {
-        return Ok(Outcome::Skipped("the package tests start containers, which needs root".to_owned()));
+        return Ok(StepOutcome::Skipped("the package tests start containers, which needs root".to_owned()));
     }
     let missing: Vec<&str> = PACKAGE_TEST_TOOLS
         .iter()
@@ -89,7 +89,7 @@ pub fn packages(job: &mut Job) -> anyhow::Result<Outcome> {
         .map(|(_, package)| *package)
         .collect();
     if !missing.is_empty() {
-        return Ok(Outcome::Skipped(format!("run 'apt-get install {}' first", missing.join(" "))));
+        return Ok(StepOutcome::Skipped(format!("run 'apt-get install {}' first", missing.join(" "))));
     }
     if job.server_build == ServerBuild::Release {
         let binary = server_binary(job)?;
@@ -105,7 +105,7 @@ pub fn packages(job: &mut Job) -> anyhow::Result<Outcome> {
 }
 
 /// Returns the reason why the scripts cannot run on this machine, if there is one.
-fn unsupported_machine() -> Option<String> {
+fn unsupported_machine_reason() -> Option<String> {
     if let Some(tool) = ["apt-get", "go", "micromamba", "python3"].iter().find(|tool| !is_installed(tool)) {
         return Some(format!("{tool} is not installed"));
     }
@@ -129,7 +129,7 @@ fn script_command(job: &mut Job, name: &str, binaries: &[PathBuf]) -> anyhow::Re
     Ok(command)
 }
 
-fn run_script(job: &mut Job, mut script: Command) -> anyhow::Result<Outcome> {
+fn run_script(job: &mut Job, mut script: Command) -> anyhow::Result<StepOutcome> {
     job.run(&mut script)?;
-    Ok(Outcome::Passed(job.tail(1)))
+    Ok(StepOutcome::Passed(job.tail(1)))
 }

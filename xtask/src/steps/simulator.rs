@@ -1,6 +1,6 @@
 //! The steps that run the deterministic simulator.
 
-use super::{Outcome, build_workspace, commit_seed, debug_binary};
+use super::{StepOutcome, build_workspace, commit_seed, debug_binary};
 use crate::command::Job;
 
 /// A range of seeds to run in one of the simulator's worlds.
@@ -10,7 +10,7 @@ struct SeedRange {
     count: u64,
 }
 
-pub fn seeds(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn seeds(job: &mut Job) -> anyhow::Result<StepOutcome> {
     const SEEDS_PER_SCENARIO: &str = "3";
     let ranges = [
         SeedRange { world: "both", first: 1, count: 40 },
@@ -39,14 +39,14 @@ pub fn seeds(job: &mut Job) -> anyhow::Result<Outcome> {
         log.lines().filter_map(|line| line.strip_prefix("seeds ")?.trim().parse::<u64>().ok()).sum();
     let expected: u64 = ranges.iter().map(|range| range.count).sum();
     anyhow::ensure!(completed >= expected, "only {completed} of {expected} seeds ran");
-    Ok(Outcome::Passed(format!("{completed} seeds")))
+    Ok(StepOutcome::Passed(format!("{completed} seeds")))
 }
 
 /// Tests the simulator itself: if it misses a bug that was planted on purpose, it could miss a real one.
-pub fn planted_bugs(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn planted_bugs(job: &mut Job) -> anyhow::Result<StepOutcome> {
     const SEEDS_MAX: &str = "1000";
     build_workspace(job)?;
     job.run(debug_binary("quorate-sim").args(["--scenario", "all", "--mutant", "all"]))?;
     job.run(debug_binary("quorate-sim").args(["--mutant", "all", "--seeds", SEEDS_MAX]))?;
-    Ok(Outcome::Passed(job.tail(1)))
+    Ok(StepOutcome::Passed(job.tail(1)))
 }

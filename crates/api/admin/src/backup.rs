@@ -141,15 +141,15 @@ impl BackupState {
         if !auth_state.enabled {
             return !self.config.requires_auth && !is_auth_enabled(&self.handle.store().read());
         }
-        let root = |name: &str| {
+        let find_root_user = |name: &str| {
             let user = accounts::user(&self.handle.store().read(), name);
             user.filter(|user| !user.is_disabled && user.roles.iter().any(|role| role == ROOT))
         };
         let Some((name, password)) = basic_auth(&head.headers) else {
             let names = head.extensions.get::<ClientCertNames>().filter(|_| self.config.accepts_certificates);
-            return names.and_then(|names| root(names.0.first()?)).is_some();
+            return names.and_then(|names| find_root_user(names.0.first()?)).is_some();
         };
-        let Some(hash) = root(&name).and_then(|user| user.password) else {
+        let Some(hash) = find_root_user(&name).and_then(|user| user.password) else {
             let _ = self.passwords.verify_dummy(&name).await;
             return false;
         };

@@ -85,13 +85,16 @@ impl ProcessMetrics {
             // A limit that is not a number means unlimited.
             self.virtual_bytes_max.set(number_after(&limits, "Max address space").unwrap_or(u64::MAX as f64));
         }
-        if let Some((received, sent)) = read("/proc/self/net/netstat").as_deref().and_then(octets) {
+        if let Some((received, sent)) =
+            read("/proc/self/net/netstat").as_deref().and_then(parse_network_bytes)
+        {
             self.received_bytes.inc_by((received - self.received_bytes.get()).max(0.0));
             self.sent_bytes.inc_by((sent - self.sent_bytes.get()).max(0.0));
         }
     }
 }
 
+/// The fields of `/proc/self/stat` that the metrics use, in clock ticks.
 struct ProcStat {
     cpu_ticks: f64,
     start_ticks: f64,
@@ -111,7 +114,7 @@ impl ProcStat {
 }
 
 /// Returns the bytes received and sent. The file has a line of names followed by a line of values.
-fn octets(netstat: &str) -> Option<(f64, f64)> {
+fn parse_network_bytes(netstat: &str) -> Option<(f64, f64)> {
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt: "));
     let (names, numbers) = (lines.next()?, lines.next()?);
     let find = |field: &str| {
@@ -136,7 +139,7 @@ mod tests {
         assert_eq!((stat.cpu_ticks, stat.start_ticks), (200.0, 7000.0));
         assert!(ProcStat::parse("12 (cut) S 1").is_none());
         let netstat = "TcpExt: A\nTcpExt: 1\nIpExt: X InOctets OutOctets\nIpExt: 1 22 33\n";
-        assert_eq!(octets(netstat), Some((22.0, 33.0)));
+        assert_eq!(parse_network_bytes(netstat), Some((22.0, 33.0)));
         assert_eq!(number_after("VmSize:\t  12 kB\nVmRSS:\t 34 kB\n", "VmRSS:"), Some(34.0));
         assert_eq!(
             number_after("Max open files            1024                 4096   files", "Max open files"),

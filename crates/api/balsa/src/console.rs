@@ -63,7 +63,7 @@ impl BalsaConsole {
     }
 
     /// Prints events until the event channel closes.
-    pub fn follow(&self, events: &EventReceiver) {
+    pub fn print_events(&self, events: &EventReceiver) {
         let (mut has_started, mut is_restart) = (false, false);
         while let Some(event) = events.wait() {
             // A merged node restarts in another cluster. To the operator it is still the same node, so omit
@@ -79,7 +79,7 @@ impl BalsaConsole {
             if is_restart {
                 continue;
             }
-            let (level, text) = self.line(&event);
+            let (level, text) = self.format_event(&event);
             let timestamp = format_timestamp(Timestamp::now());
             self.sink.log(&format!("{timestamp} [{level}] raft: {text}"));
         }
@@ -90,7 +90,7 @@ impl BalsaConsole {
     }
 
     /// Returns the log level and text for an event.
-    fn line(&self, event: &MemberEvent) -> (&'static str, String) {
+    fn format_event(&self, event: &MemberEvent) -> (&'static str, String) {
         let address =
             |peer: &Option<PeerInfo>| peer.as_ref().map(|peer| field(&peer.address)).unwrap_or_default();
         match event {
@@ -241,7 +241,7 @@ mod tests {
 
     fn rendered(event: &MemberEvent) -> String {
         let console = BalsaConsole::new(Arc::new(NullSink), "127.0.0.1:9000".to_owned());
-        let (level, text) = console.line(event);
+        let (level, text) = console.format_event(event);
         format!("[{level}] raft: {text}")
     }
 
@@ -364,7 +364,7 @@ mod tests {
         }
         drop(observer);
         let sink = Arc::new(RecordingSink::default());
-        BalsaConsole::new(sink.clone(), "127.0.0.1:9001".to_owned()).follow(&events);
+        BalsaConsole::new(sink.clone(), "127.0.0.1:9001".to_owned()).print_events(&events);
         let lines = sink.0.lock().expect("the lock is not poisoned").clone();
         let starts: Vec<&str> =
             lines.iter().filter_map(|line| line.split("raft: ").nth(1)?.split([':', '=']).next()).collect();

@@ -56,21 +56,21 @@ pub(super) fn lossy_string(bytes: &[u8]) -> String {
 
 impl BalsaState {
     /// Returns the stored key for a client's key, by prepending the prefix.
-    pub(super) fn stored_key(&self, stored_key: &[u8]) -> Bytes {
-        [self.config.prefix.as_bytes(), stored_key].concat().into()
+    pub(super) fn stored_key(&self, key: &[u8]) -> Bytes {
+        [self.config.prefix.as_bytes(), key].concat().into()
     }
 
     /// Returns the key that a request names. The staging keys of a restore are not accessible.
     fn requested_key<'a>(&self, parameters: &'a Parameters) -> Result<&'a [u8], BalsaResponse> {
-        let stored_key = parameters.required("key")?;
-        if self.is_hidden(stored_key) {
+        let key = parameters.required("key")?;
+        if self.is_hidden(key) {
             let reason = format!(
                 "key {:?} begins with the prefix reserved for restores; use another name",
-                lossy_string(stored_key)
+                lossy_string(key)
             );
             return Err(BalsaResponse::bad_request(&reason));
         }
-        Ok(stored_key)
+        Ok(key)
     }
 
     /// Proposes a command and waits until it is applied. A rejection by the model is returned as an error.
@@ -96,13 +96,13 @@ impl BalsaState {
     /// On a follower, logs to the console that a write is being forwarded to the leader. Returns an error if
     /// the client disabled forwarding.
     pub(super) fn check_forwarding(&self, parameters: &Parameters) -> Result<(), BalsaResponse> {
-        let check_forwarding = parameters.flag("forward", true)?;
+        let may_forward = parameters.flag("forward", true)?;
         if self.handle.status().is_leader {
             return Ok(());
         }
         let leader = self.leader_member();
         let address = leader.as_ref().map(http_address);
-        if !check_forwarding {
+        if !may_forward {
             self.config.console.log("Not a leader, do nothing");
             return Err(BalsaResponse::not_leader(address.as_deref()));
         }
@@ -129,7 +129,7 @@ impl BalsaState {
     pub(super) async fn set(&self, parameters: &Parameters) -> Result<BalsaResponse, BalsaResponse> {
         self.config.console.print("Set handler called");
         parameters.allow_only(&["key", "value", "ttl", "forward"])?;
-        let stored_key = self.requested_key(parameters)?;
+        let key = self.requested_key(parameters)?;
         let value = parameters.get("value").unwrap_or_default();
         let ttl = parameters.number("ttl", 1, TTL_SECONDS_MAX)?;
         self.check_forwarding(parameters)?;
@@ -138,15 +138,12 @@ impl BalsaState {
             Some(seconds) => Some(self.grant_lease(seconds).await?),
             None => None,
         };
-        let put = Put::new(
-            self.stored_key(stored_key),
-            Bytes::copy_from_slice(value),
-            lease.map_or(0, |(id, _)| id),
-        );
+        let put =
+            Put::new(self.stored_key(key), Bytes::copy_from_slice(value), lease.map_or(0, |(id, _)| id));
         let applied = self.propose(&Command::Put(put)).await?;
         let KeysResult::Put(_) = applied.reply else { return Err(unexpected_result(&applied.reply)) };
         let mut response =
-            json!({ "key": lossy_string(stored_key), "index": applied.index.0, "term": applied.term.0 });
+            json!({ "key": lossy_string(key), "index": applied.index.0, "term": applied.term.0 });
         if let Some((_, seconds)) = lease {
             response["ttl"] = seconds.into();
         }
@@ -170,8 +167,8 @@ impl BalsaState {
         Err(BalsaResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "cannot grant a lease; try again"))
     }
 
-    async fn wait_for_consistency(&self, parse_consistency: ReadConsistency) -> Result<(), BalsaResponse> {
-        let local = match parse_consistency {
+    async fn wait_for_consistency(&self, consistency: ReadConsistency) -> Result<(), BalsaResponse> {
+        let local = match consistency {
             ReadConsistency::Local => true,
             ReadConsistency::Leader => self.handle.status().is_leader,
             ReadConsistency::MaxStaleness(age) => {
@@ -201,8 +198,8 @@ impl BalsaState {
     }
 
     fn parse_consistency(parameters: &Parameters) -> Result<ReadConsistency, BalsaResponse> {
-        let (parse_consistency, age) = (parameters.text("level")?, parameters.duration("max_stale")?);
-        match (parse_consistency, age) {
+        let (level, age) = (parameters.text("level")?, parameters.duration("max_stale")?);
+        match (level, age) {
             (None | Some("local"), Some(age)) => Ok(ReadConsistency::MaxStaleness(age)),
             (Some(other), Some(_)) => Err(BalsaResponse::bad_request(&format!(
                 "max_stale requires level=local; a read at level {other:?} is never stale"
@@ -218,9 +215,9 @@ impl BalsaState {
 
     pub(super) async fn get(&self, parameters: &Parameters) -> Result<BalsaResponse, BalsaResponse> {
         parameters.allow_only(&["key", "level", "max_stale"])?;
-        let stored_key = self.requested_key(parameters)?;
+        let key = self.requested_key(parameters)?;
         self.wait_for_consistency(Self::parse_consistency(parameters)?).await?;
-        let query = RangeQuery::point(self.stored_key(stored_key));
+        let query = RangeQuery::point(self.stored_key(key));
         let _pin = self.handle.store().pin();
         let mut resume = RangeResume::default();
         {
@@ -229,7 +226,7 @@ impl BalsaState {
             range_slice(&tables, &query, revision, &mut resume, RANGE_SLICE_KEYS)?;
         }
         let Some(entry) = resume.take_results().pop() else {
-            let reason = format!("key {:?} not found", lossy_string(stored_key));
+            let reason = format!("key {:?} not found", lossy_string(key));
             return Err(BalsaResponse::error(StatusCode::NOT_FOUND, reason));
         };
         let response = BalsaResponse::value(responses::value(&self.handle, entry.value).await?);
@@ -271,15 +268,15 @@ impl BalsaState {
 
     pub(super) async fn remove_key(&self, parameters: &Parameters) -> Result<BalsaResponse, BalsaResponse> {
         parameters.allow_only(&["key", "forward"])?;
-        let stored_key = self.requested_key(parameters)?;
+        let key = self.requested_key(parameters)?;
         self.check_forwarding(parameters)?;
-        let delete = DeleteRange { key: self.stored_key(stored_key), end: RangeEnd::Single, prev_kv: false };
+        let delete = DeleteRange { key: self.stored_key(key), end: RangeEnd::Single, prev_kv: false };
         let applied = self.propose(&Command::DeleteRange(delete)).await?;
         let KeysResult::DeleteRange(reply) = &applied.reply else {
             return Err(unexpected_result(&applied.reply));
         };
         Ok(BalsaResponse::ok(&json!({
-            "key": lossy_string(stored_key),
+            "key": lossy_string(key),
             "removed": reply.deleted,
             "index": applied.index.0,
             "term": applied.term.0,

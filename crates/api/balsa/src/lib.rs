@@ -90,7 +90,7 @@ struct BalsaState {
     handle: MemberHandle,
     config: Config,
     lease_ids: AtomicU64,
-    /// The start of the latest completed quorum round; see [`BalsaState::last_quorum_round`].
+    /// The start of the latest completed quorum round (ReadIndex); see [`BalsaState::last_quorum_round`].
     last_quorum_round: Mutex<Option<Instant>>,
 }
 
@@ -132,6 +132,7 @@ impl ApiHandler for BalsaApi {
     }
 }
 
+/// An HTTP endpoint of the balsa API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Endpoint {
     Join,
@@ -193,7 +194,7 @@ impl BalsaState {
             return BalsaResponse::error(StatusCode::NOT_FOUND, "404 page not found").into_response();
         };
         match self.serve(endpoint, request).await {
-            Ok(respond) | Err(respond) => respond.into_response(),
+            Ok(response) | Err(response) => response.into_response(),
         }
     }
 
@@ -209,10 +210,10 @@ impl BalsaState {
             return Err(BalsaResponse::unauthorized());
         }
         let is_form = parameters::is_form(&head.headers)?;
-        // Hold the budget share until the response is ready, because the body or data derived from it stays
-        // in memory until then.
-        let share = self.config.bodies.reservation();
-        let body = self.read_body(body, is_form, &share).await?;
+        // Hold the reservation until the response is ready, because the body or data derived from it stays in
+        // memory until then.
+        let reservation = self.config.bodies.reservation();
+        let body = self.read_body(body, is_form, &reservation).await?;
         if is_form {
             parameters.add_form(&body)?;
         }
@@ -225,13 +226,13 @@ impl BalsaState {
         if endpoint.changes_cluster(&parameters) {
             self.reject_if_any_auth_enabled().await?;
         }
-        let respond = self.dispatch(endpoint, &parameters, is_form, body).await;
+        let response = self.dispatch(endpoint, &parameters, is_form, body).await;
         // Check again: authentication may have been enabled while the request ran, and the result could
         // reflect later state.
         if !endpoint.is_public() {
             self.reject_if_etcd_auth_enabled()?;
         }
-        respond
+        response
     }
 
     /// Rejects the request if etcd v3 authentication is enabled. balsa has no users, and it must not expose
@@ -301,12 +302,12 @@ impl BalsaState {
         &self,
         body: RequestBody,
         is_form: bool,
-        share: &BodyReservation,
+        reservation: &BodyReservation,
     ) -> Result<Bytes, BalsaResponse> {
         // Form encoding can expand each byte to three.
         let form_bytes_max = self.config.request_bytes_max.saturating_mul(3);
         let bytes_max = if is_form { form_bytes_max } else { BODY_BYTES_MAX };
-        match tokio::time::timeout(BODY_TIMEOUT, read_full_body(body, bytes_max, share)).await {
+        match tokio::time::timeout(BODY_TIMEOUT, read_full_body(body, bytes_max, reservation)).await {
             Ok(result) => result.map_err(BalsaResponse::from),
             Err(_) => {
                 Err(BalsaResponse::error(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"))

@@ -22,8 +22,7 @@ impl BalsaState {
         let limit = parameters.number("limit", 1, ENTRIES_MAX)?.unwrap_or(ENTRIES_DEFAULT);
         let entries_max = usize::try_from(limit).unwrap_or(usize::MAX);
         let view = self.handle.log_view(LogIndex(from), entries_max).await?;
-        let entries: Vec<Value> =
-            view.entries.iter().map(|describe_entry| self.describe_entry(describe_entry)).collect();
+        let entries: Vec<Value> = view.entries.iter().map(|entry| self.describe_entry(entry)).collect();
         Ok(BalsaResponse::ok(&json!({
             "first": view.first.0,
             "last": view.last.0,
@@ -32,42 +31,34 @@ impl BalsaState {
         })))
     }
 
-    fn describe_entry(&self, describe_entry: &LogEntry) -> Value {
-        let (kind, description) = match &describe_entry.content {
-            LogContent::NewTerm => ("noop", format!("a leader begins term {}", describe_entry.term)),
+    fn describe_entry(&self, entry: &LogEntry) -> Value {
+        let (kind, description) = match &entry.content {
+            LogContent::NewTerm => ("noop", format!("a leader begins term {}", entry.term)),
             LogContent::Membership(request) => ("configuration", describe_membership_change(request)),
-            LogContent::Command { model: ModelId::KEYS, command: describe_command } => {
-                match keys::decode(describe_command) {
-                    Ok(describe_command) => ("command", self.describe_command(&describe_command)),
-                    Err(error) => (
-                        "command",
-                        format!("{} bytes that cannot be decoded: {error}", describe_command.len()),
-                    ),
-                }
-            }
-            LogContent::Command { model, command: describe_command } => {
-                ("command", format!("{} bytes for model {}", describe_command.len(), model.0))
+            LogContent::Command { model: ModelId::KEYS, command } => match keys::decode(command) {
+                Ok(command) => ("command", self.describe_command(&command)),
+                Err(error) => ("command", format!("{} bytes that cannot be decoded: {error}", command.len())),
+            },
+            LogContent::Command { model, command } => {
+                ("command", format!("{} bytes for model {}", command.len(), model.0))
             }
             LogContent::Unknown { reason } => ("unknown", reason.clone()),
         };
-        json!({ "index": describe_entry.index.0, "term": describe_entry.term.0, "kind": kind, "what": description })
+        json!({ "index": entry.index.0, "term": entry.term.0, "kind": kind, "what": description })
     }
 
-    fn describe_command(&self, describe_command: &Command) -> String {
-        match describe_command {
-            Command::Authorized { authority, command: describe_command } => {
+    fn describe_command(&self, command: &Command) -> String {
+        match command {
+            Command::Authorized { authorization: authority, command } => {
                 let user = authority.user.as_deref().unwrap_or("the member");
-                format!("{} for {user:?}", self.describe_command(describe_command))
+                format!("{} for {user:?}", self.describe_command(command))
             }
-            Command::ChangeUsers { change: describe_membership_change, .. } => {
-                describe_users_change(describe_membership_change)
-            }
-            Command::Put(describe_put) => self.describe_put(describe_put),
-            Command::DeleteRange(describe_delete) => self.describe_delete(describe_delete),
+            Command::ChangeUsers { change, .. } => describe_users_change(change),
+            Command::Put(put) => self.describe_put(put),
+            Command::DeleteRange(delete) => self.describe_delete(delete),
             Command::Txn(txn) => {
-                let branch = |ops: &[Op]| {
-                    ops.iter().map(|describe_op| self.describe_op(describe_op)).collect::<Vec<_>>().join("; ")
-                };
+                let branch =
+                    |ops: &[Op]| ops.iter().map(|op| self.describe_op(op)).collect::<Vec<_>>().join("; ");
                 let (success, failure) = (branch(&txn.success), branch(&txn.failure));
                 format!("TXN of {} compares: [{success}] else [{failure}]", txn.compare.len())
             }
@@ -91,28 +82,23 @@ impl BalsaState {
         }
     }
 
-    fn describe_op(&self, describe_op: &Op) -> String {
-        match describe_op {
+    fn describe_op(&self, op: &Op) -> String {
+        match op {
             Op::Range(query) => format!("GET {}", self.display_key(&query.key)),
-            Op::Put(describe_put) => self.describe_put(describe_put),
-            Op::DeleteRange(describe_delete) => self.describe_delete(describe_delete),
+            Op::Put(put) => self.describe_put(put),
+            Op::DeleteRange(delete) => self.describe_delete(delete),
             Op::Txn(txn) => format!("a transaction of {} operations", txn.success.len() + txn.failure.len()),
         }
     }
 
-    fn describe_put(&self, describe_put: &Put) -> String {
-        let lease =
-            if describe_put.lease == 0 { String::new() } else { format!(" lease {:x}", describe_put.lease) };
-        format!(
-            "SET {} = {}{lease}",
-            self.display_key(&describe_put.key),
-            truncate_for_display(&describe_put.value)
-        )
+    fn describe_put(&self, put: &Put) -> String {
+        let lease = if put.lease == 0 { String::new() } else { format!(" lease {:x}", put.lease) };
+        format!("SET {} = {}{lease}", self.display_key(&put.key), truncate_for_display(&put.value))
     }
 
-    fn describe_delete(&self, describe_delete: &DeleteRange) -> String {
-        let key = self.display_key(&describe_delete.key);
-        match &describe_delete.end {
+    fn describe_delete(&self, delete: &DeleteRange) -> String {
+        let key = self.display_key(&delete.key);
+        match &delete.end {
             RangeEnd::Single => format!("DELETE {key}"),
             RangeEnd::Before(end) => format!("DELETE from {key} to before {}", self.display_key(end)),
             RangeEnd::Unbounded => format!("DELETE from {key} on"),

@@ -169,7 +169,7 @@ mod tests {
 
     fn parameters(query: &str) -> Parameters {
         let mut parameters = Parameters::default();
-        parameters.add(query.as_bytes()).expect("well-formed");
+        parameters.add(query.as_bytes()).expect("the query string is well-formed");
         parameters
     }
 
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn form_overrides_the_query_string() {
         let mut parsed = parameters("key=query&other=1");
-        parsed.add_form(b"key=form").expect("well-formed");
+        parsed.add_form(b"key=form").expect("the form is well-formed");
         assert_eq!((parsed.get("key"), parsed.get("other")), (Some(&b"form"[..]), Some(&b"1"[..])));
     }
 

@@ -14,7 +14,7 @@ use quorate_member::{JoinConfig, MemberHandle, Observer, RunningMember, observer
 use quorate_net::listener::{Api, ApiSet};
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
-use quorate_server::data_dir::refuse;
+use quorate_server::data_dir::reject_etcd_data;
 use quorate_server::ports::listen_config;
 use quorate_server::server::{Server, ServerParts, SharedApis, StartError};
 use quorate_server::tls;
@@ -149,7 +149,7 @@ pub fn start(
     shared: SharedApis,
 ) -> Result<Server, StartError> {
     settings.check()?;
-    refuse(&settings.volume_dir, "balsa")?;
+    reject_etcd_data(&settings.volume_dir, "balsa")?;
     let token = bootstrap_token(&settings.volume_dir).map_err(|source| {
         let what = format!("the directory {}", settings.volume_dir.display());
         quorate_member::StartError::Io { context: what, source }
@@ -222,7 +222,7 @@ fn spawn_console_thread(console: Arc<BalsaConsole>) -> Result<Observer, quorate_
     let thread = std::thread::Builder::new().name("quorate-console".to_owned());
     let to_start_error =
         |source| quorate_member::StartError::Io { context: "starting the console".to_owned(), source };
-    thread.spawn(move || console.follow(&events)).map_err(to_start_error)?;
+    thread.spawn(move || console.print_events(&events)).map_err(to_start_error)?;
     Ok(observer)
 }
 
@@ -249,10 +249,10 @@ mod tests {
     fn empty_volume_gets_a_unique_persistent_token() {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let (first, second) = (dir.path().join("a/b"), dir.path().join("c"));
-        let token = bootstrap_token(&first).expect("made");
-        assert_eq!(bootstrap_token(&first).expect("read"), token);
-        assert_ne!(bootstrap_token(&second).expect("made"), token);
-        std::fs::remove_dir_all(&first).expect("wiped");
-        assert_ne!(bootstrap_token(&first).expect("made"), token);
+        let token = bootstrap_token(&first).expect("a token is created");
+        assert_eq!(bootstrap_token(&first).expect("the stored token is readable"), token);
+        assert_ne!(bootstrap_token(&second).expect("a token is created"), token);
+        std::fs::remove_dir_all(&first).expect("the volume can be wiped");
+        assert_ne!(bootstrap_token(&first).expect("a new token is created"), token);
     }
 }

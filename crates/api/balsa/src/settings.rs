@@ -34,7 +34,7 @@ impl BalsaEnvironment {
         let (raft_ip, raft_host) = reader.host("RAFT");
         let (http, raft) = (SocketAddr::new(http_ip, http_port), SocketAddr::new(raft_ip, raft_port));
         if http == raft && http_port != 0 {
-            reader.problem(format!(
+            reader.report_problem(format!(
                 "HTTP_SERVER_PORT and RAFT_SERVER_PORT are both {http_port}: they must differ"
             ));
         }
@@ -42,7 +42,7 @@ impl BalsaEnvironment {
         settings.http_advertise = format!("{http_host}:{http_port}");
         settings.raft_advertise = format!("{raft_host}:{raft_port}");
         settings.join = reader.join();
-        reader.bootstrap(!settings.join.is_empty());
+        reader.check_bootstrap_flag(!settings.join.is_empty());
         settings.voter = reader.voter(!settings.join.is_empty());
         settings.closed = reader.flag("RAFT_CLOSED").unwrap_or(false);
         if let Some(prefix) = reader.text("KEY_PREFIX") {
@@ -53,7 +53,7 @@ impl BalsaEnvironment {
         settings.http_tls = reader.tls("HTTP");
         settings.raft_tls = reader.tls("RAFT");
         if settings.raft_tls.has_certificate() && settings.raft_tls.trusted_ca_file.is_none() {
-            reader.problem(
+            reader.report_problem(
                 "RAFT_CERT_FILE needs RAFT_CA_FILE, which the nodes use to verify each other".to_owned(),
             );
         }
@@ -67,21 +67,21 @@ impl BalsaEnvironment {
         {
             // This message uses etcd's flag names, but only errors in the referenced files can remain at this
             // point.
-            reader.problem(error.to_string());
+            reader.report_problem(error.to_string());
         }
         if reader.problems.is_empty() { Ok(Self { settings, log_level }) } else { Err(reader.problems) }
     }
 }
 
 impl EnvReader<'_> {
-    fn problem(&mut self, text: String) {
+    fn report_problem(&mut self, text: String) {
         self.problems.push(text);
     }
 
     /// Returns a variable if it is set, even to an empty string.
     fn text(&mut self, name: &str) -> Option<String> {
         let text = (self.lookup)(name)?.into_string();
-        text.map_err(|text| self.problem(format!("{name}: {text:?} is not valid UTF-8"))).ok()
+        text.map_err(|text| self.report_problem(format!("{name}: {text:?} is not valid UTF-8"))).ok()
     }
 
     /// Returns a variable if it is set and not empty.
@@ -91,7 +91,7 @@ impl EnvReader<'_> {
 
     fn required(&mut self, name: &str) -> String {
         self.non_empty(name).unwrap_or_else(|| {
-            self.problem(format!("{name} is not set"));
+            self.report_problem(format!("{name} is not set"));
             String::new()
         })
     }
@@ -104,7 +104,7 @@ impl EnvReader<'_> {
         let digits = text.bytes().all(|byte| byte.is_ascii_digit());
         let port = digits.then(|| text.parse().ok()).flatten().filter(|port| *port > 0);
         port.unwrap_or_else(|| {
-            self.problem(format!("{name}: {text:?} is not a port: use a number between 1 and 65535"));
+            self.report_problem(format!("{name}: {text:?} is not a port: use a number between 1 and 65535"));
             0
         })
     }
@@ -112,7 +112,9 @@ impl EnvReader<'_> {
     fn node_id(&mut self) -> String {
         let name = self.required("RAFT_NODE_ID");
         if name.chars().any(|c| c.is_control() || matches!(c, ',' | '=')) {
-            self.problem(format!("RAFT_NODE_ID: {name:?} must not contain ',', '=' or control characters"));
+            self.report_problem(format!(
+                "RAFT_NODE_ID: {name:?} must not contain ',', '=' or control characters"
+            ));
         }
         name
     }
@@ -124,7 +126,7 @@ impl EnvReader<'_> {
         let ip = match self.non_empty(&bind).as_deref() {
             None | Some("localhost") => IpAddr::V4(Ipv4Addr::LOCALHOST),
             Some(text) => text.parse().unwrap_or_else(|_| {
-                self.problem(format!("{bind}: {text:?} is not an IP address"));
+                self.report_problem(format!("{bind}: {text:?} is not an IP address"));
                 IpAddr::V4(Ipv4Addr::LOCALHOST)
             }),
         };
@@ -137,7 +139,7 @@ impl EnvReader<'_> {
                 let is_host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-_[]:".contains(&byte);
                 let has_port = host.contains(':') && !host.starts_with('[');
                 if !host.bytes().all(is_host_byte) || has_port {
-                    self.problem(format!(
+                    self.report_problem(format!(
                         "{advertise}: {host:?} is not a host: use a name or an IP address without a port"
                     ));
                 }
@@ -145,7 +147,7 @@ impl EnvReader<'_> {
             }
             None => {
                 if ip.is_unspecified() {
-                    self.problem(format!(
+                    self.report_problem(format!(
                         "{bind} is the wildcard address {ip}: set {advertise} to an address at which \
                          others can reach this node"
                     ));
@@ -168,11 +170,11 @@ impl EnvReader<'_> {
             if is_valid {
                 peers.push(peer.to_owned());
             } else {
-                self.problem(format!("RAFT_JOIN: {peer:?} does not have the form host:port"));
+                self.report_problem(format!("RAFT_JOIN: {peer:?} does not have the form host:port"));
             }
         }
         if peers.is_empty() && self.problems.is_empty() {
-            self.problem(format!("RAFT_JOIN: {text:?} contains no addresses"));
+            self.report_problem(format!("RAFT_JOIN: {text:?} contains no addresses"));
         }
         peers
     }
@@ -182,20 +184,20 @@ impl EnvReader<'_> {
             "true" | "1" | "yes" => Some(true),
             "false" | "0" | "no" => Some(false),
             other => {
-                self.problem(format!("{name}: {other:?} is neither true nor false"));
+                self.report_problem(format!("{name}: {other:?} is neither true nor false"));
                 None
             }
         }
     }
 
-    fn bootstrap(&mut self, joins: bool) {
+    fn check_bootstrap_flag(&mut self, joins: bool) {
         match self.flag("RAFT_BOOTSTRAP") {
-            Some(true) if joins => self.problem(
+            Some(true) if joins => self.report_problem(
                 "RAFT_BOOTSTRAP=true bootstraps a new cluster, but RAFT_JOIN joins an existing one: set \
                  only one of them"
                     .to_owned(),
             ),
-            Some(false) if !joins => self.problem(
+            Some(false) if !joins => self.report_problem(
                 "RAFT_BOOTSTRAP=false does not bootstrap a cluster: set RAFT_JOIN to the cluster to join"
                     .to_owned(),
             ),
@@ -206,7 +208,7 @@ impl EnvReader<'_> {
     fn voter(&mut self, joins: bool) -> bool {
         let voter = self.flag("RAFT_VOTER");
         if voter.is_some() && !joins {
-            self.problem("RAFT_VOTER requires RAFT_JOIN".to_owned());
+            self.report_problem("RAFT_VOTER requires RAFT_JOIN".to_owned());
         }
         voter.unwrap_or(true)
     }
@@ -214,7 +216,7 @@ impl EnvReader<'_> {
     fn number(&mut self, name: &str, default: u64, min: u64) -> u64 {
         let Some(text) = self.non_empty(name) else { return default };
         text.parse().ok().filter(|number| *number >= min).unwrap_or_else(|| {
-            self.problem(format!("{name}: {text:?} must be an integer of at least {min}"));
+            self.report_problem(format!("{name}: {text:?} must be an integer of at least {min}"));
             default
         })
     }
@@ -223,10 +225,10 @@ impl EnvReader<'_> {
         let names = ["CERT_FILE", "KEY_FILE", "CA_FILE"].map(|suffix| format!("{prefix}_{suffix}"));
         let [cert, key, ca] = names.each_ref().map(|name| self.non_empty(name).map(PathBuf::from));
         match (&cert, &key) {
-            (Some(_), None) => self.problem(format!("{} needs {}", names[0], names[1])),
-            (None, Some(_)) => self.problem(format!("{} needs {}", names[1], names[0])),
+            (Some(_), None) => self.report_problem(format!("{} needs {}", names[0], names[1])),
+            (None, Some(_)) => self.report_problem(format!("{} needs {}", names[1], names[0])),
             (None, None) if ca.is_some() => {
-                self.problem(format!("{} needs {} and {}", names[2], names[0], names[1]));
+                self.report_problem(format!("{} needs {} and {}", names[2], names[0], names[1]));
             }
             _ => {}
         }
@@ -247,7 +249,7 @@ impl EnvReader<'_> {
             Some("debug") => LevelFilter::DEBUG,
             Some("info") => LevelFilter::INFO,
             Some(other) => {
-                self.problem(format!("LOG_LEVEL: {other:?} is not one of debug, info, warn, error"));
+                self.report_problem(format!("LOG_LEVEL: {other:?} is not one of debug, info, warn, error"));
                 LevelFilter::WARN
             }
         }
@@ -275,18 +277,18 @@ mod tests {
     }
 
     fn problems(extra: &[(&str, &str)]) -> String {
-        read(extra).expect_err("refused").join("\n")
+        read(extra).expect_err("the environment is rejected").join("\n")
     }
 
     #[test]
     fn four_variables_are_enough() {
-        let BalsaEnvironment { settings, log_level } = read(&[]).expect("fine");
+        let BalsaEnvironment { settings, log_level } = read(&[]).expect("the environment is valid");
         assert_eq!(settings.node_id, "n1");
         assert_eq!(settings.http_addr.to_string(), "127.0.0.1:8000");
         assert_eq!(settings.raft_advertise, "127.0.0.1:9000");
         assert_eq!(settings.key_prefix, "balsa/");
         assert!(settings.join.is_empty() && settings.token.is_none() && !settings.closed);
-        assert!(read(&[("RAFT_CLOSED", "true")]).expect("fine").settings.closed);
+        assert!(read(&[("RAFT_CLOSED", "true")]).expect("the environment is valid").settings.closed);
         assert_eq!(log_level, LevelFilter::ERROR);
     }
 
@@ -339,7 +341,7 @@ mod tests {
             ("RAFT_VOTER", "false"),
             ("KEY_PREFIX", ""),
         ];
-        let settings = read(&extra).expect("fine").settings;
+        let settings = read(&extra).expect("the environment is valid").settings;
         assert_eq!(settings.join, ["n1.example:9000", "10.0.0.2:9000"]);
         assert_eq!(settings.raft_addr.to_string(), "0.0.0.0:9000");
         assert_eq!(settings.raft_advertise, "n3.example:9000");

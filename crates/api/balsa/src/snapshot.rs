@@ -309,9 +309,9 @@ struct SnapshotWriter<'a> {
 
 impl SnapshotWriter<'_> {
     async fn write_line(&mut self, value: &Value) -> Result<(), String> {
-        let write_line = Bytes::from(format!("{value}\n"));
-        self.crc = crc32c::crc32c_append(self.crc, &write_line);
-        if self.outgoing.push(write_line) && self.outgoing.wait_until_below(QUEUED_BYTES_MAX).await {
+        let line = Bytes::from(format!("{value}\n"));
+        self.crc = crc32c::crc32c_append(self.crc, &line);
+        if self.outgoing.push(line) && self.outgoing.wait_until_below(QUEUED_BYTES_MAX).await {
             Ok(())
         } else {
             Err("the client disconnected".to_owned())
@@ -424,7 +424,7 @@ mod tests {
     fn complete_snapshot_parses_and_truncation_or_corruption_is_rejected() {
         let lines = [r#"{"key":"a","value":"1"}"#, r#"{"key_hex":"00ff","value_hex":""}"#];
         let body = snapshot_body(&lines, 2);
-        let pairs = parse(&body).expect("whole");
+        let pairs = parse(&body).expect("the complete snapshot parses");
         assert_eq!(pairs, [(b"a".to_vec(), b"1".to_vec()), (vec![0, 255], vec![])]);
         for keep in 0..body.len() {
             assert!(parse(&body[..keep]).is_err(), "truncated at {keep}");
@@ -452,8 +452,8 @@ mod tests {
         }
         let one = r#"{"key":"a","value":"1"}"#;
         assert!(parse(&snapshot_body(&[one], 2)).is_err());
-        let duplicate =
-            parse(&snapshot_body(&[one, r#"{"key_hex":"61","value":"2"}"#], 2)).expect_err("twice");
+        let duplicate = parse(&snapshot_body(&[one, r#"{"key_hex":"61","value":"2"}"#], 2))
+            .expect_err("a duplicate key is rejected");
         assert_eq!(duplicate, "line 3 has a duplicate key");
     }
 

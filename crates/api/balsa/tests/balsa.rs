@@ -93,7 +93,7 @@ impl Node {
         let mut stream = TcpStream::connect(self.addr).await.expect("the port is open");
         let length = body.len();
         let head = format!("{method} {path} HTTP/1.0\r\n{headers}Content-Length: {length}\r\n\r\n");
-        stream.write_all(head.as_bytes()).await.expect("sent");
+        stream.write_all(head.as_bytes()).await.expect("the request header can be sent");
         // The server may reject the request and close the connection before a large body has been sent.
         let _ = stream.write_all(body).await;
         let mut response = Vec::new();
@@ -271,7 +271,7 @@ async fn invalid_requests_are_rejected_with_a_reason() {
 
 async fn free_port() -> u16 {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is available");
-    listener.local_addr().expect("bound").port()
+    listener.local_addr().expect("the listener has an address").port()
 }
 
 #[tokio::test]
@@ -314,7 +314,7 @@ async fn log_endpoint_lists_committed_entries() {
     node.expect("/set?key=k&value=v", 200, "").await;
     node.expect("/remove?key=k", 200, "").await;
     let log = node.get("/log?from=2").await.json();
-    let entries = log["entries"].as_array().expect("entries");
+    let entries = log["entries"].as_array().expect("the response has a list of entries");
     let descriptions: Vec<&str> = entries.iter().filter_map(|entry| entry["what"].as_str()).collect();
     assert_eq!(descriptions, ["a leader begins term 2", "SET k = v", "DELETE k"], "{log}");
     assert_eq!(entries[0]["kind"], "noop");
@@ -401,7 +401,7 @@ async fn staged_restore_keys_are_hidden() {
         value: b"v"[..].into(),
         ..pb::PutRequest::default()
     };
-    etcd.put(staged).await.expect("put");
+    etcd.put(staged).await.expect("the put succeeds");
     let listed = node.get("/keys").await.json();
     assert_eq!((&listed["keys"], &listed["more"]), (&serde_json::json!(["k"]), &false.into()));
     assert_eq!(node.get("/keys?prefix=%00").await.json()["keys"], serde_json::json!([]));
@@ -422,11 +422,13 @@ async fn body_over_memory_budget_is_rejected_and_accepted_on_retry() {
     let mut slow = TcpStream::connect(node.addr).await.expect("the port is open");
     slow.write_all(format!("{head}900\r\n\r\nkey=slow&value={}", "v".repeat(880)).as_bytes())
         .await
-        .expect("sent");
+        .expect("the partial request can be sent");
     let form = format!("key=k&value={}", "v".repeat(500));
     let content_type = "Content-Type: application/x-www-form-urlencoded\r\n";
-    quorate_raw_http::until("the slow request has reserved its memory", async || budget.bytes_left() < 200)
-        .await;
+    quorate_raw_http::poll_until("the slow request has reserved its memory", async || {
+        budget.bytes_left() < 200
+    })
+    .await;
     let rejected = node.send("POST", "/set", content_type, form.as_bytes()).await;
     assert_eq!(rejected.status, 503, "{}", rejected.text());
     assert!(
@@ -436,10 +438,10 @@ async fn body_over_memory_budget_is_rejected_and_accepted_on_retry() {
             .contains("nothing was changed, try again")
     );
     assert!(rejected.head.to_ascii_lowercase().contains("retry-after: 1"), "{}", rejected.head);
-    slow.write_all(b"vvvvv").await.expect("sent");
+    slow.write_all(b"vvvvv").await.expect("the rest of the body can be sent");
     let mut response = [0; 12];
     slow.read_exact(&mut response).await.expect("the response can be read");
     assert_eq!(&response, b"HTTP/1.1 200");
-    quorate_raw_http::until("the entire budget is released", async || budget.bytes_left() == 1000).await;
+    quorate_raw_http::poll_until("the entire budget is released", async || budget.bytes_left() == 1000).await;
     assert_eq!(node.send("POST", "/set", content_type, form.as_bytes()).await.status, 200);
 }

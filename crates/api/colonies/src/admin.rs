@@ -78,7 +78,7 @@ impl ColoniesState {
         }
     }
 
-    pub(super) async fn change_server(&self, call: &SignedCall) -> HandlerResult {
+    pub(super) async fn change_server_id(&self, call: &SignedCall) -> HandlerResult {
         let id = call.message.text("serverid");
         if id.is_empty() {
             return Err(ColoniesError::bad_request("Failed to change colony Id, colony Id is empty"));
@@ -98,7 +98,7 @@ impl ColoniesState {
             return Err(ColoniesError::bad_request("Failed to add colony, colony name is empty"));
         }
         let name = super::message::name("name", &colony.name)?;
-        let added = self.propose_stored(call.signer, JobsAction::AddColony { name, id }).await;
+        let added = self.propose_object_write(call.signer, JobsAction::AddColony { name, id }).await;
         added.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::Exists(_) => Some(ColoniesError::bad_request(format!(
@@ -136,17 +136,17 @@ impl ColoniesState {
     pub(super) async fn colony(&self, call: &SignedCall) -> HandlerResult {
         let name = call.message.name("colonyname")?;
         self.read_index().await?;
-        let (colony, _) = jobs::member(&self.handle.store().read(), &name, call.signer, true)?;
+        let (colony, _) = jobs::check_member(&self.handle.store().read(), &name, call.signer, true)?;
         Ok(ResponsePayload::json(&render_colony(&colony.value)))
     }
 
-    pub(super) async fn change_colony(&self, call: &SignedCall) -> HandlerResult {
+    pub(super) async fn change_colony_id(&self, call: &SignedCall) -> HandlerResult {
         let (name, id) = (call.message.name("colonyname")?, call.message.text("colonyid"));
         if id.is_empty() {
             return Err(ColoniesError::bad_request("Failed to change colony Id, colony Id is empty"));
         }
         let to = identity(id, "Failed to change colony Id, new colony Id is not 64 characters")?;
-        self.propose_stored(call.signer, JobsAction::ChangeColony { name: name.clone(), to }).await?;
+        self.propose_object_write(call.signer, JobsAction::ChangeColony { name: name.clone(), to }).await?;
         Ok(ResponsePayload::json(
             &json!({ "colonyname": name.as_str(), "colonyid": id, "msgtype": call.kind }),
         ))
@@ -154,14 +154,14 @@ impl ColoniesState {
 
     pub(super) async fn pause(&self, call: &SignedCall, paused: bool) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
-        self.propose_stored(call.signer, JobsAction::Pause { colony, paused }).await?;
+        self.propose_object_write(call.signer, JobsAction::Pause { colony, paused }).await?;
         Ok(ResponsePayload::done())
     }
 
     pub(super) async fn is_paused(&self, call: &SignedCall) -> HandlerResult {
         let name = call.message.name("colonyname")?;
         self.read_index().await?;
-        let (colony, _) = jobs::member(&self.handle.store().read(), &name, call.signer, false)?;
+        let (colony, _) = jobs::check_member(&self.handle.store().read(), &name, call.signer, false)?;
         let kind = "pausestatusreplymsg";
         let json = json!({ "colonyname": name.as_str(), "ispaused": colony.value.paused, "msgtype": kind });
         Ok(ResponsePayload::json(&json).with_default_kind(kind.to_owned()))
@@ -182,7 +182,7 @@ impl ColoniesState {
         let name = call.message.name("colonyname")?;
         self.read_index().await?;
         let tables = self.handle.store().read();
-        let (colony, _) = jobs::member(&tables, &name, call.signer, true)?;
+        let (colony, _) = jobs::check_member(&tables, &name, call.signer, true)?;
         let mut statistics = Statistics::default();
         add_colony_statistics(&tables, colony.number, &mut statistics);
         Ok(ResponsePayload::json(&statistics))

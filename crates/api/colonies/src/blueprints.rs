@@ -68,7 +68,7 @@ impl ColoniesState {
         stored: &StoredObject<jobs::BlueprintDefinition>,
     ) -> Result<BlueprintDefinition, ColoniesError> {
         let mut rendered: BlueprintDefinition = self.load_normalized(stored.body, &[]).await?;
-        rendered.blueprintdefinitionid = self.id(stored.number);
+        rendered.blueprintdefinitionid = self.object_id(stored.number);
         rendered.metadata.colonyname = colony.to_string();
         Ok(with_valid_times(rendered))
     }
@@ -86,7 +86,7 @@ impl ColoniesState {
         };
         let action =
             JobsAction::AddDefinition { colony, definition: row, document: to_document(&definition) };
-        let number = self.propose_stored(call.signer, action).await.map_err(|failure| {
+        let number = self.propose_object_write(call.signer, action).await.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::Exists(_) => Some(ColoniesError::new(
                     409,
@@ -96,7 +96,7 @@ impl ColoniesState {
             })
         })?;
         Ok(ResponsePayload::json(&with_valid_times(BlueprintDefinition {
-            blueprintdefinitionid: self.id(number),
+            blueprintdefinitionid: self.object_id(number),
             ..definition
         })))
     }
@@ -104,8 +104,10 @@ impl ColoniesState {
     pub(super) async fn definition(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("name")?);
         self.read_index().await?;
-        let stored =
-            self.find_object::<jobs::BlueprintDefinition>(self.member_or_owner(call.signer, &colony)?, &name);
+        let stored = self.find_object::<jobs::BlueprintDefinition>(
+            self.check_member_or_owner(call.signer, &colony)?,
+            &name,
+        );
         let stored = stored.ok_or_else(|| ColoniesError::not_found("Blueprint definition not found"))?;
         Ok(ResponsePayload::json(&self.render_definition(&colony, &stored).await?))
     }
@@ -114,8 +116,8 @@ impl ColoniesState {
         let colony = call.message.name("colonyname")?;
         self.read_index().await?;
         let mut rendered = Vec::new();
-        for definition in
-            self.list_objects::<jobs::BlueprintDefinition>(self.member_or_owner(call.signer, &colony)?, b"")
+        for definition in self
+            .list_objects::<jobs::BlueprintDefinition>(self.check_member_or_owner(call.signer, &colony)?, b"")
         {
             rendered.push(self.render_definition(&colony, &definition).await?);
         }
@@ -130,7 +132,7 @@ impl ColoniesState {
         let kind = || {
             Some(
                 self.find_object::<jobs::BlueprintDefinition>(
-                    self.member_or_owner(call.signer, &colony).ok()?,
+                    self.check_member_or_owner(call.signer, &colony).ok()?,
                     &name,
                 )?
                 .value
@@ -183,7 +185,7 @@ impl ColoniesState {
     ) -> Result<objects::Blueprint, ColoniesError> {
         let mut rendered: objects::Blueprint = self.load_normalized(stored.body, &["spec"]).await?;
         let blueprint = &stored.value;
-        rendered.blueprintid = self.id(stored.number);
+        rendered.blueprintid = self.object_id(stored.number);
         rendered.kind = blueprint.kind.to_string();
         rendered.metadata.name = blueprint.name.to_string();
         rendered.metadata.colonyname = colony.to_string();
@@ -210,7 +212,7 @@ impl ColoniesState {
         })?;
         let colony = name("colonyname", &blueprint.metadata.colonyname)?;
         self.read_index().await?;
-        let number = self.member_or_owner(call.signer, &colony)?;
+        let number = self.check_member_or_owner(call.signer, &colony)?;
         let definition = self.definition_of(number, &colony, &blueprint.kind).await?;
         if let Some(schema) = &definition.spec.schema {
             schema::check(&blueprint.spec, schema).map_err(|reason| {
@@ -290,8 +292,8 @@ impl ColoniesState {
             cron: self.reconcile_cron(&colony, &blueprint, &handler)?,
             job: self.reconcile_job(&colony, &blueprint, &handler)?,
         };
-        let number =
-            self.propose_stored(call.signer, JobsAction::AddBlueprint(new)).await.map_err(|failure| {
+        let number = self.propose_object_write(call.signer, JobsAction::AddBlueprint(new)).await.map_err(
+            |failure| {
                 failure.into_error_with(|rejection| match rejection {
                     JobsRejection::Exists(_) => Some(ColoniesError::new(
                         409,
@@ -302,7 +304,8 @@ impl ColoniesState {
                     )),
                     _ => None,
                 })
-            })?;
+            },
+        )?;
         self.blueprint_response(&colony, number).await
     }
 
@@ -319,8 +322,8 @@ impl ColoniesState {
         if blueprint.status.is_empty() {
             blueprint.status = old.status;
         }
-        let is_new = old.spec != blueprint.spec || call.message.flag("forcegeneration");
-        let generation = before.value.generation + u64::from(is_new);
+        let is_new_generation = old.spec != blueprint.spec || call.message.flag("forcegeneration");
+        let generation = before.value.generation + u64::from(is_new_generation);
         let new = NewBlueprint {
             colony: colony.clone(),
             blueprint: Self::blueprint_row(&blueprint, generation)?,
@@ -329,14 +332,15 @@ impl ColoniesState {
             cron: None,
             job: self.reconcile_job(&colony, &blueprint, &handler)?,
         };
-        let number = self.propose_stored(call.signer, JobsAction::UpdateBlueprint(new)).await?;
+        let number = self.propose_object_write(call.signer, JobsAction::UpdateBlueprint(new)).await?;
         self.blueprint_response(&colony, number).await
     }
 
     pub(super) async fn blueprint(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("namespace")?, call.message.name("name")?);
         self.read_index().await?;
-        let stored = self.find_object::<jobs::Blueprint>(self.member_or_owner(call.signer, &colony)?, &name);
+        let stored =
+            self.find_object::<jobs::Blueprint>(self.check_member_or_owner(call.signer, &colony)?, &name);
         let stored = stored.ok_or_else(|| ColoniesError::not_found("Blueprint not found"))?;
         Ok(ResponsePayload::json(&self.render_blueprint(&colony, &stored).await?))
     }
@@ -344,7 +348,7 @@ impl ColoniesState {
     pub(super) async fn blueprints(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("namespace")?;
         self.read_index().await?;
-        let number = self.member_or_owner(call.signer, &colony)?;
+        let number = self.check_member_or_owner(call.signer, &colony)?;
         let (kind, location) = (call.message.text("kind"), call.message.text("locationname"));
         let is_match = |blueprint: &jobs::Blueprint| {
             (kind.is_empty() || blueprint.kind.as_str() == kind)
@@ -362,7 +366,7 @@ impl ColoniesState {
     pub(super) async fn update_blueprint_status(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("blueprintname")?);
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, true)?;
+        let (number, _) = self.check_member(call.signer, &colony, true)?;
         let missing = || ColoniesError::not_found("Blueprint not found");
         let stored = self.find_object::<jobs::Blueprint>(number, &name).ok_or_else(missing)?;
         let mut blueprint = self.render_blueprint(&colony, &stored).await?;
@@ -378,7 +382,7 @@ impl ColoniesState {
     pub(super) async fn remove_blueprint(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("namespace")?, call.message.name("name")?);
         self.read_index().await?;
-        let number = self.member_or_owner(call.signer, &colony)?;
+        let number = self.check_member_or_owner(call.signer, &colony)?;
         let missing = || ColoniesError::not_found("Blueprint not found");
         let stored = self.find_object::<jobs::Blueprint>(number, &name).ok_or_else(missing)?;
         // If the definition no longer exists, there is no handler to run the cleanup.
@@ -410,7 +414,7 @@ impl ColoniesState {
         let id = call.message.text("blueprintid");
         let stored = self.object_by_id::<jobs::Blueprint>(id).ok_or_else(missing)?;
         let colony = self.colony_name(stored.value.colony);
-        self.member_or_owner(call.signer, &colony)?;
+        self.check_member_or_owner(call.signer, &colony)?;
         let limit = usize::try_from(call.message.number("limit")?).unwrap_or(0);
         let limit = if limit == 0 { HISTORY_MAX } else { limit.min(HISTORY_MAX) };
         let mut rendered = Vec::new();
@@ -422,7 +426,7 @@ impl ColoniesState {
         {
             let document: BlueprintHistory = self.load_normalized(change.body, &["spec"]).await?;
             rendered.push(BlueprintHistory {
-                historyid: self.id(change.number),
+                historyid: self.object_id(change.number),
                 blueprintid: id.to_owned(),
                 namespace: colony.to_string(),
                 generation: i64::try_from(change.value.generation).unwrap_or(i64::MAX),
@@ -439,7 +443,7 @@ impl ColoniesState {
         let (colony, name) = (call.message.name("namespace")?, call.message.name("name")?);
         let force = call.message.flag("force");
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, true)?;
+        let (number, _) = self.check_member(call.signer, &colony, true)?;
         let missing = || ColoniesError::not_found("Blueprint not found");
         let stored = self.find_object::<jobs::Blueprint>(number, &name).ok_or_else(missing)?;
         let blueprint = self.render_blueprint(&colony, &stored).await?;
@@ -463,7 +467,7 @@ impl ColoniesState {
                 cron: None,
                 job: None,
             };
-            self.propose_stored(call.signer, JobsAction::UpdateBlueprint(new)).await?;
+            self.propose_object_write(call.signer, JobsAction::UpdateBlueprint(new)).await?;
         }
         let mut kwargs = serde_json::json!({ "kind": blueprint.kind, "blueprintName": name.as_str() });
         if force {
@@ -477,7 +481,7 @@ impl ColoniesState {
             &handler.function_name,
             kwargs,
         ))?;
-        let process = self.propose_stored(call.signer, JobsAction::Submit { colony, job }).await?;
+        let process = self.propose_object_write(call.signer, JobsAction::Submit { colony, job }).await?;
         self.process_response(process, missing()).await
     }
 }

@@ -90,10 +90,10 @@ pub async fn bootstrap(handle: &MemberHandle, requested: &ClusterSettings) -> Re
         propose(handle, Identity::default(), JobsAction::Configure(settings)).await?;
     }
     set_policy(handle, requested).await?;
-    set_space(handle, requested.history_bytes_max).await
+    set_space_limit(handle, requested.history_bytes_max).await
 }
 
-async fn set_space(handle: &MemberHandle, bytes_max: u64) -> Result<(), BootstrapError> {
+async fn set_space_limit(handle: &MemberHandle, bytes_max: u64) -> Result<(), BootstrapError> {
     if jobs::space_max(&handle.store().read()) == bytes_max {
         return Ok(());
     }

@@ -99,7 +99,7 @@ impl ColoniesState {
     }
 
     fn is_run_by(&self, process: &Process, identity: Identity) -> bool {
-        let member = self.member(identity, &self.colony_name(process.colony), true);
+        let member = self.check_member(identity, &self.colony_name(process.colony), true);
         matches!(member, Ok((_, ColonyMember::Executor(executor))) if process.executor == Some(executor.number))
     }
 

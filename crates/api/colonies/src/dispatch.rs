@@ -39,7 +39,7 @@ impl ColoniesState {
             "getserverinfomsg" => self.server_info(),
             "getclustermsg" => self.cluster(call).await,
             "getstatisticsmsg" => self.statistics(call).await,
-            "changeserveridmsg" => self.change_server(call).await,
+            "changeserveridmsg" => self.change_server_id(call).await,
             "importmsg" => self.import(call).await,
             "getimportmsg" => self.import_progress(call).await,
             "addcolonymsg" => self.add_colony(call).await,
@@ -47,7 +47,7 @@ impl ColoniesState {
             "getcoloniesmsg" => self.colonies(call).await,
             "getcolonymsg" => self.colony(call).await,
             "getcolonystatsmsg" => self.colony_statistics(call).await,
-            "changecolonyidmsg" => self.change_colony(call).await,
+            "changecolonyidmsg" => self.change_colony_id(call).await,
             "pauseassignmentsmsg" => self.pause(call, true).await,
             "resumeassignmentsmsg" => self.pause(call, false).await,
             "getpausestatusmsg" => self.is_paused(call).await,
@@ -58,9 +58,9 @@ impl ColoniesState {
             "getexecutorsmsg" => self.executors(call).await,
             "getexecutormsg" => self.executor(call).await,
             "getexecutorbyidmsg" => self.executor_by_id(call).await,
-            "reportallocationmsg" | "updateexecutormsg" => self.describe_executor(call).await,
-            "changeexecutoridmsg" => self.change_member(call, "executor").await,
-            "changeuseridmsg" => self.change_member(call, "user").await,
+            "reportallocationmsg" | "updateexecutormsg" => self.store_executor_report(call).await,
+            "changeexecutoridmsg" => self.change_member_identity(call, "executor").await,
+            "changeuseridmsg" => self.change_member_identity(call, "user").await,
             "addusermsg" => self.add_user(call).await,
             "removeusermsg" => self.remove_user(call).await,
             "getusersmsg" => self.users(call).await,
@@ -163,7 +163,7 @@ impl ColoniesState {
     }
 
     /// Proposes an action that creates or changes an object, and returns the object's number.
-    pub(super) async fn propose_stored(
+    pub(super) async fn propose_object_write(
         &self,
         signer: Identity,
         action: JobsAction,
@@ -195,12 +195,15 @@ impl ColoniesState {
         Ok(String::from_utf8_lossy(&self.load(location).await?).into_owned())
     }
 
-    pub(super) fn salt(&self) -> Salt {
+    /// Returns the cluster's random value from which object IDs are derived, so that they differ between
+    /// clusters.
+    pub(super) fn id_salt(&self) -> Salt {
         jobs::meta(&self.handle.store().read()).unwrap_or_default().salt
     }
 
-    pub(super) fn id(&self, number: ObjectNumber) -> String {
-        let salt = self.salt();
+    /// Returns the ID by which clients refer to the object with this number.
+    pub(super) fn object_id(&self, number: ObjectNumber) -> String {
+        let salt = self.id_salt();
         jobs::id_of(&self.handle.store().read(), salt, number).to_string()
     }
 
@@ -208,7 +211,7 @@ impl ColoniesState {
     /// cluster.
     pub(super) fn resolve_id(&self, id: &str) -> ObjectNumber {
         let Ok(id) = id.parse::<ObjectId>() else { return ObjectNumber(0) };
-        id.number(self.salt())
+        id.number(self.id_salt())
             .or_else(|| jobs::number_by_alias(&self.handle.store().read(), id))
             .unwrap_or_default()
     }
@@ -221,24 +224,25 @@ impl ColoniesState {
     }
 
     /// Checks that the caller is a member of the colony, and returns the colony's number and the member.
-    pub(super) fn member(
+    pub(super) fn check_member(
         &self,
         signer: Identity,
         colony: &Name,
-        approved: bool,
+        require_approved: bool,
     ) -> Result<(ObjectNumber, ColonyMember), ColoniesError> {
-        let (colony, member) = jobs::member(&self.handle.store().read(), colony, signer, approved)?;
+        let (colony, member) =
+            jobs::check_member(&self.handle.store().read(), colony, signer, require_approved)?;
         Ok((colony.number, member))
     }
 
     /// Checks that the caller is a member or the owner of the colony, and returns the colony's number.
-    pub(super) fn member_or_owner(
+    pub(super) fn check_member_or_owner(
         &self,
         signer: Identity,
         colony: &Name,
     ) -> Result<ObjectNumber, ColoniesError> {
         let tables = self.handle.store().read();
-        match jobs::member(&tables, colony, signer, true) {
+        match jobs::check_member(&tables, colony, signer, true) {
             Ok((colony, _)) => Ok(colony.number),
             Err(_) => Ok(jobs::check_colony_owner(&tables, colony, signer)?.number),
         }

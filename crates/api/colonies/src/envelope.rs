@@ -84,21 +84,24 @@ pub(super) fn serialize(outcome: &Result<ResponsePayload, ColoniesError>) -> Str
 
 /// Reserves memory for the parsed form of a JSON text before parsing it. This is needed because anyone can
 /// sign a request.
-async fn reserve_for_parsing(json: &[u8], share: &BodyReservation) -> Result<(), ColoniesError> {
+async fn reserve_for_parsing(json: &[u8], reservation: &BodyReservation) -> Result<(), ColoniesError> {
     const WAITED_FOR_BYTES_MAX: usize = 1 << 20;
     let bytes = estimated_tree_bytes(json);
-    let reserved =
-        if bytes > WAITED_FOR_BYTES_MAX { share.try_grow_to(bytes) } else { share.grow_to(bytes).await };
+    let reserved = if bytes > WAITED_FOR_BYTES_MAX {
+        reservation.try_grow_to(bytes)
+    } else {
+        reservation.grow_to(bytes).await
+    };
     reserved.map_err(|error| ColoniesError::new(503, error.to_string()))
 }
 
-/// Unwraps a request and recovers its signer. The memory used is counted in `share`.
-pub(super) async fn open(
+/// Unwraps a request and recovers its signer. The memory used is counted in `reservation`.
+pub(super) async fn parse_signed_call(
     body: &[u8],
     signers: &SignerCache,
-    share: &BodyReservation,
+    reservation: &BodyReservation,
 ) -> Result<SignedCall, ColoniesError> {
-    reserve_for_parsing(body, share).await?;
+    reserve_for_parsing(body, reservation).await?;
     let invalid_json = |error: serde_json::Error| {
         ColoniesError::bad_request(format!("the request is not valid JSON: {error}"))
     };
@@ -118,7 +121,7 @@ pub(super) async fn open(
     let payload = STANDARD
         .decode(payload.trim())
         .map_err(|error| ColoniesError::bad_request(format!("the payload is not valid base64: {error}")))?;
-    reserve_for_parsing(&payload, share).await?;
+    reserve_for_parsing(&payload, reservation).await?;
     let message: Value = serde_json::from_slice(&payload)
         .map_err(|error| ColoniesError::bad_request(format!("the payload is not valid JSON: {error}")))?;
     let user_defined: &[&str] = match kind.as_str() {
@@ -136,15 +139,15 @@ pub(super) async fn open(
 }
 
 pub(super) fn ok_response(body: Bytes) -> Response<Body> {
-    plain(StatusCode::OK, body)
+    text_response(StatusCode::OK, body)
 }
 
 pub(super) fn error_response(error: &ColoniesError) -> Response<Body> {
     let status = StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    plain(status, serialize(&Err(error.clone())))
+    text_response(status, serialize(&Err(error.clone())))
 }
 
-fn plain(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
+fn text_response(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
     let mut response = Response::new(Body::full(body.into()));
     *response.status_mut() = status;
     let headers = response.headers_mut();
@@ -156,15 +159,15 @@ fn plain(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
 }
 
 pub(super) fn healthy() -> Response<Body> {
-    plain(StatusCode::OK, String::new())
+    text_response(StatusCode::OK, String::new())
 }
 
 pub(super) fn not_found() -> Response<Body> {
-    plain(StatusCode::NOT_FOUND, "404 page not found".to_owned())
+    text_response(StatusCode::NOT_FOUND, "404 page not found".to_owned())
 }
 
 pub(super) fn preflight_response() -> Response<Body> {
-    let mut response = plain(StatusCode::NO_CONTENT, String::new());
+    let mut response = text_response(StatusCode::NO_CONTENT, String::new());
     let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, OPTIONS"));
     headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("*"));

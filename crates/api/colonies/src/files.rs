@@ -20,7 +20,7 @@ impl ColoniesState {
     ) -> Result<objects::File, ColoniesError> {
         let document: objects::File = self.document(file.body).await?;
         Ok(objects::File {
-            fileid: self.id(file.number),
+            fileid: self.object_id(file.number),
             colonyname: colony.to_string(),
             label: file.value.label.to_string(),
             name: file.value.name.to_string(),
@@ -43,7 +43,10 @@ impl ColoniesState {
         };
         let document = JsonDocument(serde_json::to_string(&file).expect("the object is serializable"));
         let number = self
-            .propose_stored(call.signer, JobsAction::AddFile { colony: colony.clone(), file: row, document })
+            .propose_object_write(
+                call.signer,
+                JobsAction::AddFile { colony: colony.clone(), file: row, document },
+            )
             .await?;
         let stored = jobs::get(&self.handle.store().read(), number);
         let stored = stored
@@ -55,7 +58,7 @@ impl ColoniesState {
     pub(super) async fn file(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, true)?;
+        let (number, _) = self.check_member(call.signer, &colony, true)?;
         let (id, label, name) =
             (call.message.text("fileid"), call.message.name("label")?, call.message.name("name")?);
         let stored = if !id.is_empty() {
@@ -85,7 +88,7 @@ impl ColoniesState {
     pub(super) async fn files(&self, call: &SignedCall) -> HandlerResult {
         let (colony, label) = (call.message.name("colonyname")?, call.message.name("label")?);
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, true)?;
+        let (number, _) = self.check_member(call.signer, &colony, true)?;
         let stored = files(&self.handle.store().read(), number, &label);
         let mut rendered = Vec::with_capacity(stored.len());
         for file in stored {
@@ -105,7 +108,7 @@ impl ColoniesState {
     pub(super) async fn file_labels(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.text("name"));
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, true)?;
+        let (number, _) = self.check_member(call.signer, &colony, true)?;
         let exact = call.message.flag("exact");
         let is_match = |label: &str| match label.strip_prefix(name) {
             Some(rest) => !exact || name.is_empty() || rest.is_empty() || rest.starts_with('/'),
@@ -142,11 +145,11 @@ impl ColoniesState {
             None => Vec::new(),
         };
         Ok(objects::Snapshot {
-            snapshotid: self.id(stored.number),
+            snapshotid: self.object_id(stored.number),
             colonyname: colony.to_string(),
             label: stored.value.label.to_string(),
             name: stored.value.name.to_string(),
-            fileids: files.into_iter().map(|file| self.id(file)).collect(),
+            fileids: files.into_iter().map(|file| self.object_id(file)).collect(),
             added: format_time(stored.value.added),
         })
     }
@@ -158,7 +161,7 @@ impl ColoniesState {
             label: call.message.name("label")?,
             name: name.clone(),
         };
-        let number = self.propose_stored(call.signer, action).await.map_err(|failure| {
+        let number = self.propose_object_write(call.signer, action).await.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::Exists(_) => Some(ColoniesError::bad_request(format!(
                     "Snapshot with name <{name}> in Colony <{colony}> already exists"
@@ -179,7 +182,7 @@ impl ColoniesState {
         call: &SignedCall,
         verb: &str,
     ) -> Result<StoredObject<jobs::Snapshot>, ColoniesError> {
-        let (colony, _) = self.member(call.signer, &call.message.name("colonyname")?, true)?;
+        let (colony, _) = self.check_member(call.signer, &call.message.name("colonyname")?, true)?;
         let (id, name) = (call.message.text("snapshotid"), call.message.name("name")?);
         let stored = match () {
             () if !id.is_empty() => self.object_by_id(id),
@@ -203,7 +206,7 @@ impl ColoniesState {
     pub(super) async fn snapshots(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, true)?;
+        let (number, _) = self.check_member(call.signer, &colony, true)?;
         let mut rendered = Vec::new();
         for snapshot in self.list_objects::<jobs::Snapshot>(number, b"") {
             rendered.push(self.render_snapshot(&colony, &snapshot).await?);

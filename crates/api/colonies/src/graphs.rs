@@ -22,7 +22,7 @@ impl ColoniesState {
             return Err(ColoniesError::bad_request("Failed to submit workflow, it has no functions"));
         }
         let graph = self
-            .propose_stored(call.signer, JobsAction::SubmitGraph { colony: colony.clone(), jobs })
+            .propose_object_write(call.signer, JobsAction::SubmitGraph { colony: colony.clone(), jobs })
             .await?;
         self.graph_response(colony.as_str(), graph).await
     }
@@ -46,7 +46,7 @@ impl ColoniesState {
             job: specs::job(spec)?,
         };
         let number =
-            self.propose_stored(call.signer, JobsAction::AddChild(child)).await.map_err(|failure| {
+            self.propose_object_write(call.signer, JobsAction::AddChild(child)).await.map_err(|failure| {
                 failure.into_error_with(|rejection| {
                     let message = match rejection {
                         JobsRejection::NotAssigned | JobsRejection::NotRunning => {
@@ -78,14 +78,14 @@ impl ColoniesState {
         let number = self.resolve_id(call.message.text("processgraphid"));
         let graph = jobs::get_graph(&self.handle.store().read(), number).ok_or_else(missing)?;
         let colony = self.colony_name(graph.colony);
-        self.member(call.signer, &colony, true)?;
+        self.check_member(call.signer, &colony, true)?;
         self.graph_response(colony.as_str(), number).await
     }
 
     pub(super) async fn graphs(&self, call: &SignedCall) -> HandlerResult {
         let name = call.message.name("colonyname")?;
         self.read_index().await?;
-        let (colony, _) = self.member(call.signer, &name, true)?;
+        let (colony, _) = self.check_member(call.signer, &name, true)?;
         let count = count(call)?;
         let state = state_of(call.message.number("state")?);
         let state = state.ok_or_else(|| ColoniesError::bad_request("invalid msg.State"))?;

@@ -111,7 +111,7 @@ impl HistoryBacklog {
     /// Returns an ID that distinguishes this cluster's positions from those of other clusters.
     #[must_use]
     pub fn cluster(&self) -> String {
-        ObjectId::new(self.shared.salt(), ObjectNumber(0)).to_string()
+        ObjectId::new(self.shared.id_salt(), ObjectNumber(0)).to_string()
     }
 
     /// Returns whether this member is the leader of a cluster that has a history.
@@ -122,7 +122,7 @@ impl HistoryBacklog {
     }
 
     /// Returns the number of waiting entries, and updates the member's backlog metrics.
-    pub fn measure(&self) -> u64 {
+    pub fn update_metrics(&self) -> u64 {
         let tables = self.shared.handle.store().read();
         let (backlog_len, oldest) = (tables.len(JOBS_BACKLOG), jobs::backlog(&tables, 0, 1).pop());
         let nanos = oldest.map_or(0, |oldest| super::recurring::now_nanos().saturating_sub(oldest.time_ns));
@@ -143,7 +143,7 @@ impl HistoryBacklog {
         for entry in entries {
             page.through = entry.position;
             if !mark.covers(&entry) {
-                bytes += self.add(&mut page, entry).await?;
+                bytes += self.add_to_page(&mut page, entry).await?;
                 page.mark = HistoryMark { position: entry.position, time_ns: entry.time_ns };
             }
             if bytes > PAGE_BYTES {
@@ -154,7 +154,7 @@ impl HistoryBacklog {
     }
 
     /// Adds an entry to the page and returns its approximate size in bytes.
-    async fn add(&self, page: &mut HistoryPage, entry: BacklogEntry) -> Result<usize, ColoniesError> {
+    async fn add_to_page(&self, page: &mut HistoryPage, entry: BacklogEntry) -> Result<usize, ColoniesError> {
         let (shared, store) = (&self.shared, self.shared.handle.store());
         match entry.item {
             HistoryItem::Process(number) => {

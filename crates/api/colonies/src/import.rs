@@ -123,7 +123,7 @@ impl ColoniesState {
                 (
                     &process.spec.conditions.colonyname,
                     &process.processid,
-                    ImportedObject::Process(Box::new(run(source)?)),
+                    ImportedObject::Process(Box::new(imported_process(source)?)),
                 )
             }
             ImportRecord::Workflow { graph, members } => {
@@ -252,7 +252,7 @@ fn times(texts: [&str; 3]) -> ProcessTimes {
     ProcessTimes { submitted, started, ended }
 }
 
-fn run(
+fn imported_process(
     wire::ProcessRecord { process, executorname }: &wire::ProcessRecord,
 ) -> Result<ImportedProcess, ColoniesError> {
     let state = state_of(process.state).ok_or_else(|| ColoniesError::bad_request("invalid process state"))?;
@@ -291,13 +291,13 @@ fn workflow(
     let indexes: HashMap<&String, u32> =
         members.iter().map(|member| &member.process.processid).zip(0..).collect();
     let member = |member: &wire::ProcessRecord| {
-        let mut run = run(member)?;
+        let mut process = imported_process(member)?;
         // A parent that no longer exists must have succeeded, because retention removes only successful
         // processes.
-        run.job.parents = specs::dedup_parents(
+        process.job.parents = specs::dedup_parents(
             member.process.parents.iter().filter_map(|id| indexes.get(id).copied()).collect(),
         );
-        Ok((imported_id(&member.process.processid), run))
+        Ok((imported_id(&member.process.processid), process))
     };
     Ok(ImportedObject::Graph {
         initiator: GraphBody {

@@ -183,6 +183,7 @@ impl Api for Colonies {
     }
 }
 
+/// One thread's handler for the Colonies API.
 struct ColoniesThreadApi(Arc<ColoniesState>);
 
 impl ApiHandler for ColoniesThreadApi {
@@ -221,14 +222,17 @@ impl ColoniesState {
         let span = request.extensions().get::<SpanName>().cloned();
         // The reservation is held until the response is ready, because the body or its parsed form stays in
         // memory until then.
-        let share = self.config.bodies.reservation();
-        let reading =
-            read_full_body(request.into_body(), self.config.request_bytes_max.saturating_mul(2), &share);
+        let reservation = self.config.bodies.reservation();
+        let reading = read_full_body(
+            request.into_body(),
+            self.config.request_bytes_max.saturating_mul(2),
+            &reservation,
+        );
         let read = match tokio::time::timeout(BODY_TIMEOUT, reading).await {
             Ok(read) => read.map_err(|body_error| ColoniesError::bad_request(body_error.to_string())),
             Err(_) => Err(ColoniesError::new(408, "timed out while reading the request body")),
         };
-        let response = async { self.handle_body(&read?, &share, span).await };
+        let response = async { self.handle_body(&read?, &reservation, span).await };
         response.await.map_or_else(|error| envelope::error_response(&error), envelope::ok_response)
     }
 
@@ -246,9 +250,9 @@ impl ColoniesState {
     async fn admit(
         &self,
         body: &[u8],
-        share: &BodyReservation,
+        reservation: &BodyReservation,
     ) -> Result<dispatch::SignedCall, ColoniesError> {
-        let call = envelope::open(body, &self.signers, share).await?;
+        let call = envelope::parse_signed_call(body, &self.signers, reservation).await?;
         self.check_bootstrapped()?;
         self.reject_replay(&call).await?;
         Ok(call)
@@ -257,10 +261,10 @@ impl ColoniesState {
     async fn handle_body(
         self: &Arc<Self>,
         body: &[u8],
-        share: &BodyReservation,
+        reservation: &BodyReservation,
         span: Option<SpanName>,
     ) -> Result<Bytes, ColoniesError> {
-        let call = self.admit(body, share).await?;
+        let call = self.admit(body, reservation).await?;
         if let Some(SpanName(name)) = span {
             name.get_or_init(|| format!("colonies/{}", call.kind));
         }

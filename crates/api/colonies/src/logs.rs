@@ -63,7 +63,7 @@ impl ColoniesState {
             LogSource::Process(self.authorized_process(call, missing).await?.0)
         } else {
             self.read_index().await?;
-            let (colony, _) = self.member(call.signer, &call.message.name("colonyname")?, true)?;
+            let (colony, _) = self.check_member(call.signer, &call.message.name("colonyname")?, true)?;
             let executor = self.find_object::<Executor>(colony, &executor);
             let executor = executor
                 .ok_or_else(|| ColoniesError::new(500, "Failed to get logs, executor does not exist"))?;
@@ -94,7 +94,7 @@ impl ColoniesState {
         let (name, colony) =
             executor.map(|executor| (executor.value.name, executor.value.colony)).unwrap_or_default();
         objects::Log {
-            processid: log.process.map(|process| self.id(process)).unwrap_or_default(),
+            processid: log.process.map(|process| self.object_id(process)).unwrap_or_default(),
             colonyname: self.colony_name(colony).to_string(),
             executorname: name.to_string(),
             message,
@@ -106,7 +106,7 @@ impl ColoniesState {
     pub(super) async fn search_logs(&self, call: &SignedCall) -> HandlerResult {
         let name = call.message.name("colonyname")?;
         self.read_index().await?;
-        let (colony, _) = self.member(call.signer, &name, true)?;
+        let (colony, _) = self.check_member(call.signer, &name, true)?;
         let (count, days) = (call.message.number("count")?, call.message.number("days")?);
         if count > SEARCH_RESULTS_MAX {
             return Err(ColoniesError::bad_request(format!(

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::error::ColoniesError;
 
+/// The JSON fields of a request's payload.
 pub(super) struct RequestMessage(Value);
 
 impl RequestMessage {

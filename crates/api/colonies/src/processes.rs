@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate_colonies_wire::objects::{Attribute, FunctionSpec, state};
 use quorate_colonies_wire::{cpu_millis, memory_bytes};
 use quorate_models::jobs::{
-    self, AssignAttempt, ColonyMember, Executor, Identity, JobsAction, JobsRejection, JobsResult as Done,
-    ListFilter, Name, ObjectNumber, Process, ProcessOutcome, ProcessState, ProcessTags, Resources, Selection,
+    self, AssignAttempt, ColonyMember, Executor, Identity, JobsAction, JobsRejection, JobsResult, ListFilter,
+    Name, ObjectNumber, Process, ProcessOutcome, ProcessState, ProcessTags, Resources, Selection,
     StoredObject,
 };
 use tokio::sync::oneshot;
@@ -59,7 +59,7 @@ impl ColoniesState {
         self.read_index().await?;
         let number = self.resolve_id(call.message.text("processid"));
         let process = jobs::get_process(&self.handle.store().read(), number).ok_or(missing)?;
-        self.member(call.signer, &self.colony_name(process.colony), true)?;
+        self.check_member(call.signer, &self.colony_name(process.colony), true)?;
         Ok((number, process))
     }
 
@@ -74,7 +74,7 @@ impl ColoniesState {
         })?;
         let colony = super::message::name("colonyname", &spec.conditions.colonyname)?;
         let job = specs::job(spec)?;
-        let number = self.propose_stored(call.signer, JobsAction::Submit { colony, job }).await?;
+        let number = self.propose_object_write(call.signer, JobsAction::Submit { colony, job }).await?;
         self.process_response(
             number,
             ColoniesError::new(500, "Failed to submit process spec, addedProcess is nil"),
@@ -108,11 +108,11 @@ impl ColoniesState {
             }
             let liveness_interval = self.liveness_interval_nanos();
             let paused = match self.try_to_assign(call.signer, &colony, offer, liveness_interval).await? {
-                Some(Done::Assigned(process)) => {
+                Some(JobsResult::Assigned(process)) => {
                     let missing = ColoniesError::not_found("No process available for assignment");
                     return self.process_response(process, missing).await;
                 }
-                Some(Done::Paused) => true,
+                Some(JobsResult::Paused) => true,
                 _ => false,
             };
             if is_last {
@@ -126,8 +126,8 @@ impl ColoniesState {
                     }
                 });
             }
-            let until = deadline.min(Instant::now() + Duration::from_nanos(liveness_interval));
-            drop(tokio::time::timeout_at(until, registration.wait()).await);
+            let wake_at = deadline.min(Instant::now() + Duration::from_nanos(liveness_interval));
+            drop(tokio::time::timeout_at(wake_at, registration.wait()).await);
         }
     }
 
@@ -147,11 +147,11 @@ impl ColoniesState {
     pub(super) async fn renew_leases_if_due(&self, call: &SignedCall) {
         let is_due = {
             let tables = self.handle.store().read();
-            let every = jobs::policy(&tables).renewal_nanos();
+            let renewal_nanos = jobs::policy(&tables).renewal_nanos();
             let is_due = |executor: &StoredObject<Executor>| {
-                super::recurring::now_nanos().abs_diff(executor.value.last_seen) >= every
+                super::recurring::now_nanos().abs_diff(executor.value.last_seen) >= renewal_nanos
             };
-            every > 0 && jobs::busy_executors(&tables, call.signer).iter().any(is_due)
+            renewal_nanos > 0 && jobs::busy_executors(&tables, call.signer).iter().any(is_due)
         };
         if is_due {
             // If the proposal fails, the request itself will hit the same error and report it.
@@ -166,7 +166,7 @@ impl ColoniesState {
         signer: Identity,
         colony: &Name,
     ) -> Result<StoredObject<Executor>, ColoniesError> {
-        let look_up = || match self.member(signer, colony, true) {
+        let look_up = || match self.check_member(signer, colony, true) {
             Ok((_, ColonyMember::Executor(executor))) => Ok(executor),
             Ok(_) => Err(ColoniesError::new(500, "Failed to assign process, executor not found")),
             Err(error) => Err(error),
@@ -188,15 +188,15 @@ impl ColoniesState {
         colony: &Name,
         offer: Resources,
         liveness_interval_nanos: u64,
-    ) -> Result<Option<Done>, ColoniesError> {
+    ) -> Result<Option<JobsResult>, ColoniesError> {
         {
             let tables = self.handle.store().read();
-            let (stored, member) = jobs::member(&tables, colony, signer, true)?;
+            let (stored, member) = jobs::check_member(&tables, colony, signer, true)?;
             let ColonyMember::Executor(executor) = member else { return Ok(None) };
             let now = super::recurring::now_nanos();
             let seen_recently = now.abs_diff(executor.value.last_seen) < liveness_interval_nanos;
             if seen_recently && stored.value.paused {
-                return Ok(Some(Done::Paused));
+                return Ok(Some(JobsResult::Paused));
             }
             if seen_recently && !jobs::has_work(&tables, &executor.value, offer) {
                 return Ok(None);
@@ -211,7 +211,7 @@ impl ColoniesState {
         // meantime.
         tokio::spawn(async move {
             let outcome = shared.propose_with_retries(signer, action).await;
-            if let Err(Ok(Done::Assigned(process))) = sender.send(outcome) {
+            if let Err(Ok(JobsResult::Assigned(process))) = sender.send(outcome) {
                 // If this fails, the process eventually times out on that executor.
                 let _ = shared.propose_with_retries(signer, JobsAction::Unassign { process, attempt }).await;
             }
@@ -225,7 +225,7 @@ impl ColoniesState {
         &self,
         signer: Identity,
         action: JobsAction,
-    ) -> Result<Done, ProposalError> {
+    ) -> Result<JobsResult, ProposalError> {
         let deadline = Instant::now() + RETRY_FOR;
         loop {
             match self.propose(signer, action.clone()).await {
@@ -311,7 +311,7 @@ impl ColoniesState {
     pub(super) async fn processes(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
         self.read_index().await?;
-        let (colony, _) = self.member(call.signer, &colony, true)?;
+        let (colony, _) = self.check_member(call.signer, &colony, true)?;
         let count = count(call)?;
         // One client lists the processes of a workflow in this way.
         let graph = call.message.text("processgraphid");
@@ -369,7 +369,7 @@ impl ColoniesState {
     pub(super) async fn process_history(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
         self.read_index().await?;
-        let (colony, _) = self.member(call.signer, &colony, true)?;
+        let (colony, _) = self.check_member(call.signer, &colony, true)?;
         let state = state_of(call.message.number("state")?);
         let state =
             state.ok_or_else(|| ColoniesError::bad_request("Failed to get processes, invalid msg.State"))?;
@@ -477,11 +477,11 @@ impl ColoniesState {
         let missing = || ColoniesError::not_found("Failed to get attribute, attribute not found");
         self.read_index().await?;
         let id = call.message.text("attributeid");
-        let (parsed, salt) = (id.parse::<jobs::ObjectId>().map_err(|_| missing())?, self.salt());
+        let (parsed, salt) = (id.parse::<jobs::ObjectId>().map_err(|_| missing())?, self.id_salt());
         let number = jobs::process_of_attribute(&self.handle.store().read(), parsed)
             .unwrap_or_else(|| parsed.unverified_number(salt));
         let process = jobs::get_process(&self.handle.store().read(), number).ok_or_else(missing)?;
-        self.member(call.signer, &self.colony_name(process.colony), true)?;
+        self.check_member(call.signer, &self.colony_name(process.colony), true)?;
         let all = self.attributes_of(number).await?;
         all.iter()
             .find(|attribute| attribute.attributeid == id)

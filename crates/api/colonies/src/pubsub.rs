@@ -90,9 +90,13 @@ pub(super) async fn serve(shared: Arc<ColoniesState>, mut from: WebSocketReceive
     }
 }
 
-async fn admit(shared: &ColoniesState, message: &[u8], open: usize) -> Result<SignedCall, ColoniesError> {
+async fn admit(
+    shared: &ColoniesState,
+    message: &[u8],
+    open_subscriptions: usize,
+) -> Result<SignedCall, ColoniesError> {
     let call = shared.admit(message, &shared.config.bodies.reservation()).await?;
-    if open >= SUBSCRIPTIONS_MAX {
+    if open_subscriptions >= SUBSCRIPTIONS_MAX {
         return Err(ColoniesError::new(
             429,
             format!("a socket may have at most {SUBSCRIPTIONS_MAX} subscriptions"),
@@ -146,7 +150,7 @@ impl ColoniesState {
     fn check_still_authorized(&self, call: &SignedCall, process: ObjectNumber) -> Result<(), ColoniesError> {
         let process = jobs::get_process(&self.handle.store().read(), process);
         process.map_or(Ok(()), |process| {
-            self.member(call.signer, &self.colony_name(process.colony), true).map(drop)
+            self.check_member(call.signer, &self.colony_name(process.colony), true).map(drop)
         })
     }
 
@@ -211,13 +215,14 @@ impl ColoniesState {
         let (name, executor_type) = (call.message.name("colonyname")?, call.message.name("executortype")?);
         let target = requested_state(call)?;
         self.read_index().await?;
-        let (colony, _) = self.member(call.signer, &name, true)?;
+        let (colony, _) = self.check_member(call.signer, &name, true)?;
         loop {
             let Some(event) = subscription.next().await? else { continue };
-            if let JobsEventKind::ProcessChanged { process, executor_type: event_value, state, .. } =
-                &event.kind
+            if let JobsEventKind::ProcessChanged {
+                process, executor_type: event_executor_type, state, ..
+            } = &event.kind
                 && event.colony == colony
-                && *event_value == executor_type
+                && *event_executor_type == executor_type
                 && *state == target
             {
                 self.send_process(call, *process, to).await?;
@@ -232,7 +237,7 @@ impl ColoniesState {
         let mut after = u64::try_from(call.message.number("afterseq")?).unwrap_or(0);
         loop {
             after += self.send_entries(call, process, &channel, after, to).await?;
-            let is_append = |event: &JobsEvent| matches!(event.kind, JobsEventKind::ChannelAppended { process: event_value } if event_value == process);
+            let is_append = |event: &JobsEvent| matches!(event.kind, JobsEventKind::ChannelAppended { process: event_process } if event_process == process);
             loop {
                 match subscription.next().await {
                     Ok(Some(event)) if !is_append(&event) => {}

@@ -62,7 +62,7 @@ impl ColoniesState {
     /// expressions of unauthorized clients.
     async fn check_membership(&self, call: &SignedCall, colony: &Name) -> Result<(), ColoniesError> {
         self.read_index().await?;
-        self.member(call.signer, colony, true).map(drop)
+        self.check_member(call.signer, colony, true).map(drop)
     }
 
     pub(super) async fn add_cron(&self, call: &SignedCall) -> HandlerResult {
@@ -82,7 +82,7 @@ impl ColoniesState {
             waits_for_previous: cron.waitforprevprocessgraph,
             workflow,
         };
-        let number = self.propose_stored(call.signer, JobsAction::AddCron(new)).await?;
+        let number = self.propose_object_write(call.signer, JobsAction::AddCron(new)).await?;
         self.cron_response(&colony, number).await
     }
 
@@ -94,7 +94,7 @@ impl ColoniesState {
         let cron = &stored.value;
         let interval = i64::from(cron.schedule.interval_secs);
         Ok(objects::Cron {
-            cronid: self.id(stored.number),
+            cronid: self.object_id(stored.number),
             initiatorid: cron.creator.to_string(),
             initiatorname: cron.creator_name.to_string(),
             colonyname: colony.to_string(),
@@ -105,7 +105,7 @@ impl ColoniesState {
             nextrun: format_time(cron.next_run),
             lastrun: format_time(cron.last_run),
             workflowspec: self.workflow_spec_of(stored).await?,
-            prevprocessgraphid: cron.previous.map(|graph| self.id(graph)).unwrap_or_default(),
+            prevprocessgraphid: cron.previous.map(|graph| self.object_id(graph)).unwrap_or_default(),
             waitforprevprocessgraph: cron.waits_for_previous,
             checkerperiod: CHECKER_PERIOD,
         })
@@ -135,7 +135,7 @@ impl ColoniesState {
         let stored = self.object_by_id::<O>(call.message.text(id));
         let stored = stored.ok_or_else(|| ColoniesError::new(500, missing))?;
         let colony = self.colony_name(stored.value.colony());
-        self.member(call.signer, &colony, true)?;
+        self.check_member(call.signer, &colony, true)?;
         Ok((colony, stored))
     }
 
@@ -148,7 +148,7 @@ impl ColoniesState {
     pub(super) async fn crons(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, true)?;
+        let (number, _) = self.check_member(call.signer, &colony, true)?;
         let mut rendered = Vec::new();
         for cron in self.list_objects::<jobs::Cron>(number, b"").iter().take(count(call)?) {
             rendered.push(self.render_cron(&colony, cron).await?);
@@ -189,7 +189,7 @@ impl ColoniesState {
         self.check_membership(call, &name("colonyname", &generator.colonyname)?).await?;
         let new = new_generator(&generator)?;
         let colony = new.colony.clone();
-        let number = self.propose_stored(call.signer, JobsAction::AddGenerator(new)).await?;
+        let number = self.propose_object_write(call.signer, JobsAction::AddGenerator(new)).await?;
         let stored = jobs::get(&self.handle.store().read(), number);
         let stored = stored
             .ok_or_else(|| ColoniesError::new(500, "Failed to add generator, addedGenerator is nil"))?;
@@ -203,7 +203,7 @@ impl ColoniesState {
     ) -> Result<objects::Generator, ColoniesError> {
         let generator = &stored.value;
         Ok(objects::Generator {
-            generatorid: self.id(stored.number),
+            generatorid: self.object_id(stored.number),
             initiatorid: generator.creator.to_string(),
             initiatorname: generator.creator_name.to_string(),
             colonyname: colony.to_string(),
@@ -227,7 +227,7 @@ impl ColoniesState {
     pub(super) async fn resolve_generator(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("generatorname")?);
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, true)?;
+        let (number, _) = self.check_member(call.signer, &colony, true)?;
         let generators = self.list_objects::<jobs::Generator>(number, &name.key());
         let generator = generators.first();
         let generator = generator
@@ -238,7 +238,7 @@ impl ColoniesState {
     pub(super) async fn generators(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, true)?;
+        let (number, _) = self.check_member(call.signer, &colony, true)?;
         let mut rendered = Vec::new();
         for generator in self.list_objects::<jobs::Generator>(number, b"").iter().take(count(call)?) {
             rendered.push(self.render_generator(&colony, generator).await?);

@@ -97,7 +97,7 @@ impl ColoniesState {
         let row = executor_row(&executor)?;
         let document = to_document(&executor);
         let added = self
-            .propose_stored(
+            .propose_object_write(
                 call.signer,
                 JobsAction::AddExecutor { colony: colony.clone(), executor: row, document },
             )
@@ -140,7 +140,7 @@ impl ColoniesState {
     pub(super) async fn executors(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, false)?;
+        let (number, _) = self.check_member(call.signer, &colony, false)?;
         let mut rendered = Vec::new();
         for executor in self.list_objects::<jobs::Executor>(number, b"") {
             rendered.push(self.render_executor(&colony, &executor).await?);
@@ -151,7 +151,7 @@ impl ColoniesState {
     pub(super) async fn executor(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("executorname")?);
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, true)?;
+        let (number, _) = self.check_member(call.signer, &colony, true)?;
         let stored = self.find_object::<jobs::Executor>(number, &name);
         let stored =
             stored.ok_or_else(|| ColoniesError::new(500, "Failed to get executor, executor is nil"))?;
@@ -161,7 +161,7 @@ impl ColoniesState {
     pub(super) async fn executor_by_id(&self, call: &SignedCall) -> HandlerResult {
         let (colony, id) = (call.message.name("colonyname")?, call.message.text("executorid"));
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, true)?;
+        let (number, _) = self.check_member(call.signer, &colony, true)?;
         let mut executors = self.list_objects::<jobs::Executor>(number, b"").into_iter();
         let stored = executors.find(|executor| executor.value.id.to_string() == id);
         let stored = stored
@@ -170,10 +170,10 @@ impl ColoniesState {
     }
 
     /// Stores an executor's own report of its capabilities or allocations.
-    pub(super) async fn describe_executor(&self, call: &SignedCall) -> HandlerResult {
+    pub(super) async fn store_executor_report(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("executorname")?);
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, false)?;
+        let (number, _) = self.check_member(call.signer, &colony, false)?;
         let stored = self.find_object::<jobs::Executor>(number, &name);
         let missing = || ColoniesError::bad_request(format!("Executor with name <{name}> does not exist"));
         let stored = stored.ok_or_else(missing)?;
@@ -184,13 +184,13 @@ impl ColoniesState {
         } else {
             document.capabilities = call.message.object::<Capabilities>("capabilities")?.unwrap_or_default();
         }
-        let described = self
+        let result = self
             .propose(
                 call.signer,
                 JobsAction::DescribeExecutor { colony, name, document: to_document(&document) },
             )
             .await;
-        described.map_err(|failure| {
+        result.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::NotOwner if is_allocation_report => {
                     Some(ColoniesError::bad_request("Only an executor can report allocations to itself"))
@@ -205,7 +205,7 @@ impl ColoniesState {
     }
 
     /// Changes the identity with which an executor or user signs.
-    pub(super) async fn change_member(&self, call: &SignedCall, kind: &str) -> HandlerResult {
+    pub(super) async fn change_member_identity(&self, call: &SignedCall, kind: &str) -> HandlerResult {
         let (colony, field) = (call.message.name("colonyname")?, format!("{kind}id"));
         let id = call.message.text(&field);
         if id.is_empty() {
@@ -214,7 +214,7 @@ impl ColoniesState {
             )));
         }
         self.read_index().await?;
-        let (_, member) = self.member(call.signer, &colony, false)?;
+        let (_, member) = self.check_member(call.signer, &colony, false)?;
         if matches!(member, jobs::ColonyMember::User(_)) != (kind == "user") {
             return Err(ColoniesError::bad_request(format!("Failed to change {kind} Id, {kind} not found")));
         }
@@ -251,7 +251,7 @@ impl ColoniesState {
         }
         let row = jobs::User { name: name("name", &user.name)?, id, ..jobs::User::default() };
         let added = self
-            .propose_stored(
+            .propose_object_write(
                 call.signer,
                 JobsAction::AddUser { colony, user: row, document: to_document(&user) },
             )
@@ -300,7 +300,7 @@ impl ColoniesState {
     pub(super) async fn users(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, false)?;
+        let (number, _) = self.check_member(call.signer, &colony, false)?;
         let mut rendered = Vec::new();
         for user in self.list_objects::<jobs::User>(number, b"") {
             rendered.push(self.render_user(&colony, &user).await?);
@@ -311,7 +311,7 @@ impl ColoniesState {
     pub(super) async fn user(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("name")?);
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, false)?;
+        let (number, _) = self.check_member(call.signer, &colony, false)?;
         let user = self.find_object::<jobs::User>(number, &name);
         let user = user.ok_or_else(|| ColoniesError::new(500, "Failed to get user, user is nil"))?;
         Ok(ResponsePayload::json(&self.render_user(&colony, &user).await?))
@@ -320,7 +320,7 @@ impl ColoniesState {
     pub(super) async fn user_by_id(&self, call: &SignedCall) -> HandlerResult {
         let (colony, id) = (call.message.name("colonyname")?, call.message.text("userid"));
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, false)?;
+        let (number, _) = self.check_member(call.signer, &colony, false)?;
         let user = self
             .list_objects::<jobs::User>(number, b"")
             .into_iter()
@@ -340,7 +340,7 @@ impl ColoniesState {
         if document == objects::Location::default() {
             "Auto-created from blueprint".clone_into(&mut document.description);
         }
-        let (locationid, name) = (self.id(stored.number), stored.value.name.to_string());
+        let (locationid, name) = (self.object_id(stored.number), stored.value.name.to_string());
         Ok(objects::Location { locationid, name, colonyname: colony.to_string(), ..document })
     }
 
@@ -356,7 +356,7 @@ impl ColoniesState {
             location: row,
             document: to_document(&location),
         };
-        let number = self.propose_stored(call.signer, action).await.map_err(|failure| {
+        let number = self.propose_object_write(call.signer, action).await.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::Exists(_) => Some(ColoniesError::bad_request(format!(
                     "A location with name <{}> already exists in Colony with name <{colony}>",
@@ -365,7 +365,7 @@ impl ColoniesState {
                 _ => None,
             })
         })?;
-        Ok(ResponsePayload::json(&objects::Location { locationid: self.id(number), ..location }))
+        Ok(ResponsePayload::json(&objects::Location { locationid: self.object_id(number), ..location }))
     }
 
     pub(super) async fn remove_location(&self, call: &SignedCall) -> HandlerResult {
@@ -386,7 +386,7 @@ impl ColoniesState {
     pub(super) async fn locations(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, false)?;
+        let (number, _) = self.check_member(call.signer, &colony, false)?;
         let mut rendered = Vec::new();
         for location in self.list_objects::<jobs::Location>(number, b"") {
             rendered.push(self.render_location(&colony, &location).await?);
@@ -397,7 +397,7 @@ impl ColoniesState {
     pub(super) async fn location(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("name")?);
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, false)?;
+        let (number, _) = self.check_member(call.signer, &colony, false)?;
         let stored = self.find_object::<jobs::Location>(number, &name);
         let stored =
             stored.ok_or_else(|| ColoniesError::not_found("Failed to get location, location is nil"))?;
@@ -418,7 +418,7 @@ impl ColoniesState {
             executor.map(|executor| (executor.value.kind, executor.value.location)).unwrap_or_default();
         let mean = |stats: &DurationStats| seconds(stats.sum) / (function.calls.max(1) as f64);
         Ok(objects::Function {
-            functionid: self.id(stored.number),
+            functionid: self.object_id(stored.number),
             executorname: function.executor.to_string(),
             executortype: kind.to_string(),
             colonyname: colony.to_string(),
@@ -454,7 +454,7 @@ impl ColoniesState {
             function: row,
             document: to_document(&function),
         };
-        let number = self.propose_stored(call.signer, action).await.map_err(|failure| {
+        let number = self.propose_object_write(call.signer, action).await.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::NotFound(_) => Some(ColoniesError::bad_request(format!(
                     "Failed to add function, Executor with name <{}> does not exist",
@@ -496,7 +496,7 @@ impl ColoniesState {
     pub(super) async fn functions(&self, call: &SignedCall) -> HandlerResult {
         let (colony, executor) = (call.message.name("colonyname")?, call.message.name("executorname")?);
         self.read_index().await?;
-        let (number, _) = self.member(call.signer, &colony, true)?;
+        let (number, _) = self.check_member(call.signer, &colony, true)?;
         let prefix = if executor.is_empty() { Vec::new() } else { executor.key() };
         let mut rendered = Vec::new();
         for function in self.list_objects::<jobs::Function>(number, &prefix) {

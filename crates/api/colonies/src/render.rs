@@ -132,9 +132,9 @@ impl ColoniesState {
         let attributes = self.render_attributes(salt, number, &snapshot, &submitted).await?;
         let spec = spec_of(&submitted);
         let process = &snapshot.process;
-        let ids = |numbers: &[ObjectNumber]| numbers.iter().map(|number| self.id(*number)).collect();
+        let ids = |numbers: &[ObjectNumber]| numbers.iter().map(|number| self.object_id(*number)).collect();
         let rendered = ProcessJson {
-            processid: self.id(number),
+            processid: self.object_id(number),
             initiatorid: submitted.initiator.to_string(),
             initiatorname: submitted.initiator_name.as_str(),
             assignedexecutorid: snapshot.executor.map(|executor| executor.to_string()).unwrap_or_default(),
@@ -152,7 +152,7 @@ impl ColoniesState {
             waitforparents: process.waits_for_parents,
             parents: ids(&snapshot.parents),
             children: ids(&snapshot.children),
-            processgraphid: process.graph.map(|graph| self.id(graph)).unwrap_or_default(),
+            processgraphid: process.graph.map(|graph| self.object_id(graph)).unwrap_or_default(),
             input: raw(&input),
             out: raw(&out),
             errors: raw(&errors),
@@ -174,8 +174,8 @@ impl ColoniesState {
             return Ok(Vec::new());
         }
         self.reserve_parts(variables.len() + snapshot.attributes.len()).await?;
-        let graph = snapshot.process.graph.map(|graph| self.id(graph)).unwrap_or_default();
-        let (process, colony) = (self.id(number), self.colony_name(snapshot.process.colony));
+        let graph = snapshot.process.graph.map(|graph| self.object_id(graph)).unwrap_or_default();
+        let (process, colony) = (self.object_id(number), self.colony_name(snapshot.process.colony));
         // Environment variables are not indexed, so their IDs must encode the process.
         let id = |kind: i64, key: &str| {
             let id = jobs::attribute_id(&process, key, kind);
@@ -208,7 +208,7 @@ impl ColoniesState {
         let snapshot = ProcessSnapshot::new(&self.handle.store().read(), number);
         let Some(snapshot) = snapshot else { return Ok(Vec::new()) };
         let submitted = ProcessBody::decode(&self.load(snapshot.body).await?);
-        self.render_attributes(self.salt(), number, &snapshot, &submitted).await
+        self.render_attributes(self.id_salt(), number, &snapshot, &submitted).await
     }
 
     pub(super) async fn render_processes(
@@ -324,8 +324,8 @@ fn lay_out(
     nodes: &HashMap<ObjectNumber, DiagramNode>,
 ) -> ProcessGraph {
     let ids: HashMap<ObjectNumber, String> =
-        nodes.keys().map(|number| (*number, shared.id(*number))).collect();
-    let id = |number: &ObjectNumber| ids.get(number).cloned().unwrap_or_else(|| shared.id(*number));
+        nodes.keys().map(|number| (*number, shared.object_id(*number))).collect();
+    let id = |number: &ObjectNumber| ids.get(number).cloned().unwrap_or_else(|| shared.object_id(*number));
     let roots: Vec<ObjectNumber> =
         members.iter().filter(|node| node.parents.is_empty()).map(|node| node.number).collect();
     let mut rows: Vec<Vec<&DiagramNode>> = Vec::new();

@@ -93,7 +93,8 @@ impl ColoniesState {
             .map_err(|failure| failure.into_error_with(replayed))
     }
 
-    /// Nonces are stored only for known identities; the request itself rejects all others.
+    /// Returns whether the signer is a known identity. Nonces are stored only for those; the request itself
+    /// rejects all others.
     async fn should_store_nonce(&self, signer: Identity) -> Result<bool, ColoniesError> {
         let should_store = || jobs::is_known_identity(&self.handle.store().read(), signer);
         if !should_store() {

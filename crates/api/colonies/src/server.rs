@@ -153,11 +153,13 @@ pub fn server_config(settings: &Settings) -> ServerConfig {
     config.member.force_new_cluster = settings.force_new_cluster;
     config.member.discard_data = settings.discard_data;
     config.member.request_bytes_max = settings.request_bytes_max;
-    if let Some(bootstrap_cluster) = settings.servers.iter().find(|server| server.name == settings.name) {
-        let initial_members =
-            settings.servers.iter().map(|one| format!("{}={}", one.name, url(&one.host, one.peer)));
-        config.advertise_peer_urls = Some(vec![url(&bootstrap_cluster.host, bootstrap_cluster.peer)]);
-        config.advertise_client_urls = Some(vec![url(&bootstrap_cluster.host, settings.client_port)]);
+    if let Some(this_server) = settings.servers.iter().find(|server| server.name == settings.name) {
+        let initial_members = settings
+            .servers
+            .iter()
+            .map(|member| format!("{}={}", member.name, url(&member.host, member.peer)));
+        config.advertise_peer_urls = Some(vec![url(&this_server.host, this_server.peer)]);
+        config.advertise_client_urls = Some(vec![url(&this_server.host, settings.client_port)]);
         config.initial_cluster = Some(initial_members.collect::<Vec<_>>().join(","));
     }
     config

@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn each_server_gets_its_own_subdirectory() {
-        let ColoniesStartup { settings, notes } = read(&flags(), &|_| None).expect("fine");
+        let ColoniesStartup { settings, notes } = read(&flags(), &|_| None).expect("the flags are valid");
         assert_eq!(settings.data_dir, Path::new("/d/server1.etcd"));
         assert_eq!(notes, Vec::<String>::new());
         let second = &settings.servers[1];
@@ -250,7 +250,7 @@ mod tests {
                          variable: &dyn Fn(&str) -> Option<String>| {
             let mut flags = flags();
             change(&mut flags);
-            read(&flags, variable).expect_err("refused")
+            read(&flags, variable).expect_err("the invalid setting is rejected")
         };
         let none = |_: &str| None;
         assert!(
@@ -267,7 +267,7 @@ mod tests {
     #[test]
     fn database_variables_are_ignored_with_a_note() {
         let variable = |name: &str| (name == "COLONIES_DB_HOST").then(|| "localhost".to_owned());
-        let start = read(&flags(), &variable).expect("fine");
+        let start = read(&flags(), &variable).expect("the flags are valid");
         assert!(start.notes[0].contains("no database is needed"));
     }
 }

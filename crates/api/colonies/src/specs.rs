@@ -206,22 +206,33 @@ mod tests {
     fn variables_executor_names_and_dependencies_are_limited() {
         let names: Vec<String> = (0..=VARIABLES_MAX).map(|number| number.to_string()).collect();
         let env = names.iter().map(|name| (name.clone(), String::new())).collect();
-        let error = job(FunctionSpec { env, ..FunctionSpec::default() }).expect_err("too many");
+        let error = job(FunctionSpec { env, ..FunctionSpec::default() })
+            .expect_err("the function has too many variables");
         assert!(error.message.contains("10001 variables"), "{error:?}");
         let mut many_executors = FunctionSpec::default();
         many_executors.conditions.executornames = names[..1001].to_vec();
-        assert!(job(many_executors).expect_err("too many").message.contains("1001 executor names"));
+        assert!(
+            job(many_executors)
+                .expect_err("the function has too many executor names")
+                .message
+                .contains("1001 executor names")
+        );
         let names: Vec<&str> = names[..450].iter().map(String::as_str).collect();
         let dense: Vec<_> = names.iter().enumerate().map(|(index, name)| (*name, &names[..index])).collect();
-        assert!(jobs(workflow(&dense)).expect_err("too many").message.contains("101025 dependencies"));
+        assert!(
+            jobs(workflow(&dense))
+                .expect_err("the workflow has too many dependencies")
+                .message
+                .contains("101025 dependencies")
+        );
     }
 
     #[test]
     fn out_of_range_numbers_are_rejected_or_unlimited() {
         let spec = |priority, maxexectime| FunctionSpec { priority, maxexectime, ..FunctionSpec::default() };
         assert!(job(spec(50_001, 0)).is_err());
-        assert_eq!(job(spec(0, 0)).expect("fine").limits.run_secs, -1);
-        assert_eq!(job(spec(0, i64::MAX)).expect("fine").limits.run_secs, i32::MAX);
+        assert_eq!(job(spec(0, 0)).expect("the specification is valid").limits.run_secs, -1);
+        assert_eq!(job(spec(0, i64::MAX)).expect("the specification is valid").limits.run_secs, i32::MAX);
         let mut large = spec(0, 0);
         large.conditions.mem = "7 elephants".to_owned();
         assert!(job(large).is_err());

@@ -50,6 +50,7 @@ impl RegistryState {
     }
 }
 
+/// The executors and subscribers that are waiting for events on this member.
 #[derive(Default)]
 pub(super) struct WaiterRegistry {
     state: Mutex<RegistryState>,

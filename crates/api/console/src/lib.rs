@@ -33,7 +33,7 @@ use cluster::StatusHistory;
 #[derive(Clone, Debug)]
 pub enum AllowedHosts {
     /// Any name. The port uses TLS, so its certificate restricts the names.
-    Certified,
+    AnyOverTls,
     /// IP addresses, `localhost`, and the listed names.
     Named(Vec<String>),
 }

@@ -46,7 +46,7 @@ pub fn add_console_port(
     // require client certificates when other ports do not.
     let tls = listen.ports.iter().find_map(|port| port.tls.clone());
     let names = config.config.clients.web.hosts.iter().cloned().chain([host]);
-    let hosts = if tls.is_some() { AllowedHosts::Certified } else { AllowedHosts::Named(names.collect()) };
+    let hosts = if tls.is_some() { AllowedHosts::AnyOverTls } else { AllowedHosts::Named(names.collect()) };
     let (port_apis, console_apis) =
         (listen.ports.iter().map(|port| port.apis.clone()).collect(), ApiSet::default());
     listen.ports.push(ListenPort {

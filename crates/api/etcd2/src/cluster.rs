@@ -13,7 +13,7 @@ use quorate_replica::Member;
 
 use super::errors::{DURING_ELECTION, Error, ErrorCode, RAFT_INTERNAL};
 use super::form::Form;
-use super::{Dialect, Etcd2Thread, HandlerResult, keys, text};
+use super::{Dialect, Etcd2Thread, HandlerResult, keys, text_response};
 
 /// The tree directory that lists the machines.
 const MACHINES: &[u8] = b"/_etcd/machines";
@@ -135,12 +135,12 @@ impl Etcd2Thread {
     pub(super) async fn leader_text(&self) -> HandlerResult {
         let leader = self.leader().await;
         let leader = leader.ok_or_else(|| Error::new(DURING_ELECTION, "").at_index(self.index()))?;
-        Ok(text(leader.peer_url))
+        Ok(text_response(leader.peer_url))
     }
 
     pub(super) async fn machines_text(&self) -> http::Response<quorate_net::listener::Body> {
         let machines = self.machines().await.into_iter().map(|machine| machine.client_url);
-        text(machines.filter(|url| !url.is_empty()).collect::<Vec<_>>().join(", "))
+        text_response(machines.filter(|url| !url.is_empty()).collect::<Vec<_>>().join(", "))
     }
 }
 

@@ -40,7 +40,7 @@ mod tests {
         }
         let headers = headers(Dialect::V04, &origins, &request)?;
         assert_eq!(headers[ACCESS_CONTROL_ALLOW_METHODS], METHODS);
-        Some(headers[ACCESS_CONTROL_ALLOW_ORIGIN].to_str().expect("text").to_owned())
+        Some(headers[ACCESS_CONTROL_ALLOW_ORIGIN].to_str().expect("the header is text").to_owned())
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub async fn read_form<B>(
     head: &request::Parts,
     body: B,
     bytes_max: usize,
-    share: &BodyReservation,
+    reservation: &BodyReservation,
 ) -> Result<Form, Error>
 where
     B: http_body::Body + Send,
@@ -69,7 +69,7 @@ where
 {
     let mut form = Form::default();
     if head.method == Method::PUT || head.method == Method::POST {
-        let body = read_body(body, bytes_max, share).await?;
+        let body = read_body(body, bytes_max, reservation).await?;
         if !body.is_empty() {
             let content_type = media_type(&head.headers);
             if content_type != "application/x-www-form-urlencoded" {
@@ -86,13 +86,13 @@ where
 }
 
 /// Reads the complete body, and fails if it exceeds `bytes_max` bytes.
-pub async fn read_body<B>(body: B, bytes_max: usize, share: &BodyReservation) -> Result<Bytes, Error>
+pub async fn read_body<B>(body: B, bytes_max: usize, reservation: &BodyReservation) -> Result<Bytes, Error>
 where
     B: http_body::Body + Send,
     B::Data: Send,
     B::Error: std::fmt::Display,
 {
-    listener::read_full_body(body, bytes_max, share).await.map_err(|error| {
+    listener::read_full_body(body, bytes_max, reservation).await.map_err(|error| {
         let code = if matches!(error, BodyError::OverBudget { .. }) { RAFT_INTERNAL } else { INVALID_FORM };
         Error::new(code, error.to_string()).with_status(error.http_status())
     })
@@ -136,17 +136,22 @@ mod tests {
     }
 
     async fn read(head: &request::Parts, body: &'static str) -> Result<Form, Error> {
-        let share = listener::BodyBudget::default().reservation();
-        read_form(head, http_body_util::Full::new(Bytes::from_static(body.as_bytes())), 64, &share).await
+        let reservation = listener::BodyBudget::default().reservation();
+        read_form(head, http_body_util::Full::new(Bytes::from_static(body.as_bytes())), 64, &reservation)
+            .await
     }
 
     const FORM: Option<&str> = Some("application/x-www-form-urlencoded; charset=utf-8");
 
     #[tokio::test]
     async fn body_overrides_the_query_and_is_used_only_with_put_and_post() {
-        let put = read(&head(Method::PUT, "/v2/keys/a?value=q&ttl=5", FORM), "value=b").await.expect("fine");
+        let put = read(&head(Method::PUT, "/v2/keys/a?value=q&ttl=5", FORM), "value=b")
+            .await
+            .expect("the form is valid");
         assert_eq!((put.text("value"), put.text("ttl")), ("b".into(), "5".into()));
-        let delete = read(&head(Method::DELETE, "/v2/keys/a?dir=true", FORM), "dir=no").await.expect("fine");
+        let delete = read(&head(Method::DELETE, "/v2/keys/a?dir=true", FORM), "dir=no")
+            .await
+            .expect("the form is valid");
         assert_eq!(delete.text("dir"), "true");
     }
 

@@ -85,7 +85,7 @@ pub struct EventJson {
 impl EventJson {
     /// Returns whether the event created a new node, which determines the HTTP status.
     #[must_use]
-    pub fn created(&self) -> bool {
+    pub fn is_creation(&self) -> bool {
         self.action == "create" || self.action == "set" && self.previous.is_none()
     }
 
@@ -265,9 +265,9 @@ mod tests {
             r#"{"action":"set","node":{"key":"/foo","value":"bar","modifiedIndex":4,"createdIndex":4}}"#;
         assert_eq!(set.to_json(Dialect::V04), text);
         assert_eq!(set.to_json(Dialect::V2), format!("{text}\n"));
-        assert!(set.created());
+        assert!(set.is_creation());
         let overwrite = EventJson { previous: Some(file("/foo", "", 4, 4)), ..set };
-        assert!(!overwrite.created());
+        assert!(!overwrite.is_creation());
         assert!(
             overwrite
                 .to_json(Dialect::V04)

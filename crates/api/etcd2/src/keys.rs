@@ -188,12 +188,12 @@ impl Etcd2Thread {
         set_header(&mut headers, "x-etcd-index", &index.to_string());
         set_header(&mut headers, "x-raft-index", &log_index.to_string());
         set_header(&mut headers, "x-raft-term", &term.to_string());
-        self.leader_headers(&mut headers).await;
+        self.add_leader_headers(&mut headers).await;
         headers
     }
 
     /// Adds the leader's URLs, which etcd 0.4 includes in every response.
-    pub(super) async fn leader_headers(&self, headers: &mut HeaderMap) {
+    pub(super) async fn add_leader_headers(&self, headers: &mut HeaderMap) {
         if self.dialect() == Dialect::V04
             && let Some(leader) = self.leader().await
         {
@@ -312,7 +312,7 @@ impl Etcd2Thread {
     }
 
     /// Proposes a command that changes a node, and returns the event with its values loaded.
-    pub(super) async fn change(
+    pub(super) async fn propose_change(
         &self,
         command: &tree::Command,
     ) -> Result<AppliedResult<tree::TreeEvent>, Error> {
@@ -362,7 +362,7 @@ impl Etcd2Thread {
 
     /// Proposes a change on behalf of a client. If the users change while it is in flight, the client is
     /// authorized again.
-    async fn change_as_client(
+    async fn propose_change_as_client(
         &self,
         head: &request::Parts,
         permission: &RequiredPermission,
@@ -370,14 +370,14 @@ impl Etcd2Thread {
     ) -> Result<AppliedResult<tree::TreeEvent>, Error> {
         let mut command = Box::new(command);
         for _ in 0..auth::AUTH_ATTEMPTS_MAX {
-            let authority = self.authorize(head, permission).await?;
-            let authorized = tree::Command::Authorized { authority, command };
+            let authorization = self.authorize(head, permission).await?;
+            let authorized = tree::Command::Authorized { authorization, command };
             let applied = self.propose(&authorized).await?;
             if !matches!(applied.reply, tree::TreeResult::StaleAuth { .. }) {
                 return self.into_change_event(applied).await;
             }
             let tree::Command::Authorized { command: inner, .. } = authorized else {
-                unreachable!("the command was wrapped in Authorised above")
+                unreachable!("the command was wrapped in Authorized above")
             };
             command = inner;
         }
@@ -401,13 +401,13 @@ impl Etcd2Thread {
         let compares_root = path.is_root() && matches!(write.change, WriteOperation::CompareAndDelete(_));
         let cause = if self.dialect() == Dialect::V04 { "/" } else { "" };
         let command = command(self.dialect(), path, write.change);
-        let result = self.change_as_client(head, permission, command).await;
+        let result = self.propose_change_as_client(head, permission, command).await;
         let AppliedResult { index, term, reply: event, .. } = result.map_err(|error| match error.code {
             ROOT_READ_ONLY if compares_root => Error::new(NOT_A_FILE, cause).at_index(error.index),
             _ => error,
         })?;
         let mut event_json = to_event_json(self.dialect(), &event);
-        let status = if event_json.created() { StatusCode::CREATED } else { StatusCode::OK };
+        let status = if event_json.is_creation() { StatusCode::CREATED } else { StatusCode::OK };
         if write.no_value && !event.action.deletes() {
             (event_json.node, event_json.previous) = (None, None);
         }

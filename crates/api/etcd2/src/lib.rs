@@ -242,6 +242,7 @@ struct Etcd2Thread {
     stopping: ShutdownSignal,
 }
 
+/// The request handler of one network thread.
 struct Etcd2Handler(Arc<Etcd2Thread>);
 
 impl ApiHandler for Etcd2Handler {
@@ -266,7 +267,7 @@ impl ApiHandler for Etcd2Handler {
 type HandlerResult = Result<Response<Body>, Error>;
 
 /// Returns a plain-text response. An empty body has no content type, as with Go servers.
-fn text(body: impl Into<bytes::Bytes>) -> Response<Body> {
+fn text_response(body: impl Into<bytes::Bytes>) -> Response<Body> {
     let body = body.into();
     let is_empty = body.is_empty();
     let mut response = reply(StatusCode::OK, TEXT, body);
@@ -303,19 +304,19 @@ impl Etcd2Thread {
 
     async fn respond(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
         let (mut head, body) = request.into_parts();
-        // Hold the budget share until the response is ready, because the body or data derived from it stays
-        // in memory until then.
+        // Hold the memory reservation until the response is ready, because the body or data derived from it
+        // stays in memory until then.
         head.extensions.insert(self.shared.config.bodies.reservation());
         let (dialect, origins) = (self.dialect(), &self.shared.config.cors_origins);
         let cors_headers = cors::headers(dialect, origins, &head.headers);
         let mut response = if head.method == Method::OPTIONS && !origins.is_empty() {
             Response::new(Body::empty())
         } else {
-            let respond = match dialect {
+            let result = match dialect {
                 Dialect::V04 => self.route_04(&head, body).await,
                 Dialect::V2 => self.route_2(&head, body).await,
             };
-            respond.unwrap_or_else(|error| error.response(dialect))
+            result.unwrap_or_else(|error| error.response(dialect))
         };
         response.headers_mut().extend(cors_headers.unwrap_or_default());
         response

@@ -23,8 +23,8 @@ use super::errors::{
     RAFT_INTERNAL, TIMEOUT_NOT_A_NUMBER, TTL_NOT_A_NUMBER,
 };
 use super::form::Form;
-use super::params::signed;
-use super::{Etcd2Thread, HandlerResult, keys, text};
+use super::params::parse_signed;
+use super::{Etcd2Thread, HandlerResult, keys, text_response};
 
 /// The tree directory that contains the locks.
 const LOCKS: &[u8] = b"/_etcd/mod/lock/";
@@ -55,7 +55,7 @@ fn parse_timeout(form: &Form) -> Result<LockTimeout, Error> {
     if text.is_empty() {
         return Ok(LockTimeout::Unlimited);
     }
-    match signed(&text) {
+    match parse_signed(&text) {
         None => Err(Error::new(TIMEOUT_NOT_A_NUMBER, "Acquire")),
         Some(0) => Ok(LockTimeout::NoWait),
         Some(seconds) => Ok(u64::try_from(seconds)
@@ -63,8 +63,8 @@ fn parse_timeout(form: &Form) -> Result<LockTimeout, Error> {
     }
 }
 
-fn ttl(form: &Form, cause: &'static str) -> Result<u64, Error> {
-    let seconds = signed(&form.text("ttl")).ok_or_else(|| Error::new(TTL_NOT_A_NUMBER, cause))?;
+fn parse_ttl(form: &Form, cause: &'static str) -> Result<u64, Error> {
+    let seconds = parse_signed(&form.text("ttl")).ok_or_else(|| Error::new(TTL_NOT_A_NUMBER, cause))?;
     u64::try_from(seconds).map_err(|_| Error::new(TTL_NOT_A_NUMBER, "a lock's TTL must not be negative"))
 }
 
@@ -105,7 +105,7 @@ impl Drop for ClaimGuard {
         let withdraw = async move {
             let delete = tree::Command::Delete { path, dir: false, recursive: false };
             // If the delete fails, the claim expires with its TTL.
-            if let Err(error) = thread.change(&delete).await
+            if let Err(error) = thread.propose_change(&delete).await
                 && error.code != KEY_NOT_FOUND
             {
                 tracing::warn!(error = error.body(), "cannot delete an abandoned lock claim");
@@ -120,7 +120,12 @@ impl Drop for ClaimGuard {
 
 impl Etcd2Thread {
     /// Handles `/mod/v2/lock/<key>`.
-    pub(super) async fn lock(self: &Arc<Self>, method: &Method, key: &[u8], form: &Form) -> HandlerResult {
+    pub(super) async fn handle_lock(
+        self: &Arc<Self>,
+        method: &Method,
+        key: &[u8],
+        form: &Form,
+    ) -> HandlerResult {
         let path = lock_path(key)?;
         match *method {
             Method::GET | Method::HEAD => self.lock_holder(&path, &form.text("field")).await,
@@ -135,7 +140,12 @@ impl Etcd2Thread {
     }
 
     /// Handles `/mod/v2/leader/<key>`, which is a lock whose value is the leader's name.
-    pub(super) async fn elect(self: &Arc<Self>, method: &Method, key: &[u8], form: &Form) -> HandlerResult {
+    pub(super) async fn handle_leader(
+        self: &Arc<Self>,
+        method: &Method,
+        key: &[u8],
+        form: &Form,
+    ) -> HandlerResult {
         let path = lock_path(key)?;
         let name = form.bytes("name").unwrap_or_default();
         match *method {
@@ -167,17 +177,17 @@ impl Etcd2Thread {
 
     async fn lock_holder(&self, path: &tree::Path, field: &str) -> HandlerResult {
         let claims = self.claims(path).await?;
-        let Some(holder) = claims.into_iter().next() else { return Ok(text("")) };
+        let Some(holder) = claims.into_iter().next() else { return Ok(text_response("")) };
         match field {
-            "" | "value" => Ok(text(holder.value)),
-            "index" => Ok(text(holder.index.to_string())),
+            "" | "value" => Ok(text_response(holder.value)),
+            "index" => Ok(text_response(holder.index.to_string())),
             _ => Err(Error::new(INVALID_FIELD, "Get")),
         }
     }
 
     async fn acquire(self: &Arc<Self>, path: tree::Path, value: Bytes, form: &Form) -> HandlerResult {
         let lock_timeout = parse_timeout(form)?;
-        let ttl_seconds = ttl(form, "Acquire")?;
+        let ttl_seconds = parse_ttl(form, "Acquire")?;
         let mut existing = None;
         if !value.is_empty() {
             let claims = match self.claims(&path).await {
@@ -197,7 +207,7 @@ impl Etcd2Thread {
             None => {
                 let style = tree::NameStyle::Plain;
                 let create = tree::Command::CreateInOrder { write: write(path.clone()), style };
-                self.change(&create).await?.reply.index.0
+                self.propose_change(&create).await?.reply.index.0
             }
         };
         let own_path = claim_path(&path, index)?;
@@ -217,9 +227,9 @@ impl Etcd2Thread {
             return Ok(internal_error(message));
         }
         // Renew the claim so that the holder gets the full TTL from now.
-        self.change(&renew).await?;
+        self.propose_change(&renew).await?;
         guard.disarm();
-        Ok(text(index.to_string()))
+        Ok(text_response(index.to_string()))
     }
 
     /// Waits until a claim is first in line, renewing it meanwhile. Returns a message if the lock cannot be
@@ -258,7 +268,7 @@ impl Etcd2Thread {
                         _ => break,
                     },
                     () = tokio::time::sleep_until(renew_at) => {
-                        self.change(renew).await?;
+                        self.propose_change(renew).await?;
                         renew_at = Instant::now() + interval;
                     }
                 }
@@ -282,7 +292,7 @@ impl Etcd2Thread {
     }
 
     async fn renew(&self, path: &tree::Path, form: &Form) -> HandlerResult {
-        let ttl_seconds = ttl(form, "Renew")?;
+        let ttl_seconds = parse_ttl(form, "Renew")?;
         let (index, value) = (form.text("index"), form.bytes("value").unwrap_or_default());
         if index.is_empty() && value.is_empty() {
             return Err(Error::new(INDEX_OR_VALUE_REQUIRED, "Renew"));
@@ -292,7 +302,7 @@ impl Etcd2Thread {
         let own_path = claim_path(path, claim.index)?;
         let write =
             tree::NodeWrite { ttl_seconds: Some(ttl_seconds), ..tree::NodeWrite::file(own_path, value) };
-        self.change(&tree::Command::Update(write)).await?;
+        self.propose_change(&tree::Command::Update(write)).await?;
         Ok(Response::new(Body::empty()))
     }
 
@@ -305,7 +315,10 @@ impl Etcd2Thread {
         }
         let claim = self.find_claim(path, index, value, "Release").await?;
         let own_path = claim_path(path, claim.index)?;
-        match self.change(&tree::Command::Delete { path: own_path, dir: false, recursive: false }).await {
+        match self
+            .propose_change(&tree::Command::Delete { path: own_path, dir: false, recursive: false })
+            .await
+        {
             Ok(_) => Ok(Response::new(Body::empty())),
             Err(error) if error.code == RAFT_INTERNAL => Err(error),
             Err(error) => Err(Error::new(error.code, "Release").at_index(error.index)),
@@ -330,9 +343,12 @@ mod tests {
         assert_eq!(parse_timeout(&form("timeout=7")), Ok(LockTimeout::Until(Duration::from_secs(7))));
         assert_eq!(parse_timeout(&form("timeout=-1")), Ok(LockTimeout::Unlimited));
         assert_eq!(parse_timeout(&form("timeout=x")), Err(Error::new(TIMEOUT_NOT_A_NUMBER, "Acquire")));
-        assert_eq!(ttl(&form("ttl=20"), "Acquire"), Ok(20));
-        assert_eq!(ttl(&form(""), "Renew"), Err(Error::new(TTL_NOT_A_NUMBER, "Renew")));
-        assert_eq!(ttl(&form("ttl=-1"), "Renew").expect_err("the TTL is negative").code, TTL_NOT_A_NUMBER);
+        assert_eq!(parse_ttl(&form("ttl=20"), "Acquire"), Ok(20));
+        assert_eq!(parse_ttl(&form(""), "Renew"), Err(Error::new(TTL_NOT_A_NUMBER, "Renew")));
+        assert_eq!(
+            parse_ttl(&form("ttl=-1"), "Renew").expect_err("the TTL is negative").code,
+            TTL_NOT_A_NUMBER
+        );
     }
 
     #[test]

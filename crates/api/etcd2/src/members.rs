@@ -43,7 +43,7 @@ fn member_json(member: &Member) -> String {
 
 impl Etcd2Thread {
     /// Handles `/v2/members` and the paths under it.
-    pub(super) async fn members(&self, head: &request::Parts, body: RequestBody) -> Response<Body> {
+    pub(super) async fn handle_members(&self, head: &request::Parts, body: RequestBody) -> Response<Body> {
         let subpath = head.uri.path()["/v2/members".len()..].trim_start_matches('/');
         let is_change = [Method::POST, Method::PUT, Method::DELETE].contains(&head.method);
         if is_change && let Err(error) = self.authorize_linearizable(head, &RequiredPermission::Root).await {
@@ -92,7 +92,7 @@ impl Etcd2Thread {
         head: &request::Parts,
         body: RequestBody,
     ) -> Result<Response<Body>, StatusError> {
-        let peer_urls = peer_urls(head, body, &self.share(head)).await?;
+        let peer_urls = peer_urls(head, body, &self.body_reservation(head)).await?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
         let id = member_id(&peer_urls, &self.shared.config.initial_cluster_token, Some(now));
         let add = MembershipRequest::Add { id, name: String::new(), peer_urls, is_learner: false };
@@ -110,15 +110,18 @@ impl Etcd2Thread {
     async fn change_member(
         &self,
         head: &request::Parts,
-        text: &str,
+        id_hex: &str,
         body: RequestBody,
     ) -> Result<Response<Body>, StatusError> {
-        let unknown = || StatusError(StatusCode::NOT_FOUND, format!("No such member: {text}"));
-        let id = MemberId(u64::from_str_radix(text, 16).map_err(|_| unknown())?);
+        let unknown = || StatusError(StatusCode::NOT_FOUND, format!("No such member: {id_hex}"));
+        let id = MemberId(u64::from_str_radix(id_hex, 16).map_err(|_| unknown())?);
         let request = if head.method == Method::DELETE {
             MembershipRequest::Remove { id }
         } else {
-            MembershipRequest::Update { id, peer_urls: peer_urls(head, body, &self.share(head)).await? }
+            MembershipRequest::Update {
+                id,
+                peer_urls: peer_urls(head, body, &self.body_reservation(head)).await?,
+            }
         };
         match self.handle().change_membership(request).await {
             Ok(_) => {
@@ -141,14 +144,14 @@ impl Etcd2Thread {
 async fn peer_urls(
     head: &request::Parts,
     body: RequestBody,
-    share: &BodyReservation,
+    reservation: &BodyReservation,
 ) -> Result<Vec<String>, StatusError> {
     let content_type = media_type(&head.headers);
     if content_type != JSON {
         let message = format!("Bad Content-Type {content_type}, accept application/json");
         return Err(StatusError(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
-    let body = form::read_body(body, REQUEST_BYTES_MAX, share).await?;
+    let body = form::read_body(body, REQUEST_BYTES_MAX, reservation).await?;
     read_peer_urls(&body).map_err(|reason| StatusError(StatusCode::BAD_REQUEST, reason))
 }
 

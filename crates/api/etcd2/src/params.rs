@@ -55,6 +55,7 @@ pub struct WatchOptions {
     pub consistent: bool,
 }
 
+/// A request that changes the tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteRequest {
     pub change: WriteOperation,
@@ -85,13 +86,13 @@ pub struct NodeContents {
 
 /// Parses an unsigned integer as Go does.
 #[must_use]
-pub fn unsigned(text: &str) -> Option<u64> {
+pub fn parse_unsigned(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
 }
 
 /// Parses an integer with an optional sign as Go does.
 #[must_use]
-pub fn signed(text: &str) -> Option<i64> {
+pub fn parse_signed(text: &str) -> Option<i64> {
     text.parse().ok()
 }
 
@@ -102,12 +103,12 @@ pub fn is_true(form: &Form, name: &str) -> bool {
 }
 
 /// Parses an etcd 0.4 TTL in seconds. A negative TTL expires immediately, and an empty one means no TTL.
-pub fn ttl_04(form: &Form, cause: &'static str) -> Result<Option<u64>, Error> {
+pub fn parse_ttl_04(form: &Form, cause: &'static str) -> Result<Option<u64>, Error> {
     let text = form.text("ttl");
     if text.is_empty() {
         return Ok(None);
     }
-    let seconds = signed(&text).ok_or_else(|| Error::new(TTL_NOT_A_NUMBER, cause))?;
+    let seconds = parse_signed(&text).ok_or_else(|| Error::new(TTL_NOT_A_NUMBER, cause))?;
     Ok(Some(u64::try_from(seconds).unwrap_or(0)))
 }
 
@@ -123,17 +124,17 @@ fn parse_request_04(method: &Method, form: &Form) -> Result<KeysRequest, Error> 
     let flag = |name| is_true(form, name);
     let write = |change| Ok(KeysRequest::Write(WriteRequest { change, no_value: false }));
     if method == Method::PUT {
-        return write(put_04(form)?);
+        return write(parse_put_04(form)?);
     }
     if method == Method::POST {
-        let ttl_seconds = ttl_04(form, "Create")?;
+        let ttl_seconds = parse_ttl_04(form, "Create")?;
         return write(WriteOperation::CreateInOrder(node_contents(form, flag("dir"), ttl_seconds)));
     }
     if method == Method::DELETE {
         if !form.has("prevValue") && !form.has("prevIndex") {
             return write(WriteOperation::Delete { dir: flag("dir"), recursive: flag("recursive") });
         }
-        return write(WriteOperation::CompareAndDelete(conditions_04(form, "CompareAndDelete")?));
+        return write(WriteOperation::CompareAndDelete(parse_conditions_04(form, "CompareAndDelete")?));
     }
     let (recursive, consistent) = (flag("recursive"), flag("consistent"));
     if !flag("wait") {
@@ -142,7 +143,7 @@ fn parse_request_04(method: &Method, form: &Form) -> Result<KeysRequest, Error> 
     let text = form.text("waitIndex");
     let index = match &*text {
         "" => 0,
-        text => unsigned(text).ok_or_else(|| Error::new(INDEX_NOT_A_NUMBER, "Watch From Index"))?,
+        text => parse_unsigned(text).ok_or_else(|| Error::new(INDEX_NOT_A_NUMBER, "Watch From Index"))?,
     };
     Ok(KeysRequest::Watch(WatchOptions { recursive, stream: flag("stream"), index, consistent }))
 }
@@ -152,8 +153,8 @@ fn node_contents(form: &Form, dir: bool, ttl_seconds: Option<u64>) -> NodeConten
     NodeContents { value, dir, ttl_seconds, refresh: false }
 }
 
-fn put_04(form: &Form) -> Result<WriteOperation, Error> {
-    let ttl_seconds = ttl_04(form, "Update")?;
+fn parse_put_04(form: &Form) -> Result<WriteOperation, Error> {
+    let ttl_seconds = parse_ttl_04(form, "Update")?;
     let contents = node_contents(form, is_true(form, "dir"), ttl_seconds);
     let compares = form.has("prevValue") || form.has("prevIndex");
     if !compares && !form.has("prevExist") {
@@ -170,15 +171,15 @@ fn put_04(form: &Form) -> Result<WriteOperation, Error> {
         }
         return Ok(WriteOperation::Update(NodeContents { dir: false, ..contents }));
     }
-    let conditions = conditions_04(form, "CompareAndSwap")?;
+    let conditions = parse_conditions_04(form, "CompareAndSwap")?;
     Ok(WriteOperation::CompareAndSwap(NodeContents { dir: false, ..contents }, conditions))
 }
 
 /// Parses etcd 0.4's compare conditions. The index is validated first, and an index of 0 always matches.
-fn conditions_04(form: &Form, cause: &'static str) -> Result<Conditions, Error> {
+fn parse_conditions_04(form: &Form, cause: &'static str) -> Result<Conditions, Error> {
     let mut conditions = Conditions::default();
     if form.has("prevIndex") {
-        let index = unsigned(&form.text("prevIndex"));
+        let index = parse_unsigned(&form.text("prevIndex"));
         let index = index.ok_or_else(|| Error::new(INDEX_NOT_A_NUMBER, cause))?;
         conditions.index = (index > 0).then_some(TreeIndex(index));
     }
@@ -199,7 +200,8 @@ impl ParamReader<'_> {
         if !self.0.has(name) {
             return Ok(0);
         }
-        unsigned(&self.0.text(name)).ok_or_else(|| Error::new(code, format!("invalid value for \"{name}\"")))
+        parse_unsigned(&self.0.text(name))
+            .ok_or_else(|| Error::new(code, format!("invalid value for \"{name}\"")))
     }
 
     fn flag(&self, name: &str) -> Result<bool, Error> {

@@ -12,11 +12,11 @@ use super::errors::{Error, INVALID_FORM};
 use super::form::{self, Form};
 use super::json::quoted;
 use super::params::{self, KeysRequest};
-use super::{Dialect, Etcd2Thread, HandlerResult, VERSION_04, is_read, keys, set_header, text};
+use super::{Dialect, Etcd2Thread, HandlerResult, VERSION_04, is_read, keys, set_header, text_response};
 
-/// The factor by which percent-encoding can expand a value. The next constant allows for the other form
-/// fields.
+/// The factor by which percent-encoding can expand a value.
 const ESCAPED_FACTOR: usize = 3;
+/// The allowance for a form's other fields.
 const FORM_EXTRA_BYTES: usize = 64 * 1024;
 
 /// Returns an error in the format that etcd 2.x uses outside `/v2/keys`.
@@ -43,8 +43,8 @@ impl Etcd2Thread {
         response
     }
 
-    /// Returns this request's share of the memory budget for bodies.
-    pub(super) fn share(&self, head: &request::Parts) -> BodyReservation {
+    /// Returns this request's reservation in the memory budget for bodies.
+    pub(super) fn body_reservation(&self, head: &request::Parts) -> BodyReservation {
         head.extensions
             .get::<BodyReservation>()
             .cloned()
@@ -53,12 +53,14 @@ impl Etcd2Thread {
 
     async fn form(&self, head: &request::Parts, body: RequestBody) -> Result<Form, Error> {
         let config = &self.shared.config;
-        let share = self.share(head);
+        let reservation = self.body_reservation(head);
         let bytes_max =
             config.request_bytes_max.saturating_mul(ESCAPED_FACTOR).saturating_add(FORM_EXTRA_BYTES);
-        let form =
-            tokio::time::timeout(config.request_timeout, form::read_form(head, body, bytes_max, &share))
-                .await;
+        let form = tokio::time::timeout(
+            config.request_timeout,
+            form::read_form(head, body, bytes_max, &reservation),
+        )
+        .await;
         form.unwrap_or_else(|_| {
             let timeout = Error::new(INVALID_FORM, "timed out reading the request");
             Err(timeout.with_status(StatusCode::REQUEST_TIMEOUT))
@@ -66,7 +68,12 @@ impl Etcd2Thread {
     }
 
     /// Handles a `/v2/keys` request: reads its form and performs the requested operation.
-    async fn keys(self: &Arc<Self>, head: &request::Parts, key: &[u8], body: RequestBody) -> HandlerResult {
+    async fn handle_keys(
+        self: &Arc<Self>,
+        head: &request::Parts,
+        key: &[u8],
+        body: RequestBody,
+    ) -> HandlerResult {
         let parsed = async {
             let form = self.form(head, body).await?;
             let operation = params::parse_request(self.dialect(), &head.method, &form)?;
@@ -106,7 +113,11 @@ impl Etcd2Thread {
         let method = &head.method;
         if let Some(key) = strip_path_prefix(&path, "/v2/keys") {
             let allowed = [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
-            return if allowed.contains(method) { self.keys(head, key, body).await } else { Ok(not_found()) };
+            return if allowed.contains(method) {
+                self.handle_keys(head, key, body).await
+            } else {
+                Ok(not_found())
+            };
         }
         // etcd 0.4 has no users. If a 2.x port on the same tree has enabled authentication, these endpoints
         // must not bypass it.
@@ -124,16 +135,16 @@ impl Etcd2Thread {
             return self.v1_watch(method, keys::parse_path(key)?, &form).await;
         }
         if let Some(key) = strip_path_prefix(&path, "/mod/v2/lock") {
-            return self.lock(method, key, &self.form(head, body).await?).await;
+            return self.handle_lock(method, key, &self.form(head, body).await?).await;
         }
         if let Some(key) = strip_path_prefix(&path, "/mod/v2/leader") {
-            return self.elect(method, key, &self.form(head, body).await?).await;
+            return self.handle_leader(method, key, &self.form(head, body).await?).await;
         }
         if !is_read(method) {
             return Ok(not_found());
         }
         match head.uri.path() {
-            "/version" => Ok(text(VERSION_04)),
+            "/version" => Ok(text_response(VERSION_04)),
             "/v1/leader" | "/v2/leader" => self.leader_text().await,
             "/v1/machines" | "/v1/peers" | "/v2/machines" | "/v2/peers" => Ok(self.machines_text().await),
             "/v1/stats/self" | "/v2/stats/self" => self.self_stats().await,
@@ -169,17 +180,17 @@ impl Etcd2Thread {
         if let Some(key) = strip_path_prefix(&path, "/v2/keys") {
             let allowed = [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
             let result = if allowed.contains(method) {
-                self.keys(head, key, body).await
+                self.handle_keys(head, key, body).await
             } else {
                 return Ok(not_allowed("HEAD,GET,PUT,POST,DELETE"));
             };
             return Ok(self.with_cluster_id(result.unwrap_or_else(|error| error.response(Dialect::V2))));
         }
         if strip_path_prefix(&path, "/v2/members").is_some() {
-            return Ok(self.members(head, body).await);
+            return Ok(self.handle_members(head, body).await);
         }
         if let Some(subject) = strip_path_prefix(&path, "/v2/auth") {
-            return Ok(self.auth(head, subject, body).await);
+            return Ok(self.handle_auth(head, subject, body).await);
         }
         let get = method == Method::GET;
         match head.uri.path() {

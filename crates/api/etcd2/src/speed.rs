@@ -7,23 +7,24 @@ use quorate_models::tree;
 use tokio::task::JoinSet;
 
 use super::errors::Error;
-use super::{Etcd2Thread, HandlerResult, keys, text};
+use super::{Etcd2Thread, HandlerResult, keys, text_response};
 
-/// The total number of writes. The next constant is the number of concurrent writers.
+/// The total number of writes.
 const WRITES: usize = 10_000;
+/// The number of concurrent writers.
 const WRITERS: usize = 250;
 
 impl Etcd2Thread {
     pub(super) async fn speed_test(self: &Arc<Self>) -> HandlerResult {
         let set =
             tree::Command::Set(tree::NodeWrite::file(keys::parse_path(b"/foo")?, Bytes::from_static(b"bar")));
-        // If the client disconnects, the set is dropped and the writers stop.
+        // If the client disconnects, the `JoinSet` is dropped and the writers stop.
         let mut writers = JoinSet::new();
         for _ in 0..WRITERS {
             let (thread, set) = (Arc::clone(self), set.clone());
             writers.spawn(async move {
                 for _ in 0..WRITES / WRITERS {
-                    thread.change(&set).await?;
+                    thread.propose_change(&set).await?;
                 }
                 Ok::<(), Error>(())
             });
@@ -32,6 +33,6 @@ impl Etcd2Thread {
             // A writer's panic has already been logged.
             result.unwrap_or(Ok(()))?;
         }
-        Ok(text("speed test success"))
+        Ok(text_response("speed test success"))
     }
 }

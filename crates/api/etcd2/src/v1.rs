@@ -7,8 +7,8 @@ use quorate_net::listener::not_found;
 use super::errors::{Error, INDEX_NOT_A_NUMBER, RAFT_INTERNAL, VALUE_REQUIRED};
 use super::form::Form;
 use super::json::to_v1_json;
-use super::params::{NodeContents, WriteOperation, ttl_04, unsigned};
-use super::{Dialect, Etcd2Thread, HandlerResult, is_read, keys, text};
+use super::params::{NodeContents, WriteOperation, parse_ttl_04, parse_unsigned};
+use super::{Dialect, Etcd2Thread, HandlerResult, is_read, keys, text_response};
 
 /// Parses the change that a form requests.
 fn parse_change(method: &Method, form: &Form) -> Result<WriteOperation, Error> {
@@ -19,7 +19,7 @@ fn parse_change(method: &Method, form: &Form) -> Result<WriteOperation, Error> {
     if value.is_empty() {
         return Err(Error::new(VALUE_REQUIRED, "Set"));
     }
-    let new = NodeContents { value, ttl_seconds: ttl_04(form, "Set")?, ..NodeContents::default() };
+    let new = NodeContents { value, ttl_seconds: parse_ttl_04(form, "Set")?, ..NodeContents::default() };
     Ok(match form.bytes("prevValue") {
         None => WriteOperation::Set(new),
         Some(b"") => WriteOperation::Create(new),
@@ -39,7 +39,7 @@ impl Etcd2Thread {
     ) -> HandlerResult {
         if is_read(&head.method) {
             let read = self.read(path, false).await?;
-            return Ok(text(to_v1_json(&read.event, Some(read.index.0))));
+            return Ok(text_response(to_v1_json(&read.event, Some(read.index.0))));
         }
         if ![Method::PUT, Method::POST, Method::DELETE].contains(&head.method) {
             return Ok(not_found());
@@ -48,9 +48,9 @@ impl Etcd2Thread {
         if let Some(redirect) = self.redirect_to_leader(head, RAFT_INTERNAL).await? {
             return Ok(redirect);
         }
-        let event = self.change(&keys::command(Dialect::V04, path, change)).await?.reply;
-        let mut response = text(to_v1_json(&keys::to_event_json(Dialect::V04, &event), None));
-        self.leader_headers(response.headers_mut()).await;
+        let event = self.propose_change(&keys::command(Dialect::V04, path, change)).await?.reply;
+        let mut response = text_response(to_v1_json(&keys::to_event_json(Dialect::V04, &event), None));
+        self.add_leader_headers(response.headers_mut()).await;
         Ok(response)
     }
 
@@ -62,13 +62,13 @@ impl Etcd2Thread {
     ) -> HandlerResult {
         let mut index = 0;
         if method == Method::POST {
-            index = unsigned(&form.text("index"))
+            index = parse_unsigned(&form.text("index"))
                 .ok_or_else(|| Error::new(INDEX_NOT_A_NUMBER, "Watch From Index").at_index(self.index()))?;
         } else if !is_read(method) {
             return Ok(not_found());
         }
         let event = self.await_event(tree::Watch { path, recursive: false }, index).await?;
-        Ok(text(to_v1_json(&keys::to_event_json(Dialect::V04, &event), Some(self.index()))))
+        Ok(text_response(to_v1_json(&keys::to_event_json(Dialect::V04, &event), Some(self.index()))))
     }
 }
 

@@ -58,7 +58,7 @@ impl AlarmCache {
     }
 
     /// Rejects writes while the `CORRUPT` alarm is active. Existing data can still be read and backed up.
-    pub fn check(&self, handle: &MemberHandle) -> Result<(), Status> {
+    pub fn check_not_corrupt(&self, handle: &MemberHandle) -> Result<(), Status> {
         if self.state(handle).corrupt { Err(CORRUPT) } else { Ok(()) }
     }
 

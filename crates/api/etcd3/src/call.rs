@@ -24,8 +24,9 @@ use super::{Etcd3Thread, slow, streams, watch};
 
 /// Responses up to this size are built completely before they are sent. Larger ones are streamed in chunks.
 const BUFFERED_BYTES_MAX: usize = 256 * 1024;
-/// The chunk size of a large response. The next constant limits the bytes buffered for the connection.
+/// The chunk size of a large response.
 const CHUNK_BYTES: usize = 32 * 1024;
+/// The maximum bytes of a large response that are buffered for the connection.
 const QUEUED_BYTES_MAX: usize = 256 * 1024;
 /// The time limit for sending a large response, which keeps old files from being deleted in the meantime.
 const LARGE_RESPONSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
@@ -45,8 +46,8 @@ impl UnaryResponse {
         Self::Complete(grpc::framed(message))
     }
 
-    /// Returns a message that holds its share of the response memory budget until the connection has consumed
-    /// it.
+    /// Returns a message that holds its reservation in the response memory budget until the connection has
+    /// consumed it.
     pub fn with_reservation(message: &impl prost::Message, reservation: MemoryReservation) -> Self {
         Self::Complete(reservation.attach_to(grpc::framed(message)))
     }
@@ -66,7 +67,7 @@ pub async fn handle_call(thread: Arc<Etcd3Thread>, request: Request<RequestBody>
     metrics.trace = config.traces.as_ref().and_then(|traces| CallSpans::begin(traces, method, &head.headers));
     let client_version = head.headers.get("client-api-version").and_then(|version| version.to_str().ok());
     thread.shared.metrics.requests.record_call(method.entry().kind, client_version);
-    if let Err(status) = thread.admit(method, &head.headers) {
+    if let Err(status) = thread.check_preconditions(method, &head.headers) {
         return metrics.reject(&status);
     }
     let messages = MessageReader::new(body, config.message_bytes_max(), config.bodies.reservation());
@@ -74,7 +75,7 @@ pub async fn handle_call(thread: Arc<Etcd3Thread>, request: Request<RequestBody>
         Ok(timeout) => timeout,
         Err(status) => return metrics.reject(&status),
     };
-    if let Err(status) = (CallContext { thread: &thread, head: &head }).admit_user(method).await {
+    if let Err(status) = (CallContext { thread: &thread, head: &head }).authorize_method(method).await {
         return metrics.reject(&status);
     }
     match method.entry().kind {
@@ -133,7 +134,7 @@ fn respond(
 ) -> Response<Body> {
     match result {
         Ok(UnaryResponse::Complete(framed)) => {
-            metrics.sent(framed.len());
+            metrics.record_sent(framed.len());
             metrics.end(Code::Ok);
             grpc::unary_response(framed)
         }
@@ -156,13 +157,13 @@ async fn send_range(
     let deadline = tokio::time::Instant::now() + LARGE_RESPONSE_TIMEOUT;
     let mut out = Vec::with_capacity(CHUNK_BYTES);
     grpc::put_prefix(&mut out, range.message_bytes());
-    let mut pauses = Yielder::new();
+    let mut yielder = Yielder::new();
     loop {
         match range.write(&handle, &mut out, CHUNK_BYTES).await {
             Ok(more) => {
                 outgoing.push(std::mem::replace(&mut out, Vec::with_capacity(CHUNK_BYTES)).into());
                 if !more {
-                    metrics.sent(range.message_bytes());
+                    metrics.record_sent(range.message_bytes());
                     metrics.end(Code::Ok);
                     return outgoing.finish(grpc::trailers_ok());
                 }
@@ -175,7 +176,7 @@ async fn send_range(
             }
         }
         match tokio::time::timeout_at(deadline, outgoing.wait_until_below(QUEUED_BYTES_MAX)).await {
-            Ok(true) => pauses.yield_now().await,
+            Ok(true) => yielder.yield_now().await,
             Ok(false) => return metrics.end(Code::Canceled),
             Err(_) => {
                 metrics.end(Code::DeadlineExceeded);
@@ -196,29 +197,29 @@ fn needs_leader(headers: &HeaderMap) -> bool {
 }
 
 async fn unary(
-    thread: &CallContext<'_>,
+    call: &CallContext<'_>,
     method: Method,
     mut messages: MessageReader<RequestBody>,
     metrics: &mut CallMetrics,
 ) -> Result<UnaryResponse, Status> {
-    let message = messages.single_message_within(thread.shared.config.request_timeout).await?;
-    metrics.received(message.len());
+    let message = messages.single_message_within(call.shared.config.request_timeout).await?;
+    metrics.record_received(message.len());
     if let Some(trace) = &mut metrics.trace {
         trace.record_request(&message);
     }
-    let _slow_guard = slow::SlowRequestGuard::new(thread, method, &message);
+    let _slow_guard = slow::SlowRequestGuard::new(call, method, &message);
     let started_at = std::time::Instant::now();
-    let result = thread.unary(method, message).await;
+    let result = call.unary(method, message).await;
     // Transactions record their own metrics, which distinguish reads from writes.
     if method != Method::Txn {
-        thread.shared.metrics.requests.record_request(method, started_at, result.is_ok());
+        call.shared.metrics.requests.record_request(method, started_at, result.is_ok());
     }
     result
 }
 
 impl Etcd3Thread {
     /// Performs the checks that precede reading a call's messages.
-    fn admit(&self, method: Method, headers: &HeaderMap) -> Result<(), Status> {
+    fn check_preconditions(&self, method: Method, headers: &HeaderMap) -> Result<(), Status> {
         grpc::check_encoding(headers)?;
         if let Some(version) = metadata(headers, "client-api-version")
             && std::str::from_utf8(version).is_err()
@@ -239,7 +240,7 @@ impl Etcd3Thread {
 
 impl CallContext<'_> {
     /// Checks that the caller may use this method at all.
-    async fn admit_user(&self, method: Method) -> Result<(), Status> {
+    async fn authorize_method(&self, method: Method) -> Result<(), Status> {
         let permission = match method.entry().auth {
             AuthRequirement::Public | AuthRequirement::EachRequest => return Ok(()),
             AuthRequirement::OptionalToken => {
@@ -268,11 +269,11 @@ impl CallContext<'_> {
             Method::Range => self.range(grpc::decode(message)?).await,
             Method::Put => self.put(grpc::decode(message)?).await,
             // Box the future, so that gets and puts do not carry the space of the largest call.
-            _ => Box::pin(self.other_unary(method, message)).await,
+            _ => Box::pin(self.execute_other_unary(method, message)).await,
         }
     }
 
-    async fn other_unary(&self, method: Method, message: Bytes) -> Result<UnaryResponse, Status> {
+    async fn execute_other_unary(&self, method: Method, message: Bytes) -> Result<UnaryResponse, Status> {
         match method {
             Method::DeleteRange => self.delete_range(grpc::decode(message)?).await,
             Method::Txn => self.txn(grpc::decode(message)?).await,
@@ -301,7 +302,9 @@ impl CallContext<'_> {
             Method::Resign => self.resign(grpc::decode(message)?).await.map_err(Status::without_code),
             Method::HealthCheck => self.health_check(&grpc::decode(message)?),
             Method::HealthList => self.health_list(&grpc::decode(message)?),
-            _ if method.entry().service == "etcdserverpb.Auth" => self.auth_call(method, message).await,
+            _ if method.entry().service == "etcdserverpb.Auth" => {
+                self.handle_auth_call(method, message).await
+            }
             _ => Err(not_supported(method.entry().path)),
         }
     }

@@ -12,7 +12,7 @@ use super::call::UnaryResponse;
 use super::errors::{
     CANCELED, ELECTION_NO_LEADER, ELECTION_NOT_LEADER, EMPTY_KEY, MISSING_LEADER_KEY, Status,
 };
-use super::queues::{QueueName, delete, if_created};
+use super::queues::{QueueName, delete_op, txn_if_created_at};
 use super::responses;
 use super::streams::ResponseStream;
 
@@ -53,15 +53,15 @@ impl CallContext<'_> {
         lease: i64,
         value: Bytes,
     ) -> Result<Revision, Status> {
-        let reply = self.if_leader(key, created, Op::Put(Put::new(key.clone(), value, lease))).await?;
+        let reply = self.apply_if_leader(key, created, Op::Put(Put::new(key.clone(), value, lease))).await?;
         if reply.succeeded { Ok(reply.revision) } else { Err(ELECTION_NOT_LEADER) }
     }
 
-    async fn if_leader(&self, key: &Bytes, created: Revision, op: Op) -> Result<TxnResult, Status> {
+    async fn apply_if_leader(&self, key: &Bytes, created: Revision, op: Op) -> Result<TxnResult, Status> {
         if key.is_empty() {
             return Err(EMPTY_KEY);
         }
-        self.propose_txn(if_created(key, created, op)).await
+        self.propose_txn(txn_if_created_at(key, created, op)).await
     }
 
     pub(super) async fn proclaim(&self, request: pb::ProclaimRequest) -> Result<UnaryResponse, Status> {
@@ -75,7 +75,7 @@ impl CallContext<'_> {
     /// Gives up leadership. It is not an error if the caller is no longer the leader.
     pub(super) async fn resign(&self, request: pb::ResignRequest) -> Result<UnaryResponse, Status> {
         let leader = request.leader.ok_or(MISSING_LEADER_KEY)?;
-        let reply = self.if_leader(&leader.key, revision_of(&leader), delete(&leader.key)).await?;
+        let reply = self.apply_if_leader(&leader.key, revision_of(&leader), delete_op(&leader.key)).await?;
         Ok(UnaryResponse::message(&pb::ResignResponse { header: Some(self.header(reply.revision)) }))
     }
 
@@ -87,7 +87,7 @@ impl CallContext<'_> {
     }
 
     async fn first_in_queue(&self, name: &QueueName) -> Result<(Revision, Option<KeyValue>), Status> {
-        let mut reply = self.read(&name.first()).await?;
+        let mut reply = self.read_range(&name.first_entry_query()).await?;
         Ok((reply.revision, reply.kvs.pop()))
     }
 }
@@ -98,7 +98,7 @@ impl ResponseStream<'_> {
     pub(super) async fn observe(&self, request: &pb::LeaderRequest) -> Result<(), Status> {
         let (call, name) = (&self.call, QueueName::new(&request.name));
         call.read_index_with_retry().await?;
-        let subscription = call.waits.subscribe(name.prefix());
+        let subscription = call.key_waiters.subscribe(name.prefix());
         let mut last_sent = Revision::ZERO;
         loop {
             let change = subscription.next_change();

@@ -55,14 +55,14 @@ impl CallContext<'_> {
         }
         self.wait_until_readable(serializable).await?;
         let pin = self.handle().store().pin();
-        let reply = self.read(&query).await?;
+        let reply = self.read_range(&query).await?;
         self.handle().metrics().ranges_read(1);
         let header = self.header(reply.revision);
         self.range_response(RangeResponseEncoder::new(header, reply, pin)?).await
     }
 
     /// Reads a range in slices, yielding to other tasks between them.
-    pub(super) async fn read(&self, query: &RangeQuery) -> Result<RangeResult, Status> {
+    pub(super) async fn read_range(&self, query: &RangeQuery) -> Result<RangeResult, Status> {
         self.authorize(&RequiredPermission::Read(&query.key, &query.end)).await?;
         let started_at = Instant::now();
         let fast_path = keys::newest_version(&self.handle().store().read(), query);
@@ -83,9 +83,9 @@ impl CallContext<'_> {
             let progress = range_slice(&tables, query, read_revision, &mut resume, RANGE_SLICE_KEYS)?;
             (current_revision(&tables), read_revision, progress)
         };
-        let mut pauses = Yielder::new();
+        let mut yielder = Yielder::new();
         while progress == ScanProgress::More {
-            pauses.yield_now().await;
+            yielder.yield_now().await;
             progress = range_slice(&store.read(), query, read_revision, &mut resume, RANGE_SLICE_KEYS)?;
         }
         if query.sorts_by_value() {
@@ -129,7 +129,7 @@ impl CallContext<'_> {
         request: pb::DeleteRangeRequest,
     ) -> Result<UnaryResponse, Status> {
         let delete = requests::delete_range(request)?;
-        self.shared.alarms.check(self.handle())?;
+        self.shared.alarms.check_not_corrupt(self.handle())?;
         match self.propose(&Command::DeleteRange(delete)).await? {
             KeysResult::DeleteRange(reply) => {
                 let header = self.header(reply.revision);
@@ -166,7 +166,7 @@ impl CallContext<'_> {
         self.wait_until_readable(serializable).await?;
         let _pin = self.handle().store().pin();
         let reply = self.read_txn(txn).await?;
-        self.handle().metrics().ranges_read(responses::ranges_in(&reply));
+        self.handle().metrics().ranges_read(responses::count_ranges(&reply));
         let header = self.header(reply.revision);
         let reservation = self.shared.response_budget.reserve(2 * responses::txn_bytes(&reply))?;
         Ok(UnaryResponse::with_reservation(
@@ -179,7 +179,7 @@ impl CallContext<'_> {
         if txn.has_put() {
             self.check_space()?;
         } else {
-            self.shared.alarms.check(self.handle())?;
+            self.shared.alarms.check_not_corrupt(self.handle())?;
         }
         let reply = self.propose_txn(txn).await?;
         let header = self.header(reply.revision);
@@ -243,7 +243,7 @@ impl CallContext<'_> {
     /// also waits until this member has removed the compacted versions. Their disk space is reclaimed later,
     /// in the background.
     pub(super) async fn compact(&self, request: &pb::CompactionRequest) -> Result<UnaryResponse, Status> {
-        self.shared.alarms.check(self.handle())?;
+        self.shared.alarms.check_not_corrupt(self.handle())?;
         let Ok(requested) = u64::try_from(request.revision) else { return Err(super::errors::COMPACTED) };
         let requested = Revision(requested);
         if requested == Revision::ZERO {
@@ -316,17 +316,17 @@ impl ResponseStream<'_> {
         if query.sort_target == SortTarget::Key || query.count_only {
             self.send_in_key_order(query).await
         } else {
-            self.send_sorted(self.call.read(&query).await?).await
+            self.send_sorted(self.call.read_range(&query).await?).await
         }
     }
 
     /// Streams consecutive subranges, each starting after the last key of the previous one.
     async fn send_in_key_order(&self, mut query: RangeQuery) -> Result<(), Status> {
         let mut remaining = if query.limit == 0 { u64::MAX } else { query.limit };
-        let (mut count, mut current, mut keys) = (None, None, STREAM_KEYS_FIRST);
+        let (mut count, mut current, mut key_limit) = (None, None, STREAM_KEYS_FIRST);
         loop {
-            query.limit = remaining.min(keys);
-            let reply = self.call.read(&query).await?;
+            query.limit = remaining.min(key_limit);
+            let reply = self.call.read_range(&query).await?;
             // The total count and the store's revision come from the first slice.
             let count = *count.get_or_insert(reply.count);
             let revision = *current.get_or_insert(reply.revision);
@@ -334,12 +334,12 @@ impl ResponseStream<'_> {
                 query.revision = reply.revision;
             }
             remaining -= (reply.kvs.len() as u64).min(remaining);
-            let last = !reply.more || remaining == 0 || query.count_only;
+            let is_last = !reply.more || remaining == 0 || query.count_only;
             if let Some(kv) = reply.kvs.last() {
                 query.key = [&kv.key[..], b"\0"].concat().into();
             }
-            self.send_part(RangeResult { count, revision, ..reply }, last, &mut keys).await?;
-            if last {
+            self.send_part(RangeResult { count, revision, ..reply }, is_last, &mut key_limit).await?;
+            if is_last {
                 return Ok(());
             }
         }
@@ -348,28 +348,29 @@ impl ResponseStream<'_> {
     /// Streams a range that was read completely in advance, because it is not sorted by key.
     async fn send_sorted(&self, reply: RangeResult) -> Result<(), Status> {
         let RangeResult { revision, kvs, more, count } = reply;
-        let (mut kvs, mut keys) = (kvs.into_iter(), STREAM_KEYS_FIRST);
+        let (mut kvs, mut key_limit) = (kvs.into_iter(), STREAM_KEYS_FIRST);
         loop {
-            let batch = kvs.by_ref().take(usize::try_from(keys).unwrap_or(usize::MAX)).collect();
-            let last = kvs.len() == 0;
-            self.send_part(RangeResult { revision, kvs: batch, more, count }, last, &mut keys).await?;
-            if last {
+            let batch = kvs.by_ref().take(usize::try_from(key_limit).unwrap_or(usize::MAX)).collect();
+            let is_last = kvs.len() == 0;
+            self.send_part(RangeResult { revision, kvs: batch, more, count }, is_last, &mut key_limit)
+                .await?;
+            if is_last {
                 return Ok(());
             }
         }
     }
 
-    /// Sends one message and updates `keys` to the number of keys for the next. Only the last message has the
-    /// header, `count` and `more`.
-    async fn send_part(&self, reply: RangeResult, last: bool, keys: &mut u64) -> Result<(), Status> {
-        let header = last.then(|| self.call.header(reply.revision));
+    /// Sends one message and updates `key_limit` to the number of keys for the next. Only the last message
+    /// has the header, `count` and `more`.
+    async fn send_part(&self, reply: RangeResult, is_last: bool, key_limit: &mut u64) -> Result<(), Status> {
+        let header = is_last.then(|| self.call.header(reply.revision));
         let mut response = responses::range(self.call.handle(), header, reply).await?;
-        if !last {
+        if !is_last {
             (response.count, response.more) = (0, false);
         }
         let message = grpc::framed(&pb::RangeStreamResponse { range_response: Some(response) });
         let is_small = message.len() < STREAM_QUEUED_BYTES_MAX / 2;
-        *keys = if is_small { (*keys * 2).min(STREAM_KEYS_MAX) } else { (*keys / 2).max(1) };
+        *key_limit = if is_small { (*key_limit * 2).min(STREAM_KEYS_MAX) } else { (*key_limit / 2).max(1) };
         if !self.push(message) || !self.outgoing.wait_until_below(STREAM_QUEUED_BYTES_MAX).await {
             return Err(CANCELED);
         }

@@ -81,7 +81,7 @@ impl CallContext<'_> {
         &self,
         request: &pb::LeaseRevokeRequest,
     ) -> Result<UnaryResponse, Status> {
-        self.shared.alarms.check(self.handle())?;
+        self.shared.alarms.check_not_corrupt(self.handle())?;
         match self.propose(&Command::LeaseRevoke { id: request.id }).await? {
             KeysResult::LeaseRevoke { revision } => {
                 Ok(UnaryResponse::message(&pb::LeaseRevokeResponse { header: Some(self.header(revision)) }))
@@ -100,9 +100,9 @@ impl CallContext<'_> {
         request: &pb::LeaseTimeToLiveRequest,
     ) -> Result<UnaryResponse, Status> {
         const NANOS_PER_SECOND: u64 = 1_000_000_000;
-        let lease_state = self.query_lease(request.id, false).await?;
+        let lease_status = self.query_lease(request.id, false).await?;
         let mut response = pb::LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() };
-        if let LeaseStatus::Alive { ttl_seconds, remaining_nanos } = lease_state {
+        if let LeaseStatus::Alive { ttl_seconds, remaining_nanos } = lease_status {
             // After the read index, keys attached through other members are visible here too.
             self.handle().read_index().await?;
             response.ttl = i64::try_from(remaining_nanos / NANOS_PER_SECOND).unwrap_or(i64::MAX);
@@ -163,7 +163,8 @@ impl CallContext<'_> {
     ) -> Result<UnaryResponse, Status> {
         self.handle().read_index().await?;
         let user = self.authorize(&RequiredPermission::AnyUser).await?;
-        let rights = user.as_ref().map(|user| &user.rights).filter(|rights| !rights.is_root);
+        let permissions =
+            user.as_ref().map(|user| &user.permissions).filter(|permissions| !permissions.is_root);
         let mut collected: Vec<pb::LeaseStatus> = Vec::new();
         let lease_count = self.handle().store().read().len(LEASES);
         let bytes = usize::try_from(lease_count).unwrap_or(usize::MAX).saturating_mul(LISTED_LEASE_BYTES);
@@ -172,9 +173,9 @@ impl CallContext<'_> {
             let last = collected.last().map(|lease| lease.id);
             let slice = leases(&self.handle().store().read(), last, SLICE_LEN);
             let done = slice.len() < SLICE_LEN;
-            if let Some(rights) = rights {
+            if let Some(permissions) = permissions {
                 for lease in &slice {
-                    self.check_can_read_attached_keys(rights, lease.id).await?;
+                    self.check_can_read_attached_keys(permissions, lease.id).await?;
                 }
             }
             collected.extend(slice.into_iter().map(|lease| pb::LeaseStatus { id: lease.id }));
@@ -188,11 +189,15 @@ impl CallContext<'_> {
     }
 
     /// Checks that the caller may read every key attached to a lease.
-    async fn check_can_read_attached_keys(&self, rights: &UserPermissions, id: i64) -> Result<(), Status> {
+    async fn check_can_read_attached_keys(
+        &self,
+        permissions: &UserPermissions,
+        id: i64,
+    ) -> Result<(), Status> {
         let mut last: Option<Bytes> = None;
         loop {
             let keys = lease_keys(&self.handle().store().read(), id, last.as_deref(), SLICE_LEN);
-            if !keys.iter().all(|key| rights.may_read(key, &RangeEnd::Single)) {
+            if !keys.iter().all(|key| permissions.may_read(key, &RangeEnd::Single)) {
                 return Err(PERMISSION_DENIED);
             }
             if keys.len() < SLICE_LEN {
@@ -207,7 +212,10 @@ impl CallContext<'_> {
 impl ResponseStream<'_> {
     /// Serves one keep-alive stream. All pending requests are processed concurrently, so that none waits for
     /// another, and the responses keep their order.
-    pub(super) async fn keep_alives(&self, mut messages: MessageReader<RequestBody>) -> Result<(), Status> {
+    pub(super) async fn serve_keep_alives(
+        &self,
+        mut messages: MessageReader<RequestBody>,
+    ) -> Result<(), Status> {
         while self.outgoing.wait_until_below(KEEP_ALIVES_QUEUED_BYTES_MAX).await {
             let ids = next_keep_alives(&mut messages, self.metrics).await?;
             if ids.is_empty() {
@@ -239,7 +247,7 @@ async fn next_keep_alives(
             }
         };
         let Some(message) = message else { break };
-        metrics.received(message.len());
+        metrics.record_received(message.len());
         let request: pb::LeaseKeepAliveRequest = grpc::decode(message)?;
         ids.push(request.id);
     }

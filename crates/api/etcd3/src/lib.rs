@@ -162,7 +162,7 @@ struct Etcd3State {
     response_budget: MemoryBudget,
     gateway: gateway::Gateway,
     /// Limits snapshots to one at a time, because each holds memory for every key.
-    snapshots: tokio::sync::Semaphore,
+    snapshot_permits: tokio::sync::Semaphore,
     /// Whether a proposal to raise the quota alarm is in flight.
     is_raising_alarm: AtomicBool,
     /// Whether the background tasks, which run once per API instance, have been started.
@@ -185,7 +185,7 @@ impl Etcd3Api {
             lease_ids,
             response_budget,
             gateway: gateway::Gateway::default(),
-            snapshots: tokio::sync::Semaphore::new(1),
+            snapshot_permits: tokio::sync::Semaphore::new(1),
             is_raising_alarm: AtomicBool::new(false),
             tasks_started: AtomicBool::new(false),
         };
@@ -226,13 +226,13 @@ impl Api for Etcd3Api {
         if !shared.tasks_started.swap(true, Ordering::Relaxed) {
             shared.start_tasks();
         }
-        let hub = watch::WatchHub::start(&shared);
-        let waits = key_waiters::KeyWaiters::start(&shared.handle);
+        let watch_hub = watch::WatchHub::start(&shared);
+        let key_waiters = key_waiters::KeyWaiters::start(&shared.handle);
         Arc::new(Etcd3Handler(Arc::new(Etcd3Thread {
             shared,
             visible,
-            hub,
-            waits,
+            watch_hub,
+            key_waiters,
             stopping: stopping.clone(),
         })))
     }
@@ -242,11 +242,12 @@ impl Api for Etcd3Api {
 struct Etcd3Thread {
     shared: Arc<Etcd3State>,
     visible: tokio::sync::watch::Receiver<VisibleState>,
-    hub: Arc<watch::WatchHub>,
-    waits: Arc<key_waiters::KeyWaiters>,
+    watch_hub: Arc<watch::WatchHub>,
+    key_waiters: Arc<key_waiters::KeyWaiters>,
     stopping: ShutdownSignal,
 }
 
+/// The request handler of one network thread. It routes gRPC calls and plain HTTP requests.
 struct Etcd3Handler(Arc<Etcd3Thread>);
 
 impl ApiHandler for Etcd3Handler {

@@ -62,7 +62,7 @@ impl CallContext<'_> {
     /// Does nothing, because space is reclaimed automatically.
     pub(super) fn defragment(&self, _request: &pb::DefragmentRequest) -> Result<UnaryResponse, Status> {
         let response = pb::DefragmentResponse { header: None };
-        Ok(self.shared.metrics.requests.defragment(|| UnaryResponse::message(&response)))
+        Ok(self.shared.metrics.requests.measure_defragment(|| UnaryResponse::message(&response)))
     }
 
     /// Hashes the whole key space on a blocking thread, so that disk reads do not stall the network thread.

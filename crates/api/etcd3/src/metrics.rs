@@ -34,7 +34,7 @@ struct MethodMetrics {
     received: IntCounter,
     sent: IntCounter,
     /// The latency histogram, if extensive metrics are enabled.
-    seconds: Option<Histogram>,
+    latency_seconds: Option<Histogram>,
     /// This field and the following ones are shared by all methods.
     handled: IntCounterVec,
     stream_failures: IntCounterVec,
@@ -120,27 +120,27 @@ impl Etcd3Metrics {
         counters.started.inc();
         CallMetrics {
             method,
-            started_at: counters.seconds.is_some().then(Instant::now),
+            started_at: counters.latency_seconds.is_some().then(Instant::now),
             counters,
             trace: None,
             ended: false,
         }
     }
 
-    pub fn watch_sent(&self, sent: &WatchSendTotals) {
+    pub fn record_watch_sent(&self, sent: &WatchSendTotals) {
         let counters = &self.methods[Method::Watch as usize];
         counters.sent.inc_by(sent.messages);
         counters.sent_bytes.inc_by(sent.bytes);
         self.events.inc_by(sent.events);
     }
 
-    pub fn count_health(&self, healthy: bool) {
+    pub fn record_health(&self, healthy: bool) {
         if healthy { self.health_successes.inc() } else { self.health_failures.inc() }
     }
 
     /// Returns the metrics of the member and of this API in the Prometheus text format. If both define a
     /// name, the member's metric is used.
-    pub fn text(&self, handle: &MemberHandle) -> Result<Vec<u8>, prometheus::Error> {
+    pub fn encode_text(&self, handle: &MemberHandle) -> Result<Vec<u8>, prometheus::Error> {
         self.process.refresh();
         let mut families = handle.metrics().registry.gather();
         let member_names: std::collections::BTreeSet<_> =
@@ -199,7 +199,7 @@ fn method_metrics(registry: &Registry, config: &Config) -> Vec<Arc<MethodMetrics
             handled_ok: handled.with_label_values(&[kind, service, name, Code::Ok.name()]),
             received: received.with_label_values(&labels),
             sent: sent.with_label_values(&labels),
-            seconds: seconds.as_ref().map(|all| all.with_label_values(&labels)),
+            latency_seconds: seconds.as_ref().map(|all| all.with_label_values(&labels)),
             handled: handled.clone(),
             stream_failures: stream_failures.clone(),
             received_bytes: received_bytes.clone(),
@@ -260,13 +260,13 @@ pub struct CallMetrics {
 
 impl CallMetrics {
     /// Records a received message of `bytes` bytes.
-    pub fn received(&self, bytes: usize) {
+    pub fn record_received(&self, bytes: usize) {
         self.counters.received.inc();
         self.counters.received_bytes.inc_by(bytes as u64);
     }
 
     /// Records a sent message of `bytes` bytes.
-    pub fn sent(&self, bytes: usize) {
+    pub fn record_sent(&self, bytes: usize) {
         self.counters.sent.inc();
         self.counters.sent_bytes.inc_by(bytes as u64);
     }
@@ -293,7 +293,7 @@ impl CallMetrics {
         if std::mem::replace(&mut self.ended, true) {
             return;
         }
-        if let Some((seconds, started_at)) = self.counters.seconds.as_ref().zip(self.started_at) {
+        if let Some((seconds, started_at)) = self.counters.latency_seconds.as_ref().zip(self.started_at) {
             seconds.observe(started_at.elapsed().as_secs_f64());
         }
         if let Some(trace) = self.trace.take() {

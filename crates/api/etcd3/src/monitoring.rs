@@ -14,9 +14,9 @@ use serde_json::json;
 
 use super::{Etcd3Api, Etcd3State};
 
-/// The checks of `/livez`, in the order in which they are reported. The next constant lists those of
-/// `/readyz`.
+/// The checks of `/livez`, in the order in which they are reported.
 const LIVENESS_CHECKS: &[HealthCheck] = &[HealthCheck::SerializableRead];
+/// The checks of `/readyz`, in the order in which they are reported.
 const READINESS_CHECKS: &[HealthCheck] = &[
     HealthCheck::DataCorruption,
     HealthCheck::SerializableRead,
@@ -103,21 +103,21 @@ impl Etcd3State {
         }
         let query = request.uri().query().unwrap_or("");
         match endpoint {
-            "health" => self.health(query).await,
+            "health" => self.serve_health(query).await,
             "livez" => self.run_checks(LIVENESS_CHECKS, subpath, endpoint, query).await,
             "readyz" => self.run_checks(READINESS_CHECKS, subpath, endpoint, query).await,
-            _ => match self.metrics.text(&self.handle) {
+            _ => match self.metrics.encode_text(&self.handle) {
                 Ok(text) => reply(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text),
                 Err(error) => reply(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
             },
         }
     }
 
-    async fn health(&self, query: &str) -> Response<Body> {
+    async fn serve_health(&self, query: &str) -> Response<Body> {
         let serializable = query_values(query, "serializable").any(|value| value == "true");
         let excluded: Vec<&str> = query_values(query, "exclude").collect();
         let reason = self.unhealthy_reason(serializable, &excluded).await;
-        self.metrics.count_health(reason.is_none());
+        self.metrics.record_health(reason.is_none());
         let status = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         let healthy = if reason.is_none() { "true" } else { "false" };
         let body = json!({ "health": healthy, "reason": reason.unwrap_or_default() });
@@ -168,17 +168,17 @@ impl Etcd3State {
 
     async fn run_checks(
         &self,
-        all: &[HealthCheck],
-        only: Option<&str>,
+        checks: &[HealthCheck],
+        check_name: Option<&str>,
         endpoint: &str,
         query: &str,
     ) -> Response<Body> {
         let excluded: Vec<&str> = query_values(query, "exclude").collect();
-        let selected: Vec<HealthCheck> = match only {
+        let selected: Vec<HealthCheck> = match check_name {
             None | Some("") => {
-                all.iter().copied().filter(|check| !excluded.contains(&check.name())).collect()
+                checks.iter().copied().filter(|check| !excluded.contains(&check.name())).collect()
             }
-            Some(name) => match all.iter().find(|check| check.name() == name) {
+            Some(name) => match checks.iter().find(|check| check.name() == name) {
                 Some(check) => vec![*check],
                 None => return not_found(),
             },

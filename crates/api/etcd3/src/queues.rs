@@ -52,24 +52,29 @@ impl QueueName {
         [&self.prefix[..], hex.as_bytes()].concat().into()
     }
 
-    fn all(&self) -> RangeQuery {
+    fn all_entries_query(&self) -> RangeQuery {
         RangeQuery::new(self.prefix.clone(), RangeEnd::for_prefix(&self.prefix))
     }
 
     /// Returns the query for the first entry in the queue.
-    pub(super) fn first(&self) -> RangeQuery {
-        RangeQuery { limit: 1, sort_target: SortTarget::Create, sort_order: SortOrder::Ascend, ..self.all() }
+    pub(super) fn first_entry_query(&self) -> RangeQuery {
+        RangeQuery {
+            limit: 1,
+            sort_target: SortTarget::Create,
+            sort_order: SortOrder::Ascend,
+            ..self.all_entries_query()
+        }
     }
 
     /// Returns the query for the last entry created before revision `created`.
-    fn last_before(&self, created: Revision) -> RangeQuery {
+    fn predecessor_query(&self, created: Revision) -> RangeQuery {
         RangeQuery {
             limit: 1,
             sort_target: SortTarget::Create,
             sort_order: SortOrder::Descend,
             max_create_revision: Revision(created.0 - 1),
             keys_only: true,
-            ..self.all()
+            ..self.all_entries_query()
         }
     }
 }
@@ -101,22 +106,22 @@ impl Drop for QueueEntry {
             return;
         }
         let shared = Arc::clone(&self.shared);
-        let delete = Command::Txn(if_created(&self.key, self.created, delete(&self.key)));
+        let delete_txn = Command::Txn(txn_if_created_at(&self.key, self.created, delete_op(&self.key)));
         runtime.spawn(async move {
             // Try only once. If the delete fails, the entry ends with its lease.
-            if let Err(error) = shared.propose_internal(&delete).await {
+            if let Err(error) = shared.propose_internal(&delete_txn).await {
                 tracing::debug!(%error, "cannot delete a queue entry; it will end with its lease");
             }
         });
     }
 }
 
-pub(super) fn delete(key: &Bytes) -> Op {
+pub(super) fn delete_op(key: &Bytes) -> Op {
     Op::DeleteRange(DeleteRange { key: key.clone(), end: RangeEnd::Single, prev_kv: false })
 }
 
 /// Returns a transaction that runs `op` if the key was created at `revision`.
-pub(super) fn if_created(key: &Bytes, revision: Revision, op: Op) -> Txn {
+pub(super) fn txn_if_created_at(key: &Bytes, revision: Revision, op: Op) -> Txn {
     let target = CompareTarget::Create(super::responses::wire_revision(revision));
     let compare = Compare { key: key.clone(), end: RangeEnd::Single, op: CompareOp::Equal, target };
     Txn { compare: vec![compare], success: vec![op], failure: Vec::new() }
@@ -145,7 +150,7 @@ impl CallContext<'_> {
         let key = name.key(lease);
         let get = Op::Range(RangeQuery::point(key.clone()));
         let put = Op::Put(Put::new(key.clone(), value, lease));
-        let txn = Txn { failure: vec![get], ..if_created(&key, Revision::ZERO, put) };
+        let txn = Txn { failure: vec![get], ..txn_if_created_at(&key, Revision::ZERO, put) };
         let reply = self.propose_txn(txn).await?;
         let existing = match reply.responses.first() {
             Some(OpResult::Range(range)) => range.kvs.first().cloned(),
@@ -164,9 +169,10 @@ impl CallContext<'_> {
         entry: &QueueEntry,
     ) -> Result<Option<Revision>, Status> {
         let mut waited = false;
-        while let Some(predecessor) = self.read(&name.last_before(entry.created)).await?.kvs.pop() {
+        while let Some(predecessor) = self.read_range(&name.predecessor_query(entry.created)).await?.kvs.pop()
+        {
             waited = true;
-            let subscription = self.waits.subscribe(predecessor.key.clone());
+            let subscription = self.key_waiters.subscribe(predecessor.key.clone());
             loop {
                 let change = subscription.next_change();
                 let current = self.key_meta(&predecessor.key).await?.1;
@@ -187,7 +193,7 @@ impl CallContext<'_> {
     /// Returns the store's revision and the key's metadata, if the key exists.
     async fn key_meta(&self, key: &Bytes) -> Result<(Revision, Option<KeyMeta>), Status> {
         let query = RangeQuery { keys_only: true, ..RangeQuery::point(key.clone()) };
-        let reply = self.read(&query).await?;
+        let reply = self.read_range(&query).await?;
         Ok((reply.revision, reply.kvs.first().map(|kv| kv.meta)))
     }
 
@@ -218,7 +224,11 @@ mod tests {
         let name = QueueName::new(b"locks/a");
         assert_eq!(name.key(0x1ff), "locks/a/1ff");
         assert_eq!(name.key(-0x10), "locks/a/-10");
-        assert_eq!(name.all().end, RangeEnd::Before("locks/a0".into()), "the byte after the separator");
+        assert_eq!(
+            name.all_entries_query().end,
+            RangeEnd::Before("locks/a0".into()),
+            "the byte after the separator"
+        );
         assert_eq!(QueueName::new(b"").key(7), "/7");
     }
 }

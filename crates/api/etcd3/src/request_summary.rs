@@ -35,25 +35,25 @@ impl fmt::Display for RequestSummary {
     }
 }
 
-fn key(bytes: &[u8]) -> SpanValue {
+fn key_attribute(bytes: &[u8]) -> SpanValue {
     SpanValue::Text(String::from_utf8_lossy(bytes).chars().take(KEY_CHARS_MAX).collect())
 }
 
-fn count<T>(items: &[T]) -> SpanValue {
+fn count_attribute<T>(items: &[T]) -> SpanValue {
     SpanValue::Number(i64::try_from(items.len()).unwrap_or(i64::MAX))
 }
 
 /// Summarizes a request. Returns `None` if its method has no summary or the message is malformed.
 pub fn summarize(method: Method, message: &Bytes) -> Option<RequestSummary> {
-    fn decoded<M: Message + Default>(message: &Bytes) -> Option<M> {
+    fn decode<M: Message + Default>(message: &Bytes) -> Option<M> {
         M::decode(message.clone()).ok()
     }
     let (name, attributes) = match method {
         Method::Range => {
-            let range: pb::RangeRequest = decoded(message)?;
+            let range: pb::RangeRequest = decode(message)?;
             let attributes = vec![
-                ("range_begin", key(&range.key)),
-                ("range_end", key(&range.range_end)),
+                ("range_begin", key_attribute(&range.key)),
+                ("range_end", key_attribute(&range.range_end)),
                 ("rev", SpanValue::Number(range.revision)),
                 ("limit", SpanValue::Number(range.limit)),
                 ("count_only", SpanValue::Flag(range.count_only)),
@@ -61,24 +61,30 @@ pub fn summarize(method: Method, message: &Bytes) -> Option<RequestSummary> {
             ];
             ("range", attributes)
         }
-        Method::Put => ("put", vec![("key", key(&decoded::<pb::PutRequest>(message)?.key))]),
+        Method::Put => ("put", vec![("key", key_attribute(&decode::<pb::PutRequest>(message)?.key))]),
         Method::DeleteRange => {
-            let range: pb::DeleteRangeRequest = decoded(message)?;
-            ("delete_range", vec![("range_begin", key(&range.key)), ("range_end", key(&range.range_end))])
+            let range: pb::DeleteRangeRequest = decode(message)?;
+            (
+                "delete_range",
+                vec![
+                    ("range_begin", key_attribute(&range.key)),
+                    ("range_end", key_attribute(&range.range_end)),
+                ],
+            )
         }
-        Method::Txn => ("txn", txn(&decoded(message)?)),
+        Method::Txn => ("txn", txn(&decode(message)?)),
         Method::Compact => {
-            let compaction: pb::CompactionRequest = decoded(message)?;
+            let compaction: pb::CompactionRequest = decode(message)?;
             let (physical, revision) =
                 (SpanValue::Flag(compaction.physical), SpanValue::Number(compaction.revision));
             ("compact", vec![("is_physical", physical), ("rev", revision)])
         }
         Method::LeaseGrant => {
-            let lease: pb::LeaseGrantRequest = decoded(message)?;
+            let lease: pb::LeaseGrantRequest = decode(message)?;
             ("lease_grant", vec![("id", SpanValue::Number(lease.id)), ("ttl", SpanValue::Number(lease.ttl))])
         }
         Method::LeaseRevoke => {
-            let lease: pb::LeaseRevokeRequest = decoded(message)?;
+            let lease: pb::LeaseRevokeRequest = decode(message)?;
             ("lease_revoke", vec![("id", SpanValue::Number(lease.id))])
         }
         _ => return None,
@@ -98,13 +104,13 @@ fn txn(txn: &pb::TxnRequest) -> Vec<(&'static str, SpanValue)> {
     let ops = || txn.success.iter().chain(&txn.failure);
     let is_read_only = ops().all(|op| matches!(op.request, Some(Request::RequestRange(_))));
     vec![
-        ("compare_first_key", key(txn.compare.first().map_or(&[][..], |compare| &compare.key[..]))),
-        ("success_first_key", key(first_key)),
+        ("compare_first_key", key_attribute(txn.compare.first().map_or(&[][..], |compare| &compare.key[..]))),
+        ("success_first_key", key_attribute(first_key)),
         ("success_first_type", SpanValue::Text(kind.to_owned())),
         ("success_first_lease", SpanValue::Number(lease)),
-        ("compare_len", count(&txn.compare)),
-        ("success_len", count(&txn.success)),
-        ("failure_len", count(&txn.failure)),
+        ("compare_len", count_attribute(&txn.compare)),
+        ("success_len", count_attribute(&txn.success)),
+        ("failure_len", count_attribute(&txn.failure)),
         ("read_only", SpanValue::Flag(is_read_only)),
     ]
 }
@@ -116,8 +122,9 @@ mod tests {
     #[test]
     fn summary_has_keys_but_no_values_or_passwords() {
         let range = pb::RangeRequest { key: "a".into(), limit: 5, ..Default::default() };
-        let summary =
-            summarize(Method::Range, &range.encode_to_vec().into()).expect("summarized").to_string();
+        let summary = summarize(Method::Range, &range.encode_to_vec().into())
+            .expect("a range request has a summary")
+            .to_string();
         assert_eq!(
             summary,
             "range range_begin=\"a\" range_end=\"\" rev=0 limit=5 count_only=false keys_only=false"
@@ -126,7 +133,9 @@ mod tests {
             pb::PutRequest { key: vec![b'k'; 1000].into(), value: "secret".into(), ..Default::default() };
         let op = |request| pb::RequestOp { request: Some(request) };
         let txn = pb::TxnRequest { success: vec![op(Request::RequestPut(put))], ..Default::default() };
-        let summary = summarize(Method::Txn, &txn.encode_to_vec().into()).expect("summarized").to_string();
+        let summary = summarize(Method::Txn, &txn.encode_to_vec().into())
+            .expect("a transaction has a summary")
+            .to_string();
         assert!(
             summary.contains("success_first_type=\"put\"") && summary.ends_with("read_only=false"),
             "{summary}"

@@ -156,10 +156,10 @@ pub fn txn_bytes(reply: &TxnResult) -> usize {
 
 /// Returns the number of range operations that a transaction executed.
 #[must_use]
-pub fn ranges_in(reply: &TxnResult) -> u64 {
+pub fn count_ranges(reply: &TxnResult) -> u64 {
     let per_op = |op: &OpResult| match op {
         OpResult::Range(_) => 1,
-        OpResult::Txn(reply) => ranges_in(reply),
+        OpResult::Txn(reply) => count_ranges(reply),
         OpResult::Put(_) | OpResult::DeleteRange(_) => 0,
     };
     reply.responses.iter().map(per_op).sum()

@@ -28,7 +28,7 @@ use quorate_ids::Revision;
 use quorate_models::accounts;
 use quorate_models::keys::{
     CopiedChange, CopyScan, KeyMeta, KeyValue, KeysCopy, KeysError, RANGE_SLICE_KEYS, ScanProgress, Value,
-    value_of_body,
+    split_key_and_value,
 };
 use quorate_net::grpc;
 use quorate_replica::VisibleState;
@@ -63,7 +63,7 @@ impl ResponseStream<'_> {
 
 async fn send(stream: &ResponseStream<'_>) -> Result<(), Status> {
     let (thread, handle) = (stream.call.thread, stream.call.handle());
-    let _permit = thread.shared.snapshots.acquire().await.map_err(|_| STOPPED)?;
+    let _permit = thread.shared.snapshot_permits.acquire().await.map_err(|_| STOPPED)?;
     if handle.status().is_learner {
         handle.replayed().await?;
     } else {
@@ -73,16 +73,16 @@ async fn send(stream: &ResponseStream<'_>) -> Result<(), Status> {
     let store = handle.store().clone();
     let _pin = store.pin();
     let scan = tokio::task::spawn_blocking(move || {
-        let (copy, access) = copy(&store)?;
+        let (copy, auth_rows) = copy(&store)?;
         let copy = Arc::new(copy);
-        Ok::<_, KeysError>((DatabaseImage::new(buckets(&copy, access, position)), copy))
+        Ok::<_, KeysError>((DatabaseImage::new(build_buckets(&copy, auth_rows, position)), copy))
     });
     let (mut image, copy) = scan.await.map_err(|error| {
         Status::with(Code::Internal, format!("etcdserver: listing the keys failed: {error}"))
     })??;
-    let mut file = SnapshotSender {
+    let mut sender = SnapshotSender {
         stream,
-        remaining_bytes: image.bytes(),
+        remaining_bytes: image.size_bytes(),
         hasher: Sha256::new(),
         yielder: Yielder::new(),
     };
@@ -95,13 +95,13 @@ async fn send(stream: &ResponseStream<'_>) -> Result<(), Status> {
             }
         }
         while buffer.len() >= BLOB_BYTES {
-            file.send(buffer.split_to(BLOB_BYTES).freeze()).await?;
+            sender.send(buffer.split_to(BLOB_BYTES).freeze()).await?;
         }
     }
     if !buffer.is_empty() {
-        file.send(buffer.freeze()).await?;
+        sender.send(buffer.freeze()).await?;
     }
-    file.finish().await
+    sender.finish().await
 }
 
 /// The key-value pairs of a bucket, in key order.
@@ -135,7 +135,7 @@ fn copy(store: &Store) -> Result<(KeysCopy, Buckets), KeysError> {
     let mut scans = 0;
     'scans: loop {
         scans += 1;
-        let (mut scan, access) = {
+        let (mut scan, auth_rows) = {
             let tables = store.read();
             (CopyScan::start(&tables), auth_buckets(&tables))
         };
@@ -144,7 +144,7 @@ fn copy(store: &Store) -> Result<(KeysCopy, Buckets), KeysError> {
             let step = scan.step(&store.read(), RANGE_SLICE_KEYS);
             match step {
                 Ok(ScanProgress::More) => std::thread::yield_now(),
-                Ok(ScanProgress::Done) => return Ok((scan.finish(), access)),
+                Ok(ScanProgress::Done) => return Ok((scan.finish(), auth_rows)),
                 Err(KeysError::Compacted { .. }) if scans < SCANS_MAX => continue 'scans,
                 Err(error) => return Err(error),
             }
@@ -177,8 +177,8 @@ impl BucketEntries for KeyBucket {
         self.0.changes.len()
     }
 
-    fn put_key(&self, index: usize, out: &mut Vec<u8>) {
-        revision_key(&self.0.changes[index]).write(out);
+    fn append_key(&self, index: usize, out: &mut Vec<u8>) {
+        revision_key(&self.0.changes[index]).encode(out);
     }
 
     fn value_len(&self, index: usize) -> usize {
@@ -186,12 +186,12 @@ impl BucketEntries for KeyBucket {
         version_len(change.key_len as usize, &meta(change), change.value_len as usize)
     }
 
-    fn value(&self, _at: usize) -> Option<&[u8]> {
+    fn value(&self, _index: usize) -> Option<&[u8]> {
         None
     }
 }
 
-fn buckets(copy: &Arc<KeysCopy>, mut rows: Buckets, visible: VisibleState) -> Vec<Bucket> {
+fn build_buckets(copy: &Arc<KeysCopy>, mut rows: Buckets, visible: VisibleState) -> Vec<Bucket> {
     let leases = copy.leases.iter().map(|lease| {
         let value = Lease { id: lease.id, ttl: lease.ttl_seconds };
         (lease.id.to_be_bytes().to_vec(), value.encode_to_vec())
@@ -202,7 +202,7 @@ fn buckets(copy: &Arc<KeysCopy>, mut rows: Buckets, visible: VisibleState) -> Ve
         (STORAGE_VERSION.to_vec(), ETCD_CLUSTER_VERSION.as_bytes().to_vec()),
     ];
     if copy.compacted > Revision::ZERO {
-        let compacted = RevisionKey { main: copy.compacted.0, sub: 0, is_delete: false }.bytes();
+        let compacted = RevisionKey { main: copy.compacted.0, sub: 0, is_delete: false }.to_bytes();
         meta.extend([COMPACT_SCHEDULED, COMPACT_FINISHED].map(|name| (name.to_vec(), compacted.clone())));
     }
     meta.sort();
@@ -228,7 +228,7 @@ async fn put_version(
         None => (copy.deleted[&(change.revision, change.sub)].clone(), Bytes::new()),
         Some(location) => {
             let body = thread.handle().load(location).await.map_err(|error| unreadable(error.to_string()))?;
-            value_of_body(&body).map_err(|error| unreadable(error.to_string()))?
+            split_key_and_value(&body).map_err(|error| unreadable(error.to_string()))?
         }
     };
     if (key.len(), value.len()) != (change.key_len as usize, change.value_len as usize) {

@@ -36,7 +36,7 @@ pub(super) struct ResponseStream<'a> {
 impl ResponseStream<'_> {
     /// Sends a framed message. Returns `false` if the client has disconnected.
     pub fn push(&self, message: Bytes) -> bool {
-        self.metrics.sent(message.len());
+        self.metrics.record_sent(message.len());
         self.outgoing.push(message)
     }
 
@@ -71,7 +71,9 @@ pub(super) async fn serve(
         let call = CallContext { thread: &thread, head: &head };
         let stream = ResponseStream { call, outgoing: &outgoing, metrics: &metrics };
         let result = match stream_request {
-            StreamRequest::KeepAlives(messages) => stream.until_canceled(stream.keep_alives(messages)).await,
+            StreamRequest::KeepAlives(messages) => {
+                stream.until_canceled(stream.serve_keep_alives(messages)).await
+            }
             StreamRequest::Health(request) => stream.health(&request).await,
             StreamRequest::Observe(request) => stream.until_canceled(stream.observe(&request)).await,
             // Box these large futures, so that the other calls do not carry their size.
@@ -94,7 +96,7 @@ async fn read_request(
         return Ok(StreamRequest::KeepAlives(messages));
     }
     let message = messages.single_message().await?;
-    metrics.received(message.len());
+    metrics.record_received(message.len());
     match method {
         Method::HealthWatch => Ok(StreamRequest::Health(grpc::decode(message)?)),
         Method::Observe if call.handle().status().is_learner => Err(NOT_SUPPORTED_FOR_LEARNER),

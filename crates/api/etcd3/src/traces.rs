@@ -12,27 +12,27 @@ use super::request_summary::summarize;
 #[derive(Debug)]
 pub(super) struct CallSpans {
     method: Method,
-    inner: Option<traces::ActiveSpan>,
-    outer: traces::ActiveSpan,
+    operation_span: Option<traces::ActiveSpan>,
+    call_span: traces::ActiveSpan,
 }
 
 impl CallSpans {
     /// Starts the call's span, or returns `None` if the call is not sampled.
-    pub fn begin(traces: &Tracer, method: Method, headers: &HeaderMap) -> Option<Box<Self>> {
-        let mut outer = *traces.start_span(headers)?;
-        outer.set_rpc("grpc", method.entry().service, method.entry().name);
-        Some(Box::new(Self { method, inner: None, outer }))
+    pub fn begin(tracer: &Tracer, method: Method, headers: &HeaderMap) -> Option<Box<Self>> {
+        let mut call_span = *tracer.start_span(headers)?;
+        call_span.set_rpc("grpc", method.entry().service, method.entry().name);
+        Some(Box::new(Self { method, operation_span: None, call_span }))
     }
 
     /// Starts the child span for the request message of a unary call.
     pub fn record_request(&mut self, message: &Bytes) {
         let Some(summary) = summarize(self.method, message) else { return };
-        let inner = self.inner.insert(self.outer.child(summary.name));
-        summary.attributes.into_iter().for_each(|(name, value)| inner.set(name, value));
+        let operation_span = self.operation_span.insert(self.call_span.child(summary.name));
+        summary.attributes.into_iter().for_each(|(name, value)| operation_span.set(name, value));
     }
 
     pub fn end(mut self, code: Code) {
-        self.outer.set_grpc_status(code);
+        self.call_span.set_grpc_status(code);
     }
 }
 
@@ -50,16 +50,18 @@ mod tests {
         let (traces, mut finished) = traces(0);
         let mut headers = ::http::HeaderMap::new();
         headers.insert("traceparent", ::http::HeaderValue::from_static(TRACED));
-        let mut spans = CallSpans::begin(&traces, Method::Put, &headers).expect("traced");
+        let mut spans = CallSpans::begin(&traces, Method::Put, &headers).expect("the call is sampled");
         let put = quorate_etcd3_wire::etcdserverpb::PutRequest { key: "k".into(), ..Default::default() };
         spans.record_request(&prost::Message::encode_to_vec(&put).into());
         spans.end(Code::Unavailable);
-        let (inner, outer) =
-            (finished.spans.try_recv().expect("one"), finished.spans.try_recv().expect("two"));
-        assert_eq!((inner.name.as_str(), outer.name.as_str()), ("put", "etcdserverpb.KV/Put"));
-        assert_eq!(inner.parent_span_id, outer.span_id);
-        assert_eq!(outer.parent_span_id[..], [0xb7, 0xad, 0x6b, 0x71, 0x69, 0x20, 0x33, 0x31]);
-        assert_eq!(inner.attributes, [attribute("key", SpanValue::Text("k".into()))]);
-        assert_eq!(outer.status.expect("failed").code, i32::from(StatusCode::Error));
+        let (operation_span, call_span) = (
+            finished.spans.try_recv().expect("the child span has finished"),
+            finished.spans.try_recv().expect("the call span has finished"),
+        );
+        assert_eq!((operation_span.name.as_str(), call_span.name.as_str()), ("put", "etcdserverpb.KV/Put"));
+        assert_eq!(operation_span.parent_span_id, call_span.span_id);
+        assert_eq!(call_span.parent_span_id[..], [0xb7, 0xad, 0x6b, 0x71, 0x69, 0x20, 0x33, 0x31]);
+        assert_eq!(operation_span.attributes, [attribute("key", SpanValue::Text("k".into()))]);
+        assert_eq!(call_span.status.expect("a failed call has a status").code, i32::from(StatusCode::Error));
     }
 }

@@ -21,6 +21,7 @@ pub fn check(ops: &[Op]) -> Result<(), DuplicateKey> {
     collect_changes(ops).map(|_| ())
 }
 
+/// The keys that one branch of a transaction puts and deletes.
 #[derive(Default)]
 struct BranchChanges<'a> {
     puts: BTreeSet<&'a [u8]>,
@@ -28,12 +29,12 @@ struct BranchChanges<'a> {
 }
 
 fn collect_changes(ops: &[Op]) -> Result<BranchChanges<'_>, DuplicateKey> {
-    let mut all = BranchChanges::default();
+    let mut changes = BranchChanges::default();
     for op in ops {
         if let Op::DeleteRange(delete) = op
             && delete.end != RangeEnd::Unbounded
         {
-            all.deletes.add(&delete.key, &delete.end);
+            changes.deletes.add(&delete.key, &delete.end);
         }
     }
     for op in ops {
@@ -41,25 +42,25 @@ fn collect_changes(ops: &[Op]) -> Result<BranchChanges<'_>, DuplicateKey> {
         let success = collect_changes(&nested.success)?;
         let failure = collect_changes(&nested.failure)?;
         for key in &success.puts {
-            all.put(key)?;
+            changes.record_put(key)?;
         }
         for key in failure.puts.difference(&success.puts) {
-            all.put(key)?;
+            changes.record_put(key)?;
         }
         // A key put in both branches has already been recorded once and checked against the deletes.
-        all.deletes.add_all(success.deletes);
-        all.deletes.add_all(failure.deletes);
+        changes.deletes.add_all(success.deletes);
+        changes.deletes.add_all(failure.deletes);
     }
     for op in ops {
         if let Op::Put(put) = op {
-            all.put(&put.key)?;
+            changes.record_put(&put.key)?;
         }
     }
-    Ok(all)
+    Ok(changes)
 }
 
 impl<'a> BranchChanges<'a> {
-    fn put(&mut self, key: &'a [u8]) -> Result<(), DuplicateKey> {
+    fn record_put(&mut self, key: &'a [u8]) -> Result<(), DuplicateKey> {
         let is_deleted = self.deletes.covers(key, &RangeEnd::Single);
         if is_deleted || !self.puts.insert(key) { Err(DuplicateKey) } else { Ok(()) }
     }

@@ -43,9 +43,9 @@ fn find_role(tables: &Tables, name: &str) -> Result<Role, Status> {
     accounts::role(tables, name).ok_or(ROLE_NOT_FOUND)
 }
 
-fn check_name(name: &str, empty: Status) -> Result<(), Status> {
+fn check_name(name: &str, empty_error: Status) -> Result<(), Status> {
     if name.is_empty() {
-        return Err(empty);
+        return Err(empty_error);
     }
     if name.len() > AUTH_NAME_BYTES_MAX {
         let text = format!("etcdserver: a name must not be longer than {AUTH_NAME_BYTES_MAX} bytes");
@@ -54,7 +54,7 @@ fn check_name(name: &str, empty: Status) -> Result<(), Status> {
     Ok(())
 }
 
-fn check_list(len: usize, items: &str) -> Result<(), Status> {
+fn check_list_len(len: usize, items: &str) -> Result<(), Status> {
     if len > AUTH_LIST_MAX {
         let text = format!("etcdserver: at most {AUTH_LIST_MAX} {items} are allowed");
         return Err(Status::with(Code::InvalidArgument, text));
@@ -70,10 +70,14 @@ macro_rules! only_header {
 
 impl CallContext<'_> {
     /// Executes a call of the `Auth` service.
-    pub(super) async fn auth_call(&self, method: Method, message: Bytes) -> Result<UnaryResponse, Status> {
+    pub(super) async fn handle_auth_call(
+        &self,
+        method: Method,
+        message: Bytes,
+    ) -> Result<UnaryResponse, Status> {
         match method {
             Method::AuthEnable => {
-                self.enable().await?;
+                self.enable_auth().await?;
                 only_header!(self, AuthEnableResponse)
             }
             Method::AuthDisable => {
@@ -96,8 +100,8 @@ impl CallContext<'_> {
             | Method::UserDelete
             | Method::UserChangePassword
             | Method::UserGrantRole
-            | Method::UserRevokeRole => self.user_call(method, message).await,
-            _ => self.role_call(method, message).await,
+            | Method::UserRevokeRole => self.handle_user_call(method, message).await,
+            _ => self.handle_role_call(method, message).await,
         }
     }
 
@@ -108,7 +112,7 @@ impl CallContext<'_> {
             // has no effect and the loop retries.
             self.handle().read_index().await?;
             let caller = self.authorize(&RequiredPermission::Root).await?;
-            let (at, change) = {
+            let (auth_revision, change) = {
                 let tables = self.handle().store().read();
                 let state = users_state(&tables);
                 if state.enabled != caller.is_some()
@@ -119,7 +123,7 @@ impl CallContext<'_> {
                 (state.revision, plan(&tables, &state)?)
             };
             let Some(change) = change else { return Ok(()) };
-            match self.shared.propose_as(None, &Command::ChangeUsers { auth_revision: at, change }).await? {
+            match self.shared.propose_as(None, &Command::ChangeUsers { auth_revision, change }).await? {
                 KeysResult::UsersChanged { current, .. } => {
                     tracing::info!(revision = current.0, "users or roles changed");
                     return Ok(());
@@ -132,7 +136,7 @@ impl CallContext<'_> {
         Err(TIMED_OUT)
     }
 
-    async fn enable(&self) -> Result<(), Status> {
+    async fn enable_auth(&self) -> Result<(), Status> {
         let secret = user_records::secret()?;
         self.change_users(|tables, state| {
             if state.enabled {
@@ -153,11 +157,11 @@ impl CallContext<'_> {
         let Some(lookup) = access.lookup_user(self.handle(), &request.name) else {
             return Err(AUTH_NOT_ENABLED);
         };
-        if !lookup.as_ref().is_ok_and(|(caller, _)| caller.rights.password.is_some()) {
+        if !lookup.as_ref().is_ok_and(|(caller, _)| caller.permissions.password.is_some()) {
             access.passwords.verify_dummy(&request.name).await?;
         }
         let Ok((caller, secret)) = lookup else { return Err(AUTH_FAILED) };
-        let Some(stored_hash) = &caller.rights.password else { return Err(AUTH_FAILED) };
+        let Some(stored_hash) = &caller.permissions.password else { return Err(AUTH_FAILED) };
         let password = request.password.as_bytes();
         if !access.passwords.verify(caller.revision, &caller.name, password, stored_hash).await? {
             return Err(AUTH_FAILED);
@@ -217,7 +221,7 @@ impl CallContext<'_> {
         hash.ok_or(invalid("etcdserver: cannot hash the password; it must not contain NUL bytes"))
     }
 
-    async fn user_call(&self, method: Method, message: Bytes) -> Result<UnaryResponse, Status> {
+    async fn handle_user_call(&self, method: Method, message: Bytes) -> Result<UnaryResponse, Status> {
         match method {
             Method::UserAdd => {
                 let request: pb::AuthUserAddRequest = grpc::decode(message)?;
@@ -272,7 +276,7 @@ impl CallContext<'_> {
         }
     }
 
-    async fn role_call(&self, method: Method, message: Bytes) -> Result<UnaryResponse, Status> {
+    async fn handle_role_call(&self, method: Method, message: Bytes) -> Result<UnaryResponse, Status> {
         match method {
             Method::RoleAdd => {
                 let request: pb::AuthRoleAddRequest = grpc::decode(message)?;
@@ -365,7 +369,7 @@ fn grant_role(tables: &Tables, request: &pb::AuthUserGrantRoleRequest) -> Planne
         return Ok(None);
     }
     user.roles.push(request.role.clone());
-    check_list(user.roles.len(), "roles per user")?;
+    check_list_len(user.roles.len(), "roles per user")?;
     Ok(Some(UsersChange::PutUser(user)))
 }
 
@@ -402,7 +406,7 @@ fn grant_permission(tables: &Tables, name: &str, permission: &Permission) -> Pla
     let mut role = find_role(tables, name)?;
     role.permissions.retain(|old| old.key != permission.key || old.end != permission.end);
     role.permissions.push(permission.clone());
-    check_list(role.permissions.len(), "permissions per role")?;
+    check_list_len(role.permissions.len(), "permissions per role")?;
     Ok(Some(UsersChange::PutRole(role)))
 }
 

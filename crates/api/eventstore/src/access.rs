@@ -240,7 +240,7 @@ impl Credentials {
 
 impl EventStoreState {
     /// Authenticates the sender of a request.
-    pub(super) async fn caller(&self, credentials: &Credentials) -> Result<Caller, EventStoreError> {
+    pub(super) async fn authenticate(&self, credentials: &Credentials) -> Result<Caller, EventStoreError> {
         for _ in 0..ATTEMPTS_MAX {
             let feed = self.handle.feed();
             let AuthCheck { revision, enabled } = feed.auth_check();
@@ -345,8 +345,8 @@ impl EventStoreState {
             None => (permission, name),
         };
         let allows_anonymous = self.config.anonymous_streams;
-        let own = self.stream_acls(&format!("$${name}")).await?;
-        if let Some(names) = own.stream_acl.principals(permission) {
+        let acls = self.stream_acls(&format!("$${name}")).await?;
+        if let Some(names) = acls.stream_acl.principals(permission) {
             return Ok(caller.is_among(names, allows_anonymous));
         }
         let settings = self.stream_acls("$settings").await?;
@@ -445,8 +445,8 @@ impl CallContext {
         self.authorize(requirements).await?;
         let mut caller = Arc::clone(&self.caller);
         for _ in 0..ATTEMPTS_MAX {
-            let authority = Authorization { revision: caller.revision, user: caller.name.clone() };
-            match self.propose_authorized(&authority, command).await? {
+            let authorization = Authorization { revision: caller.revision, user: caller.name.clone() };
+            match self.propose_authorized(&authorization, command).await? {
                 StreamsResult::StaleAuth { .. } => {}
                 result => return Ok(result),
             }
@@ -503,11 +503,11 @@ mod tests {
                 .map(<[String]>::to_vec)
         };
         assert_eq!(readers(r#"{"odd": 1e999, "$acl": {"$r": "ann"}}"#), Some(vec!["ann".to_owned()]));
-        for closed in [r#"{"$acl": {"$r": 5}}"#, r#"{"$acl": "ann"}"#, r#"{"$acl": {"$r": "ann"},"#] {
-            assert_eq!(readers(closed), Some(Vec::new()), "{closed}");
+        for malformed in [r#"{"$acl": {"$r": 5}}"#, r#"{"$acl": "ann"}"#, r#"{"$acl": {"$r": "ann"},"#] {
+            assert_eq!(readers(malformed), Some(Vec::new()), "{malformed}");
         }
-        for silent in ["", "no JSON", r#"{"$acl": null}"#, r#"{"$acl": {"$r": null}}"#] {
-            assert_eq!(readers(silent), None, "{silent}");
+        for unspecified in ["", "no JSON", r#"{"$acl": null}"#, r#"{"$acl": {"$r": null}}"#] {
+            assert_eq!(readers(unspecified), None, "{unspecified}");
         }
     }
 

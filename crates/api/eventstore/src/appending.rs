@@ -96,7 +96,7 @@ pub(super) struct AppendBatch {
     last: EventContent,
     bytes: usize,
     /// The reservation in the shared memory budget for incomplete requests.
-    share: Option<BodyReservation>,
+    reservation: Option<BodyReservation>,
 }
 
 impl AppendBatch {
@@ -123,8 +123,8 @@ impl AppendBatch {
     /// Waits until the memory for the collected events is reserved. Call this after each message that added
     /// events.
     pub async fn reserve_memory(&mut self, shared: &EventStoreState) -> Result<(), EventStoreError> {
-        let share = self.share.get_or_insert_with(|| shared.config.bodies.reservation());
-        Ok(share.grow_to(self.bytes).await.map_err(Status::from)?)
+        let reservation = self.reservation.get_or_insert_with(|| shared.config.bodies.reservation());
+        Ok(reservation.grow_to(self.bytes).await.map_err(Status::from)?)
     }
 
     pub fn bytes(&self) -> usize {
@@ -140,13 +140,13 @@ impl AppendBatch {
         if is_server_generated(stream) {
             return Err(EventStoreError::reserved(stream));
         }
-        let governs = metadata_target(stream).filter(|_| !self.events.is_empty());
+        let metadata_of = metadata_target(stream).filter(|_| !self.events.is_empty());
         Ok(StreamWrite {
             stream: Bytes::copy_from_slice(stream.as_bytes()),
             expected,
             events: self.events,
             virtual_streams_if_new: virtual_streams_if_new(stream),
-            metadata_for: governs.map(|target| LimitsUpdate {
+            metadata_for: metadata_of.map(|target| LimitsUpdate {
                 stream: Bytes::copy_from_slice(target.as_bytes()),
                 limits: limits(&self.last),
             }),
@@ -165,8 +165,8 @@ impl CallContext {
         }
     }
 
-    /// Returns the rights that the caller needs for an append.
-    fn required_rights(&self, writes: &[StreamWrite], checks: &[StreamCheck]) -> Vec<Requirement> {
+    /// Returns the permissions that the caller needs for an append.
+    fn append_requirements(&self, writes: &[StreamWrite], checks: &[StreamCheck]) -> Vec<Requirement> {
         let requirements_for = |permission, streams: &mut dyn Iterator<Item = &Bytes>| -> Vec<Requirement> {
             streams
                 .map(|name| Requirement::Stream(permission, String::from_utf8_lossy(name).into_owned()))
@@ -195,50 +195,51 @@ impl CallContext {
         mut writes: Vec<StreamWrite>,
         checks: Vec<StreamCheck>,
     ) -> Result<CommittedWrite, WriteError> {
-        let requirements = self.required_rights(&writes, &checks);
+        let requirements = self.append_requirements(&writes, &checks);
         if writes.iter().any(|write| write.metadata_for.is_some()) {
             self.read_index().await?;
             writes.iter_mut().for_each(|write| self.keep_deleted_events_truncated(write));
         }
         // For each soft-deleted stream, the metadata write that must come first and the revision that it
         // assumes.
-        let mut undeletes: BTreeMap<usize, StreamRecreation> = BTreeMap::new();
+        let mut recreations: BTreeMap<usize, StreamRecreation> = BTreeMap::new();
         for _ in 0..ATTEMPTS_MAX {
-            let metadata_writes = undeletes.values().map(|recreation| recreation.metadata.clone());
-            let client_writes = writes.iter().enumerate().map(|(index, write)| match undeletes.get(&index) {
-                Some(StreamRecreation { last_revision, .. }) => StreamWrite {
-                    expected: last_revision.map_or(ExpectedState::NoStream, ExpectedState::Revision),
-                    ..write.clone()
-                },
-                None => write.clone(),
-            });
+            let metadata_writes = recreations.values().map(|recreation| recreation.metadata.clone());
+            let client_writes =
+                writes.iter().enumerate().map(|(index, write)| match recreations.get(&index) {
+                    Some(StreamRecreation { last_revision, .. }) => StreamWrite {
+                        expected: last_revision.map_or(ExpectedState::NoStream, ExpectedState::Revision),
+                        ..write.clone()
+                    },
+                    None => write.clone(),
+                });
             let append = AppendCommand {
                 writes: metadata_writes.chain(client_writes).collect(),
                 checks: checks.clone(),
             };
             let (part, rejection) = match self.write(&requirements, &Command::Append(append)).await {
                 Ok(mut committed) => {
-                    committed.revisions.drain(..undeletes.len());
+                    committed.revisions.drain(..recreations.len());
                     return Ok(committed);
                 }
-                Err(WriteError::Conflict { place: part, refusal: rejection }) => (part, rejection),
+                Err(WriteError::Conflict { part, rejection }) => (part, rejection),
                 Err(error) => return Err(error),
             };
             let index = match part {
-                AppendPart::Check(_) => return Err(WriteError::Conflict { place: part, refusal: rejection }),
-                AppendPart::Write(index) => index.checked_sub(undeletes.len()),
+                AppendPart::Check(_) => return Err(WriteError::Conflict { part, rejection }),
+                AppendPart::Write(index) => index.checked_sub(recreations.len()),
             };
             match (index, rejection) {
                 (Some(index), AppendRejection::NeedsUndelete(last)) => {
                     let name = String::from_utf8_lossy(&writes[index].stream).into_owned();
                     let write = self.truncation_write(&name, last.map_or(0, |last| last + 1)).await?;
-                    undeletes.insert(index, StreamRecreation { metadata: write, last_revision: last });
+                    recreations.insert(index, StreamRecreation { metadata: write, last_revision: last });
                 }
-                (Some(index), rejection) if !undeletes.contains_key(&index) => {
-                    return Err(WriteError::Conflict { place: AppendPart::Write(index), refusal: rejection });
+                (Some(index), rejection) if !recreations.contains_key(&index) => {
+                    return Err(WriteError::Conflict { part: AppendPart::Write(index), rejection });
                 }
                 // Another client changed one of the deleted streams first. Start over.
-                _ => undeletes.clear(),
+                _ => recreations.clear(),
             }
         }
         Err(EventStoreError::invalid(
@@ -255,13 +256,13 @@ impl CallContext {
         mut batch: AppendBatch,
     ) -> Result<AppendOutcome, EventStoreError> {
         // Hold the memory reservation until the append is in the log.
-        let _share = batch.share.take();
+        let _reservation = batch.reservation.take();
         let write = batch.into_write(stream, expected)?;
         match self.append_all(vec![write], Vec::new()).await {
             Ok(CommittedWrite { position, revisions }) => {
                 Ok(AppendOutcome::Done { revision: revisions[0], position })
             }
-            Err(WriteError::Conflict { refusal: AppendRejection::WrongExpectedState(actual), .. }) => {
+            Err(WriteError::Conflict { rejection: AppendRejection::WrongExpectedState(actual), .. }) => {
                 Ok(AppendOutcome::WrongExpectedVersion(actual))
             }
             Err(WriteError::Conflict { .. }) => Err(EventStoreError::deleted(stream)),

@@ -23,7 +23,7 @@ use super::record::{ProposedEvent, event_id};
 use super::{CallContext, RequestMessages};
 
 /// The maximum number of partially received appends per call.
-const OPEN_MAX: usize = 64;
+const PENDING_APPENDS_MAX: usize = 64;
 /// The maximum number of appends per call that are in flight through the log.
 const RUNNING_MAX: usize = 256;
 /// The maximum size of the responses queued for a slow client.
@@ -41,7 +41,7 @@ struct PendingAppend {
 
 impl PendingAppend {
     /// Returns the stream that the append changes, either directly or through its metadata.
-    fn subject(&self) -> &str {
+    fn affected_stream(&self) -> &str {
         metadata_target(&self.stream).unwrap_or(&self.stream)
     }
 }
@@ -49,8 +49,8 @@ impl PendingAppend {
 /// An append whose last message has arrived.
 struct CompleteAppend {
     /// The ID that the response must carry.
-    correlation: Option<Uuid>,
-    open: PendingAppend,
+    correlation_id: Option<Uuid>,
+    pending: PendingAppend,
 }
 
 impl CallContext {
@@ -93,8 +93,10 @@ impl CallContext {
             let (mut running, mut streams) = (FuturesUnordered::new(), HashSet::new());
             let mut next: Option<CompleteAppend> = None;
             loop {
-                if let Some(append) = next.take_if(|append| !streams.contains(append.open.subject())) {
-                    let stream = append.open.subject().to_owned();
+                if let Some(append) =
+                    next.take_if(|append| !streams.contains(append.pending.affected_stream()))
+                {
+                    let stream = append.pending.affected_stream().to_owned();
                     streams.insert(stream.clone());
                     running.push(async move { (self.finish_batch(append).await, stream) });
                 }
@@ -112,7 +114,7 @@ impl CallContext {
         tokio::try_join!(async { Ok(reading.await) }, appending)?.0
     }
 
-    /// Processes one message. Returns the append and its correlation ID if this was its final message.
+    /// Processes one message. Returns the complete append if this was its final message.
     async fn accept_message(
         &self,
         request: BatchAppendReq,
@@ -120,14 +122,14 @@ impl CallContext {
     ) -> Result<Option<CompleteAppend>, EventStoreError> {
         /// The task yields to the thread's other calls after copying this many bytes.
         const YIELD_BYTES: usize = 256 << 10;
-        let correlation = request.correlation_id.clone();
-        let id = event_id(correlation.clone())
+        let correlation_id = request.correlation_id.clone();
+        let id = event_id(correlation_id.clone())
             .ok_or_else(|| EventStoreError::invalid("the append's correlation ID is not a UUID"))?;
         if let Some(options) = request.options {
-            if open.len() == OPEN_MAX {
+            if open.len() == PENDING_APPENDS_MAX {
                 return Err(EventStoreError::invalid("too many incomplete appends in one call"));
             }
-            let mut started = begin(options)?;
+            let mut started = begin_append(options)?;
             // Authorize before accepting any events.
             let requirements = [Requirement::Stream(StreamPermission::Write, started.stream.clone())];
             started.error = started.error.or(self.authorize(&requirements).await.err());
@@ -154,7 +156,7 @@ impl CallContext {
             pending.batch = AppendBatch::default();
         }
         Ok(if request.is_final {
-            open.remove(&id).map(|open| CompleteAppend { correlation, open })
+            open.remove(&id).map(|open| CompleteAppend { correlation_id, pending: open })
         } else {
             None
         })
@@ -164,7 +166,7 @@ impl CallContext {
     /// tell a client to try another node.
     async fn finish_batch(&self, append: CompleteAppend) -> Result<BatchAppendResp, EventStoreError> {
         use batch_append_resp::ExpectedStreamPosition as Position;
-        let CompleteAppend { correlation, open } = append;
+        let CompleteAppend { correlation_id, pending: open } = append;
         let PendingAppend { stream, identifier, expected, batch, error } = open;
         let outcome = match error {
             Some(error) => Err(error),
@@ -181,7 +183,7 @@ impl CallContext {
             Err(error) => batch_append_resp::Result::Error(error_status(&error, identifier.clone())),
         };
         Ok(BatchAppendResp {
-            correlation_id: correlation,
+            correlation_id,
             result: Some(result),
             stream_identifier: identifier,
             expected_stream_position: Some(match expected {
@@ -194,7 +196,7 @@ impl CallContext {
     }
 }
 
-fn begin(options: batch_append_req::Options) -> Result<PendingAppend, EventStoreError> {
+fn begin_append(options: batch_append_req::Options) -> Result<PendingAppend, EventStoreError> {
     let expected = match options.expected_stream_position {
         Some(options::ExpectedStreamPosition::StreamPosition(revision)) => ExpectedState::Revision(revision),
         Some(options::ExpectedStreamPosition::NoStream(_)) => ExpectedState::NoStream,
@@ -205,14 +207,14 @@ fn begin(options: batch_append_req::Options) -> Result<PendingAppend, EventStore
     let stream = stream_name_of(options.stream_identifier.clone())?;
     // Some clients send a point in time where a duration belongs, so only a zero deadline is honored.
     let is_expired = matches!(&options.deadline_option, Some(options::DeadlineOption::Deadline(remaining)) if remaining.seconds == 0 && remaining.nanos == 0);
-    let late =
+    let deadline_error =
         grpc::Status::new(Code::DeadlineExceeded, "the append's deadline had already passed when it arrived");
     Ok(PendingAppend {
         stream,
         identifier: options.stream_identifier,
         expected,
         batch: AppendBatch::default(),
-        error: is_expired.then(|| late.into()),
+        error: is_expired.then(|| deadline_error.into()),
     })
 }
 

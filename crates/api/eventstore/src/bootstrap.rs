@@ -56,6 +56,7 @@ pub struct BootstrapState {
     pub cluster: Option<String>,
     /// Whether that cluster has ever had a leader.
     pub serves: bool,
+    /// The node's current vote, if it has one. The field name is part of the gossip format.
     #[serde(default)]
     pub pledge: Option<BootstrapVote>,
     /// A read-only node never bootstraps and does not count toward a majority.
@@ -118,7 +119,7 @@ impl BootstrapState {
         self.rounds = self.rounds.saturating_add(1);
         let vote = match &self.pledge {
             _ if self.is_read_only => None,
-            None => self.choose(&others, size, random),
+            None => self.choose_vote(&others, size, random),
             Some(own_vote) if own_vote.proposer != self.own => {
                 let is_abandoned =
                     others.get(&own_vote.proposer).is_some_and(|published| published.pledge != self.pledge);
@@ -143,7 +144,7 @@ impl BootstrapState {
 
     /// Chooses the vote of a node that has none: another node's proposal, or its own if it has the lowest
     /// address.
-    fn choose(
+    fn choose_vote(
         &mut self,
         others: &BTreeMap<&String, &Self>,
         size: usize,
@@ -293,10 +294,16 @@ mod tests {
 
     #[test]
     fn a_read_only_node_makes_no_majority() {
-        let (mut voter, mut copy) = (node(0), BootstrapState { is_read_only: true, ..node(1) });
+        let (mut voter, mut replica) = (node(0), BootstrapState { is_read_only: true, ..node(1) });
         for round in 0..100 {
-            assert_eq!(voter.process_round(std::slice::from_ref(&copy), 3, round), Ok(BootstrapStep::Poll));
-            assert_eq!(copy.process_round(std::slice::from_ref(&voter), 1, round), Ok(BootstrapStep::Poll));
+            assert_eq!(
+                voter.process_round(std::slice::from_ref(&replica), 3, round),
+                Ok(BootstrapStep::Poll)
+            );
+            assert_eq!(
+                replica.process_round(std::slice::from_ref(&voter), 1, round),
+                Ok(BootstrapStep::Poll)
+            );
         }
     }
 

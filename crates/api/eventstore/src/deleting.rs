@@ -90,11 +90,11 @@ impl CallContext {
                 AppendCommand { writes: vec![self.truncation_write(stream, DELETED).await?], checks };
             match self.write(&requirements, &Command::Append(append)).await {
                 Ok(committed) => return Ok(committed.position),
-                Err(WriteError::Conflict { place: AppendPart::Check(_), refusal: rejection }) => {
+                Err(WriteError::Conflict { part: AppendPart::Check(_), rejection }) => {
                     return Err(deletion_error("Delete", stream, expected, rejection));
                 }
                 // The stream's metadata changed concurrently.
-                Err(WriteError::Conflict { place: AppendPart::Write(_), .. }) => {}
+                Err(WriteError::Conflict { part: AppendPart::Write(_), .. }) => {}
                 Err(WriteError::Request(error)) => return Err(error),
             }
         }
@@ -119,7 +119,7 @@ impl CallContext {
         let requirements = [Requirement::Stream(StreamPermission::Delete, stream.to_owned())];
         match self.write(&requirements, &command).await {
             Ok(committed) => Ok(committed.position),
-            Err(WriteError::Conflict { refusal: rejection, .. }) => {
+            Err(WriteError::Conflict { rejection, .. }) => {
                 Err(deletion_error("Tombstone", stream, expected, rejection))
             }
             Err(WriteError::Request(error)) => Err(error),

@@ -27,6 +27,7 @@ enum TextMatcher {
     Excludes(Regex),
 }
 
+/// A filter on either the event type or the stream name.
 #[derive(Debug)]
 pub(super) struct EventFilter {
     by_type: bool,
@@ -70,14 +71,14 @@ impl EventFilter {
     pub fn from_query(query: &str) -> Result<Self, EventStoreError> {
         let parameter =
             |name| percent_decode_str(query_parameter(query, name).unwrap_or_default()).decode_utf8_lossy();
-        let is = |name, value| parameter(name).eq_ignore_ascii_case(value);
+        let parameter_equals = |name, value| parameter(name).eq_ignore_ascii_case(value);
         let regex = |regex: &str| Expression { regex: regex.to_owned(), prefix: Vec::new() };
-        let (by_type, data) = (is("context", "eventtype"), parameter("data"));
-        let is_complete = (by_type || is("context", "streamid")) && !data.is_empty();
+        let (by_type, data) = (parameter_equals("context", "eventtype"), parameter("data"));
+        let is_complete = (by_type || parameter_equals("context", "streamid")) && !data.is_empty();
         let (by_type, expression) = match () {
-            () if is("exclude-system-events", "true") => (true, regex("^[^$]")),
-            () if is_complete && is("type", "regex") => (by_type, regex(&data)),
-            () if is_complete && is("type", "prefix") => {
+            () if parameter_equals("exclude-system-events", "true") => (true, regex("^[^$]")),
+            () if is_complete && parameter_equals("type", "regex") => (by_type, regex(&data)),
+            () if is_complete && parameter_equals("type", "prefix") => {
                 (by_type, Expression { prefix: data.split(',').map(str::to_owned).collect(), ..regex("") })
             }
             () => {

@@ -39,8 +39,9 @@ pub(super) fn segments_after_first(path: &str) -> Vec<String> {
 /// requests too.
 fn is_cross_origin(head: &Parts) -> bool {
     let text = |name| head.headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let own = text(HOST).or(head.uri.authority().map(|authority| authority.as_str()));
-    text(ORIGIN).is_some_and(|origin| origin.split_once("://").is_none_or(|(_, site)| Some(site) != own))
+    let request_host = text(HOST).or(head.uri.authority().map(|authority| authority.as_str()));
+    text(ORIGIN)
+        .is_some_and(|origin| origin.split_once("://").is_none_or(|(_, site)| Some(site) != request_host))
 }
 
 /// Returns a 401 response with a Basic authentication challenge.
@@ -83,7 +84,7 @@ impl EventStoreState {
             };
         }
         let (head, body) = request.into_parts();
-        let caller = match self.caller(&Credentials::from_request(&head)).await {
+        let caller = match self.authenticate(&Credentials::from_request(&head)).await {
             Ok(caller) => Arc::new(caller),
             Err(error) => return error_page(&error),
         };
@@ -99,7 +100,7 @@ impl EventStoreState {
         }
         let first = request.uri().path().split('/').nth(1).unwrap_or_default().to_owned();
         let response = match (first.as_str(), request.method()) {
-            ("streams", _) => Ok(call.atom(request).await),
+            ("streams", _) => Ok(call.handle_atom_request(request).await),
             ("users", _) => call.users_page(request).await,
             ("admin", _) => call.admin_page(&request).await,
             ("stats", &Method::GET) => call.stats_page(request.uri().path()).await,
@@ -139,8 +140,9 @@ impl EventStoreState {
     }
 
     fn info(&self) -> Value {
-        let own = self.nodes().into_iter().find(|node| node.id == self.handle.identity().member);
-        let state = state_name(own.map_or(VNodeState::Unknown, |own| own.state), false).to_ascii_lowercase();
+        let local_node = self.nodes().into_iter().find(|node| node.id == self.handle.identity().member);
+        let state = state_name(local_node.map_or(VNodeState::Unknown, |local_node| local_node.state), false)
+            .to_ascii_lowercase();
         let requires_auth = self.config.requires_auth || self.handle.feed().auth_check().enabled;
         json!({
             "dbVersion": VERSION,
@@ -162,7 +164,7 @@ impl EventStoreState {
             let tcp = node.tcp.as_ref().map_or(0, |address| address.port);
             let (plain, secure) = if node.has_tls { (0, tcp) } else { (tcp, 0) };
             let mut page = json!({
-                "instanceId": id_text(&node.instance()),
+                "instanceId": id_text(&node.instance_id()),
                 "timeStamp": time,
                 "state": state_name(node.state, is_legacy),
                 "isAlive": node.is_alive,
@@ -182,11 +184,11 @@ impl EventStoreState {
             }
             page
         };
-        let own = nodes.iter().find(|node| node.id == self.handle.identity().member);
+        let local_node = nodes.iter().find(|node| node.id == self.handle.identity().member);
         json!({
             "members": nodes.iter().map(member).collect::<Vec<_>>(),
-            "serverIp": own.map_or("", |own| own.clients.host.as_str()),
-            "serverPort": own.map_or(0, |own| own.clients.port),
+            "serverIp": local_node.map_or("", |local_node| local_node.clients.host.as_str()),
+            "serverPort": local_node.map_or(0, |local_node| local_node.clients.port),
             "date": time,
         })
     }

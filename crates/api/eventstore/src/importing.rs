@@ -105,15 +105,15 @@ impl CallContext {
         let import = Command::Import(StreamsImport { number, bookmark, is_last, events });
         let (index, state) = match self.write(&IMPORT_REQUIREMENTS, &import).await {
             Ok(_) => return Ok(grpc::framed(&Empty {})),
-            Err(WriteError::Request(reject)) => return Err(reject),
-            Err(WriteError::Conflict { place: AppendPart::Check(_), .. }) => {
+            Err(WriteError::Request(error)) => return Err(error),
+            Err(WriteError::Conflict { part: AppendPart::Check(_), .. }) => {
                 return Err(Status::new(Code::Aborted, "the import has advanced concurrently").into());
             }
             Err(WriteError::Conflict {
-                place: AppendPart::Write(index),
-                refusal: AppendRejection::WrongExpectedState(Some(last)),
+                part: AppendPart::Write(index),
+                rejection: AppendRejection::WrongExpectedState(Some(last)),
             }) => (index, format!("is at revision {last}")),
-            Err(WriteError::Conflict { place: AppendPart::Write(index), .. }) => {
+            Err(WriteError::Conflict { part: AppendPart::Write(index), .. }) => {
                 (index, "is tombstoned".to_owned())
             }
         };

@@ -25,6 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a transfer request, because even a failed transfer stalls writes.
 const TRANSFER_BACKOFF: Duration = Duration::from_secs(10);
 
+/// The state of priority-based leadership transfer on this node.
 pub(super) struct LeadershipState {
     /// Ensures that only one network thread starts the background tasks.
     pub tasks_started: Once,
@@ -75,37 +76,38 @@ impl EventStoreState {
         let members = self.handle.members();
         let voter_priority =
             |id| members.iter().find(|member| member.id == id && !member.is_learner).map(priority_of);
-        let both = voter_priority(self.handle.identity().member)
+        let priorities = voter_priority(self.handle.identity().member)
             .zip(self.handle.status().leader.and_then(voter_priority));
-        both.is_some_and(|(own, leader)| own > leader) && !self.leading.has_resigned.load(Ordering::Relaxed)
+        priorities.is_some_and(|(local, leader)| local > leader)
+            && !self.leadership.has_resigned.load(Ordering::Relaxed)
     }
 
     /// Sets this node's priority until it restarts.
     pub(super) async fn set_priority(&self, priority: i32) -> Result<(), EventStoreError> {
         let (members, id) = (self.handle.members(), self.handle.identity().member);
-        let own = members
+        let local_member = members
             .iter()
             .find(|member| member.id == id && !member.client_urls.is_empty())
             .ok_or(NOT_READY)?;
-        let urls = own.client_urls.iter().filter(|url| !url.starts_with(PRIORITY_URL)).cloned();
+        let urls = local_member.client_urls.iter().filter(|url| !url.starts_with(PRIORITY_URL)).cloned();
         let urls: Vec<String> = urls.chain(priority_url(priority)).collect();
-        self.handle.publish(&own.name, &urls).await?;
-        self.leading.has_resigned.store(false, Ordering::Relaxed);
+        self.handle.publish(&local_member.name, &urls).await?;
+        self.leadership.has_resigned.store(false, Ordering::Relaxed);
         tracing::info!(priority, "node priority changed by an operator");
         Ok(())
     }
 
     /// Transfers leadership to another node, if one is able to lead.
     pub(super) async fn resign(&self) -> Result<(), EventStoreError> {
-        let (members, own) = (self.handle.members(), self.handle.identity().member);
+        let (members, local_id) = (self.handle.members(), self.handle.identity().member);
         let mut others: Vec<&Member> =
-            members.iter().filter(|member| member.id != own && !member.is_learner).collect();
+            members.iter().filter(|member| member.id != local_id && !member.is_learner).collect();
         // A single node has no successor, so this succeeds without effect. It is an error only if there are
         // other nodes and none can lead.
         if !self.handle.status().is_leader || others.is_empty() {
             return Ok(());
         }
-        self.leading.has_resigned.store(true, Ordering::Relaxed);
+        self.leadership.has_resigned.store(true, Ordering::Relaxed);
         others.retain(|member| self.handle.is_connected(member.id));
         others.sort_by_key(|member| Reverse(priority_of(member)));
         for member in others {

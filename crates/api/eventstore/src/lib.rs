@@ -157,7 +157,7 @@ struct EventStoreState {
     passwords: PasswordHasher,
     acls: AclCache,
     operations: OperationsState,
-    leading: leadership::LeadershipState,
+    leadership: leadership::LeadershipState,
     /// Held while a projection is changed, because each change may start a process and all changes write to
     /// the same stream.
     projection_change_lock: tokio::sync::Mutex<()>,
@@ -195,7 +195,7 @@ impl EventStore {
             passwords: PasswordHasher::new(COST_DEFAULT),
             acls: AclCache::default(),
             operations: OperationsState::default(),
-            leading: leadership::LeadershipState::default(),
+            leadership: leadership::LeadershipState::default(),
             projection_change_lock: tokio::sync::Mutex::default(),
             state_conversion_lock: tokio::sync::Mutex::default(),
         };
@@ -217,21 +217,22 @@ impl Api for EventStore {
     }
 
     fn thread_handler(&self, stopping: &ShutdownSignal) -> Arc<dyn ApiHandler> {
-        self.shared.leading.tasks_started.call_once(|| {
+        self.shared.leadership.tasks_started.call_once(|| {
             tokio::spawn(Arc::clone(&self.shared).lead_by_priority(stopping.clone()));
             tokio::spawn(Arc::clone(&self.shared).measure_rates(stopping.clone()));
             Arc::clone(&self.shared).run_projections(stopping.clone());
         });
-        Arc::new(EventStoreThreadApi { shared: Arc::clone(&self.shared), stopping: stopping.clone() })
+        Arc::new(EventStoreHandler { shared: Arc::clone(&self.shared), stopping: stopping.clone() })
     }
 }
 
-struct EventStoreThreadApi {
+/// The Event Store API's handler on one network thread.
+struct EventStoreHandler {
     shared: Arc<EventStoreState>,
     stopping: ShutdownSignal,
 }
 
-impl ApiHandler for EventStoreThreadApi {
+impl ApiHandler for EventStoreHandler {
     fn trace_name(&self) -> Option<&'static str> {
         Some("eventstore")
     }
@@ -285,7 +286,7 @@ impl EventStoreState {
             return grpc::unary_response(response);
         }
         let (head, body) = request.into_parts();
-        let caller = match self.caller(&Credentials::from_request(&head)).await {
+        let caller = match self.authenticate(&Credentials::from_request(&head)).await {
             Ok(caller) => Arc::new(caller),
             Err(error) => return error.response(),
         };
@@ -315,7 +316,7 @@ impl EventStoreState {
             let attempt = query(&self.handle.store().read());
             let MissingLeaf(location) = match attempt {
                 Ok(value) => return Ok(value),
-                Err(cold) => cold,
+                Err(missing) => missing,
             };
             match self.handle.blocking(move |store| store.load(location)).await {
                 // If the leaf has been rewritten in the meantime, the retry requests its new location.

@@ -59,7 +59,7 @@ impl CallContext {
         }
         let gauges = PROJECTION_METRICS
             .map(|(name, help)| add(&registry, IntGaugeVec::new(Opts::new(name, help), &["projection"])));
-        for projection in self.known_projections().await.unwrap_or_default() {
+        for projection in self.local_projection_statistics().await.unwrap_or_default() {
             let has_status = |status| i64::from(projection.status == status);
             let values = [
                 has_status("Running"),

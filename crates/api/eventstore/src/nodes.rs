@@ -46,7 +46,7 @@ pub const TCP_URL: &str = "unix://tcp/";
 
 impl NodeInfo {
     /// Returns the node's instance ID, which is constant for a member.
-    pub fn instance(&self) -> [u8; 16] {
+    pub fn instance_id(&self) -> [u8; 16] {
         let mut id = [0; 16];
         id[..8].copy_from_slice(&self.id.0.to_be_bytes());
         id[8..].copy_from_slice(&(!self.id.0).to_be_bytes());
@@ -101,7 +101,7 @@ impl EventStoreState {
 
     pub(super) fn gossip(&self) -> ClusterInfo {
         let member = |node: &NodeInfo| MemberInfo {
-            instance_id: Some(id_to_wire(&node.instance(), true)),
+            instance_id: Some(id_to_wire(&node.instance_id(), true)),
             time_stamp: (now_nanos() / NANOS_PER_TICK).cast_signed(),
             state: node.state.into(),
             is_alive: node.is_alive,

@@ -1,4 +1,4 @@
-//! Operator requests: the `OperationsState` and `Monitoring` services, and the `/admin` and `/stats` pages.
+//! Operator requests: the `Operations` and `Monitoring` services, and the `/admin` and `/stats` pages.
 //!
 //! Space is reclaimed automatically, indexes need no merging, and persistent subscriptions need no restart.
 //! Requests for these succeed without doing anything, since the state that they ask for already holds.
@@ -81,7 +81,7 @@ impl EventStoreState {
     async fn remove_node(&self, node_name: &str) -> Result<(), EventStoreError> {
         self.read_index().await?;
         let is_named = |node: &NodeInfo| {
-            node_name == id_text(&node.instance())
+            node_name == id_text(&node.instance_id())
                 || node_name == format!("{}:{}", node.clients.host, node.clients.port)
         };
         let Some(NodeInfo { id, .. }) = self.nodes().into_iter().find(is_named) else {

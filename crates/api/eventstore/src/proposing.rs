@@ -5,7 +5,8 @@ use quorate_member::ChunkPermit;
 use quorate_models::Authorization;
 use quorate_models::staged::CHUNK_BYTES;
 use quorate_models::streams::{
-    AppendCommand, Command, Streams, StreamsResult, UploadCommand, UploadResult, decode, encode, encode_for,
+    AppendCommand, Command, Streams, StreamsResult, UploadCommand, UploadResult, decode, encode,
+    encode_authorized,
 };
 use quorate_net::grpc::{Code, Status};
 use quorate_replica::RequestError;
@@ -28,15 +29,15 @@ impl EventStoreState {
     /// Proposes a command on behalf of a user.
     pub(super) async fn propose_authorized(
         &self,
-        authority: &Authorization,
+        authorization: &Authorization,
         command: &Command,
     ) -> Result<StreamsResult, EventStoreError> {
         let reply = match command {
             // Boxed, so that it does not enlarge the future of small commands.
             Command::Append(append) if append.record_bytes() > RECORD_BYTES_INLINE_MAX => {
-                Box::pin(self.propose_large(authority, append)).await?
+                Box::pin(self.propose_large(authorization, append)).await?
             }
-            _ => self.propose_encoded(validate_encoded(encode_for(authority, command))?).await?,
+            _ => self.propose_encoded(validate_encoded(encode_authorized(authorization, command))?).await?,
         };
         match reply {
             StreamsResult::Upload(_) => Err(RequestError::ChunkLost.into()),
@@ -48,7 +49,7 @@ impl EventStoreState {
     fn proposal_error(&self, error: RequestError) -> EventStoreError {
         match error {
             // Clients try another node only after a "not ready" error.
-            RequestError::TimedOut if !self.has_followable_leader() => {
+            RequestError::TimedOut if !self.has_remote_leader() => {
                 let message = "Server Is Not Ready: it has lost contact with the other nodes, and the operation \
                      may or may not have been applied";
                 Status::new(Code::Unavailable, message).into()
@@ -65,7 +66,7 @@ impl EventStoreState {
     /// Uploads the records of `append` in chunks, then proposes the command that appends them.
     async fn propose_large(
         &self,
-        authority: &Authorization,
+        authorization: &Authorization,
         append: &AppendCommand,
     ) -> Result<StreamsResult, EventStoreError> {
         // Cloning shares the records without copying them.
@@ -73,8 +74,10 @@ impl EventStoreState {
             self.upload(append.clone()).await.map_err(|error| self.proposal_error(error))?;
         let command = Command::Upload(upload);
         // Encode on a blocking thread, so that this thread's other clients are not delayed.
-        let authority = authority.clone();
-        let encoded = tokio::task::spawn_blocking(move || validate_encoded(encode_for(&authority, &command)));
+        let authorization = authorization.clone();
+        let encoded = tokio::task::spawn_blocking(move || {
+            validate_encoded(encode_authorized(&authorization, &command))
+        });
         let encoded = encoded.await.map_err(|_| STOPPED)?;
         let reply = self.propose_encoded(encoded?).await?;
         if let StreamsResult::Done { .. } | StreamsResult::Rejected { .. } = reply {
@@ -109,7 +112,7 @@ impl EventStoreState {
     }
 
     /// Returns whether this node knows of another node that is the leader.
-    fn has_followable_leader(&self) -> bool {
+    fn has_remote_leader(&self) -> bool {
         self.handle.status().leader.is_some_and(|leader| leader != self.handle.identity().member)
     }
 }

@@ -56,7 +56,7 @@ pub(super) struct AllStreamPage {
 pub(super) struct ReadRequest {
     pub source: ReadSource,
     pub from: ReadStart,
-    pub form: EventFormat,
+    pub format: EventFormat,
     /// The maximum number of events, or `None` for a subscription.
     count: Option<u64>,
     backwards: bool,
@@ -111,9 +111,9 @@ impl ReadRequest {
             Some(uuid_option::Content::String(_)) => false,
             None => return Err(invalid_options()),
         };
-        let form = EventFormat { structured_ids, resolve_links: options.resolve_links };
+        let format = EventFormat { structured_ids, resolve_links: options.resolve_links };
         let reports_bounds = options.control_option.is_some_and(|control| control.compatibility >= 1);
-        Ok(Self { source, from, form, count, backwards, reports_bounds })
+        Ok(Self { source, from, format, count, backwards, reports_bounds })
     }
 
     /// Returns the permission that the request requires.
@@ -126,7 +126,7 @@ impl ReadRequest {
     }
 }
 
-pub(super) fn message(content: read_resp::Content) -> bytes::Bytes {
+pub(super) fn read_response(content: read_resp::Content) -> bytes::Bytes {
     grpc::framed(&ReadResp { content: Some(content) })
 }
 
@@ -137,7 +137,7 @@ pub(super) fn is_full(outgoing: &BodySender) -> bool {
 }
 
 /// Called before each page. Applies backpressure from a slow client, and yields to the thread's other calls.
-pub(super) async fn pace(outgoing: &BodySender) {
+pub(super) async fn apply_backpressure(outgoing: &BodySender) {
     outgoing.wait_until_below(QUEUED_BYTES_MAX).await;
     tokio::task::consume_budget().await;
 }
@@ -224,7 +224,7 @@ impl CallContext {
         let Some(row) = self.readable_stream(name)? else {
             let stream_identifier = Some(StreamIdentifier { stream_name: name.to_owned().into() });
             let missing = read_resp::StreamNotFound { stream_identifier };
-            outgoing.push(message(read_resp::Content::StreamNotFound(missing)));
+            outgoing.push(read_response(read_resp::Content::StreamNotFound(missing)));
             return Ok(());
         };
         let visible = row.visible();
@@ -236,7 +236,7 @@ impl CallContext {
                 if read.backwards { revision - visible.start + 1 } else { visible.end - revision };
             let page = remaining.min(PAGE_EVENTS as u64).min(available);
             next = if read.backwards { revision.checked_sub(page) } else { Some(revision + page) };
-            pace(outgoing).await;
+            apply_backpressure(outgoing).await;
             let _pin = self.handle.store().pin();
             let stored =
                 self.query_tables(|tables| read_stream(tables, &row, revision, page, read.backwards)).await?;
@@ -244,8 +244,8 @@ impl CallContext {
                 if is_too_old(&row, stored.row.created) {
                     continue;
                 }
-                let event = self.render_event(stored, virtual_stream, read.form).await?;
-                outgoing.push(message(read_resp::Content::Event(event)));
+                let event = self.render_event(stored, virtual_stream, read.format).await?;
+                outgoing.push(read_response(read_resp::Content::Event(event)));
                 (remaining, sent) = (remaining - 1, sent + 1);
                 if is_full(outgoing) {
                     next = if read.backwards {
@@ -259,9 +259,9 @@ impl CallContext {
         }
         if read.reports_bounds {
             if sent == 0 && read.from != ReadStart::Start {
-                outgoing.push(message(read_resp::Content::FirstStreamPosition(visible.start)));
+                outgoing.push(read_response(read_resp::Content::FirstStreamPosition(visible.start)));
             }
-            outgoing.push(message(read_resp::Content::LastStreamPosition(row.count - 1)));
+            outgoing.push(read_response(read_resp::Content::LastStreamPosition(row.count - 1)));
         }
         Ok(())
     }
@@ -303,7 +303,7 @@ impl CallContext {
         };
         let mut remaining = count;
         while remaining > 0 {
-            pace(outgoing).await;
+            apply_backpressure(outgoing).await;
             let _pin = self.handle.store().pin();
             let page = self.page_of_all(next, PAGE_EVENTS, read.backwards).await?;
             if page.events.is_empty() {
@@ -315,8 +315,8 @@ impl CallContext {
                 if !filter.matches(&stream_name, content.kind()) {
                     continue;
                 }
-                let event = self.render_content(&stored, stream_name, content, None, read.form).await?;
-                outgoing.push(message(read_resp::Content::Event(event)));
+                let event = self.render_content(&stored, stream_name, content, None, read.format).await?;
+                outgoing.push(read_response(read_resp::Content::Event(event)));
                 remaining -= 1;
                 if remaining == 0 || is_full(outgoing) {
                     next = stored.position + u64::from(!read.backwards);

@@ -55,7 +55,7 @@ pub(super) const RESPONSE_BYTES_MAX: usize = 32 << 20;
 
 /// Returns the ID of an event as read from the virtual stream `virtual_stream`, or from its own stream. In a
 /// virtual stream it has a different but stable ID.
-pub(super) fn id_in(stored: &StoredEvent, virtual_stream: Option<&str>) -> EventId {
+pub(super) fn event_id_in_stream(stored: &StoredEvent, virtual_stream: Option<&str>) -> EventId {
     let mut id = stored.row.id;
     let Some(virtual_stream) = virtual_stream else { return id };
     let mask =
@@ -129,7 +129,7 @@ impl CallContext {
             let link_target = format!("{}@{}", stored.row.revision(), String::from_utf8_lossy(&stream_name));
             let as_link =
                 EventContent { kind: LINK.into(), data: link_target.into(), ..EventContent::default() };
-            let id = id_in(stored, Some(virtual_stream));
+            let id = event_id_in_stream(stored, Some(virtual_stream));
             let as_link = format.recorded_event(
                 stored,
                 Bytes::copy_from_slice(virtual_stream.as_bytes()),

@@ -153,7 +153,7 @@ fn conflict(stream: &str, expected: ExpectedState, actual: i64) -> EventStoreErr
     detailed_error(Code::FailedPrecondition, message, "StreamRevisionConflictErrorDetails", &details)
 }
 
-fn clamped(text: Option<&str>) -> i32 {
+fn parse_clamped_size(text: Option<&str>) -> i32 {
     text.and_then(|text| text.parse::<u64>().ok()).map_or(0, |size| i32::try_from(size).unwrap_or(i32::MAX))
 }
 
@@ -165,13 +165,13 @@ fn to_v2_size_error(error: EventStoreError, stream: &str) -> EventStoreError {
             let details = AppendRecordSizeExceededErrorDetails {
                 stream: stream.to_owned(),
                 record_id: error.trailer("event-id").unwrap_or_default().to_owned(),
-                size: clamped(error.trailer("proposed-append-event-size")),
-                max_size: clamped(error.trailer("maximum-append-event-size")),
+                size: parse_clamped_size(error.trailer("proposed-append-event-size")),
+                max_size: parse_clamped_size(error.trailer("maximum-append-event-size")),
             };
             detailed_error(Code::InvalidArgument, message, "AppendRecordSizeExceededErrorDetails", &details)
         }
         Some("maximum-append-size-exceeded") => {
-            let max_size = clamped(error.trailer("maximum-append-size"));
+            let max_size = parse_clamped_size(error.trailer("maximum-append-size"));
             let details = AppendTransactionSizeExceededErrorDetails { size: max_size, max_size };
             detailed_error(Code::Aborted, message, "AppendTransactionSizeExceededErrorDetails", &details)
         }
@@ -186,7 +186,7 @@ struct AppendSession {
     bytes: usize,
     events: usize,
     /// The reservation in the shared memory budget for incomplete requests.
-    share: Option<BodyReservation>,
+    reservation: Option<BodyReservation>,
 }
 
 impl AppendSession {
@@ -258,8 +258,8 @@ impl CallContext {
             // Authorize before accepting more events.
             self.authorize(&[Requirement::Stream(StreamPermission::Write, stream.clone())]).await?;
             session.add(self, &stream, expected, records)?;
-            let share = session.share.get_or_insert_with(|| self.config.bodies.reservation());
-            share.grow_to(session.bytes).await.map_err(grpc::Status::from)?;
+            let reservation = session.reservation.get_or_insert_with(|| self.config.bodies.reservation());
+            reservation.grow_to(session.bytes).await.map_err(grpc::Status::from)?;
             names.push(stream);
         }
         if session.writes.is_empty() {
@@ -306,8 +306,8 @@ impl CallContext {
         let mut last_revisions: Vec<StreamRevision> = Vec::new();
         for (stream, revision) in names.into_iter().zip(revisions) {
             let revision = number_of_revision(revision);
-            match last_revisions.iter_mut().find(|last_revisions| last_revisions.stream == stream) {
-                Some(last_revisions) => last_revisions.revision = revision,
+            match last_revisions.iter_mut().find(|last| last.stream == stream) {
+                Some(last) => last.revision = revision,
                 None => last_revisions.push(StreamRevision { stream, revision }),
             }
         }
@@ -321,14 +321,11 @@ impl CallContext {
         let expectations: Vec<(Bytes, ExpectedState)> =
             session.writes.iter().map(|write| (write.stream.clone(), write.expected)).collect();
         self.append_all(session.writes, Vec::new()).await.map_err(|error| match error {
-            WriteError::Conflict {
-                place: AppendPart::Write(index) | AppendPart::Check(index),
-                refusal: rejection,
-            } => {
+            WriteError::Conflict { part: AppendPart::Write(index) | AppendPart::Check(index), rejection } => {
                 let (stream, expected) = &expectations[index];
                 self.conflict_error(stream, *expected, rejection)
             }
-            WriteError::Request(refused) => refused,
+            WriteError::Request(request_error) => request_error,
         })
     }
 
@@ -378,18 +375,18 @@ impl CallContext {
             self.read_index().await?;
         }
         for _ in 0..ATTEMPTS_MAX {
-            let mut refused = None;
-            if let Some(checks) = self.log_checks(&standalone) {
+            let mut conflict = None;
+            if let Some(checks) = self.to_stream_checks(&standalone) {
                 match self.append_all(writes.clone(), checks).await {
                     Ok(written) => return Ok(written),
-                    Err(WriteError::Conflict { place, refusal: rejection }) => {
-                        refused = Some((place, rejection))
+                    Err(WriteError::Conflict { part: place, rejection }) => {
+                        conflict = Some((place, rejection))
                     }
                     Err(WriteError::Request(error)) => return Err(error),
                 }
             }
             self.verify_checks(expectations)?;
-            if let Some((AppendPart::Write(index), rejection)) = refused {
+            if let Some((AppendPart::Write(index), rejection)) = conflict {
                 return Err(self.conflict_error(&writes[index].stream, writes[index].expected, rejection));
             }
         }
@@ -398,7 +395,7 @@ impl CallContext {
 
     /// Converts the checks to those that the log evaluates. Returns `None` if a stream is expected to be
     /// deleted or tombstoned but is not.
-    fn log_checks(&self, expectations: &[&StreamStateCheck]) -> Option<Vec<StreamCheck>> {
+    fn to_stream_checks(&self, expectations: &[&StreamStateCheck]) -> Option<Vec<StreamCheck>> {
         let mut checks = Vec::new();
         for StreamStateCheck { stream, state } in expectations {
             if let Some(expected) = expected_from_number(*state) {

@@ -9,7 +9,8 @@ use super::CallContext;
 use super::error::{EventStoreError, STOPPED};
 use super::filter::EventFilter;
 use super::reading::{
-    PAGE_EVENTS, ReadRequest, ReadSource, ReadStart, is_full, is_too_old, message, now_nanos, pace,
+    PAGE_EVENTS, ReadRequest, ReadSource, ReadStart, apply_backpressure, is_full, is_too_old, now_nanos,
+    read_response,
 };
 use super::record::id_text;
 
@@ -42,18 +43,22 @@ fn position_marker(reached: &SubscriptionPosition) -> read_resp::CaughtUp {
 
 /// Returns the message that reports that the subscription has caught up.
 fn caught_up(reached: &SubscriptionPosition) -> bytes::Bytes {
-    message(read_resp::Content::CaughtUp(position_marker(reached)))
+    read_response(read_resp::Content::CaughtUp(position_marker(reached)))
 }
 
 /// Returns the message that reports that the subscription is no longer live.
 fn fell_behind(reached: &SubscriptionPosition) -> bytes::Bytes {
     let read_resp::CaughtUp { timestamp, stream_revision, position } = position_marker(reached);
-    message(read_resp::Content::FellBehind(read_resp::FellBehind { timestamp, stream_revision, position }))
+    read_response(read_resp::Content::FellBehind(read_resp::FellBehind {
+        timestamp,
+        stream_revision,
+        position,
+    }))
 }
 
 /// Returns a checkpoint message, which reports that all events up to this position were examined.
 fn checkpoint(position: u64) -> bytes::Bytes {
-    message(read_resp::Content::Checkpoint(read_resp::Checkpoint {
+    read_response(read_resp::Content::Checkpoint(read_resp::Checkpoint {
         commit_position: position,
         prepare_position: position,
         timestamp: Some(timestamp()),
@@ -69,7 +74,7 @@ impl CallContext {
     ) -> Result<(), EventStoreError> {
         let subscription_id = id_text(&quorate_tls::random().to_be_bytes());
         let confirmation = read_resp::SubscriptionConfirmation { subscription_id };
-        outgoing.push(message(read_resp::Content::Confirmation(confirmation)));
+        outgoing.push(read_response(read_resp::Content::Confirmation(confirmation)));
         match &read.source {
             ReadSource::Stream(name) => self.follow_stream(read, name, outgoing).await,
             ReadSource::All(filter) => self.follow_all(read, filter, outgoing).await,
@@ -92,7 +97,7 @@ impl CallContext {
         let mut is_caught_up = false;
         let (mut call, requirements) = (self.clone(), read.requirements());
         loop {
-            pace(outgoing).await;
+            apply_backpressure(outgoing).await;
             // Mark the notification as seen before reading, so that no event is missed in between.
             visible.borrow_and_update();
             call = call.reauthorize(&requirements).await?;
@@ -113,8 +118,9 @@ impl CallContext {
             next = next.max(row.count.min(next.saturating_add(PAGE_EVENTS as u64)));
             for stored in &stored {
                 if !is_too_old(&row, stored.row.created) {
-                    let event = call.render_event(stored, row.is_virtual.then_some(name), read.form).await?;
-                    outgoing.push(message(read_resp::Content::Event(event)));
+                    let event =
+                        call.render_event(stored, row.is_virtual.then_some(name), read.format).await?;
+                    outgoing.push(read_response(read_resp::Content::Event(event)));
                 }
                 if is_full(outgoing) {
                     next = stored.revision + 1;
@@ -147,7 +153,7 @@ impl CallContext {
         let has_checkpoints = filter.checkpoint_every < u64::MAX;
         let (mut call, requirements) = (self.clone(), read.requirements());
         loop {
-            pace(outgoing).await;
+            apply_backpressure(outgoing).await;
             visible.borrow_and_update();
             call = call.reauthorize(&requirements).await?;
             let waiting = last_position(&self.handle.store().read()).saturating_sub(next);
@@ -161,8 +167,8 @@ impl CallContext {
             for stored in page.events {
                 let (stream_name, content) = self.content(&stored).await?;
                 if filter.matches(&stream_name, content.kind()) {
-                    let event = call.render_content(&stored, stream_name, content, None, read.form).await?;
-                    outgoing.push(message(read_resp::Content::Event(event)));
+                    let event = call.render_content(&stored, stream_name, content, None, read.format).await?;
+                    outgoing.push(read_response(read_resp::Content::Event(event)));
                 }
                 examined += 1;
                 if has_checkpoints && examined.is_multiple_of(filter.checkpoint_every) {

@@ -55,7 +55,7 @@ fn conflict(login: &str) -> EventStoreError {
     .with_trailer("login-name", login)
 }
 
-fn find(tables: &Tables, login: &str) -> Result<User, EventStoreError> {
+fn find_user(tables: &Tables, login: &str) -> Result<User, EventStoreError> {
     accounts::user(tables, login).ok_or_else(|| not_found(login))
 }
 
@@ -175,11 +175,11 @@ impl CallContext {
             None => Ok(UsersChange::PutUser(user.clone())),
         })
         .await?;
-        self.list_user(&user.name).await
+        self.append_to_users_stream(&user.name).await
     }
 
     /// Appends the user to the `$users` stream, where client programs look for users.
-    async fn list_user(&self, login: &str) -> Result<(), EventStoreError> {
+    async fn append_to_users_stream(&self, login: &str) -> Result<(), EventStoreError> {
         let id = quorate_tls::random().to_be_bytes();
         let data = Bytes::copy_from_slice(login.as_bytes());
         let proposed = ProposedEvent::new(id_to_wire(&id, true), "$User", false, Bytes::new(), data);
@@ -194,7 +194,7 @@ impl CallContext {
         let password = if password.is_empty() { None } else { Some(self.hash_password(password).await?) };
         let roles = roles_of(&requested.groups);
         self.change_users(is_admin, |tables, state| {
-            let user = find(tables, &requested.login)?;
+            let user = find_user(tables, &requested.login)?;
             if !requested.groups.iter().any(|group| group == ADMINS) {
                 check_other_admin_exists(tables, state, &requested.login)?;
             }
@@ -207,7 +207,7 @@ impl CallContext {
 
     async fn remove_user(&self, login: &str) -> Result<(), EventStoreError> {
         self.change_users(is_admin, |tables, state| {
-            find(tables, login)?;
+            find_user(tables, login)?;
             check_other_admin_exists(tables, state, login)?;
             Ok(UsersChange::RemoveUser(login.to_owned()))
         })
@@ -216,7 +216,7 @@ impl CallContext {
 
     async fn set_enabled(&self, login: &str, enabled: bool) -> Result<(), EventStoreError> {
         self.change_users(is_admin, |tables, state| {
-            let user = find(tables, login)?;
+            let user = find_user(tables, login)?;
             if !enabled {
                 check_other_admin_exists(tables, state, login)?;
             }
@@ -235,7 +235,7 @@ impl CallContext {
         let is_own = self.is_self(login) && current.is_some();
         self.require(self.caller.is_in(ADMINS) || is_own)?;
         if let Some(current) = current {
-            let stored_hash = find(&self.handle.store().read(), login)?.password.unwrap_or_default();
+            let stored_hash = find_user(&self.handle.store().read(), login)?.password.unwrap_or_default();
             let auth_revision = self.handle.feed().auth_check().revision;
             let is_correct =
                 self.passwords.verify(auth_revision, login, current.as_bytes(), &stored_hash).await;
@@ -245,7 +245,7 @@ impl CallContext {
         self.change_users(
             |caller| caller.is_in(ADMINS) || is_own,
             |tables, _| {
-                Ok(UsersChange::PutUser(User { password: Some(hash.clone()), ..find(tables, login)? }))
+                Ok(UsersChange::PutUser(User { password: Some(hash.clone()), ..find_user(tables, login)? }))
             },
         )
         .await
@@ -257,7 +257,7 @@ impl CallContext {
         self.require(self.caller.is_in(ADMINS) || self.is_self(login))?;
         let tables = self.handle.store().read();
         if !login.is_empty() {
-            return Ok(vec![find(&tables, login)?]);
+            return Ok(vec![find_user(&tables, login)?]);
         }
         let names = accounts::user_names(&tables).into_iter();
         Ok(names.filter_map(|name| accounts::user(&tables, &name)).collect())
@@ -336,8 +336,9 @@ impl CallContext {
                 return Ok(json_page(&json!({ "success": true, "error": "Success", "data": users })));
             }
             (&Method::GET, [login]) => {
-                let own = self.caller.name.as_deref();
-                let login = if *login == "$current" { own.ok_or_else(|| not_found(login))? } else { login };
+                let caller_name = self.caller.name.as_deref();
+                let login =
+                    if *login == "$current" { caller_name.ok_or_else(|| not_found(login))? } else { login };
                 let user = self.users(login).await?.pop().ok_or_else(|| not_found(login))?;
                 return Ok(json_page(
                     &json!({ "success": true, "error": "Success", "data": user_json(&user) }),
@@ -448,8 +449,8 @@ pub async fn bootstrap_accounts(handle: MemberHandle, passwords: InitialAccounts
         match call.bootstrap_step(&passwords).await {
             Ok(true) => return call.warn_about_default_passwords().await,
             Ok(false) => {}
-            Err(refused) => {
-                tracing::debug!(error = %refused.status.message, "cannot create the initial accounts yet");
+            Err(step_error) => {
+                tracing::debug!(error = %step_error.status.message, "cannot create the initial accounts yet");
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -460,7 +461,8 @@ impl CallContext {
     /// Warns if an account still has the default password, regardless of this node's configuration.
     async fn warn_about_default_passwords(&self) {
         for name in ["admin", "ops"] {
-            if self.caller(&Credentials::Password(name.to_owned(), b"changeit".to_vec())).await.is_ok() {
+            if self.authenticate(&Credentials::Password(name.to_owned(), b"changeit".to_vec())).await.is_ok()
+            {
                 tracing::warn!(
                     "{name} still has the default password; change it with POST \
                      /users/{name}/command/reset-password"
@@ -499,7 +501,7 @@ impl CallContext {
         };
         if propose_users_change(&self.handle, state.revision, change).await? {
             match missing {
-                Some((name, ..)) => self.list_user(name).await?,
+                Some((name, ..)) => self.append_to_users_stream(name).await?,
                 None => {
                     tracing::info!("authentication is enabled; the initial users are admin and ops")
                 }

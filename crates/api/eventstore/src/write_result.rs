@@ -32,8 +32,8 @@ pub(super) enum WriteError {
     /// state.
     Conflict {
         /// The first write or check of the command that failed.
-        place: AppendPart,
-        refusal: AppendRejection,
+        part: AppendPart,
+        rejection: AppendRejection,
     },
     /// The request was invalid or not authorized, or the cluster could not process it. After a timeout, the
     /// write may still have been committed.
@@ -50,14 +50,12 @@ impl CallContext {
     /// Proposes an append, deletion or import, and returns its outcome.
     pub(super) async fn write(
         &self,
-        needs: &[Requirement],
+        requirements: &[Requirement],
         command: &Command,
     ) -> Result<CommittedWrite, WriteError> {
-        match self.propose(needs, command).await? {
+        match self.propose(requirements, command).await? {
             StreamsResult::Done { position, revisions } => Ok(CommittedWrite { position, revisions }),
-            StreamsResult::Rejected { part, rejection } => {
-                Err(WriteError::Conflict { place: part, refusal: rejection })
-            }
+            StreamsResult::Rejected { part, rejection } => Err(WriteError::Conflict { part, rejection }),
             StreamsResult::Subscription(_)
             | StreamsResult::Upload(_)
             | StreamsResult::Reclaimed { .. }

@@ -32,8 +32,8 @@ fn send(addr: SocketAddr, request: &str, user: &str, body: &str) -> (u16, String
 async fn users_and_acls_control_reads_and_writes() {
     let accounts = InitialAccounts { admin: "secret".to_owned(), operator: "other".to_owned() };
     let settings = Settings { http_port: 0, peer_port: 0, accounts: Some(accounts), ..Settings::in_memory() };
-    let node = eventstore::start(&settings).await.expect("started");
-    node.ready().await.expect("ready");
+    let node = eventstore::start(&settings).await.expect("the node starts");
+    node.ready().await.expect("the node becomes ready");
     let addr = node.client_addrs()[0];
     const ADMIN: &str = "admin:secret";
     let send = |request: &str, user: &str, body: &str| send(addr, request, user, body);

@@ -211,7 +211,7 @@ mod tests {
             assert!(!verify(b"wrong").await);
             assert!(!verify(b"").await);
         }
-        let cache = passwords.cache.lock().expect("unpoisoned");
+        let cache = passwords.cache.lock().expect("the lock is not poisoned");
         assert_eq!(
             (cache.revision, cache.keys.len()),
             (AuthRevision(2), 1),

@@ -108,7 +108,7 @@ pub enum SpanValue {
 /// disconnects.
 #[derive(Debug)]
 pub struct ActiveSpan {
-    traces: Tracer,
+    tracer: Tracer,
     span: Span,
 }
 
@@ -133,7 +133,7 @@ impl Tracer {
                 flags: 1,
                 ..Span::default()
             };
-            Box::new(ActiveSpan { traces: self.clone(), span })
+            Box::new(ActiveSpan { tracer: self.clone(), span })
         })
     }
 
@@ -145,16 +145,16 @@ impl Tracer {
 }
 
 impl ActiveSpan {
-    pub fn set_name(&mut self, set_name: &str) {
-        self.span.name = set_name.chars().take(TEXT_CHARS_MAX).collect();
+    pub fn set_name(&mut self, name: &str) {
+        self.span.name = name.chars().take(TEXT_CHARS_MAX).collect();
     }
 
-    pub fn set(&mut self, set_name: &str, value: SpanValue) {
-        self.span.attributes.push(attribute(set_name, value));
+    pub fn set(&mut self, key: &str, value: SpanValue) {
+        self.span.attributes.push(attribute(key, value));
     }
 
-    pub fn set_text(&mut self, set_name: &str, text: &str) {
-        self.set(set_name, SpanValue::Text(text.chars().take(TEXT_CHARS_MAX).collect()));
+    pub fn set_text(&mut self, key: &str, text: &str) {
+        self.set(key, SpanValue::Text(text.chars().take(TEXT_CHARS_MAX).collect()));
     }
 
     pub fn fail(&mut self, message: &str) {
@@ -178,9 +178,9 @@ impl ActiveSpan {
     }
 
     /// Starts a child span.
-    pub fn child(&self, set_name: &str) -> Self {
+    pub fn child(&self, name: &str) -> Self {
         let span = Span {
-            name: set_name.to_owned(),
+            name: name.to_owned(),
             span_id: Bytes::copy_from_slice(&random::<8>()),
             parent_span_id: self.span.span_id.clone(),
             kind: SpanKind::Internal.into(),
@@ -188,14 +188,14 @@ impl ActiveSpan {
             attributes: Vec::new(),
             ..self.span.clone()
         };
-        Self { traces: self.traces.clone(), span }
+        Self { tracer: self.tracer.clone(), span }
     }
 }
 
 impl Drop for ActiveSpan {
     fn drop(&mut self) {
         self.span.end_time_unix_nano = unix_nanos(SystemTime::now());
-        self.traces.send(std::mem::take(&mut self.span));
+        self.tracer.send(std::mem::take(&mut self.span));
     }
 }
 

@@ -87,7 +87,7 @@ pub fn detect_contents(dir: &Path) -> Result<DataDirContents, ListDirError> {
 }
 
 /// Rejects an etcd data directory, for subcommands that cannot migrate one at startup.
-pub fn refuse(dir: &Path, mode: &'static str) -> Result<(), DataDirError> {
+pub fn reject_etcd_data(dir: &Path, mode: &'static str) -> Result<(), DataDirError> {
     let inaccessible = |source| DataDirError::Closed { source };
     let etcd_version = match detect_contents(dir).map_err(inaccessible)? {
         DataDirContents::Nothing | DataDirContents::Quorate => return Ok(()),
@@ -95,12 +95,12 @@ pub fn refuse(dir: &Path, mode: &'static str) -> Result<(), DataDirError> {
         DataDirContents::Etcd2 => "etcd 2",
         DataDirContents::Etcd04 => "etcd 0.4",
     };
-    Err(other_kind(dir, etcd_version, mode))
+    Err(etcd_data_error(dir, etcd_version, mode))
 }
 
-/// The error for a directory that holds the data of another system, with advice on how to migrate it.
+/// Returns the error for a directory that holds etcd's data, with advice on how to migrate it.
 #[must_use]
-pub fn other_kind(dir: &Path, etcd_version: &'static str, mode: &'static str) -> DataDirError {
+pub fn etcd_data_error(dir: &Path, etcd_version: &'static str, mode: &'static str) -> DataDirError {
     let dir = dir.display().to_string();
     let advice = match etcd_version {
         "etcd 3" => format!("Use 'quorate server --data-dir {dir}' instead"),
@@ -137,10 +137,15 @@ mod tests {
             let dir = tempfile::tempdir().expect("a temporary directory can be created");
             for path in paths {
                 let path = dir.path().join(path);
-                std::fs::create_dir_all(path.parent().expect("the path has a parent")).expect("made");
-                std::fs::write(path, "").expect("written");
+                std::fs::create_dir_all(path.parent().expect("the path has a parent"))
+                    .expect("the directory can be created");
+                std::fs::write(path, "").expect("the file can be written");
             }
-            assert_eq!(detect_contents(dir.path()).expect("readable"), expected, "{paths:?}");
+            assert_eq!(
+                detect_contents(dir.path()).expect("the directory is readable"),
+                expected,
+                "{paths:?}"
+            );
         }
         let missing = Path::new("/none/such");
         assert_eq!(

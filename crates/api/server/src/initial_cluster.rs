@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn members_keep_their_order_and_may_have_several_urls() {
-        let members = parse("b=http://h:1, a=http://h:2,b=http://h:3").expect("fine");
+        let members = parse("b=http://h:1, a=http://h:2,b=http://h:3").expect("the list is valid");
         let url_counts: Vec<(String, usize)> =
             members.into_iter().map(|f| (f.name, f.peer_urls.len())).collect();
         assert_eq!(url_counts, [("b".to_owned(), 2), ("a".to_owned(), 1)]);

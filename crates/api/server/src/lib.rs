@@ -2,9 +2,8 @@
 //!
 //! An API crate translates its settings into a [`config::ServerConfig`], validates that into a
 //! [`validation::ValidatedConfig`], describes its ports in a [`server::ServerParts`], and starts a
-//! [`server::Server`].
-//! This crate also inspects data directories, exports traces, and has the helpers for reading flags and
-//! environment variables ([`settings`]).
+//! [`server::Server`]. This crate also inspects data directories, exports traces, and has the helpers for
+//! reading flags and environment variables ([`settings`]).
 
 #![forbid(unsafe_code)]
 

@@ -107,11 +107,11 @@ mod tests {
     fn marker_round_trips() {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let inner = dir.path().join("machines/machine1");
-        assert_eq!(ProtocolMarker::read(&inner).expect("readable"), None);
+        assert_eq!(ProtocolMarker::read(&inner).expect("a missing marker is not an error"), None);
         for peers in [Vec::new(), vec!["http://a:1".to_owned(), "http://b:2".to_owned()]] {
             let marker = ProtocolMarker { peers, ..ProtocolMarker::new("etcd2") };
-            marker.write(&inner).expect("written");
-            assert_eq!(ProtocolMarker::read(&inner).expect("readable"), Some(marker));
+            marker.write(&inner).expect("the marker can be written");
+            assert_eq!(ProtocolMarker::read(&inner).expect("the marker is readable"), Some(marker));
         }
     }
 
@@ -119,7 +119,7 @@ mod tests {
     fn malformed_marker_is_an_error() {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         for text in ["", "etcd2\n", "protocol \n", "protocol etcd2\nmore\n"] {
-            std::fs::write(dir.path().join(MARKER_FILE), text).expect("written");
+            std::fs::write(dir.path().join(MARKER_FILE), text).expect("the file can be written");
             assert!(
                 matches!(ProtocolMarker::read(dir.path()), Err(MarkerError::Malformed { .. })),
                 "{text:?}"

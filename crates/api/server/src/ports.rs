@@ -79,12 +79,12 @@ impl AdditionalPorts {
     ) -> Result<Self, TlsError> {
         let mut groups = Vec::new();
         for (port, addresses) in validated.config.api_ports.iter().zip(&validated.listen_apis) {
-            let extra_apis = port.tls.clone().filter(|_| tls::has_tls(addresses));
-            let extra_apis = extra_apis.map(|settings| {
+            let port_tls = port.tls.clone().filter(|_| tls::has_tls(addresses));
+            let port_tls = port_tls.map(|settings| {
                 tls::acceptor(validated, &tls::PortConfig { addresses: addresses.clone(), settings })
             });
             let apis = ApiSet::default();
-            config.ports.extend(ports(addresses, extra_apis.transpose()?.as_ref().or(tls), &apis));
+            config.ports.extend(ports(addresses, port_tls.transpose()?.as_ref().or(tls), &apis));
             groups.push((port.clone(), apis));
         }
         Ok(Self { groups, bodies: validated.bodies.clone() })

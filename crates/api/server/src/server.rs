@@ -80,7 +80,8 @@ impl<F: Fn(&RunningMember) -> Result<(), StartError> + Send + Sync + 'static> Ap
 
 /// Creates the APIs for clients in the same process.
 pub type MakeInProcessApis = fn(&MemberHandle, &ValidatedConfig) -> Vec<Arc<dyn Api>>;
-/// Appends the port of the console to a listener, and wraps the handlers of the other ports.
+/// Appends the console's port to a listener configuration, and wraps the API binder so that it also binds the
+/// console.
 pub type AddConsole = fn(&ValidatedConfig, &mut ListenConfig, Box<dyn ApiBinder>) -> Box<dyn ApiBinder>;
 
 /// APIs that a server of any protocol may also offer. The `quorate` crate supplies those that are compiled
@@ -238,14 +239,14 @@ impl Server {
         &self.addrs.metrics
     }
 
-    /// Where the clients of a [`ApiPort`](crate::ports::ApiPort) are listened for, by the name of its
-    /// setting; the real ports where 0 was asked for.
+    /// Returns the addresses of the [`ApiPort`](crate::ports::ApiPort) with the given setting name, with the
+    /// actual ports if port 0 was configured. The result is empty if there is no such port.
     #[must_use]
     pub fn api_addrs(&self, setting: &str) -> &[SocketAddr] {
         self.addrs.api_ports.iter().find(|(name, _)| *name == setting).map_or(&[], |(_, addrs)| addrs)
     }
 
-    /// Returns the address of the web console, if it is enabled. See
+    /// Returns the URL of the web console, if it is enabled. See
     /// [`ServerConfig::console`](crate::config::ServerConfig::console).
     #[must_use]
     pub fn console_url(&self) -> Option<&str> {
@@ -283,7 +284,7 @@ impl Server {
         &self.name
     }
 
-    /// The port through which clients in the same process connect without a socket.
+    /// Returns the port through which clients in the same process connect without a socket.
     #[must_use]
     pub fn local_port(&self) -> LocalPort {
         self.serving.local()
@@ -307,8 +308,8 @@ impl Server {
         let stop = move || {
             let Self { serving, supervisor, exporter, .. } = self;
             let member = supervisor.release();
-            let mut last_requests = member.as_ref().map(|member| member.handle().shutdown_drain());
-            serving.stop_with(|| last_requests.iter_mut().for_each(ShutdownDrain::poll));
+            let mut drain = member.as_ref().map(|member| member.handle().shutdown_drain());
+            serving.stop_with(|| drain.iter_mut().for_each(ShutdownDrain::poll));
             if let Some(member) = member {
                 member.stop();
             }

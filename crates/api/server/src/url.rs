@@ -163,8 +163,14 @@ mod tests {
         {
             assert_eq!(Url::parse(text).expect(text).to_string(), text);
         }
-        assert_eq!(Url::parse("unix:/run/q.sock").expect("fine").to_string(), "unix:///run/q.sock");
-        assert_eq!(Url::parse("HTTP://LocalHost:2379/").expect("fine").to_string(), "http://localhost:2379");
+        assert_eq!(
+            Url::parse("unix:/run/q.sock").expect("the URL is valid").to_string(),
+            "unix:///run/q.sock"
+        );
+        assert_eq!(
+            Url::parse("HTTP://LocalHost:2379/").expect("the URL is valid").to_string(),
+            "http://localhost:2379"
+        );
     }
 
     #[test]
@@ -197,6 +203,9 @@ mod tests {
         assert_eq!(listen_address("unix:///x"), Ok(ListenAddress::Unix("/x".into())));
         assert_eq!(listen_address("http://db.example:80"), Err(UrlError::NotAnIp));
         assert_eq!(listen_address("http://:80"), Err(UrlError::NotAnIp));
-        assert_eq!(Url::parse("http://:80").expect("parses").check_advertised(), Err(UrlError::NoHost));
+        assert_eq!(
+            Url::parse("http://:80").expect("the URL is valid").check_advertised(),
+            Err(UrlError::NoHost)
+        );
     }
 }

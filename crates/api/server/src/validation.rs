@@ -278,7 +278,7 @@ impl ServerConfig {
     }
 }
 
-/// A configuration that has passed validation. [`Config::check`] creates it.
+/// A configuration that has passed validation. [`ServerConfig::check`] creates it.
 #[derive(Clone, Debug)]
 pub struct ValidatedConfig {
     /// The original configuration. The other fields hold the values parsed or resolved from it.
@@ -297,7 +297,7 @@ pub struct ValidatedConfig {
     pub cluster: Option<Vec<InitialMember>>,
     /// The memory budget for partially received requests, shared by all ports and APIs.
     pub bodies: BodyBudget,
-    /// For each of [`ServerConfig::api_ports`].
+    /// The listen addresses of each of [`ServerConfig::api_ports`], in the same order.
     pub listen_apis: Vec<ListenAddresses>,
     pub console: Option<ConsoleAddress>,
 }

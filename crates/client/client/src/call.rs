@@ -110,7 +110,7 @@ where
     match tokio::time::timeout(attempt_timeout, send(connection)).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => {
-            let error = Error::from_status(status).at(&member.endpoint);
+            let error = Error::from_status(status).with_endpoint(&member.endpoint);
             let error =
                 if pool.settings.credentials.is_some() { error.for_client_with_password() } else { error };
             if error.is_transient() && error.kind() != ErrorKind::InvalidAuthToken {
@@ -122,7 +122,7 @@ where
             // The connection may be hung rather than slow, so the next request opens a new one.
             member.mark_failed();
             member.forget_connection().await;
-            Err(timed_out(attempt_timeout).at(&member.endpoint))
+            Err(timed_out(attempt_timeout).with_endpoint(&member.endpoint))
         }
     }
 }

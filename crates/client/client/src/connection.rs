@@ -30,7 +30,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The connection is closed if a ping is not acknowledged within this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the reason why a connection stopped accepting requests.
-const END_TIMEOUT: Duration = Duration::from_millis(100);
+const CLOSE_REASON_TIMEOUT: Duration = Duration::from_millis(100);
 /// The flow control window of one stream.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The largest possible window, so that only the stream windows limit data. A watch that is not being read
@@ -71,7 +71,7 @@ impl Connection {
             Ok(connected) => connected,
             Err(_) => Err(unreachable_because(format!("no connection within {timeout:?}"))),
         }
-        .map_err(|error| error.at(endpoint))
+        .map_err(|error| error.with_endpoint(endpoint))
     }
 
     async fn dial(endpoint: &Endpoint, tls: &ClientTls) -> Result<Self, Error> {
@@ -213,7 +213,7 @@ impl tonic::codegen::Service<Request<Body>> for Connection {
             // The request only sees a cancellation; the connection task knows the actual reason.
             if error.is_canceled()
                 && let Ok(Ok(reason)) =
-                    tokio::time::timeout(END_TIMEOUT, cert_rejection.wait_for(Option::is_some)).await
+                    tokio::time::timeout(CLOSE_REASON_TIMEOUT, cert_rejection.wait_for(Option::is_some)).await
             {
                 return Err(TransportError::CertificateRejected(reason.clone().unwrap_or_default()));
             }

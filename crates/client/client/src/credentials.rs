@@ -12,6 +12,7 @@ use quorate_etcd3_wire::etcdserverpb::auth_client::AuthClient;
 use crate::connection::Connection;
 use crate::error::{Error, ErrorKind};
 
+/// The cached result of authenticating.
 #[derive(Clone, Default)]
 enum TokenState {
     #[default]
@@ -39,7 +40,7 @@ impl Credentials {
         Self { user, password, token: Mutex::default() }
     }
 
-    fn set(&self, token: TokenState) {
+    fn set_token(&self, token: TokenState) {
         *self.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
     }
 
@@ -62,12 +63,12 @@ impl Credentials {
                         "the member returned a token that is not a valid header value",
                     )
                 })?;
-                self.set(TokenState::Issued(token.clone()));
+                self.set_token(TokenState::Issued(token.clone()));
                 Ok(Some(token))
             }
             Err(status) => match Error::from_status(status) {
                 error if error.kind() == ErrorKind::AuthNotEnabled => {
-                    self.set(TokenState::NotNeeded);
+                    self.set_token(TokenState::NotNeeded);
                     Ok(None)
                 }
                 error => Err(error),
@@ -86,7 +87,7 @@ impl Credentials {
             || has_header("grpc-message", b"etcdserver: revision of auth store is old")
             || has_header("grpc-message", b"etcdserver:%20revision%20of%20auth%20store%20is%20old")
         {
-            self.set(TokenState::Unknown);
+            self.set_token(TokenState::Unknown);
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::error::Error;
 /// The port used if an endpoint has none.
 const PORT_DEFAULT: u16 = 2379;
 
+/// The transport address at which a member is dialed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum EndpointAddress {
     Tcp {
@@ -143,9 +144,9 @@ mod tests {
             assert_eq!(endpoint.address, EndpointAddress::Tcp { host: host.to_owned(), port }, "{text}");
             assert_eq!(endpoint.tls, tls, "{text}");
         }
-        assert!(Endpoint::parse("h:1", true).expect("fine").tls);
+        assert!(Endpoint::parse("h:1", true).expect("the endpoint is valid").tls);
         assert_eq!(
-            Endpoint::parse("unix:///a/b", false).expect("fine").address,
+            Endpoint::parse("unix:///a/b", false).expect("the endpoint is valid").address,
             EndpointAddress::Unix("/a/b".into())
         );
     }

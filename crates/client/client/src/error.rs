@@ -146,8 +146,8 @@ impl fmt::Display for Error {
             Some(endpoint) => write!(f, "{endpoint}: {}", self.message)?,
             None => f.write_str(&self.message)?,
         }
-        let silent = matches!(self.kind, ErrorKind::Config) || self.outcome == Outcome::NotApplied;
-        if silent { Ok(()) } else { f.write_str(" (the outcome of the request is unknown)") }
+        let is_outcome_known = matches!(self.kind, ErrorKind::Config) || self.outcome == Outcome::NotApplied;
+        if is_outcome_known { Ok(()) } else { f.write_str(" (the outcome of the request is unknown)") }
     }
 }
 
@@ -207,7 +207,7 @@ impl Error {
         Self::new(ErrorKind::Config, message)
     }
 
-    pub(crate) fn at(self, endpoint: &Endpoint) -> Self {
+    pub(crate) fn with_endpoint(self, endpoint: &Endpoint) -> Self {
         Self { endpoint: Some(endpoint.to_string()), ..self }
     }
 

@@ -114,7 +114,7 @@ impl Client {
     /// The same as for [`Client::lease_keep_alive_once`].
     pub async fn lease_keep_alive_once_response(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         let deadline = Instant::now() + self.pool.settings.request_timeout;
-        let (renewal, _, _) = self.renew_by(id, deadline).await?;
+        let (renewal, _, _) = self.renew_before(id, deadline).await?;
         Ok(renewal)
     }
 
@@ -140,7 +140,7 @@ impl Client {
     /// ```
     pub async fn lease_keep_alive(&self, id: i64) -> Result<KeepAlive, Error> {
         let deadline = Instant::now() + self.pool.settings.request_timeout;
-        let (renewal, sent_at, stream) = self.renew_by(id, deadline).await?;
+        let (renewal, sent_at, stream) = self.renew_before(id, deadline).await?;
         let ttl_seconds = renewal.ttl;
         let (state, receiver) = watch::channel(Ok(renewal));
         let renewer = KeepAliveTask { client: self.clone(), id, ttl_seconds, sent_at, state };
@@ -150,7 +150,7 @@ impl Client {
 
     /// Renews a lease through any member before `deadline`. Returns the response, the time at which the
     /// request was sent, and the open stream.
-    async fn renew_by(
+    async fn renew_before(
         &self,
         id: i64,
         deadline: Instant,
@@ -217,10 +217,10 @@ impl Client {
                     members.prefer(&member);
                     return Ok((renewal, sent_at, stream));
                 }
-                Err(error) if !error.is_transient() => return Err(error.at(&member.endpoint)),
+                Err(error) if !error.is_transient() => return Err(error.with_endpoint(&member.endpoint)),
                 Err(error) => {
                     member.mark_failed();
-                    last_error = Some(error.at(&member.endpoint));
+                    last_error = Some(error.with_endpoint(&member.endpoint));
                 }
             }
         }
@@ -271,11 +271,11 @@ impl KeepAliveTask {
 
     /// Renews the lease until it is lost, and returns the reason.
     async fn renew_until_lost(&mut self, first: KeepAliveStream) -> LeaseLost {
-        let mut open = Some(first);
+        let mut open_stream = Some(first);
         loop {
             let expires_at = self.sent_at + self.ttl();
             sleep_until(self.sent_at + self.ttl() / RENEWALS_PER_TTL).await;
-            let result = timeout_at(expires_at, self.renew(&mut open)).await;
+            let result = timeout_at(expires_at, self.renew(&mut open_stream)).await;
             match result {
                 Ok(Ok((renewal, sent_at))) => {
                     (self.ttl_seconds, self.sent_at) = (renewal.ttl, sent_at);
@@ -299,21 +299,21 @@ impl KeepAliveTask {
     /// Renews over the open stream, or over a new one if that fails.
     async fn renew(
         &self,
-        open: &mut Option<KeepAliveStream>,
+        open_stream: &mut Option<KeepAliveStream>,
     ) -> Result<(LeaseKeepAliveResponse, Instant), Error> {
-        if let Some(mut stream) = open.take() {
+        if let Some(mut stream) = open_stream.take() {
             let attempt_timeout = (self.ttl() / RENEWALS_PER_TTL).min(RESPONSE_TIMEOUT_MAX);
             match tokio::time::timeout(attempt_timeout, stream.renew(self.id)).await {
                 Ok(Ok(renewed)) => {
-                    *open = Some(stream);
+                    *open_stream = Some(stream);
                     return Ok(renewed);
                 }
                 Ok(Err(error)) if error.kind() == ErrorKind::LeaseNotFound => return Err(error),
                 Ok(Err(_)) | Err(_) => {}
             }
         }
-        let (renewal, sent_at, stream) = self.client.renew_by(self.id, self.sent_at + self.ttl()).await?;
-        *open = Some(stream);
+        let (renewal, sent_at, stream) = self.client.renew_before(self.id, self.sent_at + self.ttl()).await?;
+        *open_stream = Some(stream);
         Ok((renewal, sent_at))
     }
 }

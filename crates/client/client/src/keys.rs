@@ -19,7 +19,7 @@ pub struct Keys {
 }
 
 /// As the start of a range, this is the smallest key. As the end, it means that the range is unbounded.
-const LEAST: &[u8] = b"\0";
+const ZERO_KEY: &[u8] = b"\0";
 
 impl Keys {
     /// Selects a single key.
@@ -45,7 +45,7 @@ impl Keys {
             end[last] += 1;
             end
         });
-        Self::range(prefix, end.as_deref().unwrap_or(LEAST))
+        Self::range(prefix, end.as_deref().unwrap_or(ZERO_KEY))
     }
 
     /// Selects the keys that start with `prefix` and are not less than `start`. To paginate, pass the last
@@ -59,12 +59,12 @@ impl Keys {
     /// Selects `key` and all greater keys.
     pub fn starting_at(key: impl AsRef<[u8]>) -> Self {
         let key = key.as_ref();
-        Self::range(if key.is_empty() { LEAST } else { key }, LEAST)
+        Self::range(if key.is_empty() { ZERO_KEY } else { key }, ZERO_KEY)
     }
 
     /// Selects all keys.
     pub fn all() -> Self {
-        Self::range(LEAST, LEAST)
+        Self::range(ZERO_KEY, ZERO_KEY)
     }
 }
 

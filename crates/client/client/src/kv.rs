@@ -61,15 +61,15 @@ impl RangeOptions {
 
     /// Sorts the results in ascending order.
     pub fn ascending(self, by: SortBy) -> Self {
-        self.sorted(by, SortOrder::Ascend)
+        self.sort(by, SortOrder::Ascend)
     }
 
     /// Sorts the results in descending order.
     pub fn descending(self, by: SortBy) -> Self {
-        self.sorted(by, SortOrder::Descend)
+        self.sort(by, SortOrder::Descend)
     }
 
-    fn sorted(mut self, by: SortBy, order: SortOrder) -> Self {
+    fn sort(mut self, by: SortBy, order: SortOrder) -> Self {
         let target = match by {
             SortBy::Key => SortTarget::Key,
             SortBy::Version => SortTarget::Version,

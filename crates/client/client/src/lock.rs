@@ -35,7 +35,7 @@ pub struct Lock {
     key: Bytes,
     revision: i64,
     lease: i64,
-    alive: Option<KeepAlive>,
+    keep_alive: Option<KeepAlive>,
 }
 
 impl Client {
@@ -69,13 +69,13 @@ impl Client {
         ttl_seconds: i64,
     ) -> Result<Lock, Error> {
         let lease = self.lease_grant(ttl_seconds).await?.id;
-        let alive = self.lease_keep_alive(lease).await?;
+        let keep_alive = self.lease_keep_alive(lease).await?;
         let acquired = tokio::select! {
             acquired = self.acquire(name, value, lease) => acquired,
-            reason = alive.lost() => Err(Error::new(ErrorKind::LeaseNotFound, reason.to_string())),
+            reason = keep_alive.lost() => Err(Error::new(ErrorKind::LeaseNotFound, reason.to_string())),
         };
         match acquired {
-            Ok(lock) => Ok(Lock { alive: Some(alive), ..lock }),
+            Ok(lock) => Ok(Lock { keep_alive: Some(keep_alive), ..lock }),
             Err(error) => {
                 // Otherwise the key would block other waiters until the lease expires.
                 let _ = self.lease_revoke(lease).await;
@@ -105,7 +105,7 @@ impl Client {
             let reason = format!("lease {lease:x} ended while waiting for the lock {name:?}");
             return Err(Error::new(ErrorKind::LeaseNotFound, reason));
         }
-        Ok(Lock { client: self.clone(), key: Bytes::from(key), revision, lease, alive: None })
+        Ok(Lock { client: self.clone(), key: Bytes::from(key), revision, lease, keep_alive: None })
     }
 
     /// Adds a key to the queue, and returns its position: the revision that created it.
@@ -184,19 +184,19 @@ impl Lock {
     /// reason.
     pub async fn lost(&self) -> LockLost {
         let lease = async {
-            match &self.alive {
-                Some(alive) => alive.lost().await,
+            match &self.keep_alive {
+                Some(keep_alive) => keep_alive.lost().await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
             reason = lease => LockLost::Lease(reason),
-            reason = self.key_deleted() => reason,
+            reason = self.wait_for_key_deletion() => reason,
         }
     }
 
     /// Waits until the lock's key is deleted, and determines whether its lease ended too.
-    async fn key_deleted(&self) -> LockLost {
+    async fn wait_for_key_deletion(&self) -> LockLost {
         const RETRY_INTERVAL: Duration = Duration::from_secs(1);
         // While the key cannot be watched, only the keep-alive can detect the loss.
         while self.client.wait_gone(&self.key, self.revision).await.is_err() {
@@ -218,7 +218,7 @@ impl Lock {
             .and_then([Op::delete(&self.key)]);
         // This is idempotent, because a retry finds no key.
         self.client.txn_with_policy(txn, CallPolicy::Read).await?;
-        if self.alive.is_some()
+        if self.keep_alive.is_some()
             && let Err(error) = self.client.lease_revoke(self.lease).await
             && error.kind() != ErrorKind::LeaseNotFound
         {

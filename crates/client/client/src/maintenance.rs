@@ -159,13 +159,13 @@ impl Client {
     /// - `Unreachable`, `Timeout`: no response arrived within the request timeout; it is safe to retry.
     pub async fn leader_endpoint(&self) -> Result<String, Error> {
         let mut tried = self.endpoints();
-        if let Some(leader) = self.leader_among(&tried).await {
+        if let Some(leader) = self.find_leader_among(&tried).await {
             return Ok(leader);
         }
         let members = self.member_list_local().await?.members;
         let mut advertised: Vec<String> = members.into_iter().flat_map(|member| member.client_urls).collect();
         advertised.retain(|url| !tried.contains(url));
-        if let Some(leader) = self.leader_among(&advertised).await {
+        if let Some(leader) = self.find_leader_among(&advertised).await {
             return Ok(leader);
         }
         tried.append(&mut advertised);
@@ -175,7 +175,7 @@ impl Client {
         ))
     }
 
-    async fn leader_among(&self, endpoints: &[String]) -> Option<String> {
+    async fn find_leader_among(&self, endpoints: &[String]) -> Option<String> {
         // Give each endpoint only the connect timeout.
         let attempt_timeout = self.pool.settings.connect_timeout;
         for endpoint in endpoints {

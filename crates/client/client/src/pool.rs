@@ -151,7 +151,7 @@ impl ConnectionPool {
                     format!("the member did not respond to the authentication request within {time_limit:?}");
                 Err(Error::new(ErrorKind::Unreachable, reason))
             });
-        let token = token.map_err(|error| error.at(&member.endpoint))?;
+        let token = token.map_err(|error| error.with_endpoint(&member.endpoint))?;
         Ok(connection.with_token(Arc::clone(credentials), token))
     }
 }
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn preferred_member_is_first_and_failed_members_are_last() {
         let texts = ["a:1", "b:1", "c:1"].map(str::to_owned);
-        let members = members(&texts, false, &[]).expect("fine");
+        let members = members(&texts, false, &[]).expect("the endpoints are valid");
         let order = |members: &MemberList| -> Vec<String> {
             members.in_try_order().iter().map(|member| member.endpoint.to_string()).collect()
         };
@@ -197,10 +197,10 @@ mod tests {
     #[test]
     fn members_that_stay_keep_their_connections() {
         let texts = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect::<Vec<_>>();
-        let client = crate::Client::new(["a:1", "b:1"]).expect("fine");
+        let client = crate::Client::new(["a:1", "b:1"]).expect("the endpoints are valid");
         let pool = &client.pool;
         let before = pool.current().in_try_order();
-        pool.replace(&texts(&["c:1", "b:1", "c:1"])).expect("fine");
+        pool.replace(&texts(&["c:1", "b:1", "c:1"])).expect("the endpoints are valid");
         let after = pool.current().in_try_order();
         assert_eq!(client.endpoints(), ["c:1", "b:1"]);
         assert!(Arc::ptr_eq(&before[1], &after[1]));

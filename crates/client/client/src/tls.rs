@@ -112,7 +112,7 @@ impl ClientTls {
         let verifier = if self.trust_anyone {
             insecure_verifier()
         } else {
-            let (roots, trusted) = self.roots()?;
+            let (roots, trusted) = self.load_roots()?;
             let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
             // openssl marks self-signed certificates as CA certificates too, so a trusted certificate is also
             // accepted as the server's own.
@@ -125,7 +125,7 @@ impl ClientTls {
         let mut config = match &self.certificate {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
-                let chain = certificates(certificate)?;
+                let chain = load_certificates(certificate)?;
                 let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| {
                     Error::config(format!("cannot load the key file {}: {error}", key.display()))
                 })?;
@@ -138,14 +138,14 @@ impl ClientTls {
         Ok(config)
     }
 
-    fn roots(&self) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), Error> {
+    fn load_roots(&self) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), Error> {
         let Some(file) = &self.ca_file else {
             return Err(Error::config(
                 "an https endpoint requires a CA file to verify the server's certificate",
             ));
         };
         let mut roots = RootCertStore::empty();
-        let trusted = certificates(file)?;
+        let trusted = load_certificates(file)?;
         for certificate in &trusted {
             roots.add(certificate.clone()).map_err(|error| {
                 Error::config(format!("cannot load the CA file {}: {error}", file.display()))
@@ -155,7 +155,7 @@ impl ClientTls {
     }
 }
 
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+fn load_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let invalid = |reason: String| {
         Error::config(format!("cannot load the certificate file {}: {reason}", file.display()))
     };

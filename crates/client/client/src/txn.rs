@@ -195,12 +195,12 @@ pub struct TxnResponse {
 }
 
 impl TxnResponse {
-    fn read(reply: pb::TxnResponse) -> Result<Self, Error> {
+    fn try_from_wire(reply: pb::TxnResponse) -> Result<Self, Error> {
         let read = |op: pb::ResponseOp| match op.response {
             Some(Response::ResponseRange(reply)) => Ok(OpResponse::Get(FromWire::from_wire(reply))),
             Some(Response::ResponsePut(reply)) => Ok(OpResponse::Put(FromWire::from_wire(reply))),
             Some(Response::ResponseDeleteRange(reply)) => Ok(OpResponse::Delete(FromWire::from_wire(reply))),
-            Some(Response::ResponseTxn(reply)) => Self::read(reply).map(OpResponse::Txn),
+            Some(Response::ResponseTxn(reply)) => Self::try_from_wire(reply).map(OpResponse::Txn),
             None => {
                 Err(Error::new(ErrorKind::Other, "the server returned an empty response for an operation")
                     .with_outcome(Outcome::Unknown))
@@ -250,6 +250,6 @@ impl Client {
 
     /// Executes a transaction with the retry policy chosen by the caller.
     pub(crate) async fn txn_with_policy(&self, txn: Txn, policy: CallPolicy) -> Result<TxnResponse, Error> {
-        TxnResponse::read(unary!(self, policy, KvClient, txn, txn.request)?)
+        TxnResponse::try_from_wire(unary!(self, policy, KvClient, txn, txn.request)?)
     }
 }

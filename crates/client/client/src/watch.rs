@@ -182,7 +182,7 @@ impl Client {
         let keys = keys.into();
         let request = pb::WatchCreateRequest { key: keys.key, range_end: keys.range_end, ..options.request };
         let mut watcher = WatchTask { client: self.clone(), next_revision: request.start_revision, request };
-        let opening = watcher.open_anywhere();
+        let opening = watcher.open_on_any_member();
         let time_limit = self.pool.settings.request_timeout;
         let stream = tokio::time::timeout(time_limit, opening).await.unwrap_or_else(|_| {
             Err(Error::new(
@@ -241,14 +241,16 @@ impl WatchTask {
         mut progress: mpsc::Receiver<()>,
     ) {
         let error = loop {
-            let Err(reason) = self.follow(&mut stream, &responses, &mut progress).await else { return };
+            let Err(reason) = self.forward_responses(&mut stream, &responses, &mut progress).await else {
+                return;
+            };
             if is_final(&reason) {
                 break reason;
             }
             tracing::debug!(revision = self.next_revision, error = %reason, "moving a watch to another member");
             stream.member.mark_failed();
             let opened = tokio::select! {
-                opened = self.open_anywhere() => opened,
+                opened = self.open_on_any_member() => opened,
                 () = responses.closed() => return,
             };
             match opened {
@@ -260,7 +262,7 @@ impl WatchTask {
     }
 
     /// Forwards the responses of one member until the stream fails or the reader is dropped.
-    async fn follow(
+    async fn forward_responses(
         &mut self,
         stream: &mut WatchStream,
         responses: &ResponseSender,
@@ -279,8 +281,8 @@ impl WatchTask {
             };
             let response = response
                 .ok_or_else(|| Error::new(ErrorKind::ConnectionLost, "the member ended the watch"))?;
-            if response.canceled {
-                return Err(canceled(&response));
+            if response.cancellation_error {
+                return Err(cancellation_error(&response));
             }
             if responses.send(Ok(self.process(response)?)).await.is_err() {
                 return Ok(());
@@ -310,7 +312,7 @@ impl WatchTask {
 
     /// Opens the watch on the first member that accepts it, retrying indefinitely. Any error returned is
     /// final.
-    async fn open_anywhere(&mut self) -> Result<WatchStream, Error> {
+    async fn open_on_any_member(&mut self) -> Result<WatchStream, Error> {
         let mut backoff = Backoff::new();
         loop {
             let members = self.client.pool.current();
@@ -350,12 +352,12 @@ impl WatchTask {
             Ok(confirmed) => confirmed.map_err(Error::from_status),
             Err(_) => Err(Error::new(ErrorKind::Timeout, "the member did not confirm the watch")),
         }
-        .map_err(|error| error.at(&member.endpoint))?;
+        .map_err(|error| error.with_endpoint(&member.endpoint))?;
         let first = first.ok_or_else(|| {
             Error::new(ErrorKind::ConnectionLost, "the member closed the stream before confirming the watch")
         })?;
-        if first.canceled {
-            return Err(canceled(&first).at(&member.endpoint));
+        if first.cancellation_error {
+            return Err(cancellation_error(&first).with_endpoint(&member.endpoint));
         }
         if !first.created || !first.events.is_empty() {
             return Err(Error::new(
@@ -386,7 +388,7 @@ fn convert_event(event: mvccpb::Event) -> Result<Event, Error> {
     Ok(Event { kind, kv: KeyValue::from_wire(kv), previous: FromWire::from_wire(event.prev_kv) })
 }
 
-fn canceled(response: &pb::WatchResponse) -> Error {
+fn cancellation_error(response: &pb::WatchResponse) -> Error {
     let oldest = response.compact_revision;
     if oldest > 0 {
         let reason =

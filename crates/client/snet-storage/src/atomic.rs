@@ -214,8 +214,8 @@ pub enum Committed {
 /// A key-value storage with atomic conditional updates.
 ///
 /// Keys and values are byte strings, and keys must not be empty. All reads are linearizable. A write whose
-/// outcome is unknown fails with [`StorageError::OutcomeUnknown`], and is not retried automatically.
-/// The exception is a repeatable commit; see [`AtomicStorage::commit`].
+/// outcome is unknown fails with [`StorageError::OutcomeUnknown`], and is not retried automatically. The
+/// exception is a repeatable commit; see [`AtomicStorage::commit`].
 pub trait AtomicStorage: Send + Sync {
     /// Reads `keys` at a single revision.
     ///

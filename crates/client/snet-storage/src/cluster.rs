@@ -189,7 +189,7 @@ fn reading(revision: i64, responses: Vec<OpResponse>, keys: usize) -> Result<Rea
     Ok(Reading { revision, entries, source: 0 })
 }
 
-fn committed(commit: &Commit, reply: TxnResponse) -> Result<Committed, StorageError> {
+fn to_commit_result(commit: &Commit, reply: TxnResponse) -> Result<Committed, StorageError> {
     let revision = reply.header.map_or(0, |header| header.revision);
     if reply.succeeded {
         let deleted = reply.responses.iter().map(|response| match response {
@@ -271,7 +271,7 @@ impl AtomicStorage for Cluster {
                 true => self.client.txn_repeatable(txn).await,
                 false => self.client.txn(txn).await,
             };
-            committed(&commit, result.map_err(|error| commit_error(&commit, self.limits, error))?)
+            to_commit_result(&commit, result.map_err(|error| commit_error(&commit, self.limits, error))?)
         })
     }
 }

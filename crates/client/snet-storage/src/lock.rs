@@ -229,7 +229,7 @@ impl Locks {
         match position {
             Some(0) => Ok(None),
             // Wait for the predecessor rather than the holder, so that each release wakes only one waiter.
-            Some(ticket) => Ok(queue.into_iter().nth(ticket - 1)),
+            Some(index) => Ok(queue.into_iter().nth(index - 1)),
             None => Err(LockError::LeaseEnded { name: Bytes::copy_from_slice(name) }),
         }
     }

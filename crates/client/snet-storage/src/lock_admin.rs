@@ -66,19 +66,19 @@ async fn state(
 /// Forcibly releases a lock. Returns its former holder, or `None` if nothing was released. The holder is
 /// notified, and its fenced commits fail.
 ///
-/// If `only` is set, the lock is released only if that token holds it. Pass the token from an inspection, so
-/// that a newer holder does not lose the lock.
+/// If `expected_token` is set, the lock is released only if that token holds it. Pass the token from an
+/// inspection, so that a newer holder does not lose the lock.
 ///
 /// # Errors
-/// - `Unavailable`: the lock may or may not have been released. It is safe to retry with `only`.
+/// - `Unavailable`: the lock may or may not have been released. It is safe to retry with `expected_token`.
 pub async fn force_unlock(
     storage: &dyn LeaseStorage,
     name: &[u8],
-    only: Option<&FencingToken>,
+    expected_token: Option<&FencingToken>,
 ) -> Result<Option<Holder>, StorageError> {
     let Some(first) = queue(storage, name).await?.into_iter().next() else { return Ok(None) };
     let current = holder(storage, &first);
-    if only.is_some_and(|only| *only != current.token) {
+    if expected_token.is_some_and(|expected_token| *expected_token != current.token) {
         return Ok(None);
     }
     // If the key is already gone, it was released concurrently or deleted by an earlier attempt of this

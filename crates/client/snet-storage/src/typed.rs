@@ -96,9 +96,9 @@ impl<K, V, KC: Codec<K>, VC: Codec<V>> TypedSnapshot<'_, K, V, KC, VC> {
     /// - `NotInSnapshot`: the plan does not include this key; add it.
     /// - `Codec`: the key cannot be encoded, or the stored value cannot be decoded.
     pub fn get(&self, key: &K) -> Result<Option<V>, StorageError> {
-        let key = self.typed.key(key)?;
+        let key = self.typed.encode_key(key)?;
         let entry = self.snapshot.get(&key)?;
-        entry.map(|entry| self.typed.value(entry)).transpose()
+        entry.map(|entry| self.typed.decode_value(entry)).transpose()
     }
 }
 
@@ -129,15 +129,15 @@ impl<K, V, KC, VC> Typed<K, V, KC, VC> {
 }
 
 impl<K, V, KC: Codec<K>, VC: Codec<V>> Typed<K, V, KC, VC> {
-    fn key(&self, key: &K) -> Result<Bytes, StorageError> {
+    fn encode_key(&self, key: &K) -> Result<Bytes, StorageError> {
         self.key_codec.encode(key).map_err(codec_error(b"<unencodable key>"))
     }
 
-    fn bytes(&self, key: &[u8], value: &V) -> Result<Bytes, StorageError> {
+    fn encode_value(&self, key: &[u8], value: &V) -> Result<Bytes, StorageError> {
         self.value_codec.encode(value).map_err(codec_error(key))
     }
 
-    fn value(&self, entry: &Entry) -> Result<V, StorageError> {
+    fn decode_value(&self, entry: &Entry) -> Result<V, StorageError> {
         self.value_codec.decode(&entry.value).map_err(codec_error(&entry.key))
     }
 
@@ -147,8 +147,8 @@ impl<K, V, KC: Codec<K>, VC: Codec<V>> Typed<K, V, KC, VC> {
     /// - `Codec`: the key cannot be encoded, or the stored value cannot be decoded.
     /// - `Unavailable`: the cluster did not serve the request; it is safe to retry.
     pub async fn get(&self, key: &K) -> Result<Option<V>, StorageError> {
-        let entry = self.storage.get(&self.key(key)?).await?;
-        entry.map(|entry| self.value(&entry)).transpose()
+        let entry = self.storage.get(&self.encode_key(key)?).await?;
+        entry.map(|entry| self.decode_value(&entry)).transpose()
     }
 
     /// Returns all keys and values, in the order of the encoded keys.
@@ -161,7 +161,7 @@ impl<K, V, KC: Codec<K>, VC: Codec<V>> Typed<K, V, KC, VC> {
         let entries = self.storage.get_prefix(b"").await?;
         let read = |entry: &Entry| {
             let key = self.key_codec.decode(&entry.key).map_err(codec_error(&entry.key))?;
-            Ok((key, self.value(entry)?))
+            Ok((key, self.decode_value(entry)?))
         };
         entries.iter().map(read).collect()
     }
@@ -172,8 +172,8 @@ impl<K, V, KC: Codec<K>, VC: Codec<V>> Typed<K, V, KC, VC> {
     /// - `Codec`: the key or value cannot be encoded; nothing was changed.
     /// - Otherwise the same as for [`AtomicStorage::commit`].
     pub async fn put(&self, key: &K, value: &V) -> Result<i64, StorageError> {
-        let key = self.key(key)?;
-        self.storage.put(&key, &self.bytes(&key, value)?).await
+        let key = self.encode_key(key)?;
+        self.storage.put(&key, &self.encode_value(&key, value)?).await
     }
 
     /// Writes `key` only if it does not exist. Returns whether it was written.
@@ -182,8 +182,8 @@ impl<K, V, KC: Codec<K>, VC: Codec<V>> Typed<K, V, KC, VC> {
     /// - `Codec`: the key or value cannot be encoded; nothing was changed.
     /// - Otherwise the same as for [`AtomicStorage::commit`].
     pub async fn put_if_absent(&self, key: &K, value: &V) -> Result<bool, StorageError> {
-        let key = self.key(key)?;
-        self.storage.put_if_absent(&key, &self.bytes(&key, value)?).await
+        let key = self.encode_key(key)?;
+        self.storage.put_if_absent(&key, &self.encode_value(&key, value)?).await
     }
 
     /// Sets `key` to `next` only if its value is `previous`. Returns whether it was written.
@@ -192,8 +192,8 @@ impl<K, V, KC: Codec<K>, VC: Codec<V>> Typed<K, V, KC, VC> {
     /// - `Codec`: the key or value cannot be encoded; nothing was changed.
     /// - Otherwise the same as for [`AtomicStorage::commit`].
     pub async fn compare_and_swap(&self, key: &K, previous: &V, next: &V) -> Result<bool, StorageError> {
-        let key = self.key(key)?;
-        let (previous, next) = (self.bytes(&key, previous)?, self.bytes(&key, next)?);
+        let key = self.encode_key(key)?;
+        let (previous, next) = (self.encode_value(&key, previous)?, self.encode_value(&key, next)?);
         self.storage.compare_and_swap(&key, &previous, &next).await
     }
 
@@ -203,8 +203,8 @@ impl<K, V, KC: Codec<K>, VC: Codec<V>> Typed<K, V, KC, VC> {
     /// - `Codec`: the key or value cannot be encoded; nothing was changed.
     /// - Otherwise the same as for [`AtomicStorage::commit`].
     pub async fn compare_and_delete(&self, key: &K, previous: &V) -> Result<bool, StorageError> {
-        let key = self.key(key)?;
-        self.storage.compare_and_delete(&key, &self.bytes(&key, previous)?).await
+        let key = self.encode_key(key)?;
+        self.storage.compare_and_delete(&key, &self.encode_value(&key, previous)?).await
     }
 
     /// Deletes `key`. Returns whether it existed.
@@ -213,7 +213,7 @@ impl<K, V, KC: Codec<K>, VC: Codec<V>> Typed<K, V, KC, VC> {
     /// - `Codec`: the key or value cannot be encoded; nothing was changed.
     /// - Otherwise the same as for [`AtomicStorage::commit`].
     pub async fn delete(&self, key: &K) -> Result<bool, StorageError> {
-        self.storage.delete(&self.key(key)?).await
+        self.storage.delete(&self.encode_key(key)?).await
     }
 
     /// Runs a typed transaction; see [`crate::StorageExt::execute`].
@@ -227,25 +227,27 @@ impl<K, V, KC: Codec<K>, VC: Codec<V>> Typed<K, V, KC, VC> {
         E: Send,
         F: FnMut(&TypedSnapshot<'_, K, V, KC, VC>) -> Result<TypedDecision<K, V, E>, StorageError> + Send,
     {
-        let keys: Vec<Bytes> = plan.keys.iter().map(|key| self.key(key)).collect::<Result<_, _>>()?;
+        let keys: Vec<Bytes> = plan.keys.iter().map(|key| self.encode_key(key)).collect::<Result<_, _>>()?;
         let untyped = Plan { tokens: plan.tokens, retry: plan.retry, ..Plan::on(keys) };
         let decide = |snapshot: &Snapshot| match decide(&TypedSnapshot { snapshot, typed: self })? {
             TypedDecision::Abort(reason) => Ok(Decision::Abort(reason)),
-            TypedDecision::Commit(writes) => {
-                writes.iter().map(|write| self.write(write)).collect::<Result<_, _>>().map(Decision::Commit)
-            }
+            TypedDecision::Commit(writes) => writes
+                .iter()
+                .map(|write| self.encode_write(write))
+                .collect::<Result<_, _>>()
+                .map(Decision::Commit),
         };
         self.storage.execute(&untyped, decide).await
     }
 
-    fn write(&self, write: &TypedWrite<K, V>) -> Result<Write, StorageError> {
+    fn encode_write(&self, write: &TypedWrite<K, V>) -> Result<Write, StorageError> {
         match write {
             TypedWrite::Put(key, value) => {
-                let key = self.key(key)?;
-                let value = self.bytes(&key, value)?;
+                let key = self.encode_key(key)?;
+                let value = self.encode_value(&key, value)?;
                 Ok(Write::put(key, value))
             }
-            TypedWrite::Delete(key) => Ok(Write::delete(self.key(key)?)),
+            TypedWrite::Delete(key) => Ok(Write::delete(self.encode_key(key)?)),
         }
     }
 }

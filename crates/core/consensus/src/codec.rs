@@ -142,21 +142,21 @@ impl MessageDecoder<'_> {
         self.bytes.len() - self.remaining()
     }
 
-    fn truncated(&self) -> DecodeError {
+    fn truncation_error(&self) -> DecodeError {
         DecodeError::Truncated { offset: self.bytes.len() }
     }
 
     fn byte(&mut self) -> Result<u8, DecodeError> {
-        self.fields.u8().ok_or_else(|| self.truncated())
+        self.fields.u8().ok_or_else(|| self.truncation_error())
     }
 
     fn take(&mut self, len: usize) -> Result<Bytes, DecodeError> {
-        let taken = self.fields.take(len).ok_or_else(|| self.truncated())?;
+        let taken = self.fields.take(len).ok_or_else(|| self.truncation_error())?;
         Ok(self.bytes.slice_ref(taken))
     }
 
-    fn fixed(&mut self) -> Result<u64, DecodeError> {
-        self.fields.u64().ok_or_else(|| self.truncated())
+    fn fixed_u64(&mut self) -> Result<u64, DecodeError> {
+        self.fields.u64().ok_or_else(|| self.truncation_error())
     }
 
     /// Reads a varint, which must be in its shortest form and at most [`NUMBER_MAX`].
@@ -169,7 +169,7 @@ impl MessageDecoder<'_> {
         match decoded {
             Ok(number) if number <= NUMBER_MAX && !is_padded => Ok(number),
             Ok(_) | Err(VarintError::Overflow) => Err(DecodeError::Number { offset: start }),
-            Err(VarintError::Truncated) => Err(self.truncated()),
+            Err(VarintError::Truncated) => Err(self.truncation_error()),
         }
     }
 
@@ -197,7 +197,8 @@ pub(crate) fn decode(bytes: &Bytes) -> Result<(MessageKind, eraftpb::Message), D
     }
     let kind = reader.byte()?;
     let (message_kind, raft_type) = MessageKind::from_code(kind).ok_or(DecodeError::Kind { kind })?;
-    let mut message = eraftpb::Message { from: reader.fixed()?, to: reader.fixed()?, ..Default::default() };
+    let mut message =
+        eraftpb::Message { from: reader.fixed_u64()?, to: reader.fixed_u64()?, ..Default::default() };
     message.set_msg_type(raft_type);
     message.term = reader.varint()?;
     if message.from == 0 || message.to == 0 || message.from == message.to {
@@ -295,7 +296,7 @@ fn decode_append(message: &mut eraftpb::Message, reader: &mut MessageDecoder<'_>
     let count = reader.varint()?;
     let capacity = usize::try_from(count).unwrap_or(usize::MAX);
     if capacity > reader.remaining() / ENTRY_BYTES_MIN {
-        return Err(reader.truncated());
+        return Err(reader.truncation_error());
     }
     require(message.index + count <= NUMBER_MAX, "the last entry's index is out of range")?;
     let mut entries = Vec::with_capacity(capacity);
@@ -333,7 +334,7 @@ fn decode_snapshot(
             return Err(MembershipError::TooMany.into());
         }
         for _ in 0..count {
-            list.push(quorate_ids::MemberId(reader.fixed()?));
+            list.push(quorate_ids::MemberId(reader.fixed_u64()?));
         }
     }
     let [voters, learners] = lists;

@@ -19,7 +19,7 @@ use raft::{RawNode, SnapshotStatus, StateRole, Storage};
 
 use crate::config::{Config, ConfigError};
 use crate::election::ElectionTimeouts;
-use crate::entry::{Entry, HardState, member};
+use crate::entry::{Entry, HardState, optional_member_id};
 use crate::log::MemoryLog;
 use crate::membership::{Membership, MembershipChange, MembershipError, SnapshotPoint};
 use crate::message::{Message, MessageKind};
@@ -92,7 +92,7 @@ pub struct Consensus {
     pub(crate) outstanding: OutstandingReadies,
     pub(crate) undecided_membership: VecDeque<LogIndex>,
     pub(crate) reported_role: Option<RoleChange>,
-    pub(crate) observed: ObservationBuffer,
+    pub(crate) observations: ObservationBuffer,
     pub(crate) ticks: u64,
     /// The highest commit index that any peer has reported. It may be past the end of the local log.
     pub(crate) known_commit: LogIndex,
@@ -100,6 +100,7 @@ pub struct Consensus {
     pub(crate) has_unsent_proposals: bool,
     last_ack: Option<AppendAck>,
     timeouts: ElectionTimeouts,
+    /// The role, term and leader ID for which the current election timeout was drawn.
     timeout_drawn_for: (StateRole, u64, u64),
     election_timeout_ticks: usize,
 }
@@ -143,7 +144,7 @@ impl Consensus {
             outstanding: OutstandingReadies::new((node.raft.term, node.raft.vote)),
             undecided_membership: VecDeque::new(),
             reported_role: None,
-            observed: ObservationBuffer::default(),
+            observations: ObservationBuffer::default(),
             ticks: 0,
             known_commit: LogIndex::ZERO,
             has_unsent_proposals: false,
@@ -286,7 +287,7 @@ impl Consensus {
     pub fn transfer_leadership(&mut self, to: MemberId) -> Result<(), TransferError> {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
-            return Err(TransferError::NotLeader { leader: member(raft.leader_id) });
+            return Err(TransferError::NotLeader { leader: optional_member_id(raft.leader_id) });
         }
         if to == self.config.id {
             return Err(TransferError::AlreadyLeader { to });
@@ -302,7 +303,7 @@ impl Consensus {
     /// Starts an election immediately if this member is eligible, and returns whether it did.
     pub fn campaign(&mut self) -> bool {
         let raft = &self.node.raft;
-        if raft.state == StateRole::Leader || !self.may_campaign() || self.lacks_committed() {
+        if raft.state == StateRole::Leader || !self.may_campaign() || self.lacks_committed_entries() {
             return false;
         }
         let before = self.capture_state(None);
@@ -316,8 +317,9 @@ impl Consensus {
     /// leader and can reach a majority.
     ///
     /// The remaining time is randomized between two ticks and two ticks plus half an election timeout, so
-    /// that members that start together do not campaign together. A sole voter campaigns immediately. A
-    /// member that `is_first` among those it can reach campaigns on the next tick.
+    /// that members that start together do not campaign together. A sole voter campaigns immediately. The
+    /// caller sets `is_first` on the member that it ranks first among the reachable ones; that member
+    /// campaigns on the next tick.
     pub fn shorten_election_timeout(&mut self, is_first: bool) {
         const TICKS_LEFT_MIN: usize = 2;
         let membership = self.membership();
@@ -337,7 +339,7 @@ impl Consensus {
 
     /// Makes a leader send heartbeats immediately, so that a reconnected follower need not wait for the next
     /// interval.
-    pub fn ping(&mut self) {
+    pub fn send_heartbeats(&mut self) {
         self.node.ping();
     }
 
@@ -347,20 +349,23 @@ impl Consensus {
         self.finish_input();
     }
 
-    /// Reports whether the snapshot sent to `id` was installed (`ok`) or failed. The leader sends that
-    /// follower nothing until then, so this must be called for every snapshot message that was sent.
-    pub fn report_snapshot(&mut self, id: MemberId, ok: bool) {
-        self.node.report_snapshot(id.0, if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure });
+    /// Reports whether the snapshot sent to `id` was installed or failed. The leader sends that follower
+    /// nothing until then, so this must be called for every snapshot message that was sent.
+    pub fn report_snapshot(&mut self, id: MemberId, is_installed: bool) {
+        self.node.report_snapshot(
+            id.0,
+            if is_installed { SnapshotStatus::Finish } else { SnapshotStatus::Failure },
+        );
         self.finish_input();
     }
 
     /// Reports that all readies up to `number` are durable. Call it before sending that ready's
     /// `persisted_messages`. Resulting commits and messages appear in the next [`Consensus::ready`].
-    pub fn persisted(&mut self, number: u64) {
-        let snapshot = self.outstanding.persisted(number);
+    pub fn report_persisted(&mut self, number: u64) {
+        let snapshot = self.outstanding.mark_persisted(number);
         self.node.on_persist_ready(number);
         if let Some(index) = snapshot {
-            self.apply_to(index);
+            self.advance_applied_index(index);
         }
         if planted!(CommitWithoutQuorum) {
             self.commit_without_quorum();
@@ -370,19 +375,17 @@ impl Consensus {
 
     /// Reports that the caller has applied all entries up to `index`. Membership entries in that range must
     /// already have been passed to [`Self::apply_membership`].
-    pub fn applied(&mut self, index: LogIndex) {
+    pub fn report_applied(&mut self, index: LogIndex) {
         assert!(
-            self.undecided_membership
-                .front()
-                .is_none_or(|undecided_membership| *undecided_membership > index),
+            self.undecided_membership.front().is_none_or(|undecided| *undecided > index),
             "index {index} was applied before membership entry {:?} was accepted or rejected",
             self.undecided_membership.front()
         );
-        self.apply_to(index);
+        self.advance_applied_index(index);
         self.finish_input();
     }
 
-    fn apply_to(&mut self, index: LogIndex) {
+    fn advance_applied_index(&mut self, index: LogIndex) {
         let raft_log = &self.node.raft.raft_log;
         let readable = raft_log.committed.min(raft_log.persisted);
         assert!(
@@ -470,7 +473,7 @@ impl Consensus {
     #[must_use]
     pub fn leadership(&self) -> (Role, Option<MemberId>, Term) {
         let raft = &self.node.raft;
-        (Role::from_raft(raft.state), member(raft.leader_id), Term(raft.term))
+        (Role::from_raft(raft.state), optional_member_id(raft.leader_id), Term(raft.term))
     }
 
     /// Returns the index of the last entry, including entries that no ready has returned yet.
@@ -526,8 +529,8 @@ impl Consensus {
             id: self.config.id,
             role: Role::from_raft(raft.state),
             term: Term(raft.term),
-            vote: member(raft.vote),
-            leader: member(raft.leader_id),
+            vote: optional_member_id(raft.vote),
+            leader: optional_member_id(raft.leader_id),
             commit: LogIndex(raft.raft_log.committed),
             applied: LogIndex(raft.raft_log.applied),
             persisted: LogIndex(raft.raft_log.persisted),
@@ -590,6 +593,7 @@ impl Consensus {
         }
     }
 
+    /// Implements the planted bug `CommitWithoutQuorum`. A normal build never calls it.
     fn commit_without_quorum(&mut self) {
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Leader {

@@ -118,11 +118,11 @@ impl HardState {
     }
 
     pub(crate) fn from_raft(state: &eraftpb::HardState) -> Self {
-        Self { term: Term(state.term), vote: member(state.vote), commit: LogIndex(state.commit) }
+        Self { term: Term(state.term), vote: optional_member_id(state.vote), commit: LogIndex(state.commit) }
     }
 }
 
 /// Converts a `raft` member ID, in which 0 means none.
-pub(crate) fn member(id: u64) -> Option<MemberId> {
+pub(crate) fn optional_member_id(id: u64) -> Option<MemberId> {
     (id != 0).then_some(MemberId(id))
 }

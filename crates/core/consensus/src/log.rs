@@ -22,9 +22,11 @@ pub(crate) fn entry_bytes(entry: &eraftpb::Entry) -> usize {
     ENTRY_OVERHEAD_BYTES + payload(entry).len()
 }
 
+/// The log entries since the last compaction, and the snapshot on offer to followers.
 pub(crate) struct MemoryLog {
     initial_hard_state: HardState,
     initial_membership: Membership,
+    /// The index and term of the last compacted entry.
     compacted: (u64, u64),
     entries: VecDeque<eraftpb::Entry>,
     bytes: usize,

@@ -225,7 +225,7 @@ impl MembershipEntry {
         if data[0] != Self::VERSION {
             return Err(MembershipDecodeError::UnknownVersion { version: data[0] });
         }
-        let id = MemberId(u64::from_le_bytes(data[2..10].try_into().expect("8 bytes")));
+        let id = MemberId(u64::from_le_bytes(data[2..10].try_into().expect("the slice has 8 bytes")));
         if id == MemberId::ZERO {
             return Err(MembershipDecodeError::ZeroId);
         }

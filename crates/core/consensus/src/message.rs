@@ -183,6 +183,7 @@ impl Message {
         (self.raft.index, self.raft.log_term) = (0, 0);
     }
 
+    /// Replaces the sender and the term of the message.
     pub(crate) fn readdress(&mut self, from: u64, term: u64) {
         self.raft.from = from;
         self.raft.term = term;

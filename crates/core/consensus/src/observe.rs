@@ -11,7 +11,7 @@ use quorate_ids::{LogIndex, MemberId, Term};
 use raft::{GetEntriesContext, ProgressState, StateRole, Storage};
 
 use crate::consensus::Consensus;
-use crate::entry::{Entry, member};
+use crate::entry::{Entry, optional_member_id};
 use crate::message::{Message, MessageKind};
 
 /// The maximum number of buffered observations.
@@ -64,16 +64,16 @@ pub(crate) struct StateBeforeCall {
     state: StateRole,
     term: u64,
     leader: u64,
-    granted: usize,
+    votes_granted: usize,
     /// The voter whose response the call processes, and whether it grants the vote.
     vote: Option<(MemberId, bool)>,
     /// The follower whose response the call processes, with its replication state and next index.
     follower: Option<(MemberId, ProgressState, u64)>,
     append_mismatch: Option<Observation>,
     /// Whether the call processes a heartbeat.
-    heartbeat: bool,
+    is_heartbeat: bool,
     /// Whether the call processes entries or a snapshot from a leader.
-    entries: bool,
+    carries_entries: bool,
 }
 
 impl Consensus {
@@ -85,8 +85,8 @@ impl Consensus {
 
     /// Returns the observations since the last call, in order.
     pub fn take_observations(&mut self) -> Vec<Observation> {
-        let mut pending = std::mem::take(&mut self.observed.pending);
-        let lost = std::mem::take(&mut self.observed.lost);
+        let mut pending = std::mem::take(&mut self.observations.pending);
+        let lost = std::mem::take(&mut self.observations.lost);
         if lost > 0 {
             pending.push(Observation::Lost { count: lost });
         }
@@ -94,10 +94,10 @@ impl Consensus {
     }
 
     fn record_observation(&mut self, observation: Observation) {
-        if self.observed.pending.len() < OBSERVATIONS_MAX {
-            self.observed.pending.push(observation);
+        if self.observations.pending.len() < OBSERVATIONS_MAX {
+            self.observations.pending.push(observation);
         } else {
-            self.observed.lost += 1;
+            self.observations.lost += 1;
         }
     }
 
@@ -133,12 +133,12 @@ impl Consensus {
             state: raft.state,
             term: raft.term,
             leader: raft.leader_id,
-            granted,
+            votes_granted: granted,
             vote,
             follower,
             append_mismatch,
-            heartbeat: kind == Some(MessageKind::Heartbeat),
-            entries: matches!(kind, Some(MessageKind::Append | MessageKind::Snapshot)),
+            is_heartbeat: kind == Some(MessageKind::Heartbeat),
+            carries_entries: matches!(kind, Some(MessageKind::Append | MessageKind::Snapshot)),
         })
     }
 
@@ -171,11 +171,11 @@ impl Consensus {
         if timed_out && state != StateRole::Follower {
             let again = before.state != StateRole::Follower;
             self.record_observation(Observation::ElectionTimeout {
-                last_leader: member(before.leader),
+                last_leader: optional_member_id(before.leader),
                 again,
             });
         }
-        let mut tally = before.granted;
+        let mut tally = before.votes_granted;
         if term.0 > before.term && matches!(state, StateRole::Candidate | StateRole::Leader) {
             self.record_observation(Observation::Candidate { term });
             let needed = self.membership().voters.len() / 2 + 1;
@@ -185,11 +185,12 @@ impl Consensus {
         }
         if let Some((from, is_granted)) = before.vote {
             // A winner has already counted its votes and reset the tally.
-            let counted = state == StateRole::Leader || self.node.raft.prs().tally_votes().0 > before.granted;
+            let counted =
+                state == StateRole::Leader || self.node.raft.prs().tally_votes().0 > before.votes_granted;
             if !is_granted {
                 self.record_observation(Observation::VoteRejected { from, term });
             } else if counted {
-                tally = before.granted + 1;
+                tally = before.votes_granted + 1;
                 self.record_observation(Observation::VoteGranted { from, term, tally });
             }
         }
@@ -204,15 +205,15 @@ impl Consensus {
                 // On a joining member, defer this event so that the reason why the leader must send older
                 // entries is reported first.
                 let log = &self.node.raft.raft_log;
-                self.observed.follower_event_deferred =
-                    before.heartbeat && leader != 0 && log.last_index() < log.first_index();
-                if !self.observed.follower_event_deferred {
-                    self.record_observation(Observation::Follower { leader: member(leader) });
+                self.observations.follower_event_deferred =
+                    before.is_heartbeat && leader != 0 && log.last_index() < log.first_index();
+                if !self.observations.follower_event_deferred {
+                    self.record_observation(Observation::Follower { leader: optional_member_id(leader) });
                 }
             }
-            StateRole::Follower if self.observed.follower_event_deferred && before.entries => {
-                self.observed.follower_event_deferred = false;
-                self.record_observation(Observation::Follower { leader: member(leader) });
+            StateRole::Follower if self.observations.follower_event_deferred && before.carries_entries => {
+                self.observations.follower_event_deferred = false;
+                self.record_observation(Observation::Follower { leader: optional_member_id(leader) });
             }
             _ => {}
         }
@@ -230,8 +231,8 @@ impl Consensus {
         }
     }
 
-    /// Entries from `from` on, as far as they are still in memory: at most `entries_max`, of about
-    /// `bytes_max` bytes.
+    /// Returns the entries starting at index `from` that are still in memory, limited to `entries_max`
+    /// entries and about `bytes_max` bytes.
     #[must_use]
     pub fn entries_from(&self, from: LogIndex, entries_max: usize, bytes_max: usize) -> Vec<Entry> {
         let log = self.node.store();

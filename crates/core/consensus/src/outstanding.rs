@@ -42,7 +42,7 @@ impl OutstandingReadies {
 
     /// Records that all readies up to `number` are durable. Returns the index of the last snapshot among
     /// them, if any.
-    pub(crate) fn persisted(&mut self, number: u64) -> Option<LogIndex> {
+    pub(crate) fn mark_persisted(&mut self, number: u64) -> Option<LogIndex> {
         assert!(
             number <= self.last_number,
             "ready {number} was never returned (the last one was {})",

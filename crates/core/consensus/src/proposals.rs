@@ -9,7 +9,7 @@ use raft::eraftpb;
 
 use crate::ENTRY_BYTES_MAX;
 use crate::consensus::Consensus;
-use crate::entry::{EntryKind, member, raft_entry};
+use crate::entry::{EntryKind, optional_member_id, raft_entry};
 use crate::log::ENTRY_OVERHEAD_BYTES;
 use crate::membership::{Membership, MembershipChange, MembershipEntry, MembershipError};
 
@@ -136,7 +136,7 @@ impl Consensus {
     fn check_may_propose(&self) -> Result<(), ProposeError> {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
-            return Err(ProposeError::NotLeader { leader: member(raft.leader_id) });
+            return Err(ProposeError::NotLeader { leader: optional_member_id(raft.leader_id) });
         }
         match raft.lead_transferee {
             Some(to) => Err(ProposeError::Transferring { to: MemberId(to) }),

@@ -23,11 +23,11 @@ pub struct RoleChange {
 ///
 /// Several readies may be outstanding. They must be persisted in order of their numbers, each as a unit:
 /// first `snapshot`, which replaces the log, then `entries`, then `hard_state`. The caller must then call
-/// [`Consensus::persisted`] with the number, even if the ready writes nothing. `committed` may be applied
-/// immediately.
+/// [`Consensus::report_persisted`] with the number, even if the ready writes nothing. `committed` may be
+/// applied immediately.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Ready {
-    /// An increasing number that identifies this ready to [`Consensus::persisted`].
+    /// An increasing number that identifies this ready to [`Consensus::report_persisted`].
     pub number: u64,
     /// Messages that may be sent immediately, without waiting for the disk.
     pub messages: Vec<Message>,
@@ -121,7 +121,7 @@ impl Consensus {
             must_sync,
             committed,
             reads,
-            role_change: self.role_change(),
+            role_change: self.take_role_change(),
             snapshot,
             snapshot_requests,
         })
@@ -156,7 +156,7 @@ impl Consensus {
         self.node.raft.raft_log.term(index).ok().filter(|term| *term > 0)
     }
 
-    fn role_change(&mut self) -> Option<RoleChange> {
+    fn take_role_change(&mut self) -> Option<RoleChange> {
         let (role, leader, term) = self.leadership();
         let current = RoleChange { role, leader, term };
         (self.reported_role.replace(current) != Some(current)).then_some(current)

@@ -58,7 +58,7 @@ pub struct ConsensusStatus {
     pub vote: Option<MemberId>,
     pub leader: Option<MemberId>,
     pub commit: LogIndex,
-    /// The index last passed to [`crate::Consensus::applied`], or that of an installed snapshot.
+    /// The index last passed to [`crate::Consensus::report_applied`], or that of an installed snapshot.
     pub applied: LogIndex,
     /// The index of the last durable entry.
     pub persisted: LogIndex,

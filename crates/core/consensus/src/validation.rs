@@ -112,13 +112,13 @@ impl Consensus {
                 // The `raft` crate asserts that a winner's log is durable. A genuine response satisfies that,
                 // because the request is sent only once the log is durable.
                 let may_win = match raft.state {
-                    StateRole::Candidate => self.is_durable() && !self.lacks_committed(),
-                    StateRole::PreCandidate => self.may_campaign() && !self.lacks_committed(),
+                    StateRole::Candidate => self.is_durable() && !self.lacks_committed_entries(),
+                    StateRole::PreCandidate => self.may_campaign() && !self.lacks_committed_entries(),
                     StateRole::Follower | StateRole::Leader => true,
                 };
                 if m.reject || may_win { Ok(()) } else { Err(StepError::CannotCampaign) }
             }
-            MessageKind::TimeoutNow if self.may_campaign() && !self.lacks_committed() => Ok(()),
+            MessageKind::TimeoutNow if self.may_campaign() && !self.lacks_committed_entries() => Ok(()),
             MessageKind::TimeoutNow => Err(StepError::CannotCampaign),
             MessageKind::ReadIndex => {
                 if raft.state != StateRole::Leader {
@@ -192,7 +192,7 @@ impl Consensus {
 
     /// Returns whether the local log ends before the known commit index. Such a member may still campaign,
     /// which makes it notice that there is no leader, but must not win.
-    pub(crate) fn lacks_committed(&self) -> bool {
+    pub(crate) fn lacks_committed_entries(&self) -> bool {
         self.node.raft.raft_log.last_index() < self.known_commit.0
     }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use crate::{Disk, File, FileInfo, OpenMode};
 
+/// The bytes of one file, shared by all its open handles.
 #[derive(Default)]
 struct FileContents(RwLock<Vec<u8>>);
 
@@ -37,13 +38,16 @@ impl MemoryDisk {
     }
 
     fn used_bytes(&self) -> u64 {
-        let files = self.files.read().expect("memory disk lock");
-        files.values().map(|contents| contents.0.read().expect("memory file lock").len() as u64).sum()
+        let files = self.files.read().expect("the file table lock is not poisoned");
+        files
+            .values()
+            .map(|contents| contents.0.read().expect("the file lock is not poisoned").len() as u64)
+            .sum()
     }
 
     /// Extends `contents` to at least `len` bytes.
     fn grow(&self, contents: &FileContents, len: usize) -> io::Result<()> {
-        let current_len = || contents.0.read().expect("memory file lock").len();
+        let current_len = || contents.0.read().expect("the file lock is not poisoned").len();
         if len <= current_len() {
             return Ok(());
         }
@@ -55,7 +59,7 @@ impl MemoryDisk {
         {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let mut bytes = contents.0.write().expect("memory file lock");
+        let mut bytes = contents.0.write().expect("the file lock is not poisoned");
         if bytes.len() < len {
             bytes.resize(len, 0);
         }
@@ -69,7 +73,7 @@ fn not_found(path: &str) -> io::Error {
 
 impl Disk for MemoryDisk {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let mut files = self.files.write().expect("memory disk lock");
+        let mut files = self.files.write().expect("the file table lock is not poisoned");
         if let Some(existing) = files.get(path) {
             if mode.create_new {
                 return Err(io::Error::new(
@@ -88,7 +92,7 @@ impl Disk for MemoryDisk {
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<FileInfo>> {
-        let files = self.files.read().expect("memory disk lock");
+        let files = self.files.read().expect("the file table lock is not poisoned");
         let is_direct_child = |path: &str| -> bool {
             let rest = if dir.is_empty() {
                 Some(path)
@@ -102,20 +106,20 @@ impl Disk for MemoryDisk {
             .filter(|(path, _)| is_direct_child(path))
             .map(|(path, contents)| FileInfo {
                 path: path.clone(),
-                len: contents.0.read().expect("memory file lock").len() as u64,
+                len: contents.0.read().expect("the file lock is not poisoned").len() as u64,
             })
             .collect())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut files = self.files.write().expect("memory disk lock");
+        let mut files = self.files.write().expect("the file table lock is not poisoned");
         let contents = files.remove(from).ok_or_else(|| not_found(from))?;
         files.insert(to.to_owned(), contents);
         Ok(())
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        let removed = self.files.write().expect("memory disk lock").remove(path);
+        let removed = self.files.write().expect("the file table lock is not poisoned").remove(path);
         removed.map(|_| ()).ok_or_else(|| not_found(path))
     }
 
@@ -136,7 +140,7 @@ struct MemoryFile {
 
 impl File for MemoryFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        let bytes = self.contents.0.read().expect("memory file lock");
+        let bytes = self.contents.0.read().expect("the file lock is not poisoned");
         let start = usize::try_from(offset).map_err(|_| io::ErrorKind::UnexpectedEof)?;
         let end = start.checked_add(buf.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         let source = bytes.get(start..end).ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -152,7 +156,7 @@ impl File for MemoryFile {
         let start = usize::try_from(offset).map_err(|_| io::ErrorKind::InvalidInput)?;
         let end = start + data.len();
         self.disk.grow(&self.contents, end)?;
-        let mut bytes = self.contents.0.write().expect("memory file lock");
+        let mut bytes = self.contents.0.write().expect("the file lock is not poisoned");
         bytes[start..end].copy_from_slice(data);
         Ok(())
     }
@@ -162,7 +166,7 @@ impl File for MemoryFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.contents.0.read().expect("memory file lock").len() as u64)
+        Ok(self.contents.0.read().expect("the file lock is not poisoned").len() as u64)
     }
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
@@ -172,7 +176,7 @@ impl File for MemoryFile {
 
     fn truncate(&self, len: u64) -> io::Result<()> {
         let len = usize::try_from(len).map_err(|_| io::ErrorKind::InvalidInput)?;
-        self.contents.0.write().expect("memory file lock").resize(len, 0);
+        self.contents.0.write().expect("the file lock is not poisoned").resize(len, 0);
         Ok(())
     }
 

@@ -80,7 +80,9 @@ impl MemberHandle {
         let _guard = AdmissionGuard::begin(&self.shared);
         loop {
             let input = match action {
-                AdmissionAction::Confirm => AdmissionInput::Confirmed(self.read_index().await.map(|_| ())),
+                AdmissionAction::ReadBarrier => {
+                    AdmissionInput::ReadBarrierPassed(self.read_index().await.map(|_| ()))
+                }
                 AdmissionAction::Change(request) => {
                     AdmissionInput::Changed(self.change_membership(request).await.map(|_| ()))
                 }

@@ -16,6 +16,7 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 const CAUSES_MAX: usize = 64;
 
+/// When a cause was last logged, and how many of its lines have been suppressed since.
 #[derive(Debug)]
 struct CauseState {
     logged_at: Instant,

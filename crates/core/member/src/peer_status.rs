@@ -41,8 +41,8 @@ impl MemberHandle {
     /// does not support the request.
     pub async fn peer_status_report(&self, peer: &Member) -> Option<PeerStatus> {
         let generate = || PeerToken(quorate_tls::random());
-        let pass = locked(&self.shared.peer_tokens).issued_for(peer.id, generate);
-        let request = JoinRequest::Status { by: self.identity().member, token: pass };
+        let token = locked(&self.shared.peer_tokens).issued_for(peer.id, generate);
+        let request = JoinRequest::Status { requester: self.identity().member, token };
         for url in &peer.peer_urls {
             let response = send_request(url, self.shared.connector.as_deref(), &request);
             if let Ok(Ok(JoinResponse::Status(report))) = tokio::time::timeout(PEER_TIMEOUT, response).await {

@@ -25,6 +25,7 @@ pub(crate) type Waiters<T> = HashMap<u64, RequestWaiter<T>>;
 /// A selector for one of the maps in [`PendingRequests`].
 pub(crate) type WaiterSelector<T> = fn(&mut PendingRequests) -> &mut Waiters<T>;
 
+/// The waiters of all requests that have been sent to the log loop and have no result yet.
 #[derive(Default)]
 pub(crate) struct PendingRequests {
     pub proposals: Waiters<AppliedResult>,
@@ -34,6 +35,7 @@ pub(crate) struct PendingRequests {
     pub statistics: Waiters<ReplicationStatistics>,
 }
 
+/// The channel on which one request receives its result.
 pub(crate) struct RequestWaiter<T> {
     sender: oneshot::Sender<RequestResult<T>>,
     /// The runtime that the waiter runs on, if that is one of the member's threads.

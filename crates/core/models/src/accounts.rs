@@ -20,7 +20,9 @@ use quorate_codec::{ByteReader, put_varints};
 use quorate_store::Tables;
 
 use crate::AuthRevision;
-use crate::auth_records::{self, count_after_insert, record_key, remove_with_prefix, rows_with_prefix, text};
+use crate::auth_records::{
+    self, count_after_insert, decode_text, record_key, remove_with_prefix, rows_with_prefix,
+};
 use crate::keys::tables::USERS;
 use crate::mutants::planted;
 
@@ -184,14 +186,14 @@ pub fn role_names(tables: &Tables) -> Vec<String> {
 pub fn user(tables: &Tables, name: &str) -> Option<User> {
     let entry = auth_records::record(tables, USERS, USER, name)?;
     let (kind, password) = entry.row.split_first().expect("a USERS row starts with a flags byte");
-    let password = (*kind == HAS_PASSWORD).then(|| text(password));
+    let password = (*kind == HAS_PASSWORD).then(|| decode_text(password));
     let roles = auth_records::suffixes_with_prefix(tables, USERS, &record_key(USER_ROLE, name));
     let details = auth_records::record(tables, USERS, USER_DETAILS, name);
     let (is_disabled, full_name) = match details.as_ref().and_then(|details| details.row.split_first()) {
-        Some((flags, full_name)) => (*flags != 0, text(full_name)),
+        Some((flags, full_name)) => (*flags != 0, decode_text(full_name)),
         None => (false, String::new()),
     };
-    let roles = roles.iter().map(|role| text(role)).collect();
+    let roles = roles.iter().map(|role| decode_text(role)).collect();
     Some(User { name: name.to_owned(), password, roles, full_name, is_disabled })
 }
 
@@ -221,7 +223,7 @@ fn permission_key(role: &str, permission: &Permission) -> Vec<u8> {
 
 /// Applies a change and returns the new state. Returns `None` and changes nothing if the change would exceed
 /// the record limit.
-pub(crate) fn change(tables: &mut Tables, change: &UsersChange) -> Option<UsersState> {
+pub(crate) fn apply_users_change(tables: &mut Tables, change: &UsersChange) -> Option<UsersState> {
     let mut state = users_state(tables);
     match change {
         UsersChange::PutUser(user) => {

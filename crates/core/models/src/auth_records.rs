@@ -77,14 +77,14 @@ pub(crate) fn remove_with_prefix(tables: &mut Tables, table: TableId, prefix: &[
     }
 }
 
-pub(crate) fn text(bytes: &[u8]) -> String {
+pub(crate) fn decode_text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("stored names and patterns are valid UTF-8")
 }
 
 /// Returns the names of all records of one kind, sorted.
 pub(crate) fn names(tables: &Tables, table: TableId, kind: u8) -> Vec<String> {
     let mut names: Vec<String> =
-        suffixes_with_prefix(tables, table, &[kind]).iter().map(|rest| text(&rest[2..])).collect();
+        suffixes_with_prefix(tables, table, &[kind]).iter().map(|rest| decode_text(&rest[2..])).collect();
     names.sort();
     names
 }

@@ -41,9 +41,9 @@ pub(crate) fn put_optional<T: ?Sized>(
     }
 }
 
-pub(crate) fn put_authority(out: &mut Vec<u8>, authority: &Authorization) {
-    put_varint(out, authority.revision.0);
-    put_optional(out, authority.user.as_deref(), put_text);
+pub(crate) fn put_authorization(out: &mut Vec<u8>, authorization: &Authorization) {
+    put_varint(out, authorization.revision.0);
+    put_optional(out, authorization.user.as_deref(), put_text);
 }
 
 /// The reason why a field cannot be decoded. Each model converts it to its own error type.
@@ -166,7 +166,7 @@ impl<'a, E: From<FieldError>> CommandReader<'a, E> {
         if self.flags(1, what)? == 0 { Ok(None) } else { read(self).map(Some) }
     }
 
-    pub fn authority(&mut self) -> Result<Authorization, E> {
+    pub fn authorization(&mut self) -> Result<Authorization, E> {
         let revision = AuthRevision(self.varint("an auth revision")?);
         let user = self.optional("a user", |input| input.text(AUTH_NAME_BYTES_MAX, "a user"))?;
         Ok(Authorization { revision, user })
@@ -181,6 +181,6 @@ pub(crate) fn inner_command_kind(command: &Bytes, wrapper_kind: u8) -> Option<(u
         return None;
     }
     input.byte("its version").ok()?;
-    input.authority().ok()?;
+    input.authorization().ok()?;
     Some((input.byte("a kind").ok()?, input.byte("a version").ok()?))
 }

@@ -22,7 +22,7 @@ pub struct ExpiryClock {
 impl ExpiryClock {
     /// Records that an entry of the current term was applied. `time` is the greatest entry timestamp so far.
     pub fn on_entry_applied(&mut self, time: ClusterTime, now: Monotonic) {
-        if self.anchor.is_none() || self.time(now).is_some_and(|estimate| time > estimate) {
+        if self.anchor.is_none() || self.estimated_time(now).is_some_and(|estimate| time > estimate) {
             self.anchor = Some((time, now));
         }
     }
@@ -36,7 +36,7 @@ impl ExpiryClock {
     }
 
     /// Returns the estimated cluster time, if there is an estimate.
-    fn time(&self, now: Monotonic) -> Option<ClusterTime> {
+    fn estimated_time(&self, now: Monotonic) -> Option<ClusterTime> {
         self.anchor.map(|(time, observed_at)| ClusterTime(time.0.saturating_add(now.since(observed_at))))
     }
 
@@ -56,7 +56,7 @@ impl ExpiryClock {
 
     /// Returns whether `deadline` has expired by `now`. If so, the caller must propose the expiry and call
     /// [`Self::on_expiry_applied`] once it is applied.
-    pub fn is_due(&mut self, deadline: ClusterTime, now: Monotonic) -> bool {
+    pub fn start_expiry_if_due(&mut self, deadline: ClusterTime, now: Monotonic) -> bool {
         let is_due = self.due_at(deadline).is_some_and(|due| due <= now);
         self.expiry_in_flight |= is_due;
         is_due
@@ -73,16 +73,19 @@ mod tests {
         assert_eq!(clock.due_at(ClusterTime(1)), None);
         clock.on_entry_applied(ClusterTime(1_000), Monotonic(50));
         assert_eq!(clock.due_at(ClusterTime(1_300)), Some(Monotonic(350)));
-        assert!(!clock.is_due(ClusterTime(1_300), Monotonic(349)));
-        assert!(clock.is_due(ClusterTime(1_300), Monotonic(350)));
-        assert!(!clock.is_due(ClusterTime(1_300), Monotonic(900)), "an expiry is already in flight");
+        assert!(!clock.start_expiry_if_due(ClusterTime(1_300), Monotonic(349)));
+        assert!(clock.start_expiry_if_due(ClusterTime(1_300), Monotonic(350)));
+        assert!(
+            !clock.start_expiry_if_due(ClusterTime(1_300), Monotonic(900)),
+            "an expiry is already in flight"
+        );
     }
 
     #[test]
     fn premature_expiry_is_proposed_again_at_the_deadline() {
         let mut clock = ExpiryClock::default();
         clock.on_entry_applied(ClusterTime(1_000), Monotonic(0));
-        assert!(clock.is_due(ClusterTime(1_010), Monotonic(10)));
+        assert!(clock.start_expiry_if_due(ClusterTime(1_010), Monotonic(10)));
         clock.on_expiry_applied(ClusterTime(1_008), Monotonic(12));
         assert_eq!(clock.due_at(ClusterTime(1_010)), Some(Monotonic(14)));
     }

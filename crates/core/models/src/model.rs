@@ -126,8 +126,8 @@ pub trait Model: Sized {
         unreachable!("no command of this model requires authorization")
     }
 
-    /// Applies a command, or one slice of it. The caller must have called [`Tables::begin`] once for the
-    /// command.
+    /// Applies a command, or one slice of it. The caller must have called [`Tables::begin_command`] once for
+    /// the command.
     fn apply(
         &mut self,
         tables: &mut Tables,

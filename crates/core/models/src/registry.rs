@@ -174,7 +174,7 @@ macro_rules! models {
             }
 
             /// Applies a command, or one slice of it, unless it fails the auth revision check. The caller
-            /// must have called [`Tables::begin`] once for the command.
+            /// must have called [`Tables::begin_command`] once for the command.
             pub fn apply(
                 &mut self,
                 tables: &mut Tables,

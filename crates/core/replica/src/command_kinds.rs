@@ -144,17 +144,18 @@ mod tests {
         const fn row(kind: u8, since: FeatureVersion) -> CommandKind {
             CommandKind { model: ModelId::TREE, first: kind, last: kind, version: 1, since }
         }
-        const CARRIED_IS_NEW: &[&[CommandKind]] = &[&[row(20, FeatureVersion(1)), row(6, FeatureVersion(2))]];
+        const WRAPPED_IS_NEW: &[&[CommandKind]] = &[&[row(20, FeatureVersion(1)), row(6, FeatureVersion(2))]];
         let delete = tree::Command::Delete {
             path: tree::Path::clean(b"/a").expect("the path is valid"),
             dir: false,
             recursive: false,
         };
         let authority = tree::Authorization { revision: tree::AuthRevision(300), user: Some("u".to_owned()) };
-        let carried = tree::encode(&tree::Command::Authorized { authority, command: Box::new(delete) });
+        let wrapped =
+            tree::encode(&tree::Command::Authorized { authorization: authority, command: Box::new(delete) });
         let needs = |local_version| {
-            CommandKinds { model_kinds: CARRIED_IS_NEW, local_version }
-                .required_version(ModelId::TREE, &carried)
+            CommandKinds { model_kinds: WRAPPED_IS_NEW, local_version }
+                .required_version(ModelId::TREE, &wrapped)
         };
         assert_eq!((needs(FeatureVersion(2)), needs(FeatureVersion(1))), (Some(FeatureVersion(2)), None));
     }

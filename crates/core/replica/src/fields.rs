@@ -91,10 +91,10 @@ impl<'a, E: Copy> FieldDecoder<'a, E> {
 
     /// Returns the bytes that have not been read yet.
     pub fn rest(&self) -> Bytes {
-        self.share(self.fields.rest())
+        self.to_bytes(self.fields.rest())
     }
 
-    fn share(&self, field: &[u8]) -> Bytes {
+    fn to_bytes(&self, field: &[u8]) -> Bytes {
         self.shared.map_or_else(|| Bytes::copy_from_slice(field), |input| input.slice_ref(field))
     }
 
@@ -123,7 +123,7 @@ impl<'a, E: Copy> FieldDecoder<'a, E> {
     }
 
     pub fn bytes(&mut self) -> Result<Bytes, E> {
-        self.fields.bytes().map(|field| self.share(field)).ok_or(self.error)
+        self.fields.bytes().map(|field| self.to_bytes(field)).ok_or(self.error)
     }
 
     pub fn string(&mut self) -> Result<String, E> {

@@ -31,7 +31,7 @@ pub const CHUNK_BYTES_MAX: usize = 256 * 1024;
 /// wait behind bulk data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Priority {
-    /// Votes, heartbeats, acknowledgements and read rounds.
+    /// Votes, heartbeats, acknowledgements and read index (ReadIndex) messages.
     Control,
     /// Appends and forwarded requests.
     Entries,
@@ -71,7 +71,9 @@ impl Hello {
 /// A request that a follower forwards to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardedRequest {
+    /// Identifies the run of the forwarding process, which changes with every restart.
     pub start: u64,
+    /// The request's sequence number within that run.
     pub seq: u64,
     pub body: ForwardedBody,
 }
@@ -160,7 +162,8 @@ pub enum Frame {
     Raft(Bytes),
     /// Forwarded requests, which only the leader of `term` may propose.
     Forward { term: Term, requests: Vec<ForwardedRequest> },
-    /// The requests `seqs` of the process start `start` were not proposed in `term`.
+    /// The requests `seqs` were not proposed in `term`. `start` identifies the run of the process that
+    /// forwarded them.
     ForwardRejected { start: u64, term: Term, seqs: Vec<u64>, reason: ForwardRejection },
     /// Requests the manifest of an offered snapshot.
     SnapshotOpen { point: SnapshotId },
@@ -174,15 +177,16 @@ pub enum Frame {
     Chunk { point: SnapshotId, file: String, offset: u64, bytes: Bytes },
     /// The receiver has completed or abandoned a transfer.
     SnapshotStatus { point: SnapshotId, installed: bool },
-    /// Requests a record by table, key and stamp, to repair a corrupt one.
+    /// Requests a record by table, key, log index and ordinal, to repair a corrupt one.
     RecordRequest { request: u64, table: u8, key: Bytes, index: LogIndex, ordinal: u32 },
     /// The requested record, or `None` if the sender has no readable copy.
     Record { request: u64, record: Option<Bytes> },
     /// The hash of the tables at an applied index, used to detect divergence.
     Hashes { index: LogIndex, hash: u64 },
-    /// Queries for the leader, each with its process start and sequence number.
+    /// Queries for the leader, each as `(start, seq, query)`; see [`ForwardedRequest`].
     Queries { queries: Vec<(u64, u64, Query)> },
-    /// The results of the queries from process start `start`, by sequence number.
+    /// The results of queries, by sequence number. `start` identifies the run of the process that sent the
+    /// queries.
     QueryResults { start: u64, results: Vec<(u64, QueryResult)> },
     /// The member list, sent to a joining member that has no cluster yet.
     Members { cluster: ClusterId, list: Bytes },
@@ -196,7 +200,7 @@ pub enum Frame {
     /// The sender's feature version. See [`crate::command_kinds`].
     FeatureVersion(FeatureVersion),
     /// A token that the dialing side sends after its handshake. See [`crate::peering::PeerTokens`].
-    Pass(PeerToken),
+    Token(PeerToken),
     /// Reports the sender's free disk space to the leader.
     DiskSpace(DiskSpace),
     /// The leader of `term` can commit without the receiver, whose disk is full, so the receiver need not

@@ -381,13 +381,13 @@ mod tests {
     fn joining_member_is_learner_until_promoted_and_joins_once() {
         let mut list = MemberList::from_initial_members([member(1, "http://a")]);
         assert_eq!(list.apply(&join(5, "n2", 7)), Ok(()));
-        let joining_member = list.find_by_name("n2").expect("admitted");
+        let joining_member = list.find_by_name("n2").expect("the joining member was admitted");
         assert!(joining_member.is_learner && joining_member.auto_promote && joining_member.is_joining);
         assert_eq!(MemberList::decode(&list.encode()), Ok(list.clone()));
         assert_eq!(list.apply(&join(6, "n2", 7)), Err(MembershipRejection::AlreadyJoined));
         assert_eq!(list.apply(&join(6, "n2", 8)), Err(MembershipRejection::NameExists));
         assert_eq!(list.apply(&MembershipRequest::Promote { id: MemberId(5) }), Ok(()));
-        let voter = list.get(MemberId(5)).expect("there");
+        let voter = list.get(MemberId(5)).expect("the promoted member is in the list");
         assert!(!voter.is_learner && !voter.auto_promote && !voter.is_joining);
         assert_eq!(voter.incarnation, Incarnation(7));
     }
@@ -408,7 +408,7 @@ mod tests {
     #[test]
     fn lists_and_requests_round_trip() {
         let mut list = MemberList::from_initial_members([member(1, "http://a"), member(2, "http://b")]);
-        list.apply(&MembershipRequest::Remove { id: MemberId(2) }).expect("known");
+        list.apply(&MembershipRequest::Remove { id: MemberId(2) }).expect("member 2 can be removed");
         assert_eq!(MemberList::decode(&list.encode()), Ok(list.clone()));
         let requests = [
             add(5, "http://e", true),

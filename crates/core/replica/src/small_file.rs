@@ -66,12 +66,12 @@ mod tests {
     #[test]
     fn read_removes_temporary_file_left_by_crash() {
         let disk = MemoryDisk::new();
-        replace(&disk, "levels", b"whole").expect("written");
+        replace(&disk, "levels", b"whole").expect("the file can be replaced");
         let part = disk
             .open("levels.new", OpenMode { create: true, ..OpenMode::default() })
             .expect("the file is created");
-        part.write_at(b"pa", 0).expect("written");
-        assert_eq!(read(&disk, "levels").expect("read"), Some(b"whole".to_vec()));
+        part.write_at(b"pa", 0).expect("the temporary file can be written");
+        assert_eq!(read(&disk, "levels").expect("the file can be read"), Some(b"whole".to_vec()));
         let files: Vec<String> =
             disk.list("").expect("the directory can be listed").into_iter().map(|file| file.path).collect();
         assert_eq!(files, ["levels"]);

@@ -13,6 +13,7 @@ pub struct ReplicationStatistics {
     pub with_heartbeats: AppendStatistics,
 }
 
+/// The appends that a member has sent and received.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AppendStatistics {
     pub sent: MessageFlow,
@@ -35,6 +36,7 @@ pub struct MessageRate {
     pub bytes_per_second: f64,
 }
 
+/// The outcomes and latency of the appends that a leader sent to one follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct FollowerStatistics {
     /// The number of appends that were acknowledged.

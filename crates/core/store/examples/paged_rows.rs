@@ -113,7 +113,7 @@ fn put(store: &Store, index: u64, key: &[u8], row: &[u8]) {
         let missing_leaf = {
             let mut tables = store.write();
             if !std::mem::replace(&mut began, true) {
-                tables.begin(LogIndex(index));
+                tables.begin_command(LogIndex(index));
             }
             match tables.get_row(EVENTS, key) {
                 Ok(_) => return tables.put(EVENTS, key, row, None),

@@ -55,7 +55,7 @@ fn main() {
         let key = format!("key/{:012x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16);
         {
             let mut tables = store.write();
-            tables.begin(LogIndex(n + 1));
+            tables.begin_command(LogIndex(n + 1));
             let owners = RecordOwners { first: (KEYS, key.as_bytes()), second: None };
             let at = tables.append(owners, &[&[n as u8; 256]]);
             tables.put(KEYS, key.as_bytes(), &(n as u32).to_le_bytes(), Some(at));
@@ -67,9 +67,9 @@ fn main() {
     checkpoint(&store, keys);
     println!("filled in {:?}, CPU time {:?}", started.elapsed(), cpu_time());
     let merging = Instant::now();
-    let before = store.runs();
+    let before = store.run_count();
     while store.merge_step(100_000, &mut Unpaced).expect("the merge step succeeds") != MergeStep::Idle {}
-    println!("merged {before} runs to {} in {:?}", store.runs(), merging.elapsed());
+    println!("merged {before} runs to {} in {:?}", store.run_count(), merging.elapsed());
     let index = store.read().index_bytes(KEYS) as u64;
     println!("index: {} bytes per key", index / keys.max(1));
     drop(store);

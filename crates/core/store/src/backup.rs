@@ -73,7 +73,7 @@ impl Backup {
         }
         let (version, len) = (u32::from_le_bytes(version), u32::from_le_bytes(len));
         if magic == *BACKUP_MAGIC && version != VERSION {
-            let file = "read the backup".to_owned();
+            let file = "the backup".to_owned();
             return Err(UnsupportedFormat { file, found: version, supported: VERSION }.into());
         }
         if magic != *BACKUP_MAGIC || len > MANIFEST_BYTES_MAX {

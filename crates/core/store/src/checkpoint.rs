@@ -14,7 +14,7 @@ use crate::corrupt_files::IndexRebuild;
 use crate::manifest::{Manifest, SegmentInfo, TableInfo};
 use crate::memtable::{Extent, Memtable};
 use crate::merge::RunMerge;
-use crate::paced::{reserve, write_chunk};
+use crate::paced::{preallocate_up_to, write_chunk};
 use crate::paged::PreparedFold;
 use crate::rewrite::SegmentRewrite;
 use crate::run::{RunInfo, RunWriter};
@@ -68,7 +68,7 @@ pub(crate) struct BackgroundWriter {
     pub(crate) generation: u64,
     pub(crate) next_run_number: u64,
     /// Whether a write has failed. The durable state is then unknown, so nothing more is written.
-    pub(crate) failed: bool,
+    pub(crate) has_failed: bool,
     pub(crate) merging: Option<RunMerge>,
     /// The files that the durable manifest no longer lists, each with the pin epoch at which it became
     /// obsolete.
@@ -98,11 +98,11 @@ impl BackgroundWriter {
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        if self.failed {
+        if self.has_failed {
             return Err(StoreError::Stopped);
         }
         let result = work(self);
-        self.failed = matches!(result, Err(StoreError::Io { .. }));
+        self.has_failed = matches!(result, Err(StoreError::Io { .. }));
         result
     }
 }
@@ -114,7 +114,7 @@ impl Store {
     pub fn checkpoint(
         &self,
         frozen: &PendingCheckpoint,
-        pace: &mut dyn WritePacer,
+        pacer: &mut dyn WritePacer,
     ) -> Result<DurableCheckpoint, StoreError> {
         let mut writer = self.background_writer();
         let frozen = &frozen.0;
@@ -124,9 +124,9 @@ impl Store {
         if !self.read().frozen.as_ref().is_some_and(|pending| Arc::ptr_eq(pending, frozen)) {
             return Err(StoreError::NotPending);
         }
-        writer.run_guarded(|writer| match self.write_checkpoint(frozen, writer, pace) {
+        writer.run_guarded(|writer| match self.write_checkpoint(frozen, writer, pacer) {
             Err(StoreError::NoSpace { .. }) if self.release_preallocated_space(frozen) => {
-                self.write_checkpoint(frozen, writer, pace)
+                self.write_checkpoint(frozen, writer, pacer)
             }
             written => written,
         })
@@ -167,11 +167,11 @@ impl Store {
         &self,
         frozen: &FrozenMemtable,
         writer: &mut BackgroundWriter,
-        pace: &mut dyn WritePacer,
+        pacer: &mut dyn WritePacer,
     ) -> Result<DurableCheckpoint, StoreError> {
         let mut next = self.durable_manifest().as_ref().clone();
-        let mut written_bytes = self.write_bodies(frozen, &mut next, pace)?;
-        let run = self.write_changes(frozen, writer.next_run_number, pace)?;
+        let mut written_bytes = self.write_bodies(frozen, &mut next, pacer)?;
+        let run = self.write_changes(frozen, writer.next_run_number, pacer)?;
         next.next_run_number = writer.next_run_number + u64::from(run.is_some());
         written_bytes += run.map_or(0, |run| run.len);
         let obsolete_runs = drop_superseded_runs(frozen, &mut next);
@@ -203,7 +203,7 @@ impl Store {
         );
         drop(released);
         let meta = next.meta.clone();
-        self.publish(next, obsolete_files, writer);
+        self.publish_manifest(next, obsolete_files, writer);
         self.delete_obsolete_files(writer)?;
         Ok(DurableCheckpoint { meta, written_bytes })
     }
@@ -212,13 +212,13 @@ impl Store {
         &self,
         frozen: &FrozenMemtable,
         next: &mut Manifest,
-        pace: &mut dyn WritePacer,
+        pacer: &mut dyn WritePacer,
     ) -> Result<u64, StoreError> {
         let mut written = 0;
         for extent in &frozen.memtable.extents {
             let file = self.segment_of(extent);
             let header = self.read().segment_factory.header(extent.segment);
-            let info = write_extent(extent, &file, &header, next.segments.get(&extent.segment), pace)?;
+            let info = write_extent(extent, &file, &header, next.segments.get(&extent.segment), pacer)?;
             written += u64::from(extent.padded_end() - extent.start);
             next.segments.insert(extent.segment, info);
         }
@@ -229,7 +229,7 @@ impl Store {
         &self,
         frozen: &FrozenMemtable,
         number: u64,
-        pace: &mut dyn WritePacer,
+        pacer: &mut dyn WritePacer,
     ) -> Result<Option<RunInfo>, StoreError> {
         if frozen.memtable.changes.is_empty() {
             return Ok(None);
@@ -237,14 +237,14 @@ impl Store {
         let path = run_path(frozen.generation, number);
         let mut run = RunWriter::create(self.disk(), &path, number)?;
         for change in frozen.memtable.changes.sorted() {
-            run.push(change, pace)?;
+            run.push(change, pacer)?;
         }
-        run.finish(pace).map(Some)
+        run.finish(pacer).map(Some)
     }
 
     /// Makes a committed manifest visible to exports, and marks the files that it no longer lists as
     /// obsolete.
-    pub(crate) fn publish(
+    pub(crate) fn publish_manifest(
         &self,
         next: Manifest,
         obsolete_files: Vec<ObsoleteFile>,
@@ -354,11 +354,11 @@ fn write_extent(
     file: &SegmentFile,
     header: &[u8],
     durable: Option<&SegmentInfo>,
-    pace: &mut dyn WritePacer,
+    pacer: &mut dyn WritePacer,
 ) -> Result<SegmentInfo, StoreError> {
     let writer = file.writer()?;
     let end = extent.padded_end();
-    reserve(writer.as_ref(), &file.path, end.into())?;
+    preallocate_up_to(writer.as_ref(), &file.path, end.into())?;
     let (mut crc, records) = match durable {
         Some(info) => {
             assert_eq!(info.len, extent.start, "an extent must start at the end of its segment");
@@ -371,14 +371,14 @@ fn write_extent(
             );
             let mut block = AlignedBuf::zeroed(SEGMENT_BLOCK_BYTES as usize);
             block[..header.len()].copy_from_slice(header);
-            write_chunk(writer.as_ref(), &file.path, &block, 0, pace)?;
+            write_chunk(writer.as_ref(), &file.path, &block, 0, pacer)?;
             (crc32c::crc32c(&block), 0)
         }
     };
     for chunk in &extent.chunks {
         assert!((extent.start..end).contains(&chunk.start), "a checkpoint must not overwrite durable data");
         assert!(chunk.blocks().len() <= CHUNK_BYTES);
-        write_chunk(writer.as_ref(), &file.path, chunk.blocks(), chunk.start.into(), pace)?;
+        write_chunk(writer.as_ref(), &file.path, chunk.blocks(), chunk.start.into(), pacer)?;
         crc = crc32c::crc32c_append(crc, chunk.blocks());
     }
     let records = records + extent.records;

@@ -81,7 +81,8 @@ impl Default for StoreConfig {
     }
 }
 
-/// Is notified of each chunk written to disk, so that the caller can throttle background writes.
+/// A callback that is notified of each chunk written to disk, so that the caller can throttle background
+/// writes.
 pub trait WritePacer {
     /// Reports that `bytes` were written and synced. `direct` is false if the file system rejected
     /// `O_DIRECT`.

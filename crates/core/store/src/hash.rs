@@ -12,27 +12,28 @@ fn fold(value: u64, by: u64) -> u64 {
     (product as u64) ^ (product >> 64) as u64
 }
 
+/// The 128-bit state of the row hash.
 struct Mixer {
     low: u64,
     high: u64,
 }
 
 impl Mixer {
-    fn word(&mut self, word: u64) {
+    fn mix_word(&mut self, word: u64) {
         // The additions ensure that the state changes even if the word or the state is zero.
         self.low = fold(self.low ^ word, LOW).wrapping_add(HIGH).rotate_left(23) ^ word;
         self.high =
             fold(self.high.wrapping_add(word.rotate_left(32)), HIGH).wrapping_add(LOW).rotate_left(29);
     }
 
-    fn bytes(&mut self, bytes: &[u8]) {
+    fn mix_bytes(&mut self, bytes: &[u8]) {
         let mut words = bytes.chunks_exact(8);
         for word in &mut words {
-            self.word(u64::from_le_bytes(word.try_into().expect("the chunk has eight bytes")));
+            self.mix_word(u64::from_le_bytes(word.try_into().expect("the chunk has eight bytes")));
         }
         let rest = words.remainder();
         if !rest.is_empty() {
-            self.word(match bytes.last_chunk() {
+            self.mix_word(match bytes.last_chunk() {
                 Some(last) => u64::from_le_bytes(*last) >> (64 - 8 * rest.len()),
                 None => rest.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)),
             });
@@ -53,9 +54,9 @@ fn avalanche(mut x: u64) -> u64 {
 /// produce the same input.
 pub(crate) fn row_hash(key: &[u8], row: &[u8]) -> u128 {
     let mut mixer = Mixer { low: LOW, high: HIGH };
-    mixer.word((key.len() as u64) << 32 | row.len() as u64);
-    mixer.bytes(key);
-    mixer.bytes(row);
+    mixer.mix_word((key.len() as u64) << 32 | row.len() as u64);
+    mixer.mix_bytes(key);
+    mixer.mix_bytes(row);
     let low = avalanche(mixer.low ^ mixer.high.rotate_left(17));
     let high = avalanche(mixer.high.wrapping_add(low));
     u128::from(high) << 64 | u128::from(low)

@@ -14,7 +14,7 @@ use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term, UnsupportedF
 
 use crate::config::{METADATA_BYTES_MAX, SEGMENT_BLOCK_BYTES};
 use crate::fields::put_bytes;
-use crate::paged::DIRECTORY;
+use crate::paged::LEAF_DIRECTORY_BIT;
 use crate::run::RunInfo;
 use crate::{CheckpointMeta, MemberIdentity, OpenError, StoreError, TableId, generation_dir};
 
@@ -204,7 +204,10 @@ impl Manifest {
         self.meta.metadata.len() <= METADATA_BYTES_MAX
             && run_numbers.len() == self.runs.len()
             && self.runs.iter().all(|run| run.number < self.next_run_number)
-            && self.paged.iter().all(|table| table.0 & DIRECTORY == 0 && self.tables.contains_key(table))
+            && self
+                .paged
+                .iter()
+                .all(|table| table.0 & LEAF_DIRECTORY_BIT == 0 && self.tables.contains_key(table))
             && self
                 .segments
                 .iter()

@@ -205,7 +205,7 @@ impl Memtable {
         bodies + self.changes.bytes
     }
 
-    /// Bytes of memory that it takes.
+    /// Returns the memory that the memtable uses, in bytes.
     pub(crate) fn memory_bytes(&self) -> u64 {
         let chunks = self.extents.iter().flat_map(|extent| &extent.chunks);
         let changes: usize = self.changes.chunks.iter().map(Vec::capacity).sum();

@@ -50,7 +50,7 @@ fn choose_runs(runs: &[RunInfo], config: &StoreConfig) -> Option<usize> {
 impl Store {
     /// Merges about `entries_max` entries, starting a new merge if one is due. Blocks on disk I/O.
     /// Checkpoints may run between steps.
-    pub fn merge_step(&self, entries_max: u64, pace: &mut dyn WritePacer) -> Result<MergeStep, StoreError> {
+    pub fn merge_step(&self, entries_max: u64, pacer: &mut dyn WritePacer) -> Result<MergeStep, StoreError> {
         self.background_writer().run_guarded(|background| {
             if background.reindexing.is_some() || self.read().will_drop_old_runs() {
                 // All current runs are about to be dropped.
@@ -61,12 +61,12 @@ impl Store {
             }
             let Some(mut merging) = background.merging.take() else { return Ok(MergeStep::Idle) };
             let path = merging.path.clone();
-            let result = match merging.step(entries_max, pace) {
+            let result = match merging.step(entries_max, pacer) {
                 Ok(false) => {
                     background.merging = Some(merging);
                     Ok(MergeStep::More)
                 }
-                Ok(true) => self.finish_merge(merging, background, pace).map(|()| MergeStep::Done),
+                Ok(true) => self.finish_merge(merging, background, pacer).map(|()| MergeStep::Done),
                 Err(error) => Err(error),
             };
             if let Err(StoreError::NoSpace { .. } | StoreError::Corrupt { .. }) = result {
@@ -114,7 +114,7 @@ impl Store {
         &self,
         merging: RunMerge,
         background: &mut BackgroundWriter,
-        pace: &mut dyn WritePacer,
+        pacer: &mut dyn WritePacer,
     ) -> Result<(), StoreError> {
         let mut next = self.durable_manifest().as_ref().clone();
         let start = next
@@ -124,25 +124,25 @@ impl Store {
             .expect("only merges remove runs");
         let range = start..start + merging.inputs.len();
         assert!(next.runs[range.clone()].iter().map(|run| run.number).eq(merging.inputs.iter().copied()));
-        let merged = merging.writer.finish(pace)?;
+        let merged = merging.writer.finish(pacer)?;
         next.runs.splice(range, [merged]);
         next.counter += 1;
         next.next_run_number = background.next_run_number;
         next.commit(self.disk())?;
-        self.publish(next, merging.inputs.into_iter().map(ObsoleteFile::Run).collect(), background);
+        self.publish_manifest(next, merging.inputs.into_iter().map(ObsoleteFile::Run).collect(), background);
         self.delete_obsolete_files(background)
     }
 
     /// Returns the number of runs in excess of [`StoreConfig::runs_max`].
     #[must_use]
     pub fn excess_runs(&self) -> usize {
-        let runs = self.runs();
+        let runs = self.run_count();
         runs.saturating_sub(self.read().config.runs_max)
     }
 
     /// Returns the number of runs in the durable manifest.
     #[must_use]
-    pub fn runs(&self) -> usize {
+    pub fn run_count(&self) -> usize {
         self.durable_manifest().runs.len()
     }
 }
@@ -157,14 +157,14 @@ impl Tables {
 
 impl RunMerge {
     /// Merges up to `entries_max` entries. Returns true once all inputs are exhausted.
-    fn step(&mut self, entries_max: u64, pace: &mut dyn WritePacer) -> Result<bool, StoreError> {
+    fn step(&mut self, entries_max: u64, pacer: &mut dyn WritePacer) -> Result<bool, StoreError> {
         for _ in 0..entries_max.max(1) {
             if !self.merge.advance()? {
                 return Ok(true);
             }
             let change = self.merge.current();
             if change.2.is_some() || !self.includes_oldest {
-                self.writer.push(change, pace)?;
+                self.writer.push(change, pacer)?;
             }
         }
         Ok(false)

@@ -14,7 +14,7 @@ use crate::checkpoint::{BackgroundWriter, remove_if_exists};
 use crate::config::{run_name, segment_name};
 use crate::corrupt_files::CorruptFiles;
 use crate::manifest::{COPY_NAME, LoadedManifest, MANIFEST_NAME, Manifest};
-use crate::paged::DIRECTORY;
+use crate::paged::LEAF_DIRECTORY_BIT;
 use crate::rows::{TableRows, TableRowsBuilder};
 use crate::run::MergedRuns;
 use crate::segment::{Segment, SegmentFactory};
@@ -47,8 +47,8 @@ impl Store {
         remove_unlisted_files(disk.as_ref(), &manifest)?;
         manifest.commit(disk.as_ref())?;
         disk.sync_dir("").map_err(|e| StoreError::io(".", e))?;
-        let source = SegmentFactory::new(disk.clone(), identity, generation);
-        let mut tables = Tables::new(config, source, 0);
+        let segment_factory = SegmentFactory::new(disk.clone(), identity, generation);
+        let mut tables = Tables::new(config, segment_factory, 0);
         open_paged(&manifest, &mut tables)?;
         Ok(Self::from_parts(disk, tables, manifest))
     }
@@ -152,8 +152,8 @@ fn load(
     };
     check_identity(&manifest, identity)?;
     check_segments(disk.as_ref(), &manifest)?;
-    let source = SegmentFactory::new(disk.clone(), identity, generation);
-    let mut tables = Tables::new(config, source, base);
+    let segment_factory = SegmentFactory::new(disk.clone(), identity, generation);
+    let mut tables = Tables::new(config, segment_factory, base);
     load_rows(disk.as_ref(), &manifest, &mut tables)?;
     open_paged(&manifest, &mut tables)?;
     for (&number, info) in &manifest.segments {
@@ -245,7 +245,7 @@ fn load_rows(disk: &dyn Disk, manifest: &Manifest, tables: &mut Tables) -> Resul
 fn open_paged(manifest: &Manifest, tables: &mut Tables) -> Result<(), OpenError> {
     let configured = tables.config.paged.clone();
     assert!(
-        configured.iter().all(|table| table.0 & DIRECTORY == 0),
+        configured.iter().all(|table| table.0 & LEAF_DIRECTORY_BIT == 0),
         "the ID of a paged table must be below 0x80"
     );
     let new = configured.into_iter().filter(|table| !manifest.tables.contains_key(table));

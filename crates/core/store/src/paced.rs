@@ -14,7 +14,7 @@ pub(crate) fn write_chunk(
     path: &str,
     blocks: &[u8],
     offset: u64,
-    pace: &mut dyn WritePacer,
+    pacer: &mut dyn WritePacer,
 ) -> Result<(), StoreError> {
     assert!(
         blocks.len().is_multiple_of(DIRECT_ALIGN_BYTES) && offset.is_multiple_of(DIRECT_ALIGN_BYTES as u64)
@@ -23,13 +23,13 @@ pub(crate) fn write_chunk(
     if !crate::mutants::planted!(SkipSync) {
         file.sync_data().map_err(|e| StoreError::io(path, e))?;
     }
-    pace.on_write(blocks.len(), file.is_direct());
+    pacer.on_write(blocks.len(), file.is_direct());
     Ok(())
 }
 
 /// Preallocates the file up to at least `end`, rounded up to the preallocation increment if there is enough
 /// space.
-pub(crate) fn reserve(file: &dyn File, path: &str, end: u64) -> Result<(), StoreError> {
+pub(crate) fn preallocate_up_to(file: &dyn File, path: &str, end: u64) -> Result<(), StoreError> {
     let target_len = end.next_multiple_of(PREALLOCATE_BYTES);
     let len = file.len().map_err(|e| StoreError::io(path, e))?;
     if len >= end {
@@ -63,7 +63,7 @@ impl PacedFile {
         Ok(Self { file, path: path.to_owned(), buf, filled: 0, flushed: 0, crc: 0 })
     }
 
-    pub(crate) fn push(&mut self, mut bytes: &[u8], pace: &mut dyn WritePacer) -> Result<(), StoreError> {
+    pub(crate) fn push(&mut self, mut bytes: &[u8], pacer: &mut dyn WritePacer) -> Result<(), StoreError> {
         self.crc = crc32c::crc32c_append(self.crc, bytes);
         while !bytes.is_empty() {
             let (head, tail) = bytes.split_at(bytes.len().min(CHUNK_BYTES - self.filled));
@@ -71,17 +71,17 @@ impl PacedFile {
             self.filled += head.len();
             bytes = tail;
             if self.filled == CHUNK_BYTES {
-                self.flush(pace)?;
+                self.flush(pacer)?;
             }
         }
         Ok(())
     }
 
-    fn flush(&mut self, pace: &mut dyn WritePacer) -> Result<(), StoreError> {
+    fn flush(&mut self, pacer: &mut dyn WritePacer) -> Result<(), StoreError> {
         let blocks = self.filled.next_multiple_of(DIRECT_ALIGN_BYTES);
         self.buf[self.filled..blocks].fill(0);
-        reserve(self.file.as_ref(), &self.path, self.flushed + blocks as u64)?;
-        write_chunk(self.file.as_ref(), &self.path, &self.buf[..blocks], self.flushed, pace)?;
+        preallocate_up_to(self.file.as_ref(), &self.path, self.flushed + blocks as u64)?;
+        write_chunk(self.file.as_ref(), &self.path, &self.buf[..blocks], self.flushed, pacer)?;
         self.flushed += self.filled as u64;
         self.filled = 0;
         Ok(())
@@ -89,9 +89,9 @@ impl PacedFile {
 
     /// Writes the remaining data, and returns the length and checksum of everything pushed. The file may be
     /// longer than that; the excess is padding.
-    pub(crate) fn finish(mut self, pace: &mut dyn WritePacer) -> Result<(u64, u32), StoreError> {
+    pub(crate) fn finish(mut self, pacer: &mut dyn WritePacer) -> Result<(u64, u32), StoreError> {
         if self.filled > 0 {
-            self.flush(pace)?;
+            self.flush(pacer)?;
         }
         // Free the excess preallocated space. The truncation is synced only so that a crash does not lose
         // that space again.

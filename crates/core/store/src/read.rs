@@ -62,14 +62,14 @@ impl VerifiedRecord {
 type ReadAt<'a> = &'a dyn Fn(&mut [u8], u64) -> io::Result<bool>;
 
 impl DiskRecord {
-    fn corrupt(&self, reason: &'static str) -> BodyError {
+    fn corruption_error(&self, reason: &'static str) -> BodyError {
         BodyError::Corrupt { segment: self.external_segment, offset: self.at.offset, reason }
     }
 
     fn map_io_error(&self, error: io::Error) -> BodyError {
         match error.kind() {
-            io::ErrorKind::UnexpectedEof => self.corrupt("the segment is truncated"),
-            io::ErrorKind::NotFound => self.corrupt("the segment file is missing"),
+            io::ErrorKind::UnexpectedEof => self.corruption_error("the segment is truncated"),
+            io::ErrorKind::NotFound => self.corruption_error("the segment file is missing"),
             _ => BodyError::Io {
                 segment: self.external_segment,
                 offset: self.at.offset,
@@ -91,7 +91,7 @@ impl DiskRecord {
         self.read_with(&|buf, offset| file.try_read_at(buf, offset))
     }
 
-    fn read_around(&self) {
+    fn prefetch_neighbors(&self) {
         let start = self.at.offset - self.at.offset % READ_AROUND_BYTES;
         // Prefetch only durable data, because a checkpoint may be writing beyond it.
         if let Ok(file) = self.file.reader() {
@@ -103,16 +103,16 @@ impl DiskRecord {
         let available = self.end.saturating_sub(self.at.offset) as usize;
         let min_len = RECORD_HEADER_BYTES + self.at.len as usize;
         if available < min_len {
-            return Err(self.corrupt("the record would extend past the end of the segment"));
+            return Err(self.corruption_error("the record would extend past the end of the segment"));
         }
         let mut bytes = vec![0; available.min(min_len + KEY_BYTES_GUESS)];
         if !read(&mut bytes, self.at.offset.into()).map_err(|e| self.map_io_error(e))? {
             return Ok(None);
         }
-        let header_corrupt = || self.corrupt("the record's header does not match its checksum");
+        let header_corrupt = || self.corruption_error("the record's header does not match its checksum");
         let RecordLengths { head, body } = lengths(&bytes).ok_or_else(header_corrupt)?;
         if body != self.at.len as usize {
-            return Err(self.corrupt("the record's length differs from the length in the index"));
+            return Err(self.corruption_error("the record's length differs from the length in the index"));
         }
         let read_len = bytes.len();
         if head + body > available {
@@ -128,7 +128,7 @@ impl DiskRecord {
         let salt = self.file.salt;
         let decoded = decode_head(&bytes[..head], salt, self.at.offset).ok_or_else(header_corrupt)?;
         if !decoded.matches_body(&bytes[head..]) {
-            return Err(self.corrupt("the record's body does not match its checksum"));
+            return Err(self.corruption_error("the record's body does not match its checksum"));
         }
         Ok(Some(VerifiedRecord { bytes: Bytes::from(bytes), head_len: head, salt, offset: self.at.offset }))
     }
@@ -173,8 +173,8 @@ impl Store {
     /// [`Self::read`].
     ///
     /// If `at` is a leaf that [`Tables::get_row`] or another query of a paged table reported as missing
-    /// ([`crate::Cold`]), the leaf stays in memory until the next command begins, so that the query can be
-    /// retried.
+    /// ([`crate::MissingLeaf`]), the leaf stays in memory until the next command begins, so that the query
+    /// can be retried.
     pub fn load(&self, at: BodyLocation) -> Result<Bytes, BodyError> {
         let source = {
             let tables = self.read();
@@ -227,7 +227,7 @@ impl Store {
             BodySource::OnDisk(record) => {
                 let read = record.try_read()?;
                 if read.is_none() && segments <= READ_AROUND_SEGMENTS_MAX {
-                    record.read_around();
+                    record.prefetch_neighbors();
                 }
                 Ok(read.map(|record| record.body()))
             }

@@ -76,7 +76,7 @@ impl Store {
         let record = match source {
             BodySource::OnDisk(record) => record,
             BodySource::Lost => {
-                let owner = self.read().leaves().lost_body_owner(at);
+                let owner = self.read().leaf_cache().lost_body_owner(at);
                 let owner = owner.filter(|(table, key)| is_owner((*table, key), at));
                 return Some(UnreadableRecord { owners: owner.into_iter().collect(), stamp: None });
             }
@@ -182,7 +182,12 @@ impl Store {
 
     /// Verifies the bodies of up to `keys_max` keys of `table`, starting at `from`, as one step of a scrub.
     /// Blocks on disk I/O.
-    pub fn verify(&self, table: TableId, from: &[u8], keys_max: usize) -> Result<VerifyResult, BodyError> {
+    pub fn verify_bodies(
+        &self,
+        table: TableId,
+        from: &[u8],
+        keys_max: usize,
+    ) -> Result<VerifyResult, BodyError> {
         let _pin = self.pin();
         let mut rows = self.rows(table, (from, None), false, keys_max.saturating_add(1))?;
         let next = if rows.len() > keys_max { rows.pop().map(|(key, _)| key) } else { None };

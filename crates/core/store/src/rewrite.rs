@@ -57,6 +57,7 @@ pub enum RewriteStep {
     Corrupt { segment: u32, records: Vec<CorruptRecord> },
 }
 
+/// The way in which a rewrite finds the live records of a segment, and its current position.
 enum RewriteMode {
     /// Scanning the segment file.
     File { offset: u32, records: u32 },
@@ -108,8 +109,8 @@ impl Store {
 
     fn choose_segment(&self) -> Option<SegmentRewrite> {
         let (awaiting_repair, marked_for_rewrite) = {
-            let suspects = self.corrupt_files();
-            (suspects.awaiting_repair.clone(), suspects.marked_for_rewrite.clone())
+            let corrupt_files = self.corrupt_files();
+            (corrupt_files.awaiting_repair.clone(), corrupt_files.marked_for_rewrite.clone())
         };
         let chosen = self.read().start_rewrite(&awaiting_repair, &marked_for_rewrite);
         chosen.or_else(|| {

@@ -65,7 +65,7 @@ impl RunWriter {
     pub(crate) fn push(
         &mut self,
         change: RowChange<'_>,
-        pace: &mut dyn WritePacer,
+        pacer: &mut dyn WritePacer,
     ) -> Result<(), StoreError> {
         let (table, key, value) = change;
         let ascending = self.first.is_none() || (self.last.0, self.last.1.as_slice()) < (table, key);
@@ -91,14 +91,14 @@ impl RunWriter {
         self.last.1.truncate(shared);
         self.last.1.extend_from_slice(&key[shared..]);
         if self.payload.len() >= RUN_BLOCK_BYTES {
-            self.close_block(pace)?;
+            self.close_block(pacer)?;
         }
         Ok(())
     }
 
-    fn close_block(&mut self, pace: &mut dyn WritePacer) -> Result<(), StoreError> {
+    fn close_block(&mut self, pacer: &mut dyn WritePacer) -> Result<(), StoreError> {
         let block = encode_block(self.number, self.blocks, self.block_entries, &self.payload);
-        self.out.push(&block, pace)?;
+        self.out.push(&block, pacer)?;
         self.payload.clear();
         self.blocks = self
             .blocks
@@ -109,9 +109,9 @@ impl RunWriter {
         Ok(())
     }
 
-    pub(crate) fn finish(mut self, pace: &mut dyn WritePacer) -> Result<RunInfo, StoreError> {
+    pub(crate) fn finish(mut self, pacer: &mut dyn WritePacer) -> Result<RunInfo, StoreError> {
         if self.block_entries > 0 {
-            self.close_block(pace)?;
+            self.close_block(pacer)?;
         }
         let mut footer = Vec::new();
         footer.extend_from_slice(RUN_MAGIC);
@@ -124,8 +124,8 @@ impl RunWriter {
             footer.push(table.0);
             put_bytes(&mut footer, key);
         }
-        self.out.push(&encode_block(self.number, FOOTER_BLOCK, 0, &footer), pace)?;
-        let (len, crc) = self.out.finish(pace)?;
+        self.out.push(&encode_block(self.number, FOOTER_BLOCK, 0, &footer), pacer)?;
+        let (len, crc) = self.out.finish(pacer)?;
         Ok(RunInfo { number: self.number, len, crc, entries: self.entries, tombstones: self.tombstones })
     }
 }
@@ -194,7 +194,7 @@ impl RunReader {
         (self.table, &self.key, self.value.map(|(from, to)| &self.block[from..to]))
     }
 
-    fn corrupt(&self, reason: &'static str) -> StoreError {
+    fn corruption_error(&self, reason: &'static str) -> StoreError {
         StoreError::corrupt(&self.path, self.offset.saturating_sub(self.block.len() as u64), reason)
     }
 
@@ -202,7 +202,7 @@ impl RunReader {
     pub(crate) fn advance(&mut self) -> Result<bool, StoreError> {
         while self.remaining_entries == 0 {
             if self.block_offset != self.block.len() {
-                return Err(self.corrupt("a run's block has trailing bytes after its last entry"));
+                return Err(self.corruption_error("a run's block has trailing bytes after its last entry"));
             }
             let (number, entries) = self.read_block()?;
             if number == FOOTER_BLOCK {
@@ -210,12 +210,12 @@ impl RunReader {
                 return Ok(false);
             }
             if number != self.blocks || entries == 0 {
-                return Err(self.corrupt("a run's blocks are out of order"));
+                return Err(self.corruption_error("a run's blocks are out of order"));
             }
             self.blocks += 1;
             self.remaining_entries = entries;
         }
-        self.parse_entry().ok_or_else(|| self.corrupt("a run's entry is malformed"))?;
+        self.parse_entry().ok_or_else(|| self.corruption_error("a run's entry is malformed"))?;
         self.remaining_entries -= 1;
         self.entries += 1;
         self.tombstones += u64::from(self.value.is_none());
@@ -253,7 +253,6 @@ impl RunReader {
         self.block = payload;
         self.offset = end;
         self.block_offset = 0;
-        // The first entry of a block shares no key prefix with the previous block.
         Ok((number, entries))
     }
 
@@ -311,7 +310,7 @@ impl RunReader {
         })();
         let expected = (self.info.entries, self.info.tombstones, self.info.len);
         if is_valid != Some(true) || expected != (self.entries, self.tombstones, self.offset) {
-            return Err(self.corrupt("a run's footer does not match its blocks or the manifest"));
+            return Err(self.corruption_error("a run's footer does not match its blocks or the manifest"));
         }
         Ok(())
     }

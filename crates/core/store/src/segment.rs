@@ -79,6 +79,7 @@ pub(crate) fn check_header(block: &[u8], number: u32, salt: u32) -> Result<(), &
     Ok(())
 }
 
+/// A handle to a segment's file, which is opened on demand.
 pub(crate) struct SegmentFile {
     disk: Arc<dyn Disk>,
     pub(crate) path: String,

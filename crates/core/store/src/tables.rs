@@ -12,7 +12,7 @@ use crate::config::{METADATA_BYTES_MAX, SEGMENT_BLOCK_BYTES};
 use crate::hash::row_hash;
 use crate::memtable::{Extent, ExtentChunk, Memtable};
 use crate::paged::cache::LeafCache;
-use crate::paged::{DIRECTORY, LOST_SEGMENT, LoadedLeaves, PagedTable};
+use crate::paged::{LEAF_DIRECTORY_BIT, LOST_SEGMENT, LoadedLeaves, PagedTable};
 use crate::paged::{MissingLeaf, directory_of};
 use crate::record::{RECORD_HEADER_BYTES, encode_head, lengths, record_bytes, weight};
 use crate::rows::{TableRows, decode_trusted_value, decode_value, encode_value};
@@ -87,8 +87,8 @@ pub struct Tables {
     /// Redirects from the old locations of repaired records to their new ones, retained for as long as the
     /// old segments exist.
     pub(crate) redirects: BTreeMap<BodyLocation, BodyLocation>,
-    stamp: RecordStamp,
-    head: Vec<u8>,
+    next_stamp: RecordStamp,
+    head_buffer: Vec<u8>,
     pub(crate) value_buffer: Vec<u8>,
     pub(crate) old_value: Vec<u8>,
 }
@@ -111,8 +111,8 @@ impl Tables {
             tail: None,
             frozen: None,
             redirects: BTreeMap::new(),
-            stamp: RecordStamp::default(),
-            head: Vec::new(),
+            next_stamp: RecordStamp::default(),
+            head_buffer: Vec::new(),
             value_buffer: Vec::new(),
             old_value: Vec::new(),
         }
@@ -120,10 +120,10 @@ impl Tables {
 
     /// Starts a command. Records appended afterwards are stamped with `index` and numbered from 0. Do not
     /// call it again when resuming the same command after `More`.
-    pub fn begin(&mut self, index: LogIndex) {
-        self.stamp = RecordStamp { index, ordinal: 0 };
+    pub fn begin_command(&mut self, index: LogIndex) {
+        self.next_stamp = RecordStamp { index, ordinal: 0 };
         if !self.paged.is_empty() {
-            self.begin_paged();
+            self.reset_paged_command_state();
         }
     }
 
@@ -188,15 +188,15 @@ impl Tables {
     /// Appends a record whose body is the concatenation of `parts`. The caller must then put a row for each
     /// owner. Owner keys are limited to [`KEY_BYTES_MAX`] and the body to [`BODY_BYTES_MAX`].
     pub fn append(&mut self, owners: RecordOwners<'_>, parts: &[&[u8]]) -> BodyLocation {
-        let at = self.append_stamped(self.stamp, owners, parts);
-        self.stamp.ordinal += 1;
+        let at = self.append_stamped(self.next_stamp, owners, parts);
+        self.next_stamp.ordinal += 1;
         self.to_external(Some(at)).expect("a location was passed")
     }
 
     /// Appends a record with the given stamp, so that a moved or repaired record can keep its original one.
     pub(crate) fn append_stamped(
         &mut self,
-        stamp: RecordStamp,
+        next_stamp: RecordStamp,
         owners: RecordOwners<'_>,
         parts: &[&[u8]],
     ) -> BodyLocation {
@@ -216,8 +216,8 @@ impl Tables {
         segment.weight_total += weight(at);
         segment.weight_live += weight(at);
 
-        let mut head = std::mem::take(&mut self.head);
-        encode_head(&mut head, (segment.file.salt, offset), stamp, &owners, body_len, body_crc);
+        let mut head_buffer = std::mem::take(&mut self.head_buffer);
+        encode_head(&mut head_buffer, (segment.file.salt, offset), next_stamp, &owners, body_len, body_crc);
         let extent = match self.memtable.extents.last_mut() {
             Some(last) if last.segment == number => last,
             _ => {
@@ -226,7 +226,7 @@ impl Tables {
             }
         };
         assert_eq!(extent.end, offset, "records must be contiguous");
-        extent.extend(&head);
+        extent.extend(&head_buffer);
         parts.iter().for_each(|part| extent.extend(part));
         extent.records += 1;
         assert_eq!(
@@ -235,7 +235,7 @@ impl Tables {
             "a record must fill exactly the space allocated for it"
         );
         self.tail = Some((number, extent.end));
-        self.head = head;
+        self.head_buffer = head_buffer;
         at
     }
 
@@ -320,10 +320,10 @@ impl Tables {
         let (_, row) = rows.get(key).expect("the caller found the row");
         encode_value(&mut self.value_buffer, Some(to), row);
         rows.insert(key, &self.value_buffer, &mut self.old_value);
-        if table.0 & DIRECTORY != 0
+        if table.0 & LEAF_DIRECTORY_BIT != 0
             && let Some((Some(from), _)) = decode_value(&self.old_value)
         {
-            self.leaves().relocate(from, to);
+            self.leaf_cache().relocate(from, to);
         }
         self.memtable.changes.push(table, key, Some(&self.value_buffer));
     }
@@ -409,14 +409,17 @@ impl Tables {
                 + self.paged_memory_bytes()) as u64,
             memtables: self.memtable.memory_bytes() + frozen,
             cache: self.cache.chunks.values().map(|chunk| chunk.memory_bytes()).sum(),
-            leaves: self.leaves().bytes(),
+            leaves: self.leaf_cache().bytes(),
         }
     }
 
     /// Returns the IDs of all tables that have ever been written.
     pub fn table_ids(&self) -> impl Iterator<Item = TableId> + '_ {
-        let is_directory = |table: TableId| self.is_paged(TableId(table.0 ^ DIRECTORY));
-        self.rows.keys().copied().filter(move |&table| table.0 & DIRECTORY == 0 || !is_directory(table))
+        let is_directory = |table: TableId| self.is_paged(TableId(table.0 ^ LEAF_DIRECTORY_BIT));
+        self.rows
+            .keys()
+            .copied()
+            .filter(move |&table| table.0 & LEAF_DIRECTORY_BIT == 0 || !is_directory(table))
     }
 
     /// Returns the total size of all records and the size of the live ones.
@@ -575,11 +578,11 @@ impl Tables {
 
     /// Returns the head (header and keys) of a record that is in memory.
     pub(crate) fn resident_head(&self, at: BodyLocation) -> Option<Vec<u8>> {
-        let mut head = Vec::with_capacity(RECORD_HEADER_BYTES);
-        self.copy_resident_bytes(at.segment, at.offset, RECORD_HEADER_BYTES, &mut head)?;
-        let rest = lengths(&head)?.head - RECORD_HEADER_BYTES;
-        self.copy_resident_bytes(at.segment, at.offset + RECORD_HEADER_BYTES as u32, rest, &mut head)?;
-        Some(head)
+        let mut head_buffer = Vec::with_capacity(RECORD_HEADER_BYTES);
+        self.copy_resident_bytes(at.segment, at.offset, RECORD_HEADER_BYTES, &mut head_buffer)?;
+        let rest = lengths(&head_buffer)?.head - RECORD_HEADER_BYTES;
+        self.copy_resident_bytes(at.segment, at.offset + RECORD_HEADER_BYTES as u32, rest, &mut head_buffer)?;
+        Some(head_buffer)
     }
 }
 

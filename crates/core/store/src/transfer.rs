@@ -1,6 +1,6 @@
 //! Transfers a checkpoint, as a manifest and complete files, to another member or into a backup.
 //!
-//! - An [`CheckpointExport`] is a durable checkpoint. A pin retains its files for as long as it exists, while
+//! - A [`CheckpointExport`] is a durable checkpoint. A pin retains its files for as long as it exists, while
 //!   writes, checkpoints and rewriting continue.
 //! - An [`IncomingCheckpoint`] receives a checkpoint as a new generation next to the receiver's own store.
 //!   Files arrive one after another, and a completed file survives a restart of the receiver. Nothing takes
@@ -245,7 +245,7 @@ impl IncomingCheckpoint {
         &mut self,
         name: &str,
         chunk: &FileChunk,
-        pace: &mut dyn WritePacer,
+        pacer: &mut dyn WritePacer,
     ) -> Result<(), ReceiveError> {
         if crc32c::crc32c(&chunk.bytes) != chunk.crc {
             return Err(ReceiveError::CorruptChunk { name: name.to_owned(), offset: chunk.offset });
@@ -266,13 +266,13 @@ impl IncomingCheckpoint {
             None => (PacedFile::create(self.disk.as_ref(), &part)?, 0),
         };
         // On an error, `receiving` stays `None`, so the file starts over.
-        out.push(&chunk.bytes, pace)?;
+        out.push(&chunk.bytes, pacer)?;
         let offset = offset + chunk.bytes.len() as u64;
         if offset < file.len {
             self.receiving = Some((out, offset));
             return Ok(());
         }
-        let (_, crc) = out.finish(pace)?;
+        let (_, crc) = out.finish(pacer)?;
         if crc != file.crc && !crate::mutants::planted!(SkipSnapshotCheck) {
             remove_if_exists(self.disk.as_ref(), &part)?;
             let reason = "its checksum does not match".to_owned();
@@ -315,8 +315,9 @@ impl IncomingCheckpoint {
     }
 
     fn check_segment(&self, number: u32, info: SegmentInfo) -> Result<(), StoreError> {
-        let source = SegmentFactory::new(self.disk.clone(), self.manifest.identity, self.manifest.generation);
-        let file = source.existing_segment(number, info.salt);
+        let segment_factory =
+            SegmentFactory::new(self.disk.clone(), self.manifest.identity, self.manifest.generation);
+        let file = segment_factory.existing_segment(number, info.salt);
         let corrupt = |offset: u32, reason| StoreError::corrupt(&file.path, offset.into(), reason);
         let mut block = vec![0; SEGMENT_BLOCK_BYTES as usize];
         let reader = file.reader().map_err(|e| StoreError::io(&file.path, e))?;

@@ -100,7 +100,7 @@ impl TailBuffer {
 
     /// Returns the segment offset and the data for the next write to a segment of `segment_bytes`. The data
     /// consists of complete blocks; the tail copy and zero padding follow the last record.
-    pub fn blocks(&mut self, placement: TailCopyPlacement, segment_bytes: u64) -> (u64, &[u8]) {
+    pub fn prepare_write(&mut self, placement: TailCopyPlacement, segment_bytes: u64) -> (u64, &[u8]) {
         let end = self.filled.next_multiple_of(BLOCK_BYTES);
         let available_bytes = usize::try_from(segment_bytes - self.block_start).unwrap_or(usize::MAX);
         let copy = self.plan_tail_copy(placement, end, available_bytes);
@@ -175,7 +175,7 @@ mod tests {
     }
 
     fn write_batch(tail: &mut TailBuffer, placement: TailCopyPlacement) -> Vec<u8> {
-        let blocks = tail.blocks(placement, SEGMENT_BYTES).1.to_vec();
+        let blocks = tail.prepare_write(placement, SEGMENT_BYTES).1.to_vec();
         tail.finish_write();
         blocks
     }

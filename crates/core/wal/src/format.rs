@@ -40,7 +40,7 @@ mod kind {
     pub const RESTART: u8 = 4;
     pub const START: u8 = 5;
     pub const RELEASE: u8 = 6;
-    /// Reserved for chunks of large commands. Format version 1 neither writes nor reads it.
+    /// Reserved for chunks of large commands. The current format version neither writes nor reads it.
     pub const STAGE: u8 = 7;
     pub const SEAL: u8 = 8;
 }

@@ -178,7 +178,8 @@ pub struct RecoveredWal {
 }
 
 impl RecoveredWal {
-    /// The first entry that is still there, or the one that would come next.
+    /// Returns the index of the first recovered entry, or the next index to be written if there are no
+    /// entries.
     #[must_use]
     pub fn first_index(&self) -> LogIndex {
         self.entries.first().map_or_else(|| self.last_index.next(), |(index, _, _)| *index)

@@ -118,8 +118,8 @@ fn read_headers(
             HeaderBlock::Valid(header) => {
                 let expected = *expected.get_or_insert(header.identity);
                 if header.identity != expected {
-                    let classified = header.identity;
-                    return Err(WalError::WrongIdentity { file: file.path, expected, found: classified });
+                    let actual = header.identity;
+                    return Err(WalError::WrongIdentity { file: file.path, expected, found: actual });
                 }
                 validate_header(&header, &file)?;
                 classified.segments.push(SegmentWithHeader { header, file });
@@ -251,9 +251,10 @@ fn decode_content<'a>(
 /// The state of the replay of the live segments.
 #[derive(Default)]
 struct WalReplay {
+    /// The initial CRC value for all records of this log.
     seed: u32,
     /// The range of log positions that the last segment covers.
-    last_positions: Range<u64>,
+    last_segment_positions: Range<u64>,
     /// The log position, file and offset of the misdirected record with the highest position.
     misdirected: Option<(u64, String, usize)>,
     state: WalState,
@@ -266,6 +267,7 @@ struct WalReplay {
     end_offset: usize,
     /// The start offsets of the records that lie entirely within the last block of the last segment.
     tail_records: Vec<usize>,
+    /// Whether the scan past the end of the log found a torn write.
     torn: bool,
 }
 
@@ -273,7 +275,7 @@ impl WalReplay {
     fn new(first: &SegmentHeader, last: &SegmentHeader) -> Self {
         Self {
             seed: format::record_seed(&first.identity),
-            last_positions: last.base..last.base + last.segment_size_bytes,
+            last_segment_positions: last.base..last.base + last.segment_size_bytes,
             state: first.state,
             generation: first.generation,
             generation_max: first.generation,
@@ -334,20 +336,24 @@ impl WalReplay {
             active.file.verify_by_rereading(bytes, self.end_offset)?;
         }
         self.track_misdirected_records(&path, bytes, header.base, self.end_offset);
-        let hole = self.end_position();
-        let scan = scan_tail(bytes, header.base, self.end_offset, hole, self.generation, self.seed);
+        let chain_end = self.end_position();
+        let scan = scan_tail(bytes, header.base, self.end_offset, chain_end, self.generation, self.seed);
         let TailScan { durability_proof: mut proof, mut torn, mut generation_max } = scan;
-        for record in
-            find_displaced_records(bytes, header.base, self.end_offset, &self.last_positions, self.seed)
-        {
+        for record in find_displaced_records(
+            bytes,
+            header.base,
+            self.end_offset,
+            &self.last_segment_positions,
+            self.seed,
+        ) {
             let frame = record.frame;
             if !frame.is_plausible() {
                 continue;
             }
-            if frame.synced > hole {
+            if frame.synced > chain_end {
                 proof.get_or_insert(record.offset);
             }
-            torn |= record.is_tail_copy && frame.position >= hole && frame.generation >= self.generation;
+            torn |= record.is_tail_copy && frame.position >= chain_end && frame.generation >= self.generation;
             generation_max = generation_max.max(frame.generation);
         }
         if let Some(proof) = proof.filter(|_| !planted!(IgnoreSynced)) {
@@ -377,7 +383,7 @@ impl WalReplay {
     }
 
     fn track_misdirected_records(&mut self, file: &str, bytes: &[u8], base: u64, from: usize) {
-        let misdirected = find_displaced_records(bytes, base, from, &self.last_positions, self.seed);
+        let misdirected = find_displaced_records(bytes, base, from, &self.last_segment_positions, self.seed);
         let misdirected = misdirected.filter(|record| !record.is_tail_copy);
         if let Some((position, offset)) =
             misdirected.map(|record| (record.frame.position, record.offset)).max()

@@ -34,23 +34,25 @@ pub fn read_last_segment(file: &SegmentFile, header: &SegmentHeader) -> Result<L
         let mut chain = RecordChain::new(&bytes, header, seed);
         (chain.offset, chain.crc, chain.generation) = resume_from;
         chain.by_ref().for_each(drop);
-        let hole = chain.offset;
-        let search_end = bytes.len().min((hole / BLOCK_BYTES + TAIL_COPY_DISTANCE_BLOCKS_MAX) * BLOCK_BYTES);
+        let chain_end = chain.offset;
+        let search_end =
+            bytes.len().min((chain_end / BLOCK_BYTES + TAIL_COPY_DISTANCE_BLOCKS_MAX) * BLOCK_BYTES);
         let expected_positions = chain.position()..chain.position() + 1;
         let tail_copy =
-            find_displaced_records(&bytes[..search_end], header.base, hole, &expected_positions, seed)
+            find_displaced_records(&bytes[..search_end], header.base, chain_end, &expected_positions, seed)
                 .find(|record| record.is_tail_copy && chain.is_continued_by(&record.frame))
                 .map(|record| record.offset..record.offset + record.framed_bytes);
-        resume_from = (hole, chain.crc, chain.generation);
-        let Some(tail_copy) = tail_copy.filter(|tail_copy| hole + tail_copy.len() <= tail_copy.start) else {
+        resume_from = (chain_end, chain.crc, chain.generation);
+        let Some(tail_copy) = tail_copy.filter(|tail_copy| chain_end + tail_copy.len() <= tail_copy.start)
+        else {
             break;
         };
         if repaired_offset.is_none() {
             // Rule out a bad read: the record may be intact on disk.
-            file.verify_by_rereading(&bytes, hole)?;
-            repaired_offset = Some(hole);
+            file.verify_by_rereading(&bytes, chain_end)?;
+            repaired_offset = Some(chain_end);
         }
-        bytes.copy_within(tail_copy, hole);
+        bytes.copy_within(tail_copy, chain_end);
     }
     Ok(LastSegmentBytes { bytes, repaired_offset })
 }

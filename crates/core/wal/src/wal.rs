@@ -149,7 +149,7 @@ impl Wal {
             next_number: listing.next_number + 1,
             dir,
         });
-        match wal.prepare_spare_in_step() {
+        match wal.prepare_spare_incrementally() {
             Ok(()) | Err(WalError::NoSpace { .. }) => Ok(wal),
             Err(error) => Err(error),
         }
@@ -232,7 +232,7 @@ impl Wal {
             next_number: parts.next_number,
             write_failure: None,
         };
-        wal.release_segments();
+        wal.queue_released_segments();
         wal
     }
 
@@ -269,7 +269,7 @@ impl Wal {
     /// Writes a mark record, which proves to recovery that the last batch was durable. Also makes pending
     /// releases durable, which frees their space. Does nothing if neither is necessary. The owner calls it
     /// once when the log becomes idle.
-    pub fn mark(&mut self) -> Result<WalPosition, WalError> {
+    pub fn write_mark(&mut self) -> Result<WalPosition, WalError> {
         self.check_usable()?;
         self.persist_generation()?;
         if self.last_batch_is_proven && self.released.is_empty() {
@@ -318,7 +318,7 @@ impl Wal {
     pub fn release(&mut self, through: LogIndex) -> Result<(), WalError> {
         self.check_usable()?;
         self.state.release(through).map_err(|(index, reason)| WalError::Rejected { index, reason })?;
-        self.release_segments();
+        self.queue_released_segments();
         Ok(())
     }
 
@@ -330,7 +330,7 @@ impl Wal {
 
     /// Returns the file and byte range of the records that have a tail copy. Corruption at one location in
     /// that range loses no data. Returns `None` if the last batch is too large to copy; its loss is then
-    /// detectable only after a [`Self::mark`].
+    /// detectable only after a [`Self::write_mark`].
     #[must_use]
     pub fn tail_copy_range(&self) -> Option<(&str, Range<u64>)> {
         self.tail.copied_range().map(|bytes| (self.active().file.path.as_str(), bytes.clone()))
@@ -368,7 +368,7 @@ impl Wal {
     /// needs the segment finishes the rest.
     ///
     /// After [`WalError::NoSpace`] the log remains usable, and the call can be repeated.
-    pub fn prepare_spare_in_step(&mut self) -> Result<(), WalError> {
+    pub fn prepare_spare_incrementally(&mut self) -> Result<(), WalError> {
         const CHUNKS: u64 = 128;
         self.check_usable()?;
         if !self.spares.is_empty() {
@@ -587,7 +587,7 @@ impl Wal {
         self.state.apply(content).expect("records are validated before they are pushed");
         update_index_ranges(&mut self.live_segments, content);
         if matches!(content, RecordContent::Restart { .. }) {
-            self.release_segments();
+            self.queue_released_segments();
         }
     }
 
@@ -602,7 +602,7 @@ impl Wal {
 
     fn write_tail(&mut self, placement: TailCopyPlacement) -> Result<(), WalError> {
         let active = self.live_segments.back().expect("a log has an active segment");
-        let (offset, blocks) = self.tail.blocks(placement, active.file.len);
+        let (offset, blocks) = self.tail.prepare_write(placement, active.file.len);
         assert!(self.write_failure.is_none(), "nothing may be written after a failed write");
         assert!(offset >= SEGMENT_HEADER_BYTES as u64, "records must not overwrite the segment header");
         assert!(offset + blocks.len() as u64 <= active.file.len, "a write must stay within its segment");
@@ -627,7 +627,7 @@ impl Wal {
         }
     }
 
-    fn release_segments(&mut self) {
+    fn queue_released_segments(&mut self) {
         while self.live_segments.len() > 1 && self.live_segments[0].last_index <= self.state.released_through
         {
             self.released.extend(self.live_segments.pop_front().map(|segment| segment.file));

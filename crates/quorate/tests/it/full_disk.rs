@@ -12,7 +12,7 @@ use quorate_etcd3_wire::etcdserverpb::lease_client::LeaseClient;
 use quorate_etcd3_wire::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_member::{MemoryDisk, start};
 use quorate_net::listener::{Api, ApiSet, ListenConfig, RunningListener, serve};
-use quorate_raw_http::{ask, until};
+use quorate_raw_http::{poll_until, send_form};
 use quorate_store::StoreConfig;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -69,9 +69,9 @@ async fn full_disk_rejects_writes_in_every_protocol_but_allows_deletes() {
     let mut keys = KvClient::new(channel.clone());
     let mut leases = LeaseClient::new(channel.clone());
 
-    let old = ask(v2_addr, "PUT", "/v2/keys/old", "value=v").await;
+    let old = send_form(v2_addr, "PUT", "/v2/keys/old", "value=v").await;
     assert_eq!(old.status, 201, "{}", old.body);
-    assert_eq!(ask(balsa_addr, "POST", "/set", "key=old&value=v").await.status, 200);
+    assert_eq!(send_form(balsa_addr, "POST", "/set", "key=old&value=v").await.status, 200);
     leases.lease_grant(pb::LeaseGrantRequest { ttl: 1000, id: 7 }).await.expect("the lease is granted");
 
     // Keep filling any space that becomes free, for example when the log is truncated.
@@ -84,11 +84,11 @@ async fn full_disk_rejects_writes_in_every_protocol_but_allows_deletes() {
         }
     });
     let (probe, granting) = (keys.clone(), leases.clone());
-    until("a put is rejected", async || {
+    poll_until("a put is rejected", async || {
         put(&mut probe.clone(), "p".into()).await.is_err_and(|e| is_full(&e))
     })
     .await;
-    until("a lease grant is rejected", async || {
+    poll_until("a lease grant is rejected", async || {
         granting
             .clone()
             .lease_grant(pb::LeaseGrantRequest { ttl: 1000, id: 0 })
@@ -96,19 +96,19 @@ async fn full_disk_rejects_writes_in_every_protocol_but_allows_deletes() {
             .is_err_and(|error| is_full(&error))
     })
     .await;
-    until("the v2 API reports the full disk", async || {
-        let response = ask(v2_addr, "PUT", "/v2/keys/new", "value=v").await;
+    poll_until("the v2 API reports the full disk", async || {
+        let response = send_form(v2_addr, "PUT", "/v2/keys/new", "value=v").await;
         response.status == 500
             && response.body.contains("\"errorCode\":300")
             && response.body.contains("no space is left on the disk")
     })
     .await;
-    until("the balsa API reports the full disk", async || {
-        let response = ask(balsa_addr, "POST", "/set", "key=new&value=v").await;
+    poll_until("the balsa API reports the full disk", async || {
+        let response = send_form(balsa_addr, "POST", "/set", "key=new&value=v").await;
         response.status == 507 && response.body.contains("no space is left on the disk")
     })
     .await;
-    until("the endpoint status reports the full disk", async || {
+    poll_until("the endpoint status reports the full disk", async || {
         let status = MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await;
         status
             .expect("the status request succeeds")
@@ -120,12 +120,12 @@ async fn full_disk_rejects_writes_in_every_protocol_but_allows_deletes() {
     .await;
 
     leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await.expect("revocations still succeed");
-    assert_eq!(ask(v2_addr, "GET", "/v2/keys/old", "").await.status, 200);
-    let deleted = ask(v2_addr, "DELETE", "/v2/keys/old", "").await;
+    assert_eq!(send_form(v2_addr, "GET", "/v2/keys/old", "").await.status, 200);
+    let deleted = send_form(v2_addr, "DELETE", "/v2/keys/old", "").await;
     assert_eq!(deleted.status, 200, "{}", deleted.body);
-    let read = ask(balsa_addr, "POST", "/get", "key=old").await;
+    let read = send_form(balsa_addr, "POST", "/get", "key=old").await;
     assert!(read.status == 200 && read.body.contains('v'), "{}", read.body);
-    assert_eq!(ask(balsa_addr, "POST", "/remove", "key=old").await.status, 200);
+    assert_eq!(send_form(balsa_addr, "POST", "/remove", "key=old").await.status, 200);
 
     filling.abort();
     let everything =
@@ -134,12 +134,12 @@ async fn full_disk_rejects_writes_in_every_protocol_but_allows_deletes() {
     let revision = deleted.header.expect("the response has a header").revision;
     let compact = pb::CompactionRequest { revision, physical: false };
     keys.compact(compact).await.expect("compaction still succeeds");
-    until("puts are accepted again", async || put(&mut keys.clone(), "new".into()).await.is_ok()).await;
-    until("v2 writes are accepted again", async || {
-        ask(v2_addr, "PUT", "/v2/keys/again", "value=v").await.status == 201
+    poll_until("puts are accepted again", async || put(&mut keys.clone(), "new".into()).await.is_ok()).await;
+    poll_until("v2 writes are accepted again", async || {
+        send_form(v2_addr, "PUT", "/v2/keys/again", "value=v").await.status == 201
     })
     .await;
-    assert_eq!(ask(balsa_addr, "POST", "/set", "key=again&value=v").await.status, 200);
+    assert_eq!(send_form(balsa_addr, "POST", "/set", "key=again&value=v").await.status, 200);
 
     [etcd3, etcd2, balsa].into_iter().for_each(RunningListener::stop);
     running.stop();

@@ -13,7 +13,7 @@ async fn member(name: &str) -> Server {
         .listen_client_urls(["http://127.0.0.1:0"])
         .listen_peer_urls(["http://127.0.0.1:0"]);
     let server = Server::start(config).expect("the member starts");
-    server.ready().await.expect("ready");
+    server.ready().await.expect("the member becomes ready");
     server
 }
 
@@ -24,16 +24,18 @@ async fn keys_watches_leases_and_locks_work_without_a_socket() {
     let mut watch =
         client.watch(Keys::prefix("k/"), WatchOptions::new()).await.expect("the watch is created");
     let lease = client.lease_grant(60).await.expect("the lease is granted").id;
-    client.put_with("k/a", "1", PutOptions::new().lease(lease)).await.expect("put");
-    let event = &watch.next().await.expect("open").expect("the watch delivers an event").events[0];
+    client.put_with("k/a", "1", PutOptions::new().lease(lease)).await.expect("the put succeeds");
+    let event =
+        &watch.next().await.expect("the watch is active").expect("the watch delivers an event").events[0];
     assert_eq!((event.kind, &event.kv.value[..]), (EventKind::Put, &b"1"[..]));
-    client.lease_revoke(lease).await.expect("revoke");
-    let event = &watch.next().await.expect("open").expect("the watch delivers an event").events[0];
+    client.lease_revoke(lease).await.expect("the lease is revoked");
+    let event =
+        &watch.next().await.expect("the watch is active").expect("the watch delivers an event").events[0];
     assert_eq!(event.kind, EventKind::Delete);
-    let lock = client.lock("l", 30).await.expect("free");
-    lock.unlock().await.expect("unlock");
+    let lock = client.lock("l", 30).await.expect("the lock is free");
+    lock.unlock().await.expect("the lock is released");
     assert_eq!(client.endpoints(), ["alone"]);
-    let status = client.status("alone").await.expect("status");
+    let status = client.status("alone").await.expect("the status request succeeds");
     assert_eq!(status.leader, server.member_id().0);
     server.shutdown().await;
 }
@@ -44,9 +46,10 @@ async fn large_response_is_delivered_completely() {
     let server = member("large").await;
     let client = server.client();
     for number in 0..KEYS {
-        client.put(format!("k/{number}"), vec![7; 100_000]).await.expect("put");
+        client.put(format!("k/{number}"), vec![7; 100_000]).await.expect("the put succeeds");
     }
-    let all = client.range(Keys::prefix("k/"), RangeOptions::new()).await.expect("range");
+    let all =
+        client.range(Keys::prefix("k/"), RangeOptions::new()).await.expect("the range request succeeds");
     assert_eq!(all.kvs.len(), KEYS);
     assert!(all.kvs.iter().all(|kv| kv.value.len() == 100_000));
     server.shutdown().await;
@@ -56,7 +59,7 @@ async fn large_response_is_delivered_completely() {
 async fn clients_of_a_stopped_member_get_an_error_and_do_not_keep_it_running() {
     let server = member("stopping").await;
     let (client, never_used) = (server.client(), server.client());
-    client.put("k", "v").await.expect("put");
+    client.put("k", "v").await.expect("the put succeeds");
     let mut watch = client.watch("k", WatchOptions::new()).await.expect("the watch is created");
     let addr = server.client_addrs()[0];
     server.shutdown().await;
@@ -79,8 +82,8 @@ async fn clients_of_a_stopped_member_get_an_error_and_do_not_keep_it_running() {
 #[tokio::test(flavor = "current_thread")]
 async fn two_members_in_one_process_are_independent() {
     let (first, second) = (member("same").await, member("same").await);
-    first.client().put("k", "one").await.expect("put");
-    assert!(second.client().get("k").await.expect("get").is_none());
+    first.client().put("k", "one").await.expect("the put succeeds");
+    assert!(second.client().get("k").await.expect("the get succeeds").is_none());
     assert_ne!(first.client_addrs(), second.client_addrs());
     first.shutdown().await;
     second.client().put("k", "other").await.expect("the other member keeps running");
@@ -96,8 +99,8 @@ async fn in_process_client_of_a_balsa_node_needs_no_token() {
         ..balsa::Settings::new("n1", dir.path(), port(), port())
     };
     let node = balsa::start(&settings, Arc::new(balsa::NullSink)).expect("the node starts");
-    node.ready().await.expect("ready");
-    node.client().put("balsa/k", "v").await.expect("put");
+    node.ready().await.expect("the member becomes ready");
+    node.client().put("balsa/k", "v").await.expect("the put succeeds");
     let network_client =
         quorate::Client::new([node.client_addrs()[0].to_string()]).expect("the endpoint is valid");
     assert!(

@@ -13,19 +13,19 @@ async fn start_single_member(name: &str) -> Server {
         .listen_client_urls(["http://127.0.0.1:0"])
         .listen_peer_urls(["http://127.0.0.1:0"]);
     let server = Server::start(config).expect("the member starts");
-    server.ready().await.expect("ready");
+    server.ready().await.expect("the member becomes ready");
     server
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn merged_server_keeps_its_ports_and_existing_clients_keep_working() {
     let (host, joined) = (start_single_member("n1").await, start_single_member("n2").await);
-    host.client().put("k", "of the host").await.expect("put");
+    host.client().put("k", "of the host").await.expect("the put succeeds");
     let in_process = joined.client();
     let over_the_network =
         quorate::Client::new([joined.client_addrs()[0].to_string()]).expect("the endpoint is valid");
-    assert!(in_process.get("k").await.expect("get").is_none(), "its own cluster is empty");
-    over_the_network.get("k").await.expect("get");
+    assert!(in_process.get("k").await.expect("the get succeeds").is_none(), "its own cluster is empty");
+    over_the_network.get("k").await.expect("the get succeeds");
     let (old_member_id, ports) = (joined.member_id(), joined.client_addrs().to_vec());
     let url = format!("http://{}", joined.peer_addrs()[0]);
     let admitted = host.handle().merge("n2", &url, true).await.expect("the member is admitted");
@@ -40,10 +40,16 @@ async fn merged_server_keeps_its_ports_and_existing_clients_keep_working() {
     assert_ne!(joined.member_id(), old_member_id);
     // Use the clients that were created before the merge.
     for client in [&in_process, &over_the_network] {
-        assert_eq!(client.get("k").await.expect("get").expect("the key exists").value, "of the host");
+        assert_eq!(
+            client.get("k").await.expect("the get succeeds").expect("the key exists").value,
+            "of the host"
+        );
     }
-    in_process.put("k", "of the joined").await.expect("put");
-    assert_eq!(host.client().get("k").await.expect("get").expect("there").value, "of the joined");
+    in_process.put("k", "of the joined").await.expect("the put succeeds");
+    assert_eq!(
+        host.client().get("k").await.expect("the get succeeds").expect("the key exists").value,
+        "of the joined"
+    );
     let names = |server: &Server| -> Vec<(String, usize)> {
         let mut all: Vec<_> = server
             .handle()

@@ -42,7 +42,7 @@ fn configuration(temp_dir: &Path, name: &str, endpoints: &[String], server: &str
             "payment_channel_storage_server": {server}
         }}"#
     );
-    std::fs::write(&path, text).expect("written");
+    std::fs::write(&path, text).expect("the file can be written");
     path
 }
 
@@ -100,7 +100,7 @@ fn killed_process_blocks_neither_the_channel_nor_the_storage() {
     holder.wait_for_output("holding").expect("the holder acquires the lock");
     holder.kill();
     let mut killed = servers.remove(0);
-    killed.kill().expect("killed");
+    killed.kill().expect("the process can be killed");
     killed.wait().expect("the killed process exits");
     assert!(run(&client, &["pay", "42", "2"]).contains("Committed"), "the channel's lock expired");
     assert!(run(&client, &["pay", "42", "98"]).contains("Aborted(NotEnough { left: 97 })"));

@@ -19,14 +19,14 @@ fn config(name: &str) -> Config {
 
 async fn start_ready(config: Config) -> Server {
     let server = Server::start(config).expect("the member starts");
-    server.ready().await.expect("ready");
+    server.ready().await.expect("the member becomes ready");
     server
 }
 
 /// Sends an HTTP/1.0 request and returns the complete response. Each line of `headers` must end with CRLF.
 fn send(addr: SocketAddr, request: &str, headers: &str) -> String {
-    let mut stream = TcpStream::connect(addr).expect("connected");
-    write!(stream, "{request} HTTP/1.0\r\n{headers}\r\n").expect("sent");
+    let mut stream = TcpStream::connect(addr).expect("the port accepts connections");
+    write!(stream, "{request} HTTP/1.0\r\n{headers}\r\n").expect("the request can be sent");
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("the response is readable");
     response
@@ -142,7 +142,7 @@ async fn separate_http_port_makes_the_client_port_grpc_only() {
     let [grpc, http] = server.client_addrs() else { panic!("{:?}", server.client_addrs()) };
     assert_eq!((status(*grpc, "GET /health"), status(*http, "GET /health")), ("404".into(), "200".into()));
     let client = |addr: &SocketAddr| Client::new([addr.to_string()]).expect("the endpoint is valid");
-    client(grpc).put("k", "v").await.expect("put");
+    client(grpc).put("k", "v").await.expect("the put succeeds");
     assert!(client(http).get("k").await.is_err());
     server.shutdown().await;
 }
@@ -153,11 +153,11 @@ async fn clients_connect_over_a_unix_socket() {
     let path = dir.path().join("member.sock");
     let url = format!("unix://{}", path.display());
     // Simulate a stale socket file left by a killed process.
-    drop(std::os::unix::net::UnixListener::bind(&path).expect("bound"));
+    drop(std::os::unix::net::UnixListener::bind(&path).expect("the socket is bound"));
     let server = start_ready(config("unix").listen_client_urls([&url])).await;
     let client = Client::new([&url]).expect("the endpoint is valid");
-    client.put("k", "v").await.expect("put");
-    let members = client.member_list().await.expect("members").members;
+    client.put("k", "v").await.expect("the put succeeds");
+    let members = client.member_list().await.expect("the members can be listed").members;
     assert_eq!(members[0].client_urls.concat(), url);
     let second =
         Server::start(config("second").listen_client_urls([&url])).err().expect("the socket is in use");
@@ -186,21 +186,21 @@ async fn members_on_one_machine_reach_each_other_by_unix_sockets() {
     };
     let [first, second, third] = NAMES.map(start);
     for server in [&first, &second, &third] {
-        server.ready().await.expect("ready");
+        server.ready().await.expect("the member becomes ready");
         assert!(server.peer_addrs().is_empty() && server.peer_listen_addresses().len() == 1);
     }
-    second.client().put("k", "v").await.expect("put");
+    second.client().put("k", "v").await.expect("the put succeeds");
     third.shutdown().await;
     first.client().put("k", "w").await.expect("two of three members form a quorum");
     let third = start("c");
     third.ready().await.expect("the restarted member reconnects to its peers");
-    let members = third.client().member_list().await.expect("members").members;
+    let members = third.client().member_list().await.expect("the members can be listed").members;
     let mut urls: Vec<&str> =
         members.iter().flat_map(|member| &member.peer_urls).map(String::as_str).collect();
     urls.sort_unstable();
     assert_eq!(urls, NAMES.map(url));
-    let entry = third.client().get("k").await.expect("read");
-    assert_eq!(entry.expect("there").value, b"w"[..]);
+    let entry = third.client().get("k").await.expect("the get succeeds");
+    assert_eq!(entry.expect("the key exists").value, b"w"[..]);
     for server in [first, second, third] {
         server.shutdown().await;
     }
@@ -247,7 +247,7 @@ async fn eventstore_node_checks_the_host_header_only_for_browsers() {
         ..Settings::new("")
     };
     let server = start(&settings).await.expect("the node starts");
-    server.ready().await.expect("ready");
+    server.ready().await.expect("the member becomes ready");
     for (request, headers, status) in [
         ("POST /projections/continuous?name=p", "evil\r\nOrigin: http://evil", 421),
         (

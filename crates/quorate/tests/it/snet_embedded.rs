@@ -18,7 +18,7 @@ fn settings(temp_dir: &Path, fields: &str) -> ServerSettings {
         temp_dir.join("data").display().to_string(),
         temp_dir.join("log").display().to_string()
     );
-    Settings::read(&Sources::json(json)).expect("fine").server
+    Settings::read(&Sources::json(json)).expect("the settings are valid").server
 }
 
 fn temp_dir() -> tempfile::TempDir {
@@ -28,7 +28,7 @@ fn temp_dir() -> tempfile::TempDir {
 /// Opens the storage of a daemon with these endpoints.
 fn storage(endpoints: &[String]) -> OpenStorage {
     let json = format!(r#"{{"payment_channel_storage_client": {{"endpoints": {endpoints:?}}}}}"#);
-    Settings::read(&Sources::json(json)).expect("fine").open().expect("the storage opens")
+    Settings::read(&Sources::json(json)).expect("the settings are valid").open().expect("the storage opens")
 }
 
 fn is_free(port: u16) -> bool {
@@ -62,8 +62,12 @@ async fn port_0_is_reported_and_data_survives_a_restart() {
     let (client, peer) = (server.client_addrs()[0].port(), server.peer_addrs()[0].port());
     assert!(client != 0 && peer != 0);
     let open = storage(&server.client_endpoints());
-    open.check_health().await.expect("healthy");
-    open.storage().expect("the storage is a cluster").put(b"net//{ID: 42}", b"\0\xff").await.expect("put");
+    open.check_health().await.expect("the storage is healthy");
+    open.storage()
+        .expect("the storage is a cluster")
+        .put(b"net//{ID: 42}", b"\0\xff")
+        .await
+        .expect("the put succeeds");
     server.stop().await;
     assert!(is_free(client) && is_free(peer), "nothing listens after the stop");
     let unreachable = open.check_health().await.expect_err("no server is running").to_string();
@@ -76,7 +80,12 @@ async fn port_0_is_reported_and_data_survives_a_restart() {
     let restarted =
         EmbeddedServer::start(&settings(temp_dir.path(), fields)).await.expect("the server restarts");
     let open = storage(&restarted.client_endpoints());
-    let entry = open.storage().expect("the storage is a cluster").get(b"net//{ID: 42}").await.expect("get");
+    let entry = open
+        .storage()
+        .expect("the storage is a cluster")
+        .get(b"net//{ID: 42}")
+        .await
+        .expect("the get succeeds");
     assert_eq!(entry.expect("the key survived the restart").value[..], b"\0\xff"[..]);
     restarted.stop().await;
 }
@@ -85,7 +94,7 @@ async fn port_0_is_reported_and_data_survives_a_restart() {
 async fn a_failed_start_leaves_nothing_behind() {
     let temp_dir = temp_dir();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let (busy, peer) = (listener.local_addr().expect("bound").port(), free_port());
+    let (busy, peer) = (listener.local_addr().expect("the socket is bound").port(), free_port());
     let fields = |client: u16| format!(r#""client_port": {client}, "peer_port": {peer}"#);
     let error = match EmbeddedServer::start(&settings(temp_dir.path(), &fields(busy))).await {
         Ok(_) => panic!("the server started although its port is in use"),
@@ -148,10 +157,10 @@ async fn three_in_one_process_serve_while_one_is_down_and_each_has_its_own_log()
     }
     let endpoints: Vec<String> = servers.iter().flat_map(EmbeddedServer::client_endpoints).collect();
     let open = storage(&endpoints);
-    open.check_health().await.expect("healthy");
+    open.check_health().await.expect("the storage is healthy");
     let storage = open.storage().expect("the storage is a cluster");
-    let lock = Locks::new(storage.clone(), "me").try_lock(b"channel").await.expect("free");
-    storage.put(b"k", b"1").await.expect("put");
+    let lock = Locks::new(storage.clone(), "me").try_lock(b"channel").await.expect("the lock is free");
+    storage.put(b"k", b"1").await.expect("the put succeeds");
     let log = |number: usize| {
         std::fs::read_to_string(dirs[number].path().join("log")).expect("the log file is readable")
     };
@@ -160,7 +169,7 @@ async fn three_in_one_process_serve_while_one_is_down_and_each_has_its_own_log()
     servers.remove(2).stop().await;
     storage.put(b"k", b"2").await.expect("two of three are a majority");
     assert!(lock.why_lost().is_none());
-    assert!(lock.unlock().await.expect("unlock"));
+    assert!(lock.unlock().await.expect("the lock is released"));
     for server in servers {
         server.stop().await;
     }
@@ -180,16 +189,17 @@ async fn three_in_one_process_serve_while_one_is_down_and_each_has_its_own_log()
 fn certificates(temp_dir: &Path) {
     use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
     let ca_key = KeyPair::generate().expect("a key can be generated");
-    let mut ca = CertificateParams::new(Vec::<String>::new()).expect("fine");
+    let mut ca = CertificateParams::new(Vec::<String>::new()).expect("the certificate parameters are valid");
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca_cert = ca.self_signed(&ca_key).expect("signed");
+    let ca_cert = ca.self_signed(&ca_key).expect("the certificate can be signed");
     let key = KeyPair::generate().expect("a key can be generated");
-    let mut leaf =
-        CertificateParams::new(vec!["127.0.0.1".to_owned(), "localhost".to_owned()]).expect("fine");
+    let mut leaf = CertificateParams::new(vec!["127.0.0.1".to_owned(), "localhost".to_owned()])
+        .expect("the certificate parameters are valid");
     leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let cert = leaf.signed_by(&key, &Issuer::from_params(&ca, &ca_key)).expect("signed");
+    let cert =
+        leaf.signed_by(&key, &Issuer::from_params(&ca, &ca_key)).expect("the certificate can be signed");
     for (name, text) in [("ca", ca_cert.pem()), ("cert", cert.pem()), ("key", key.serialize_pem())] {
-        std::fs::write(temp_dir.join(format!("{name}.pem")), text).expect("written");
+        std::fs::write(temp_dir.join(format!("{name}.pem")), text).expect("the file can be written");
     }
 }
 
@@ -214,13 +224,13 @@ async fn https_works_before_and_after_certificate_rotation() {
         path("data"),
         path("log"),
     );
-    let settings = Settings::read(&Sources::json(json)).expect("fine");
+    let settings = Settings::read(&Sources::json(json)).expect("the settings are valid");
     let server = EmbeddedServer::start(&settings.server).await.expect("the server starts");
     assert_eq!(server.client_endpoints(), [format!("https://127.0.0.1:{client}")]);
     let open = settings.open().expect("the storage opens");
-    open.check_health().await.expect("healthy");
+    open.check_health().await.expect("the storage is healthy");
     let storage = open.storage().expect("the storage is a cluster");
-    storage.put(b"k", b"v").await.expect("put");
+    storage.put(b"k", b"v").await.expect("the put succeeds");
     let plain = quorate_client::Client::builder([format!("http://127.0.0.1:{client}")])
         .request_timeout(Duration::from_secs(1))
         .build()
@@ -231,6 +241,6 @@ async fn https_works_before_and_after_certificate_rotation() {
     certificates(temp_dir.path());
     let server = EmbeddedServer::start(&settings.server).await.expect("the server starts with the new files");
     let open_handle: Arc<dyn quorate::storage::LeaseStorage> = storage;
-    assert_eq!(open_handle.get(b"k").await.expect("get").expect("there").value, "v");
+    assert_eq!(open_handle.get(b"k").await.expect("the get succeeds").expect("the key exists").value, "v");
     server.stop().await;
 }

@@ -46,7 +46,7 @@ fn documented_examples_are_accepted_unchanged() {
     }"#;
     let server = read(disabled).server;
     assert!(!server.enabled);
-    assert_eq!(server.cluster.expect("given").split(',').count(), 3);
+    assert_eq!(server.cluster.expect("the cluster setting is present").split(',').count(), 3);
     assert_eq!(read(r#"{"payment_channel_storage_type": "etcd"}"#).storage, StorageKind::Etcd);
 }
 
@@ -122,7 +122,8 @@ fn configuration_overrides_metadata_and_metadata_overrides_defaults() {
             }}
         ]
     }"#;
-    let with = |json: &str| Settings::read(&Sources::json(json).metadata(metadata)).expect("fine");
+    let with =
+        |json: &str| Settings::read(&Sources::json(json).metadata(metadata)).expect("the settings are valid");
     let settings = with("{}");
     assert_eq!(settings.client.endpoints, ["http://meta:1"]);
     assert_eq!(settings.client.connection_timeout, Duration::from_secs(11));
@@ -174,7 +175,7 @@ fn environment_variables_override_the_file() {
             variable("SNET_DAEMON_END_POINT", "x"),
             variable("PAYMENT_CHANNEL_STORAGE_TYPE", "etcd"),
         ]);
-    let settings = Settings::read(&sources).expect("fine");
+    let settings = Settings::read(&sources).expect("the settings are valid");
     assert_eq!(settings.storage, StorageKind::Memory);
     assert_eq!((&settings.server.id[..], settings.server.client_port), ("b", 4379));
     assert_eq!(settings.client.endpoints, ["http://h:1", "http://h:2"]);
@@ -209,7 +210,7 @@ fn without_the_blockchain_the_storage_is_unused() {
     assert_eq!(settings.storage, StorageKind::Unused);
     assert!(settings.open().expect("unused storage opens without error").storage().is_none());
     let memory = read(r#"{"payment_channel_storage_type": "memory"}"#);
-    assert!(matches!(memory.open().expect("memory"), OpenStorage::Memory(_)));
+    assert!(matches!(memory.open().expect("the in-memory storage opens"), OpenStorage::Memory(_)));
 }
 
 #[test]

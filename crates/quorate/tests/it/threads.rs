@@ -15,7 +15,7 @@ const THREADS_MAX: usize = 12;
 
 /// Returns the names of this process's threads, by thread ID.
 fn threads() -> BTreeMap<String, String> {
-    let tasks = std::fs::read_dir("/proc/self/task").expect("threads").flatten();
+    let tasks = std::fs::read_dir("/proc/self/task").expect("the process's threads can be listed").flatten();
     let named = tasks.filter_map(|task| {
         let name = std::fs::read_to_string(task.path().join("comm")).ok()?;
         Some((task.file_name().to_string_lossy().into_owned(), name.trim_end().to_owned()))
@@ -50,14 +50,14 @@ fn member_uses_few_named_threads_and_joins_them_on_shutdown() {
             .listen_client_urls(["http://127.0.0.1:0"])
             .listen_peer_urls(["http://127.0.0.1:0"]);
         let server = Server::start(config).expect("the member starts");
-        server.ready().await.expect("ready");
+        server.ready().await.expect("the member becomes ready");
         let mut watches = Vec::new();
         for number in 0..50 {
             let client = server.client();
             watches.push(
                 client.watch(format!("k/{number}"), WatchOptions::new()).await.expect("the watch is created"),
             );
-            client.put(format!("k/{number}"), "v").await.expect("put");
+            client.put(format!("k/{number}"), "v").await.expect("the put succeeds");
         }
         let running = new_threads();
         let cores = std::thread::available_parallelism().map_or(1, usize::from);

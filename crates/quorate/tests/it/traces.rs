@@ -64,14 +64,14 @@ async fn spans_are_exported_with_the_service_name() {
             sampled_per_million: 1_000_000,
         });
     let server = Server::start(config).expect("the member starts");
-    server.ready().await.expect("ready");
-    server.client().put("k", "v").await.expect("put");
+    server.ready().await.expect("the member becomes ready");
+    server.client().put("k", "v").await.expect("the put succeeds");
     // Shutdown flushes the spans that have not been exported yet.
     server.shutdown().await;
     let spans = tokio::time::timeout(TIMEOUT, received.recv())
         .await
         .expect("the spans arrive in time")
-        .expect("spans");
+        .expect("the collector receives spans");
     let attributes = spans.resource.expect("the spans have a resource").attributes;
     let name = attributes[0].value.as_ref().and_then(|value| value.value.clone());
     assert_eq!((attributes.len(), name), (1, Some(any_value::Value::StringValue("store".into()))));

@@ -39,7 +39,7 @@ pub fn etcd3_request(input: &[u8]) -> FuzzOutcome {
                 .map(|delete| check_log_round_trip(&keys::Command::DeleteRange(delete)))
                 .is_ok()
         }),
-        3 => message(bytes, transaction),
+        3 => message(bytes, check_transaction),
         4 => message(bytes, |_: pb::WatchRequest| true),
         5 => message(bytes, |_: pb::LeaseGrantRequest| true),
         6 => message(bytes, |_: pb::LeaseKeepAliveRequest| true),
@@ -62,7 +62,7 @@ fn message<M: Message + Default + Clone + PartialEq>(bytes: Bytes, check: impl F
     check(message)
 }
 
-fn transaction(request: pb::TxnRequest) -> bool {
+fn check_transaction(request: pb::TxnRequest) -> bool {
     let _ = requests::is_serializable_read(&request);
     let Ok(txn) = requests::txn(request, Config::default().txn_ops_max) else { return false };
     let _ = txn.has_put();
@@ -97,14 +97,14 @@ pub fn etcd3_json(input: &[u8]) -> FuzzOutcome {
     let Some((path, body)) = input.split_first() else { return FuzzOutcome::Rejected };
     let Some(path) = JSON_PATHS.get(usize::from(*path)) else { return FuzzOutcome::Rejected };
     GATEWAY.with(|gateway| {
-        let Ok(message) = gateway.request(path, body).expect("the gateway serves this path") else {
+        let Ok(message) = gateway.request_from_json(path, body).expect("the gateway serves this path") else {
             return FuzzOutcome::Rejected;
         };
         let json = gateway
-            .body(path, message.clone())
+            .request_to_json(path, message.clone())
             .expect("the gateway serves this path")
             .expect("a parsed message can be serialized");
-        let round_tripped = gateway.request(path, &json).expect("the gateway serves this path");
+        let round_tripped = gateway.request_from_json(path, &json).expect("the gateway serves this path");
         assert_eq!(round_tripped, Ok(message), "{}", String::from_utf8_lossy(&json));
         FuzzOutcome::Accepted
     })

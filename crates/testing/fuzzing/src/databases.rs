@@ -35,7 +35,7 @@ pub fn etcd3_database(input: &[u8]) -> FuzzOutcome {
 /// Returns a small database with two versions of a key, a deletion, a lease, a user and a role.
 pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     let change =
-        |main, is_delete, value: &[u8]| (RevisionKey { main, sub: 0, is_delete }.bytes(), value.to_vec());
+        |main, is_delete, value: &[u8]| (RevisionKey { main, sub: 0, is_delete }.to_bytes(), value.to_vec());
     let entries = |name| match name {
         KEYS => vec![
             change(2, false, b"\x0a\x01a\x10\x02\x18\x02\x20\x01\x2a\x01x"),
@@ -46,7 +46,9 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         AUTH => vec![(AUTH_ENABLED.to_vec(), vec![1])],
         USERS => vec![(b"u".to_vec(), b"\x0a\x01u\x12\x01p\x1a\x01r\x22\x00".to_vec())],
         ROLES => vec![(b"r".to_vec(), b"\x0a\x01r\x12\x05\x08\x02\x12\x01a".to_vec())],
-        META => vec![(COMPACT_FINISHED.to_vec(), RevisionKey { main: 2, sub: 0, is_delete: false }.bytes())],
+        META => {
+            vec![(COMPACT_FINISHED.to_vec(), RevisionKey { main: 2, sub: 0, is_delete: false }.to_bytes())]
+        }
         _ => Vec::new(),
     };
     let mut image =

@@ -139,14 +139,14 @@ pub fn wal_seeds() -> Vec<(String, Vec<u8>)> {
     let short = build_wal(&|wal| {
         wal.append(&[entry(1, 1, 8), entry(2, 1, 0), vote(1, 1)]).expect("the write succeeds");
         wal.append(&[entry(2, 2, 30), vote(2, 2)]).expect("the write succeeds");
-        wal.mark().expect("the mark is written");
+        wal.write_mark().expect("the mark is written");
     });
     let long = build_wal(&|wal| {
         for index in 1..=9 {
             wal.append(&[entry(index, 1, 700), vote(1, index - 1)]).expect("the write succeeds");
         }
         wal.release(LogIndex(4)).expect("the entries are released");
-        wal.mark().expect("the mark is written");
+        wal.write_mark().expect("the mark is written");
     });
     let restarted = build_wal(&|wal| {
         wal.append(&[entry(1, 1, 8), vote(1, 1)]).expect("the write succeeds");
@@ -205,7 +205,7 @@ pub fn store_open(input: &[u8]) -> FuzzOutcome {
             // panic.
             let _ = store.rows(table, (b"", None), true, BODIES_MAX);
             let _ = store.nth(table, 1).and_then(|_| store.count_rows(table, b"k", Some(b"l")));
-            let _ = store.verify(table, b"", BODIES_MAX);
+            let _ = store.verify_bodies(table, b"", BODIES_MAX);
             continue;
         }
         let mut rows = 0;
@@ -216,7 +216,7 @@ pub fn store_open(input: &[u8]) -> FuzzOutcome {
         assert_eq!((rows, rows), (read.len(table), read.count(table, b"", None)));
         drop(read);
         // A body that is corrupt, or not at the location in its row, may return an error but must not panic.
-        let _ = store.verify(table, b"", BODIES_MAX);
+        let _ = store.verify_bodies(table, b"", BODIES_MAX);
     }
     FuzzOutcome::Accepted
 }
@@ -260,7 +260,7 @@ pub fn encoded_store(checkpoints: u64) -> Vec<u8> {
         Store::create(Arc::new(disk.clone()), config, store_identity(), 0).expect("a store can be created");
     for round in 1..=checkpoints {
         let mut tables = store.write();
-        tables.begin(LogIndex(round));
+        tables.begin_command(LogIndex(round));
         for number in 0..12u64 {
             let key = format!("key/{round}/{number}");
             let (first, second) = (TableId(0x10), TableId(0x11));

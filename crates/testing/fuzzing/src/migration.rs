@@ -37,7 +37,7 @@ pub fn etcd_data_dir(input: &[u8]) -> FuzzOutcome {
     }
     match quorate_migrate::read(dir.path(), None) {
         Ok(source) => {
-            check(&source);
+            check_parents_precede_children(&source);
             FuzzOutcome::Accepted
         }
         Err(error) => {
@@ -48,7 +48,7 @@ pub fn etcd_data_dir(input: &[u8]) -> FuzzOutcome {
 }
 
 /// Checks that each node's parent directory precedes it.
-fn check(source: &ImportedTree) {
+fn check_parents_precede_children(source: &ImportedTree) {
     let mut directories = std::collections::BTreeSet::from([b"".as_slice()]);
     for node in &source.nodes {
         let end = node.path.iter().rposition(|byte| *byte == b'/').expect("a path begins with a slash");
@@ -109,14 +109,14 @@ fn fix_log_checksums(bytes: &[u8], crc: &mut u32) -> Vec<u8> {
             *crc = crc32c::crc32c_append(*crc, record.data.as_deref().unwrap_or_default());
         }
         record.crc = *crc;
-        push(&mut out, &record.encode_to_vec());
+        push_framed_record(&mut out, &record.encode_to_vec());
         rest = remainder;
     }
     out.extend_from_slice(rest);
     out
 }
 
-fn push(out: &mut Vec<u8>, record: &[u8]) {
+fn push_framed_record(out: &mut Vec<u8>, record: &[u8]) {
     let padding = (8 - record.len() % 8) % 8;
     let flags = if padding == 0 { 0 } else { (0x80 | padding as u64) << 56 };
     out.extend_from_slice(&(record.len() as u64 | flags).to_le_bytes());
@@ -126,7 +126,7 @@ fn push(out: &mut Vec<u8>, record: &[u8]) {
 
 /// Returns one data directory of etcd 0.4 and one of etcd 2, each with a snapshot and a log.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
-    let dirs = [("v04", v04()), ("v2", v2())];
+    let dirs = [("v04", etcd04_files()), ("v2", etcd2_files())];
     with_each_flag(
         &[("as-it-is", 0), ("sealed", FIX_CHECKSUMS)],
         &dirs.map(|(name, files)| (name, dir_image::write(&files))),
@@ -153,7 +153,7 @@ fn store_json(parent: Option<&str>, index: u64) -> String {
     )
 }
 
-fn v04() -> Vec<NamedFile> {
+fn etcd04_files() -> Vec<NamedFile> {
     use base64::Engine as _;
     #[derive(Clone, PartialEq, Message)]
     struct Entry {
@@ -197,7 +197,7 @@ fn v04() -> Vec<NamedFile> {
     ]
 }
 
-fn v2() -> Vec<NamedFile> {
+fn etcd2_files() -> Vec<NamedFile> {
     #[derive(Clone, PartialEq, Message)]
     struct Body {
         #[prost(bytes = "vec", tag = "1")]
@@ -257,8 +257,9 @@ fn v2() -> Vec<NamedFile> {
         request("DELETE", "/1/d", ""),
     ];
     let mut log = Vec::new();
-    let mut record =
-        |kind: i64, data: Option<Vec<u8>>| push(&mut log, &Record { kind, crc: 0, data }.encode_to_vec());
+    let mut record = |kind: i64, data: Option<Vec<u8>>| {
+        push_framed_record(&mut log, &Record { kind, crc: 0, data }.encode_to_vec())
+    };
     record(4, None);
     record(1, Some(vec![8, 7, 16, 8]));
     for (logged_request, index) in requests.into_iter().zip(8..) {

@@ -59,8 +59,8 @@ fn mutate_once(bytes: &mut Vec<u8>, other: &[u8], rng: &mut SplitMix64) {
     match rng.below(9) {
         0 if !bytes.is_empty() => bytes[offset] ^= 1 << rng.below(8),
         1 if !bytes.is_empty() => bytes[offset] = rng.next_u64() as u8,
-        2 => overwrite(bytes, offset, 4, rng),
-        3 => overwrite(bytes, offset, 8, rng),
+        2 => overwrite_with_boundary_value(bytes, offset, 4, rng),
+        3 => overwrite_with_boundary_value(bytes, offset, 8, rng),
         4 => drop(bytes.drain(offset..end)),
         5 => {
             let duplicate = bytes[offset..end].to_vec();
@@ -77,7 +77,7 @@ fn mutate_once(bytes: &mut Vec<u8>, other: &[u8], rng: &mut SplitMix64) {
 }
 
 /// Writes a boundary value of four or eight bytes, in either byte order.
-fn overwrite(bytes: &mut [u8], offset: usize, width: usize, rng: &mut SplitMix64) {
+fn overwrite_with_boundary_value(bytes: &mut [u8], offset: usize, width: usize, rng: &mut SplitMix64) {
     let boundary = BOUNDARY_VALUES[rng.below(BOUNDARY_VALUES.len())];
     let (little, big) = (boundary.to_le_bytes(), boundary.to_be_bytes());
     let boundary = if rng.below(2) == 0 { &little[..width] } else { &big[8 - width..] };

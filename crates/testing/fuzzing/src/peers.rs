@@ -66,14 +66,14 @@ fn check_payload(frame: &Frame) {
             ForwardedBody::Command { model, command } => {
                 entries::command(*model, command);
             }
-            ForwardedBody::Membership { request } => membership_request(request),
+            ForwardedBody::Membership { request } => check_membership_request(request),
         }),
         _ => {}
     }
 }
 
 /// Decodes a membership request and validates it against a sample member list.
-fn membership_request(bytes: &[u8]) {
+fn check_membership_request(bytes: &[u8]) {
     let Ok(request) = MembershipRequest::decode(bytes) else { return };
     assert_eq!(MembershipRequest::decode(&request.encode()).as_ref(), Ok(&request));
     let _ = sample_list().validate(&request);
@@ -128,7 +128,7 @@ fn process_ready(member: &mut Consensus) -> Vec<Message> {
     while let Some(ready) = member.ready() {
         let Ready { number, messages, persisted_messages, committed, .. } = ready;
         sent.extend(messages);
-        member.persisted(number);
+        member.report_persisted(number);
         sent.extend(persisted_messages);
         for entry in committed {
             if entry.kind == EntryKind::Membership {
@@ -136,7 +136,7 @@ fn process_ready(member: &mut Consensus) -> Vec<Message> {
                 // An invalid change is rejected by all members in the same way.
                 let _ = member.apply_membership(entry.index, change.as_ref().map(|entry| &entry.change));
             }
-            member.applied(entry.index);
+            member.report_applied(entry.index);
         }
     }
     sent
@@ -218,7 +218,7 @@ fn sample_requests() -> Vec<MembershipRequest> {
     ]
 }
 
-fn sample_joining() -> Vec<Frame> {
+fn sample_join_frames() -> Vec<Frame> {
     let joining_member = JoiningMember {
         name: "m9".to_owned(),
         incarnation: Incarnation(5),
@@ -249,8 +249,8 @@ fn sample_frames() -> Vec<Frame> {
     let snapshot_id = SnapshotId { index: LogIndex(9), term: Term(2) };
     let bytes = || Bytes::from_static(b"some bytes");
     let forwarded = |seq, body| ForwardedRequest { start: 3, seq, body };
-    let put = entries::sample_txn();
-    let command = quorate_models::keys::encode(&quorate_models::keys::Command::Txn(put));
+    let txn = entries::sample_txn();
+    let command = quorate_models::keys::encode(&quorate_models::keys::Command::Txn(txn));
     let mut requests = vec![forwarded(1, ForwardedBody::Command { model: ModelId::KEYS, command })];
     requests.extend(
         (2..)
@@ -292,7 +292,7 @@ fn sample_frames() -> Vec<Frame> {
         Frame::Members { cluster: ClusterId(1), list: sample_list().encode() },
         Frame::Transfer { term: Term(4), to: MemberId(2) },
     ];
-    frames.extend(sample_joining());
+    frames.extend(sample_join_frames());
     frames
 }
 

@@ -30,21 +30,21 @@ impl ProtoCrate<'_> {
     /// Panics if the committed code is out of date or a definition is invalid.
     pub fn check(&self) {
         let committed = Path::new(self.dir).join("src/generated");
-        let fresh = self.generate();
+        let generated_files = self.generate();
         if std::env::var_os("GENERATE").is_some() {
-            for (name, content) in &fresh {
+            for (name, content) in &generated_files {
                 std::fs::write(committed.join(name), content).expect("the directory is writable");
             }
         }
-        let range_outcome = files(&committed);
+        let committed_files = files(&committed);
         assert_eq!(
-            range_outcome.keys().collect::<Vec<_>>(),
-            fresh.keys().collect::<Vec<_>>(),
-            "the generated files"
+            committed_files.keys().collect::<Vec<_>>(),
+            generated_files.keys().collect::<Vec<_>>(),
+            "the committed files must be exactly the generated files"
         );
-        for (name, content) in &fresh {
+        for (name, content) in &generated_files {
             assert!(
-                range_outcome[name] == *content,
+                committed_files[name] == *content,
                 "{name} is out of date: run GENERATE=1 cargo test -p {}",
                 self.name
             );
@@ -55,9 +55,10 @@ impl ProtoCrate<'_> {
     fn generate(&self) -> BTreeMap<String, Vec<u8>> {
         let proto = Path::new(self.dir).join("proto");
         let descriptors = protox::compile(self.files, [proto]).expect("the definitions are valid");
-        let out = tempfile::tempdir().expect("a temporary directory");
+        let out = tempfile::tempdir().expect("a temporary directory can be created");
         if self.includes_descriptors {
-            std::fs::write(out.path().join("descriptors.bin"), descriptors.encode_to_vec()).expect("written");
+            std::fs::write(out.path().join("descriptors.bin"), descriptors.encode_to_vec())
+                .expect("the descriptors can be written");
         }
         tonic_prost_build::configure()
             .out_dir(out.path())
@@ -75,11 +76,11 @@ impl ProtoCrate<'_> {
 fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let entries = std::fs::read_dir(dir)
         .expect("the directory exists")
-        .map(|entry| entry.expect("read the directory entry"));
+        .map(|entry| entry.expect("the directory entry can be read"));
     let read = |entry: std::fs::DirEntry| {
         (
             entry.file_name().to_string_lossy().into_owned(),
-            std::fs::read(entry.path()).expect("read the plot"),
+            std::fs::read(entry.path()).expect("the generated file can be read"),
         )
     };
     entries.map(read).collect()

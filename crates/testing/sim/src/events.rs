@@ -75,14 +75,15 @@ impl<E> EventQueue<E> {
     }
 
     /// Schedules `event` at time `at`, or now if that time has passed.
-    pub fn at(&mut self, at: u64, event: E) {
+    pub fn schedule_at(&mut self, at: u64, event: E) {
         let tie_breaker = self.rng.draw();
         self.seq += 1;
         self.queue.push(Reverse(ScheduledEvent { at: at.max(self.now), tie_breaker, seq: self.seq, event }));
     }
 
-    pub fn after(&mut self, nanos: u64, event: E) {
-        self.at(self.now.saturating_add(nanos), event);
+    /// Schedules `event` to occur `nanos` from now.
+    pub fn schedule_after(&mut self, nanos: u64, event: E) {
+        self.schedule_at(self.now.saturating_add(nanos), event);
     }
 
     /// Discards all scheduled events.
@@ -91,7 +92,7 @@ impl<E> EventQueue<E> {
     }
 
     /// Dequeues the next event and advances the time to it.
-    pub fn take(&mut self) -> Option<E> {
+    pub fn pop(&mut self) -> Option<E> {
         let Reverse(next) = self.queue.pop()?;
         assert!(next.at >= self.now, "time went backwards");
         self.now = next.at;
@@ -110,21 +111,21 @@ impl Default for EventHash {
 }
 
 impl EventHash {
-    pub fn number(&mut self, number: u64) {
+    pub fn add_number(&mut self, number: u64) {
         let mixed = (self.0 ^ number).wrapping_mul(0xff51_afd7_ed55_8ccd);
         self.0 = (mixed ^ (mixed >> 32)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
         self.0 ^= self.0 >> 29;
     }
 
-    pub fn bytes(&mut self, bytes: &[u8]) {
+    pub fn add_bytes(&mut self, bytes: &[u8]) {
         let mut chunks = bytes.chunks_exact(8);
         for chunk in &mut chunks {
-            self.number(u64::from_le_bytes(chunk.try_into().expect("the chunk has eight bytes")));
+            self.add_number(u64::from_le_bytes(chunk.try_into().expect("the chunk has eight bytes")));
         }
         let mut last = [0; 8];
         last[..chunks.remainder().len()].copy_from_slice(chunks.remainder());
-        self.number(u64::from_le_bytes(last));
-        self.number(bytes.len() as u64);
+        self.add_number(u64::from_le_bytes(last));
+        self.add_number(bytes.len() as u64);
     }
 
     #[must_use]
@@ -142,9 +143,9 @@ mod tests {
         let order = |seed| {
             let mut events = EventQueue::new(Rng::new(seed));
             for i in 0..20u64 {
-                events.at(i / 10, i);
+                events.schedule_at(i / 10, i);
             }
-            std::iter::from_fn(|| events.take()).collect::<Vec<_>>()
+            std::iter::from_fn(|| events.pop()).collect::<Vec<_>>()
         };
         let first = order(1);
         assert!(first[..10].iter().all(|i| *i < 10));

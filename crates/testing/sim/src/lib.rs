@@ -38,7 +38,7 @@ pub fn run_joins(options: report::RunOptions) -> report::RunOutcome {
 
 /// Runs a seed in the world in which disks fill up.
 #[must_use]
-pub fn run_full(options: report::RunOptions) -> report::RunOutcome {
+pub fn run_full_disks(options: report::RunOptions) -> report::RunOutcome {
     world::run_with(options, world::WorldKind::Full)
 }
 

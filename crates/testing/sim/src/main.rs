@@ -31,6 +31,7 @@ const USAGE: &str = "quorate-sim: deterministic simulation of complete clusters 
 const REGRESSIONS: &str = include_str!("../regressions.txt");
 const PLANTED: &str = include_str!("../planted.txt");
 
+/// The parsed command line. See [`USAGE`].
 struct Arguments {
     seeds: u64,
     scenario: Option<String>,
@@ -45,7 +46,7 @@ struct Arguments {
     trace: bool,
 }
 
-fn parse() -> Result<Arguments, String> {
+fn parse_arguments() -> Result<Arguments, String> {
     let mut arguments = Arguments {
         seeds: 200,
         scenario: None,
@@ -78,7 +79,7 @@ fn parse() -> Result<Arguments, String> {
                     "store" => quorate_sim::store_world::run,
                     "members" => quorate_sim::run_members,
                     "joins" => quorate_sim::run_joins,
-                    "full" => quorate_sim::run_full,
+                    "full" => quorate_sim::run_full_disks,
                     other => return Err(format!("unknown world {other}")),
                 };
             }
@@ -229,10 +230,12 @@ fn run_scenario(arguments: &Arguments, scenario: &Scenario, mutant: Mutant) -> (
     }
     let planted = mutant.name().map(|name| format!(" --mutant {name}")).unwrap_or_default();
     let is_expected = failure.is_some() == (mutant != Mutant::None);
-    let verdict = if is_expected { "ok" } else { "WRONG" };
+    let status_label = if is_expected { "ok" } else { "WRONG" };
     let (name, events, elapsed_secs) = (scenario.name, totals.events, started.elapsed().as_secs_f64());
-    let mut summary =
-        format!("{verdict:<6}{name}{planted}: {} seeds, {events} events, {elapsed_secs:.1} s", totals.seeds);
+    let mut summary = format!(
+        "{status_label:<6}{name}{planted}: {} seeds, {events} events, {elapsed_secs:.1} s",
+        totals.seeds
+    );
     if let Some((seed, violation)) = failure {
         summary += &format!(
             "\n      seed {seed}: {violation}\n      replay: cargo xtask sim --scenario {name} --seeds 1 --from {seed}{planted} --trace"
@@ -242,7 +245,7 @@ fn run_scenario(arguments: &Arguments, scenario: &Scenario, mutant: Mutant) -> (
 }
 
 fn main() -> ExitCode {
-    let arguments = match parse() {
+    let arguments = match parse_arguments() {
         Ok(arguments) => arguments,
         Err(error) => {
             eprintln!("{error}");
@@ -260,7 +263,7 @@ fn main() -> ExitCode {
     // Run the regression seeds first, except when replaying a single seed or searching for a mutant.
     let regression_list =
         if arguments.seeds > 1 && arguments.mutant == Mutant::None { REGRESSIONS } else { "" };
-    let seeds = quorate_sim::report::regressions(regression_list).into_iter().chain(seeds);
+    let seeds = quorate_sim::report::parse_regression_seeds(regression_list).into_iter().chain(seeds);
     let run = |seed| {
         run_catching_panics(
             RunOptions { seed, mutant: arguments.mutant, trace: arguments.trace },
@@ -292,7 +295,7 @@ fn main() -> ExitCode {
         }
         ControlFlow::Continue(())
     });
-    println!("{}", totals.table(started.elapsed()));
+    println!("{}", totals.format_table(started.elapsed()));
     let has_failures = totals.failed > 0;
     let planted = arguments.mutant != Mutant::None;
     if has_failures == planted { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -503,12 +503,12 @@ impl PartitionShape {
                         false
                     }
                     Self::Star { hub, delay_nanos } => {
-                        network.slow(from, to, *delay_nanos);
+                        network.set_extra_delay(from, to, *delay_nanos);
                         from != *hub && to != *hub
                     }
                     Self::Slow { from: a, to: b, delay_nanos } => {
                         if (from, to) == (*a, *b) {
-                            network.slow(from, to, *delay_nanos);
+                            network.set_extra_delay(from, to, *delay_nanos);
                         }
                         false
                     }

@@ -75,6 +75,7 @@ pub enum FrameOutcome {
     },
 }
 
+/// The fault state of one direction of a link.
 #[derive(Clone, Copy, Default)]
 struct Link {
     cut: bool,
@@ -128,7 +129,7 @@ impl SimNetwork {
         self.links.entry((from, to)).or_default().flap_nanos = period_nanos;
     }
 
-    pub fn slow(&mut self, from: usize, to: usize, extra_delay_nanos: u64) {
+    pub fn set_extra_delay(&mut self, from: usize, to: usize, extra_delay_nanos: u64) {
         self.links.entry((from, to)).or_default().extra_delay_nanos = extra_delay_nanos;
     }
 
@@ -140,7 +141,7 @@ impl SimNetwork {
     /// Returns how often the strict connection has broken. Frames sent before the last break must not be
     /// delivered.
     #[must_use]
-    pub fn breaks(&self, from: usize, to: usize, priority: u8) -> u64 {
+    pub fn break_count(&self, from: usize, to: usize, priority: u8) -> u64 {
         self.strict.get(&(from, to, priority)).map_or(0, |(_, breaks)| *breaks)
     }
 
@@ -245,7 +246,7 @@ mod tests {
                 outcome => panic!("{outcome:?}"),
             }
         }
-        assert!(broken > 50 && network.breaks(0, 1, 2) == broken, "{broken}");
+        assert!(broken > 50 && network.break_count(0, 1, 2) == broken, "{broken}");
     }
 
     #[test]

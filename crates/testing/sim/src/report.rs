@@ -263,7 +263,7 @@ fn entries(list: &str) -> impl Iterator<Item = &str> {
 ///
 /// Panics on a malformed line, because the list is compiled into the program.
 #[must_use]
-pub fn regressions(list: &str) -> Vec<u64> {
+pub fn parse_regression_seeds(list: &str) -> Vec<u64> {
     entries(list).map(|line| line.parse().expect("each line is a seed")).collect()
 }
 
@@ -307,7 +307,7 @@ impl RunTotals {
 
     /// Formats the totals as a table. `elapsed` is wall-clock time.
     #[must_use]
-    pub fn table(&self, elapsed: std::time::Duration) -> String {
+    pub fn format_table(&self, elapsed: std::time::Duration) -> String {
         let per_second = self.events as f64 / elapsed.as_secs_f64().max(1e-9);
         let mut lines = vec![
             format!("{:<42}{:>14}", "seeds", self.seeds),

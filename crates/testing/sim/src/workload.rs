@@ -143,7 +143,7 @@ impl RequestGenerator {
         Bytes::from(format!("k{:03}", self.rng.below(self.mix.keys)))
     }
 
-    fn end(&mut self) -> RangeEnd {
+    fn range_end(&mut self) -> RangeEnd {
         match self.rng.below(4) {
             0 => RangeEnd::Unbounded,
             1 => RangeEnd::Before(self.key()),
@@ -176,7 +176,7 @@ impl RequestGenerator {
         };
         RangeQuery {
             key: self.key(),
-            end: self.end(),
+            end: self.range_end(),
             limit: if self.rng.one_in(5) { self.rng.between(1, 5) } else { 0 },
             revision,
             sort_order: if self.rng.one_in(8) { SortOrder::Descend } else { SortOrder::None },
@@ -311,7 +311,7 @@ impl RequestGenerator {
         Some(match choice {
             0 => ClientRequest::Command(Command::Put(self.put())),
             1 => ClientRequest::Read { query: self.query(), linearizable: self.move_rng.one_in(2) },
-            _ => ClientRequest::Command(import.next()),
+            _ => ClientRequest::Command(import.next_command()),
         })
     }
 
@@ -345,7 +345,7 @@ impl RequestGenerator {
             return ClientRequest::Command(self.complex_txn());
         }
         if is_chosen(mix.delete) {
-            let delete = DeleteRange { key: self.key(), end: self.end(), prev_kv: self.rng.one_in(3) };
+            let delete = DeleteRange { key: self.key(), end: self.range_end(), prev_kv: self.rng.one_in(3) };
             return ClientRequest::Command(Command::DeleteRange(delete));
         }
         if is_chosen(mix.compact) {

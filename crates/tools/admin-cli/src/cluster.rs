@@ -16,7 +16,7 @@ pub struct ClusterArgs {
     #[command(flatten)]
     connection: ConnectionArgs,
     #[command(flatten)]
-    form: OutputArgs,
+    output_args: OutputArgs,
     #[command(subcommand)]
     command: Command,
 }
@@ -29,13 +29,13 @@ enum Command {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    command_line::command("quorate cluster", arguments, |cluster| run(&cluster))
+    command_line::parse_and_run("quorate cluster", arguments, |cluster| run(&cluster))
 }
 
 fn run(cluster: &ClusterArgs) -> anyhow::Result<ExitCode> {
     let Command::Info = cluster.command;
     let settings = cluster.connection.resolve(&environment)?;
-    let mut out = cluster.form.printer(&environment, OutputFormat::Table)?;
+    let mut out = cluster.output_args.printer(&environment, OutputFormat::Table)?;
     if matches!(out.output(), OutputFormat::Simple | OutputFormat::Fields) {
         bail!("this command supports only table and JSON output; use --output table or --output json");
     }

@@ -90,7 +90,7 @@ enum TargetApi {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    command_line::command("quorate migrate", arguments, |migrate: MigrateArgs| match &migrate.system {
+    command_line::parse_and_run("quorate migrate", arguments, |migrate: MigrateArgs| match &migrate.system {
         Some(SourceSystem::Colonies(colonies)) => colonies.run(),
         Some(SourceSystem::Eventstore(eventstore)) => eventstore.run(),
         None => run(&migrate),
@@ -102,7 +102,7 @@ fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
     let source = read(from, args.wal_dir.as_deref())?;
     print::write(describe_source(&source, from).as_bytes())?;
     if let Some(data_dir) = args.data_dir.clone().filter(|_| !args.dry_run) {
-        let target = args.target(data_dir, source.kind)?;
+        let target = args.target(data_dir, source.version)?;
         let written = migrate(&source, &target)?;
         print::write(describe_result(&source, &target, written).as_bytes())?;
     }
@@ -110,8 +110,8 @@ fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
 }
 
 impl MigrateArgs {
-    fn target(&self, data_dir: PathBuf, kind: EtcdVersion) -> anyhow::Result<MigrationTarget> {
-        let command = match (self.command, kind) {
+    fn target(&self, data_dir: PathBuf, source_version: EtcdVersion) -> anyhow::Result<MigrationTarget> {
+        let command = match (self.command, source_version) {
             (Some(CommandName::Etcd2), _) | (None, EtcdVersion::V04) => TargetCommand::Etcd2,
             (Some(CommandName::Server), _) | (None, EtcdVersion::V2) => TargetCommand::Server,
         };
@@ -140,7 +140,7 @@ fn describe_source(source: &ImportedTree, from: &Path) -> String {
         "read     {} ({}): {} nodes, last change at index {}\n         the log ends at entry {} of term \
          {}; a snapshot covers {}, {} entries are recorded as committed\n",
         from.display(),
-        source.kind,
+        source.version,
         source.nodes.len(),
         source.index,
         log.index,

@@ -35,7 +35,7 @@ pub struct BackupArgs {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    command_line::command("quorate backup", arguments, |args: BackupArgs| {
+    command_line::parse_and_run("quorate backup", arguments, |args: BackupArgs| {
         let mut temp_path = args.file.clone().into_os_string();
         temp_path.push(".part");
         let saved = save(&args, temp_path.as_ref());
@@ -49,8 +49,8 @@ pub fn main(arguments: &[String]) -> ExitCode {
 fn save(args: &BackupArgs, temp_path: &Path) -> anyhow::Result<ExitCode> {
     let (mut from, target) = (RemoteCluster::parse(&args.from).context("--from")?, args.file.display());
     let mut file =
-        private_file(temp_path).with_context(|| format!("cannot create {}", temp_path.display()))?;
-    let fetched = process::runtime()?.block_on(fetch(&mut from, &mut file));
+        create_private_file(temp_path).with_context(|| format!("cannot create {}", temp_path.display()))?;
+    let fetched = process::runtime()?.block_on(download_backup(&mut from, &mut file));
     fetched.with_context(|| format!("cannot back up {} to {target}", from.host()))?;
     let backup = quorate_api_etcd3::migrate::Backup::open(File::open(temp_path)?)?;
     let (index, bytes) = (backup.meta().applied_index, file.metadata()?.len());
@@ -62,7 +62,7 @@ fn save(args: &BackupArgs, temp_path: &Path) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn fetch(from: &mut RemoteCluster, file: &mut File) -> anyhow::Result<()> {
+async fn download_backup(from: &mut RemoteCluster, file: &mut File) -> anyhow::Result<()> {
     let mut channel = from.connect().await?;
     let (head, mut body) = channel.post(PATH).await.map_err(|error| anyhow!(error))?.into_parts();
     if !head.status.is_success() {
@@ -78,7 +78,7 @@ async fn fetch(from: &mut RemoteCluster, file: &mut File) -> anyhow::Result<()> 
 
 /// Creates a file that only its owner can read, because a snapshot contains all values and the password
 /// hashes.
-pub fn private_file(path: &Path) -> std::io::Result<File> {
+pub fn create_private_file(path: &Path) -> std::io::Result<File> {
     // A file left by an earlier attempt may have wider permissions.
     if let Err(error) = std::fs::remove_file(path)
         && error.kind() != std::io::ErrorKind::NotFound

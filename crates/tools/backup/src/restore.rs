@@ -77,7 +77,7 @@ pub struct RestoreArgs {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    command_line::command("quorate restore", arguments, |restore| run(&restore))
+    command_line::parse_and_run("quorate restore", arguments, |restore| run(&restore))
 }
 
 /// Creates the data directory and prints how to start a member with it.

@@ -54,7 +54,7 @@ pub struct RevisionKey {
 impl RevisionKey {
     /// Decodes a revision key, or returns `None` if `key` is malformed.
     #[must_use]
-    pub fn read(key: &[u8]) -> Option<Self> {
+    pub fn decode(key: &[u8]) -> Option<Self> {
         let (head, rest) = key.split_first_chunk::<17>()?;
         let is_delete = match rest {
             [] => false,
@@ -66,7 +66,7 @@ impl RevisionKey {
         (head[8] == b'_').then_some(Self { main, sub, is_delete })
     }
 
-    pub fn write(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.main.to_be_bytes());
         out.push(b'_');
         out.extend_from_slice(&self.sub.to_be_bytes());
@@ -76,9 +76,9 @@ impl RevisionKey {
     }
 
     #[must_use]
-    pub fn bytes(&self) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(REVISION_KEY_BYTES);
-        self.write(&mut out);
+        self.encode(&mut out);
         out
     }
 }

@@ -12,7 +12,7 @@ pub const HEADER_BYTES: usize = 16;
 pub const ELEMENT_BYTES: usize = 16;
 /// The size of a bucket header: the root page ID and the sequence number. In an inline bucket, the only page
 /// follows this header.
-pub const BUCKET_BYTES: usize = 16;
+pub const BUCKET_HEADER_BYTES: usize = 16;
 /// The size of a meta page's content, which follows the page header.
 pub const META_BYTES: usize = 64;
 
@@ -52,7 +52,7 @@ pub struct PageHeader {
 
 impl PageHeader {
     #[must_use]
-    pub fn read(bytes: &[u8; HEADER_BYTES]) -> Self {
+    pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Self {
         Self {
             id: u64_at(bytes, 0),
             flags: u16_at(bytes, 8),
@@ -61,7 +61,7 @@ impl PageHeader {
         }
     }
 
-    pub fn write(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.id.to_le_bytes());
         out.extend_from_slice(&self.flags.to_le_bytes());
         out.extend_from_slice(&self.count.to_le_bytes());
@@ -85,7 +85,7 @@ pub struct MetaPage {
 impl MetaPage {
     /// Decodes a meta page, or returns `None` if it is invalid.
     #[must_use]
-    pub fn read(bytes: &[u8; META_BYTES]) -> Option<Self> {
+    pub fn decode(bytes: &[u8; META_BYTES]) -> Option<Self> {
         let meta = Self {
             page_bytes: u32_at(bytes, 8),
             root: u64_at(bytes, 16),
@@ -101,7 +101,7 @@ impl MetaPage {
         valid.then_some(meta)
     }
 
-    pub fn write(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         for number in [MAGIC, VERSION, self.page_bytes, 0] {
             out.extend_from_slice(&number.to_le_bytes());

@@ -17,8 +17,8 @@ use bytes::Bytes;
 
 use crate::Error;
 use crate::format::{
-    BUCKET_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_BUCKET, FLAG_LEAF, HEADER_BYTES, META_BYTES, MetaPage,
-    PageHeader, u32_at, u64_at,
+    BUCKET_HEADER_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_BUCKET, FLAG_LEAF, HEADER_BYTES, META_BYTES,
+    MetaPage, PageHeader, u32_at, u64_at,
 };
 
 /// The maximum tree height. Even with only two children per page, no file is large enough to exceed it.
@@ -26,7 +26,7 @@ const DEPTH_MAX: usize = 64;
 
 /// Random-access storage that holds a database.
 pub trait ByteSource {
-    fn bytes(&self) -> u64;
+    fn size_bytes(&self) -> u64;
 
     /// Fills `bytes` with the data at `offset`, which must be within the source's length.
     fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()>;
@@ -40,7 +40,7 @@ pub struct FileSource {
 }
 
 impl ByteSource for FileSource {
-    fn bytes(&self) -> u64 {
+    fn size_bytes(&self) -> u64 {
         self.len
     }
 
@@ -50,7 +50,7 @@ impl ByteSource for FileSource {
 }
 
 impl ByteSource for &[u8] {
-    fn bytes(&self) -> u64 {
+    fn size_bytes(&self) -> u64 {
         self.len() as u64
     }
 
@@ -88,11 +88,11 @@ impl<S: ByteSource> Database<S> {
     pub fn open(source: S) -> Result<Self, Error> {
         let meta = |offset: u64| -> Result<Option<MetaPage>, Error> {
             let mut bytes = [0; META_BYTES];
-            if source.bytes() < offset + (HEADER_BYTES + META_BYTES) as u64 {
+            if source.size_bytes() < offset + (HEADER_BYTES + META_BYTES) as u64 {
                 return Ok(None);
             }
             source.read(offset + HEADER_BYTES as u64, &mut bytes)?;
-            Ok(MetaPage::read(&bytes))
+            Ok(MetaPage::decode(&bytes))
         };
         let first = meta(0)?;
         let mut newest = first;
@@ -106,8 +106,8 @@ impl<S: ByteSource> Database<S> {
     }
 
     #[must_use]
-    pub fn bytes(&self) -> u64 {
-        self.source.bytes()
+    pub fn size_bytes(&self) -> u64 {
+        self.source.size_bytes()
     }
 
     /// Returns the root tree, which lists the buckets.
@@ -128,9 +128,9 @@ impl<S: ByteSource> Database<S> {
     }
 
     /// Returns the last entry of `tree`, or `None` if it is empty.
-    pub fn last(&self, tree: &Tree) -> Result<Option<BucketEntry>, Error> {
+    pub fn last_entry(&self, tree: &Tree) -> Result<Option<BucketEntry>, Error> {
         let mut page = match tree {
-            Tree::Page(root) => self.page(*root)?,
+            Tree::Page(root) => self.read_page(*root)?,
             Tree::Inline(bytes) => Page::new(0, bytes.clone())?,
         };
         for _ in 0..DEPTH_MAX {
@@ -138,24 +138,24 @@ impl<S: ByteSource> Database<S> {
             if page.is_leaf {
                 return page.entry(last).map(Some);
             }
-            page = self.page(page.child(last))?;
+            page = self.read_page(page.child(last))?;
         }
         Err(Error::Corrupt { page: page.id, reason: "the tree contains a cycle" })
     }
 
-    fn page(&self, id: u64) -> Result<Page, Error> {
+    fn read_page(&self, id: u64) -> Result<Page, Error> {
         let corrupt = |reason| Error::Corrupt { page: id, reason };
         let size = u64::from(self.meta.page_bytes);
         let is_in_bounds = |pages: u64| {
             let end = id.checked_add(pages);
-            end.is_some_and(|end| end <= self.meta.pages && end <= self.source.bytes() / size)
+            end.is_some_and(|end| end <= self.meta.pages && end <= self.source.size_bytes() / size)
         };
         if !is_in_bounds(1) {
             return Err(corrupt("the page is beyond the end of the file, which may be truncated"));
         }
         let mut bytes = vec![0; size as usize];
         self.source.read(id * size, &mut bytes)?;
-        let header = PageHeader::read(bytes.first_chunk().expect("a page is longer than its header"));
+        let header = PageHeader::decode(bytes.first_chunk().expect("a page is longer than its header"));
         if header.id != id {
             return Err(corrupt("the page header has the wrong page ID"));
         }
@@ -174,11 +174,11 @@ impl Tree {
     /// Returns the bucket that `entry` refers to.
     pub fn from_entry(entry: &BucketEntry) -> Result<Self, Error> {
         let corrupt = Error::Corrupt { page: 0, reason: "a bucket has no root page" };
-        if !entry.is_bucket || entry.value.len() < BUCKET_BYTES {
+        if !entry.is_bucket || entry.value.len() < BUCKET_HEADER_BYTES {
             return Err(corrupt);
         }
         match u64_at(&entry.value, 0) {
-            0 => Ok(Self::Inline(entry.value.slice(BUCKET_BYTES..))),
+            0 => Ok(Self::Inline(entry.value.slice(BUCKET_HEADER_BYTES..))),
             root => Ok(Self::Page(root)),
         }
     }
@@ -197,7 +197,7 @@ impl Page {
     fn new(id: u64, bytes: Bytes) -> Result<Self, Error> {
         let corrupt = |reason| Error::Corrupt { page: id, reason };
         let header = bytes.first_chunk().ok_or(corrupt("the page is shorter than its header"))?;
-        let header = PageHeader::read(header);
+        let header = PageHeader::decode(header);
         let is_leaf = match header.flags {
             FLAG_LEAF => true,
             FLAG_BRANCH => false,
@@ -288,7 +288,7 @@ impl TreeCursor {
         if self.path.len() == DEPTH_MAX || self.visited_pages > database.meta.pages {
             return Err(Error::Corrupt { page: id, reason: "the tree contains a cycle" });
         }
-        self.path.push((database.page(id)?, 0));
+        self.path.push((database.read_page(id)?, 0));
         Ok(())
     }
 }

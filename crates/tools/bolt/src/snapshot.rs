@@ -15,15 +15,15 @@ pub const CHECKSUM_BYTES: usize = 32;
 const PAGE_BYTES_MIN: u64 = 512;
 const READ_BYTES: usize = 1 << 20;
 
-/// Opens a snapshot and verifies its checksum. If `check` is false, the checksum is not verified and may be
-/// absent, as in a member's own database file.
-pub fn open(path: &Path, check: bool) -> Result<Database<FileSource>, Error> {
+/// Opens a snapshot and verifies its checksum. If `verify_checksum` is false, the checksum is not verified
+/// and may be absent, as in a member's own database file.
+pub fn open(path: &Path, verify_checksum: bool) -> Result<Database<FileSource>, Error> {
     let file = File::open(path)?;
     let len = file.metadata()?.len();
     let has_checksum = len % PAGE_BYTES_MIN == CHECKSUM_BYTES as u64;
     let content_len = if has_checksum { len - CHECKSUM_BYTES as u64 } else { len };
     let source = FileSource { file, len: content_len };
-    if check {
+    if verify_checksum {
         if !has_checksum {
             return Err(Error::NoChecksum);
         }
@@ -64,7 +64,7 @@ pub struct SnapshotStatus {
 
 /// Computes the status by reading the entire snapshot.
 pub fn status<S: ByteSource>(database: &Database<S>) -> Result<SnapshotStatus, Error> {
-    let mut status = SnapshotStatus { hash: 0, revision: 0, keys: 0, bytes: database.bytes() };
+    let mut status = SnapshotStatus { hash: 0, revision: 0, keys: 0, bytes: database.size_bytes() };
     let mut buckets = TreeCursor::new(database.root());
     while let Some(bucket) = buckets.next(database)? {
         status.hash = crc32c::crc32c_append(status.hash, &bucket.key);
@@ -74,7 +74,7 @@ pub fn status<S: ByteSource>(database: &Database<S>) -> Result<SnapshotStatus, E
             status.hash = crc32c::crc32c_append(status.hash, &entry.value);
             status.keys += 1;
             if bucket.key == KEYS.as_bytes() {
-                let revision = RevisionKey::read(&entry.key);
+                let revision = RevisionKey::decode(&entry.key);
                 let reason = "a key in the key bucket is not a valid revision";
                 status.revision = revision.ok_or(Error::Corrupt { page: 0, reason })?.main;
             }

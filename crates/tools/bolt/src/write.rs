@@ -6,19 +6,19 @@
 //! the buckets, and then for each bucket its leaves followed by its branches from the lowest level up to the
 //! root.
 //!
-//! Invariant: the output is exactly [`DatabaseImage::bytes`] bytes long, provided that each value has its
-//! declared length.
+//! Invariant: the output is exactly [`DatabaseImage::size_bytes`] bytes long, provided that each value has
+//! its declared length.
 
 use std::collections::VecDeque;
 
 use crate::format::{
-    BUCKET_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_BUCKET, FLAG_FREELIST, FLAG_LEAF, FLAG_META, HEADER_BYTES,
-    MetaPage, PageHeader,
+    BUCKET_HEADER_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_BUCKET, FLAG_FREELIST, FLAG_LEAF, FLAG_META,
+    HEADER_BYTES, MetaPage, PageHeader,
 };
 
 pub const PAGE_BYTES: usize = 4096;
-const FREELIST: u64 = 2;
-const ROOT: u64 = 3;
+const FREELIST_PAGE: u64 = 2;
+const ROOT_PAGE: u64 = 3;
 const FIRST_BUCKET_PAGE: u64 = 4;
 
 /// The contents of a bucket, in strictly ascending key order. Keys must be short enough that several fit in a
@@ -31,7 +31,7 @@ pub trait BucketEntries {
     }
 
     /// Appends the key of entry `index` to `out`.
-    fn put_key(&self, index: usize, out: &mut Vec<u8>);
+    fn append_key(&self, index: usize, out: &mut Vec<u8>);
     fn value_len(&self, index: usize) -> usize;
     /// Returns the value of entry `index`, or `None` if the caller that writes the file supplies it.
     fn value(&self, index: usize) -> Option<&[u8]>;
@@ -43,7 +43,7 @@ impl BucketEntries for Vec<(Vec<u8>, Vec<u8>)> {
         self.len()
     }
 
-    fn put_key(&self, index: usize, out: &mut Vec<u8>) {
+    fn append_key(&self, index: usize, out: &mut Vec<u8>) {
         out.extend_from_slice(&self[index].0);
     }
 
@@ -91,7 +91,7 @@ impl BucketLayout {
         let mut used = usize::MAX;
         for index in 0..entries.len() {
             key.clear();
-            entries.put_key(index, key);
+            entries.append_key(index, key);
             let element_bytes = ELEMENT_BYTES + key.len() + entries.value_len(index);
             if used.saturating_add(element_bytes) > PAGE_BYTES {
                 *next += if leaves.is_empty() { 0 } else { pages(used) };
@@ -114,7 +114,7 @@ impl BucketLayout {
             let mut used = PAGE_BYTES;
             for child in 0..below.len() {
                 key.clear();
-                entries.put_key(first_entry(&leaves, &branches, branches.len(), child), key);
+                entries.append_key(first_entry(&leaves, &branches, branches.len(), child), key);
                 let element_bytes = ELEMENT_BYTES + key.len();
                 if used + element_bytes > PAGE_BYTES {
                     level.push(PlannedPage { first: child, page: *next });
@@ -170,7 +170,7 @@ impl DatabaseImage {
 
     /// Returns the total size of the file.
     #[must_use]
-    pub fn bytes(&self) -> u64 {
+    pub fn size_bytes(&self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }
 
@@ -178,15 +178,21 @@ impl DatabaseImage {
         let mut out = Vec::with_capacity(PAGE_BYTES * FIRST_BUCKET_PAGE as usize);
         let page_bytes = PAGE_BYTES as u32;
         for id in [0, 1] {
-            PageHeader { id, flags: FLAG_META, count: 0, overflow: 0 }.write(&mut out);
-            MetaPage { page_bytes, root: ROOT, freelist: FREELIST, pages: self.pages, transaction: id }
-                .write(&mut out);
+            PageHeader { id, flags: FLAG_META, count: 0, overflow: 0 }.encode(&mut out);
+            MetaPage {
+                page_bytes,
+                root: ROOT_PAGE,
+                freelist: FREELIST_PAGE,
+                pages: self.pages,
+                transaction: id,
+            }
+            .encode(&mut out);
             out.resize(PAGE_BYTES * (id as usize + 1), 0);
         }
-        PageHeader { id: FREELIST, flags: FLAG_FREELIST, count: 0, overflow: 0 }.write(&mut out);
-        out.resize(PAGE_BYTES * ROOT as usize, 0);
+        PageHeader { id: FREELIST_PAGE, flags: FLAG_FREELIST, count: 0, overflow: 0 }.encode(&mut out);
+        out.resize(PAGE_BYTES * ROOT_PAGE as usize, 0);
         let count = self.buckets.len();
-        PageHeader { id: ROOT, flags: FLAG_LEAF, count: count as u16, overflow: 0 }.write(&mut out);
+        PageHeader { id: ROOT_PAGE, flags: FLAG_LEAF, count: count as u16, overflow: 0 }.encode(&mut out);
         let roots: Vec<Vec<u8>> = self.layouts.iter().map(|layout| bucket_value(layout.as_ref())).collect();
         let mut distance = count * ELEMENT_BYTES;
         for ((name, _), root) in self.buckets.iter().zip(&roots) {
@@ -242,7 +248,7 @@ impl DatabaseImage {
         let (mut keys, mut ends) = (Vec::new(), Vec::new());
         let mut values = 0;
         for entry in first..end {
-            entries.put_key(entry, &mut keys);
+            entries.append_key(entry, &mut keys);
             ends.push(keys.len());
             values += entries.value_len(entry);
         }
@@ -250,7 +256,7 @@ impl DatabaseImage {
         let used = HEADER_BYTES + count * ELEMENT_BYTES + keys.len() + values;
         let overflow = (pages(used) - 1) as u32;
         let mut out = Vec::with_capacity(PAGE_BYTES);
-        PageHeader { id: page, flags: FLAG_LEAF, count: count as u16, overflow }.write(&mut out);
+        PageHeader { id: page, flags: FLAG_LEAF, count: count as u16, overflow }.encode(&mut out);
         let (mut distance, mut begin) = (count * ELEMENT_BYTES, 0);
         for (entry, end) in (first..end).zip(&ends) {
             let value_len = entries.value_len(entry);
@@ -284,10 +290,10 @@ impl DatabaseImage {
         let end = level_pages.get(index + 1).map_or(below.len(), |next| next.first);
         let count = end - first;
         let (mut out, mut keys) = (Vec::with_capacity(PAGE_BYTES), Vec::new());
-        PageHeader { id: page, flags: FLAG_BRANCH, count: count as u16, overflow: 0 }.write(&mut out);
+        PageHeader { id: page, flags: FLAG_BRANCH, count: count as u16, overflow: 0 }.encode(&mut out);
         for (number, child) in (first..end).enumerate() {
             let begin = keys.len();
-            entries.put_key(first_entry(leaves, branches, level - 1, child), &mut keys);
+            entries.append_key(first_entry(leaves, branches, level - 1, child), &mut keys);
             let distance = (count - number) * ELEMENT_BYTES + begin;
             out.extend_from_slice(&(distance as u32).to_le_bytes());
             out.extend_from_slice(&((keys.len() - begin) as u32).to_le_bytes());
@@ -308,11 +314,11 @@ fn write_leaf_element(out: &mut Vec<u8>, flags: u32, distance: usize, key_len: u
 /// Encodes a bucket's value in the root tree: its root page ID, followed by an inline page if the bucket is
 /// empty.
 fn bucket_value(layout: Option<&BucketLayout>) -> Vec<u8> {
-    let mut value = Vec::with_capacity(BUCKET_BYTES + HEADER_BYTES);
+    let mut value = Vec::with_capacity(BUCKET_HEADER_BYTES + HEADER_BYTES);
     value.extend_from_slice(&layout.map_or(0, BucketLayout::root).to_le_bytes());
     value.extend_from_slice(&[0; 8]);
     if layout.is_none() {
-        PageHeader { id: 0, flags: FLAG_LEAF, count: 0, overflow: 0 }.write(&mut value);
+        PageHeader { id: 0, flags: FLAG_LEAF, count: 0, overflow: 0 }.encode(&mut value);
     }
     value
 }

@@ -46,7 +46,7 @@ pub struct ManArgs {
 
 /// Runs `quorate completions`.
 pub fn completions(arguments: &[String]) -> ExitCode {
-    command_line::command("quorate completions", arguments, |CompletionsArgs { shell }| {
+    command_line::parse_and_run("quorate completions", arguments, |CompletionsArgs { shell }| {
         let mut script = Vec::new();
         clap_complete::generate(shell, &mut tree(), "quorate", &mut script);
         print::write(&script).map(|()| ExitCode::SUCCESS)
@@ -55,7 +55,7 @@ pub fn completions(arguments: &[String]) -> ExitCode {
 
 /// Runs `quorate man`.
 pub fn man(arguments: &[String]) -> ExitCode {
-    command_line::command("quorate man", arguments, |ManArgs { command, dir }| {
+    command_line::parse_and_run("quorate man", arguments, |ManArgs { command, dir }| {
         let result = match dir {
             Some(dir) => write_pages(&dir),
             None => page(&command).and_then(|page| print::write(&page)),
@@ -97,7 +97,7 @@ fn tree() -> Command {
             Command::new("balsa")
                 .about("Run one node of a balsa cluster; configured by environment variables")
                 .after_help(balsa::USAGE),
-            named(colonies::ColoniesArgs::command(), "colonies"),
+            as_subcommand(colonies::ColoniesArgs::command(), "colonies"),
             Command::new("eventstore")
                 .about("Run one node for Event Store and KurrentDB clients")
                 .after_help(quorate_api_eventstore::settings::page()),
@@ -110,15 +110,15 @@ fn tree() -> Command {
                     text("log-level", "LEVEL", "debug, info, warn or error").default_value("warn"),
                 ])
                 .after_help(dev::USAGE),
-            named(ctl::CtlArgs::command(), "ctl"),
-            named(gateway::GatewayArgs::command(), "gateway"),
-            named(doctor::DoctorArgs::command(), "doctor"),
-            named(cluster::ClusterArgs::command(), "cluster"),
-            named(migrate::MigrateArgs::command(), "migrate"),
-            named(backup::BackupArgs::command(), "backup"),
-            named(restore::RestoreArgs::command(), "restore"),
-            named(CompletionsArgs::command(), "completions"),
-            named(ManArgs::command(), "man"),
+            as_subcommand(ctl::CtlArgs::command(), "ctl"),
+            as_subcommand(gateway::GatewayArgs::command(), "gateway"),
+            as_subcommand(doctor::DoctorArgs::command(), "doctor"),
+            as_subcommand(cluster::ClusterArgs::command(), "cluster"),
+            as_subcommand(migrate::MigrateArgs::command(), "migrate"),
+            as_subcommand(backup::BackupArgs::command(), "backup"),
+            as_subcommand(restore::RestoreArgs::command(), "restore"),
+            as_subcommand(CompletionsArgs::command(), "completions"),
+            as_subcommand(ManArgs::command(), "man"),
             Command::new("version").about("Print the version"),
             Command::new("help")
                 .about("Print general help, or the help for a command")
@@ -127,7 +127,7 @@ fn tree() -> Command {
 }
 
 /// Renames `command` for use as a subcommand of `quorate`.
-fn named(command: Command, name: &'static str) -> Command {
+fn as_subcommand(command: Command, name: &'static str) -> Command {
     command.name(name).bin_name(format!("quorate {name}"))
 }
 
@@ -193,14 +193,17 @@ mod tests {
     fn pages_are_found_by_their_path() {
         let text = |path: &[&str]| {
             let path: Vec<String> = path.iter().map(|&part| part.to_owned()).collect();
-            page(&path).map(|page| String::from_utf8(page).expect("UTF-8"))
+            page(&path).map(|page| String::from_utf8(page).expect("the page is valid UTF-8"))
         };
         let top_level = text(&[]).expect("the page exists");
         assert!(top_level.starts_with(".ie") || top_level.contains(".TH quorate 1"), "{top_level}");
         assert!(text(&["server"]).expect("the page exists").contains("initial\\-cluster\\-token"));
         assert!(text(&["ctl", "lease", "keep-alive"]).expect("the page exists").contains("keep\\-alive"));
         assert!(text(&["ctl get"]).expect("the page exists").contains("\\-\\-prefix"));
-        assert_eq!(text(&["fly"]).expect_err("none").to_string(), "unknown command: quorate fly");
+        assert_eq!(
+            text(&["fly"]).expect_err("the command does not exist").to_string(),
+            "unknown command: quorate fly"
+        );
     }
 
     #[test]
@@ -208,7 +211,7 @@ mod tests {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut tree(), "quorate", &mut script);
-            let script = String::from_utf8(script).expect("UTF-8");
+            let script = String::from_utf8(script).expect("the script is valid UTF-8");
             for word in ["move-leader", "initial-cluster-state", "completions"] {
                 assert!(script.contains(word), "{shell}: {word}");
             }

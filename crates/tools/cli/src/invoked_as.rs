@@ -38,7 +38,7 @@ pub fn select_command(
 }
 
 /// Returns whether etcd 0.4 has this flag and etcd 3 does not.
-fn is_etcd_0_4_only(name: &str) -> bool {
+fn is_etcd04_only_flag(name: &str) -> bool {
     table::find(name).is_some() && !matches!(name, "h" | "help") && flags::find(name).is_none()
 }
 
@@ -48,7 +48,7 @@ fn detect_etcd_version(arguments: &[String], variables: &BTreeMap<String, String
             return (command, format!("the data directory {} belongs to that mode", dir.display()));
         }
     }
-    if let Some((name, _)) = parse_flags(arguments).find(|(name, _)| is_etcd_0_4_only(name)) {
+    if let Some((name, _)) = parse_flags(arguments).find(|(name, _)| is_etcd04_only_flag(name)) {
         return ("etcd2", format!("-{name} is a flag that only etcd 0.4 has"));
     }
     if let Some(variable) = variables.keys().find(|variable| is_etcd04_only_variable(variable)) {
@@ -126,7 +126,8 @@ mod tests {
     fn only_etcd_is_an_alias() {
         assert_eq!(choose("quorate", &["server"], &[]), None);
         assert_eq!(choose("./target/debug/quorate", &[], &[]), None);
-        let (command, text) = choose("./etcd", &["-peer-addr", "127.0.0.1:7001"], &[]).expect("chosen");
+        let (command, text) =
+            choose("./etcd", &["-peer-addr", "127.0.0.1:7001"], &[]).expect("etcd is an alias");
         assert_eq!(command, "etcd2");
         assert!(
             text.contains("-peer-addr is a flag that only etcd 0.4 has") && text.contains("'quorate server'"),
@@ -137,39 +138,47 @@ mod tests {
     #[test]
     fn etcd04_only_flags_and_variables_select_etcd2() {
         let dir = tempfile::tempdir().expect("create a temporary directory");
-        let none = dir.path().join("none").display().to_string();
+        let missing_dir = dir.path().join("none").display().to_string();
         assert_eq!(
-            command(&["--data-dir", &none, "--name=a", "--listen-client-urls", "http://h:1"], &[]),
+            command(&["--data-dir", &missing_dir, "--name=a", "--listen-client-urls", "http://h:1"], &[]),
             "server"
         );
-        assert_eq!(command(&["-data-dir", &none, "-f"], &[]), "etcd2");
-        assert_eq!(command(&["-d", &none], &[]), "etcd2", "a deprecated flag name also indicates etcd 0.4");
-        assert_eq!(command(&["-data-dir", &none], &[("ETCD_PEERS", "h:1")]), "etcd2");
-        assert_eq!(command(&["-data-dir", &none], &[("ETCD_NAME", "a"), ("ETCD_DISCOVERY", "u")]), "server");
+        assert_eq!(command(&["-data-dir", &missing_dir, "-f"], &[]), "etcd2");
+        assert_eq!(
+            command(&["-d", &missing_dir], &[]),
+            "etcd2",
+            "a deprecated flag name also indicates etcd 0.4"
+        );
+        assert_eq!(command(&["-data-dir", &missing_dir], &[("ETCD_PEERS", "h:1")]), "etcd2");
+        assert_eq!(
+            command(&["-data-dir", &missing_dir], &[("ETCD_NAME", "a"), ("ETCD_DISCOVERY", "u")]),
+            "server"
+        );
     }
 
     #[test]
     fn data_dir_takes_precedence_over_flags() {
         let dir = tempfile::tempdir().expect("create a temporary directory");
         let path = dir.path().display().to_string();
-        std::fs::create_dir(dir.path().join("wal")).expect("made");
+        std::fs::create_dir(dir.path().join("wal")).expect("the directory can be created");
         assert_eq!(command(&["-data-dir", &path, "-peer-addr", "h:1"], &[]), "server");
-        ProtocolMarker::new("etcd2").write(dir.path()).expect("written");
+        ProtocolMarker::new("etcd2").write(dir.path()).expect("the marker can be written");
         assert_eq!(command(&["--data-dir", &path, "--listen-client-urls", "u"], &[]), "etcd2");
         assert_eq!(command(&[], &[("ETCD_DATA_DIR", &path)]), "etcd2");
-        ProtocolMarker::new("balsa").write(dir.path()).expect("written");
+        ProtocolMarker::new("balsa").write(dir.path()).expect("the marker can be written");
         assert_eq!(command(&["-data-dir", &path], &[]), "server");
     }
 
     #[test]
     fn flags_specific_to_etcd_0_4_are_recognized() {
-        for only in ["peer-addr", "addr", "peers", "f", "C", "bind-addr", "peer-ca-file", "graphite-host"] {
-            assert!(is_etcd_0_4_only(only), "-{only}");
+        for old_flag in ["peer-addr", "addr", "peers", "f", "C", "bind-addr", "peer-ca-file", "graphite-host"]
+        {
+            assert!(is_etcd04_only_flag(old_flag), "-{old_flag}");
         }
-        for both in
+        for other_flag in
             ["name", "data-dir", "discovery", "cert-file", "snapshot-count", "help", "version", "no-such"]
         {
-            assert!(!is_etcd_0_4_only(both), "-{both}");
+            assert!(!is_etcd04_only_flag(other_flag), "-{other_flag}");
         }
     }
 }

@@ -154,7 +154,9 @@ impl BlueprintArgs {
                     ]
                 })
             }
-            Command::Get(item) => session.print_object(&get(&session, &key, named(&item.name)).await?),
+            Command::Get(item) => {
+                session.print_object(&get_blueprint(&session, &key, named(&item.name)).await?)
+            }
             Command::Update(SpecFileArg { spec }) => {
                 let blueprint = in_colony(read_json(&spec)?, &colony);
                 session.send("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
@@ -162,7 +164,7 @@ impl BlueprintArgs {
                 Ok(())
             }
             Command::Set { item, key: field, value } => {
-                let mut blueprint = get(&session, &key, named(&item.name)).await?;
+                let mut blueprint = get_blueprint(&session, &key, named(&item.name)).await?;
                 let path = format!("/spec/{}", field.replace('.', "/"));
                 let value = parse_replacement(blueprint.pointer(&path), value);
                 match blueprint.pointer_mut(&path) {
@@ -193,7 +195,7 @@ impl BlueprintArgs {
                 Ok(())
             }
             Command::History { item, limit, generation } => {
-                let blueprint = get(&session, &key, named(&item.name)).await?;
+                let blueprint = get_blueprint(&session, &key, named(&item.name)).await?;
                 let message = json!({ "blueprintid": blueprint["blueprintid"], "limit": limit });
                 let all: Vec<objects::BlueprintHistory> =
                     session.request("getblueprinthistorymsg", &key, message).await?;
@@ -213,9 +215,9 @@ impl BlueprintArgs {
                 })
             }
             Command::Log { item, count, follow } => {
-                let blueprint = get(&session, &key, named(&item.name)).await?;
+                let blueprint = get_blueprint(&session, &key, named(&item.name)).await?;
                 let inspector = ReconcilerInspector::new(&session, &key, &colony).await?;
-                inspector.logs(&blueprint, count, follow).await
+                inspector.print_logs(&blueprint, count, follow).await
             }
             Command::Doctor { name, fix } => {
                 let inspector = ReconcilerInspector::new(&session, &key, &colony).await?;
@@ -268,7 +270,7 @@ impl<'a> ReconcilerInspector<'a> {
         self.executors.iter().filter(move |item| item.executortype == kind && item.state == APPROVED)
     }
 
-    async fn logs(&self, blueprint: &Value, count: usize, follow: bool) -> anyhow::Result<()> {
+    async fn print_logs(&self, blueprint: &Value, count: usize, follow: bool) -> anyhow::Result<()> {
         let kind = self.executor_type(blueprint).context("no definition exists for this blueprint's kind")?;
         let (mut since, mut latest) = (0, true);
         loop {
@@ -309,7 +311,7 @@ impl<'a> ReconcilerInspector<'a> {
         let (mut findings, mut problem_count) = (Vec::new(), 0);
         for blueprint in blueprints {
             let name = blueprint["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-            for (check, result) in self.checks(blueprint) {
+            for (check, result) in self.run_checks(blueprint) {
                 let description = match result {
                     Ok(()) => "ok".to_owned(),
                     Err(ReconcileProblem::NoCron) if fix => {
@@ -336,7 +338,7 @@ impl<'a> ReconcilerInspector<'a> {
         Ok(())
     }
 
-    fn checks(&self, blueprint: &Value) -> Vec<(&'static str, Result<(), ReconcileProblem>)> {
+    fn run_checks(&self, blueprint: &Value) -> Vec<(&'static str, Result<(), ReconcileProblem>)> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (kind, location) = (text(&blueprint["kind"]), text(&blueprint["metadata"]["locationname"]));
         let Some(executor_type) = self.executor_type(blueprint) else {
@@ -386,7 +388,7 @@ enum ReconcileProblem {
     NoCron,
 }
 
-async fn get(session: &ClientSession, key: &PrivateKey, message: Value) -> anyhow::Result<Value> {
+async fn get_blueprint(session: &ClientSession, key: &PrivateKey, message: Value) -> anyhow::Result<Value> {
     session.request("getblueprintmsg", key, message).await
 }
 

@@ -45,11 +45,11 @@ impl ClusterArgs {
         let query_node = |index: usize| {
             let (client, key, node) = (session.client.clone(), key.clone(), cluster.nodes[index].clone());
             async move {
-                let server_args = ServerAddress { host: node.host, port: node.apiport };
+                let address = ServerAddress { host: node.host, port: node.apiport };
                 let message = json!({});
                 let view = tokio::time::timeout(
                     PROBE_TIMEOUT,
-                    client.call_at(&server_args, "getclustermsg", Some(&key), &message),
+                    client.call_at(&address, "getclustermsg", Some(&key), &message),
                 );
                 serde_json::from_value::<ClusterView>(view.await.ok()?.ok()?).ok()
             }

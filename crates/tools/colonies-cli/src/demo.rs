@@ -35,7 +35,7 @@ impl DemoColony {
     pub fn open(dir: &Path, port: u16) -> anyhow::Result<Self> {
         let path = dir.join("colonies.env");
         let existing = std::fs::read_to_string(&path).unwrap_or_default();
-        let key = |name: &str| match value(&existing, name) {
+        let key = |name: &str| match exported_value(&existing, name) {
             Some(text) => {
                 text.parse::<PrivateKey>().map_err(|error| anyhow!("{}: {name}: {error}", path.display()))
             }
@@ -94,7 +94,7 @@ impl DemoColony {
     }
 }
 
-fn value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+fn exported_value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix("export ")?.strip_prefix(name)?.strip_prefix('='))
 }
 
@@ -105,12 +105,12 @@ mod tests {
     #[test]
     fn keys_are_generated_once_and_readable_only_by_the_owner() {
         let dir = tempfile::tempdir().expect("create a temporary directory");
-        let first = DemoColony::open(dir.path(), 1).expect("made");
-        let again = DemoColony::open(dir.path(), 2).expect("read");
+        let first = DemoColony::open(dir.path(), 1).expect("the keys can be generated");
+        let again = DemoColony::open(dir.path(), 2).expect("the keys can be loaded");
         assert_eq!(first.server_id(), again.server_id());
         assert_eq!(first.executor.reveal(), again.executor.reveal());
         let text = std::fs::read_to_string(&again.path).expect("the file exists");
-        assert_eq!(value(&text, "COLONIES_SERVER_PORT"), Some("2"));
+        assert_eq!(exported_value(&text, "COLONIES_SERVER_PORT"), Some("2"));
         let mode = std::fs::metadata(&again.path).expect("the file exists").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }

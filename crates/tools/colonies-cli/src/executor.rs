@@ -380,12 +380,12 @@ enum FunctionCommand {
 }
 
 /// Splits each item into a name and a value at `separator`.
-fn parse_pairs(all: &[String], separator: char, flag: &str) -> anyhow::Result<BTreeMap<String, String>> {
+fn parse_pairs(items: &[String], separator: char, flag: &str) -> anyhow::Result<BTreeMap<String, String>> {
     let pair = |text: &String| match text.split_once(separator) {
         Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
         None => bail!("--{flag}: {text:?} does not have the form NAME{separator}VALUE"),
     };
-    all.iter().map(pair).collect()
+    items.iter().map(pair).collect()
 }
 
 /// Resolves an executor ID to its name, because specifications refer to executors by name. Scripts also pass

@@ -135,7 +135,7 @@ fn run(command: Command, options: &GlobalOptions) -> anyhow::Result<ExitCode> {
             Command::Monitor(monitor) => monitor.run(options).await,
             Command::Security(security) => security.run(options),
             Command::Database(database) => database.run(),
-            Command::Config => security::config(options),
+            Command::Config => security::print_config(options),
             Command::Version => {
                 let version = serde_json::json!({ "version": env!("CARGO_PKG_VERSION") });
                 session::print_json_or_text(options.json, &version, version::quorate_line() + "\n")
@@ -190,7 +190,7 @@ mod tests {
             "colonies process psw --port -1",
         ] {
             let parsed = ColoniesArgs::try_parse_from(line.split_whitespace());
-            assert!(parsed.is_ok(), "{line}: {}", parsed.expect_err("refused"));
+            assert!(parsed.is_ok(), "{line}: {}", parsed.expect_err("parsing failed"));
         }
     }
 }

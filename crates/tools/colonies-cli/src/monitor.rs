@@ -72,10 +72,10 @@ impl MonitorArgs {
         let listener =
             listener.with_context(|| format!("COLONIES_MONITOR_PORT: cannot listen on port {port}"))?;
         info!(Port = port, "Monitoring: GET /metrics");
-        let source = Arc::new(StatisticsCache { session, key, interval, last: Mutex::default() });
+        let cache = Arc::new(StatisticsCache { session, key, interval, last: Mutex::default() });
         let mut signals = StopSignals::install()?;
         tokio::select! {
-            () = serve(&listener, &source) => {}
+            () = serve(&listener, &cache) => {}
             _ = signals.next() => {}
         }
         Ok(())
@@ -87,15 +87,15 @@ fn numeric_variable<T: std::str::FromStr>(name: &str, default: T) -> anyhow::Res
     text.parse().ok().with_context(|| format!("{name}: {text:?} is not a number in the valid range"))
 }
 
-async fn serve(listener: &TcpListener, source: &Arc<StatisticsCache>) {
+async fn serve(listener: &TcpListener, cache: &Arc<StatisticsCache>) {
     let permit = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let permit = Arc::clone(&permit).acquire_owned().await.expect("the semaphore is never closed");
         match listener.accept().await {
             Ok((stream, _)) => {
-                let source = Arc::clone(source);
+                let cache = Arc::clone(cache);
                 tokio::spawn(async move {
-                    serve_connection(stream, &source).await;
+                    serve_connection(stream, &cache).await;
                     drop(permit);
                 });
             }
@@ -107,10 +107,10 @@ async fn serve(listener: &TcpListener, source: &Arc<StatisticsCache>) {
     }
 }
 
-async fn serve_connection(stream: TcpStream, source: &StatisticsCache) {
+async fn serve_connection(stream: TcpStream, cache: &StatisticsCache) {
     let service = service_fn(|request: Request<Incoming>| async move {
         let (status, text) = match request.uri().path() {
-            "/metrics" => (StatusCode::OK, source.render_metrics().await),
+            "/metrics" => (StatusCode::OK, cache.render_metrics().await),
             _ => (StatusCode::NOT_FOUND, "metrics are served at /metrics\n".to_owned()),
         };
         let response = Response::builder()

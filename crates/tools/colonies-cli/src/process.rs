@@ -201,11 +201,11 @@ impl ProcessArgs {
                 let target = assigned.resolve(&session).await?;
                 target.send(&session, "closefailedmsg", json!({ "errors": errors }), "closed as failed").await
             }
-            Command::Pause(owner) => owner.pause(&session, true).await,
-            Command::Resume(owner) => owner.pause(&session, false).await,
-            Command::Status(owner) => {
-                let key = session.key(owner.prvkey.as_deref(), Signer::Member)?;
-                let message = json!({ "colonyname": colony_name(owner.colonyname.as_deref())? });
+            Command::Pause(args) => args.set_paused(&session, true).await,
+            Command::Resume(args) => args.set_paused(&session, false).await,
+            Command::Status(args) => {
+                let key = session.key(args.prvkey.as_deref(), Signer::Member)?;
+                let message = json!({ "colonyname": colony_name(args.colonyname.as_deref())? });
                 session.print_object(&session.request::<Value>("getpausestatusmsg", &key, message).await?)
             }
         }
@@ -229,7 +229,7 @@ pub fn selected_state(waiting: bool, successful: bool, failed: bool, cancelled: 
 }
 
 impl AssignmentArgs {
-    async fn pause(self, session: &ClientSession, paused: bool) -> anyhow::Result<()> {
+    async fn set_paused(self, session: &ClientSession, paused: bool) -> anyhow::Result<()> {
         let key = session.key(self.prvkey.as_deref(), Signer::Colony)?;
         let kind = if paused { "pauseassignmentsmsg" } else { "resumeassignmentsmsg" };
         session.send(kind, &key, json!({ "colonyname": colony_name(self.colonyname.as_deref())? })).await?;
@@ -297,7 +297,7 @@ async fn list(session: &ClientSession, filter: ProcessFilter, state: i64) -> any
     }
     let headers = ["FUNCTION", "ARGS", "EXECUTOR TYPE", "INITIATOR", "LABEL", "TIME", "PROCESSID"];
     session.print_rows(&processes, &headers, |target| {
-        let args: Vec<String> = target.spec.args.iter().map(plain).collect();
+        let args: Vec<String> = target.spec.args.iter().map(format_unquoted).collect();
         let time = match state {
             state::WAITING => &target.submissiontime,
             state::RUNNING => &target.starttime,
@@ -316,7 +316,7 @@ async fn list(session: &ClientSession, filter: ProcessFilter, state: i64) -> any
 }
 
 /// Formats a JSON value, omitting the quotes around a string.
-fn plain(value: &Value) -> String {
+fn format_unquoted(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
@@ -325,7 +325,7 @@ async fn get(session: &ClientSession, key: &PrivateKey, id: &str) -> anyhow::Res
 }
 
 fn print_output(session: &ClientSession, process: &objects::Process) -> anyhow::Result<()> {
-    let out: Vec<String> = process.out.iter().map(plain).collect();
+    let out: Vec<String> = process.out.iter().map(format_unquoted).collect();
     session.print_json_or_text(&process.out, out.join(" ") + "\n")
 }
 

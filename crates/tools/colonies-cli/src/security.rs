@@ -112,7 +112,7 @@ const VARIABLES: [&str; 15] = [
 ];
 
 /// Prints the values of the environment variables.
-pub fn config(options: &GlobalOptions) -> anyhow::Result<()> {
+pub fn print_config(options: &GlobalOptions) -> anyhow::Result<()> {
     let (mut table, mut set) = (TextTable::new(&["VARIABLE", "VALUE"]), json!({}));
     for name in VARIABLES {
         let value = match variable(name) {
@@ -124,7 +124,7 @@ pub fn config(options: &GlobalOptions) -> anyhow::Result<()> {
             Some(text) => text,
         };
         set[name] = variable(name).map(|_| value.as_str()).into();
-        table.row([name.to_owned(), value]);
+        table.add_row([name.to_owned(), value]);
     }
     print_json_or_text(options.json, &set, table)
 }

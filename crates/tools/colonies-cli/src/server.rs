@@ -166,7 +166,7 @@ impl StartArgs {
         start.settings.traces =
             quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
         start.notes.iter().for_each(|note| info!("{note}"));
-        process::raise_open_files();
+        process::raise_open_file_limit();
         memory::start_trimming();
         process::runtime()?.block_on(serve(&start.settings, target))
     }

@@ -146,7 +146,7 @@ impl WorkflowArgs {
                     let node = graph.nodes.iter().find(|node| node.id == *id);
                     node.map(|node| node.data.label.clone()).unwrap_or_default()
                 };
-                info!(State = state_text(graph.state), ProcessBody = graph.submissiontime, "Workflow");
+                info!(State = state_text(graph.state), Submitted = graph.submissiontime, "Workflow");
                 let mut processes: Vec<objects::Process> = Vec::new();
                 for id in &graph.processids {
                     processes.push(session.request("getprocessmsg", &key, json!({ "processid": id })).await?);

@@ -37,18 +37,19 @@ pub struct ColoniesClient {
     /// The TLS settings, or `None` for plain HTTP.
     pub tls: Option<ClientTls>,
     /// The index of the server to try first. It advances past servers that did not respond.
-    first: Arc<AtomicUsize>,
+    first_server_index: Arc<AtomicUsize>,
 }
 
 impl ColoniesClient {
     pub fn new(servers: Vec<ServerAddress>, tls: Option<ClientTls>) -> Self {
-        Self { servers, tls, first: Arc::default() }
+        Self { servers, tls, first_server_index: Arc::default() }
     }
 
     /// Sends a request of type `kind` with the fields of `message`, and returns the response payload.
     pub async fn call(&self, kind: &str, key: Option<&PrivateKey>, message: Value) -> anyhow::Result<Value> {
-        let (first, mut servers) = (self.first.load(Ordering::Relaxed), Vec::from_iter(&self.servers));
-        servers.rotate_left(first);
+        let (first_server_index, mut servers) =
+            (self.first_server_index.load(Ordering::Relaxed), Vec::from_iter(&self.servers));
+        servers.rotate_left(first_server_index);
         let (last, others) = servers.split_last().context("no server is configured")?;
         for (tried, server) in (1..).zip(others) {
             // Probe first: a frozen server still accepts connections, and a request that was sent to it
@@ -59,7 +60,7 @@ impl ColoniesClient {
             if matches!(probe.await, Ok(Ok(_))) {
                 return self.call_at(server, kind, key, &message).await;
             }
-            self.first.store((first + tried) % servers.len(), Ordering::Relaxed);
+            self.first_server_index.store((first_server_index + tried) % servers.len(), Ordering::Relaxed);
         }
         match self.call_at(last, kind, key, &message).await {
             Err(error) if others.is_empty() && error.is::<UnreachableError>() => bail!(

@@ -179,7 +179,7 @@ impl ClientSession {
         row: impl Fn(&T) -> Vec<String>,
     ) -> anyhow::Result<()> {
         let mut table = TextTable::new(headers);
-        items.iter().for_each(|item| table.row(row(item)));
+        items.iter().for_each(|item| table.add_row(row(item)));
         self.print_json_or_text(&items, table)
     }
 
@@ -225,14 +225,14 @@ fn field_table(value: &Value) -> TextTable {
 /// Adds the fields of `value` to `table`, naming nested fields by their dotted path.
 fn add_fields(prefix: &str, value: &Value, table: &mut TextTable) {
     match value {
-        Value::Object(all) if !all.is_empty() => {
-            for (name, value) in all {
+        Value::Object(fields) if !fields.is_empty() => {
+            for (name, value) in fields {
                 let name = if prefix.is_empty() { name.clone() } else { format!("{prefix}.{name}") };
                 add_fields(&name, value, table);
             }
         }
-        Value::String(text) => table.row([prefix.to_owned(), text.clone()]),
-        other => table.row([prefix.to_owned(), other.to_string()]),
+        Value::String(text) => table.add_row([prefix.to_owned(), text.clone()]),
+        other => table.add_row([prefix.to_owned(), other.to_string()]),
     }
 }
 

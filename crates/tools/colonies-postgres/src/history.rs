@@ -47,6 +47,7 @@ pub struct HistoryTarget {
     pub is_timescale: bool,
 }
 
+/// The state of the export loop.
 struct HistoryExporter {
     history: HistoryBacklog,
     target: HistoryTarget,
@@ -61,7 +62,7 @@ pub async fn export_loop(history: HistoryBacklog, target: HistoryTarget) {
     let mut last_logged = None;
     loop {
         let mut pause =
-            if exporter.history.measure() < CATCH_UP_ENTRIES { POLL_INTERVAL } else { Duration::ZERO };
+            if exporter.history.update_metrics() < CATCH_UP_ENTRIES { POLL_INTERVAL } else { Duration::ZERO };
         if exporter.history.is_writer() {
             let attempt = tokio::time::timeout(EXPORT_TIMEOUT, exporter.export_once()).await;
             let result =
@@ -87,12 +88,13 @@ impl HistoryExporter {
             Some(connection) => &mut connection.client,
             none => {
                 let client = &mut none.insert(self.target.database.connect().await?).client;
-                let prepared = prepare(client, &self.history.cluster(), self.target.is_timescale).await;
+                let prepared =
+                    create_missing_tables(client, &self.history.cluster(), self.target.is_timescale).await;
                 prepared.context("cannot create the history tables")?;
                 client
             }
         };
-        if self.history.measure() > 0 {
+        if self.history.update_metrics() > 0 {
             write_page(client, &self.history).await?;
         }
         let minute = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() / 60;
@@ -111,11 +113,11 @@ async fn begin(client: &mut Client) -> anyhow::Result<Transaction<'_>> {
 }
 
 /// Creates the missing tables. Existing history tables are not modified.
-async fn prepare(client: &mut Client, cluster: &str, is_timescale: bool) -> anyhow::Result<()> {
+async fn create_missing_tables(client: &mut Client, cluster: &str, is_timescale: bool) -> anyhow::Result<()> {
     let transaction = begin(client).await?;
     for (table, indexes) in &HISTORY_TABLES {
         if !has_table(&transaction, table.name).await? {
-            transaction.batch_execute(&table.create()).await?;
+            transaction.batch_execute(&table.create_statement()).await?;
             for columns in *indexes {
                 transaction.batch_execute(&format!("CREATE INDEX ON {} ({columns})", table.name)).await?;
             }
@@ -198,8 +200,8 @@ async fn write_page(client: &mut Client, history: &HistoryBacklog) -> anyhow::Re
 }
 
 async fn write_statistics(client: &mut Client, history: &HistoryBacklog, minute: &str) -> anyhow::Result<()> {
-    let (all, transaction) = (history.census().await?, begin(client).await?);
-    for snapshot in all {
+    let (snapshots, transaction) = (history.census().await?, begin(client).await?);
+    for snapshot in snapshots {
         let mut statistics = with_added_time(&snapshot.statistics, minute);
         statistics["colonyname"] = json!(snapshot.colony.name);
         insert(&transaction, &STATISTICS, vec![statistics]).await?;
@@ -210,7 +212,7 @@ async fn write_statistics(client: &mut Client, history: &HistoryBacklog, minute:
     Ok(transaction.commit().await?)
 }
 
-/// Serializes `object` and sets the `with_added_time` timestamp that its table requires.
+/// Serializes `object` and sets the "added" timestamp that its table requires.
 fn with_added_time(object: &impl Serialize, time: &str) -> Value {
     let mut object = json!(object);
     object["added"] = time.into();
@@ -231,11 +233,12 @@ async fn insert(
     if objects.is_empty() {
         return Ok(());
     }
-    let statement = table.insert(transaction.query_one(PRIMARY_KEY, &[&table.name]).await?.try_get(0)?);
+    let statement =
+        table.upsert_statement(transaction.query_one(PRIMARY_KEY, &[&table.name]).await?.try_get(0)?);
     let (mut rows, mut objects) = (String::new(), objects.into_iter().peekable());
     while let Some(object) = objects.next() {
         rows.push(if rows.is_empty() { '[' } else { ',' });
-        rows += &table.row(&object).to_string();
+        rows += &table.object_to_row(&object).to_string();
         if rows.len() > STATEMENT_BYTES || objects.peek().is_none() {
             let inserted = transaction.execute(&statement, &[&(std::mem::take(&mut rows) + "]")]).await;
             inserted.with_context(|| format!("cannot write to {}", table.name))?;

@@ -93,7 +93,7 @@ impl ColoniesMigrateArgs {
         let mut import = Importer { session, key, progress, skip_invalid: self.skip_invalid };
         let mut before = 0;
         for (part, count) in counts {
-            import.part(&transaction, part, before, count).await?;
+            import.import_record_set(&transaction, part, before, count).await?;
             before += count;
         }
         let ImportStatus { done, leftout, .. } = import.progress;
@@ -136,7 +136,7 @@ struct Importer {
 
 impl Importer {
     /// Imports the remainder of the `count` records of `part`, which follow `before` earlier records.
-    async fn part(
+    async fn import_record_set(
         &mut self,
         transaction: &Transaction<'_>,
         part: &RecordSet,
@@ -160,7 +160,7 @@ impl Importer {
             })?;
             ensure!(!rows.is_empty(), "{} has fewer rows than were counted", part.table.name);
             let rows = rows.iter().map(|row| Ok(serde_json::from_str(row.try_get(0)?)?));
-            self.rows(part, &rows.collect::<anyhow::Result<Vec<Value>>>()?).await?;
+            self.import_rows(part, &rows.collect::<anyhow::Result<Vec<Value>>>()?).await?;
             let done = self.progress.done - before;
             if done == count || last_report.elapsed() > PROGRESS_INTERVAL {
                 print_line(&format!("imported {done} of {count} {}", part.name))?;
@@ -177,13 +177,14 @@ impl Importer {
     }
 
     /// Imports `rows`. A rejected batch is split in half repeatedly to isolate the invalid row.
-    async fn rows(&mut self, part: &RecordSet, rows: &[Value]) -> anyhow::Result<()> {
+    async fn import_rows(&mut self, part: &RecordSet, rows: &[Value]) -> anyhow::Result<()> {
         let mut pending = vec![rows];
         while let Some(rows) = pending.pop() {
-            let fault = match rows.iter().map(|row| part.record(row)).collect::<anyhow::Result<Vec<_>>>() {
-                Ok(records) => self.send(records).await?,
-                Err(error) => Some(format!("{error:#}")),
-            };
+            let fault =
+                match rows.iter().map(|row| part.row_to_record(row)).collect::<anyhow::Result<Vec<_>>>() {
+                    Ok(records) => self.send(records).await?,
+                    Err(error) => Some(format!("{error:#}")),
+                };
             match (fault, rows) {
                 (None, _) => {}
                 (Some(fault), [row]) => {

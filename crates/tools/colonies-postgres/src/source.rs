@@ -8,7 +8,7 @@
 use quorate_colonies_wire::objects::attribute_type;
 use serde_json::{Value, json};
 
-use super::tables::{self, ATTRIBUTES, PROCESSES, TableSchema, unscoped};
+use super::tables::{self, ATTRIBUTES, PROCESSES, TableSchema, strip_colony_prefix};
 
 /// Selects each process with its attributes and the name of its executor.
 const PROCESS_QUERY: &str = "SELECT p.*, e.executor, a.attributes FROM prod_processes p \
@@ -84,31 +84,33 @@ impl RecordSet {
     }
 
     /// Converts a row to an import record.
-    pub fn record(&self, row: &Value) -> anyhow::Result<Value> {
+    pub fn row_to_record(&self, row: &Value) -> anyhow::Result<Value> {
         let object = match self.tag {
             "workflow" => {
                 let members: anyhow::Result<Value> =
                     row["members"].as_array().into_iter().flatten().map(process_record).collect();
-                json!({ "graph": self.table.object(row)?, "members": members? })
+                json!({ "graph": self.table.row_to_object(row)?, "members": members? })
             }
             "process" if row["state"] == 0 && row["wait_for_parents"] == true => {
                 anyhow::bail!("the process waits for a workflow that no longer exists")
             }
             "process" => process_record(row)?,
-            _ => self.table.object(row)?,
+            _ => self.table.row_to_object(row)?,
         };
         Ok(json!({ self.tag: object }))
     }
 }
 
 fn process_record(row: &Value) -> anyhow::Result<Value> {
-    let (mut process, mut attributes) = (PROCESSES.object(row)?, Vec::new());
+    let (mut process, mut attributes) = (PROCESSES.row_to_object(row)?, Vec::new());
     for attribute in row["attributes"].as_array().into_iter().flatten() {
         match attribute["key"].as_str().filter(|_| attribute["attribute_type"] == attribute_type::ENV) {
             Some(variable) => process["spec"]["env"][variable] = attribute["value"].clone(),
-            None => attributes.push(ATTRIBUTES.object(attribute)?),
+            None => attributes.push(ATTRIBUTES.row_to_object(attribute)?),
         }
     }
     process["attributes"] = attributes.into();
-    Ok(json!({ "process": process, "executorname": unscoped(&row["executor"], &row["target_colony_name"]) }))
+    Ok(
+        json!({ "process": process, "executorname": strip_colony_prefix(&row["executor"], &row["target_colony_name"]) }),
+    )
 }

@@ -56,7 +56,7 @@ impl ColumnType {
 }
 
 /// Truncates `text` and replaces NUL characters, which PostgreSQL does not allow in text.
-fn storable(text: &str) -> Value {
+fn sanitize_text(text: &str) -> Value {
     let truncated = String::from_utf8_lossy(&text.as_bytes()[..text.len().min(TEXT_BYTES_MAX)]);
     truncated.replace('\0', "\u{fffd}").into()
 }
@@ -72,7 +72,7 @@ impl TableSchema {
     }
 
     /// Returns the CREATE TABLE statement.
-    pub fn create(&self) -> String {
+    pub fn create_statement(&self) -> String {
         let key = if self.key.is_empty() { String::new() } else { format!(", PRIMARY KEY ({})", self.key) };
         format!(
             "CREATE TABLE {} ({}{key})",
@@ -83,7 +83,7 @@ impl TableSchema {
 
     /// Returns the statement that upserts a JSON array of rows. `primary_key` is the table's actual primary
     /// key in the database.
-    pub fn insert(&self, primary_key: Option<&str>) -> String {
+    pub fn upsert_statement(&self, primary_key: Option<&str>) -> String {
         let (Self { name, key, .. }, columns) = (self, self.join_columns(|name, _| name.to_owned()));
         let rows = format!("{columns} FROM json_populate_recordset(NULL::{name}, $1::text::json)");
         if key.is_empty() {
@@ -98,13 +98,13 @@ impl TableSchema {
     }
 
     /// Converts an object to a row.
-    pub fn row(&self, object: &Value) -> Value {
+    pub fn object_to_row(&self, object: &Value) -> Value {
         let bigint = |number: u64| json!(i64::try_from(number).unwrap_or(i64::MAX));
         let cell = |kind, field: &Value| match kind {
-            Text => storable(text(field)),
-            Texts => field.as_array().into_iter().flatten().map(|item| storable(text(item))).collect(),
-            Json => storable(&field.to_string()),
-            Scoped => storable(&format!("{}:{}", text(&object["colonyname"]), text(field))),
+            Text => sanitize_text(text(field)),
+            Texts => field.as_array().into_iter().flatten().map(|item| sanitize_text(text(item))).collect(),
+            Json => sanitize_text(&field.to_string()),
+            Scoped => sanitize_text(&format!("{}:{}", text(&object["colonyname"]), text(field))),
             Integer => json!(field.as_i64().unwrap_or(0).clamp(i32::MIN.into(), i32::MAX.into())),
             Bigint => json!(field.as_i64().unwrap_or(0)),
             Float => json!(field.as_f64().unwrap_or(0.0)),
@@ -121,7 +121,7 @@ impl TableSchema {
     }
 
     /// Converts a row to an object. The row must have been read with the time zone set to UTC.
-    pub fn object(&self, row: &Value) -> anyhow::Result<Value> {
+    pub fn row_to_object(&self, row: &Value) -> anyhow::Result<Value> {
         let mut object = json!({});
         for (name, kind, pointer) in self.columns {
             let cell = &row[name];
@@ -130,7 +130,7 @@ impl TableSchema {
                 Json if cell == "" => continue,
                 Json => serde_json::from_str(text(cell))
                     .with_context(|| format!("column {name} is not valid JSON"))?,
-                Scoped => unscoped(cell, &row["colony_name"]).into(),
+                Scoped => strip_colony_prefix(cell, &row["colony_name"]).into(),
                 Cpu => cpu_text(cell.as_u64().unwrap_or(0)).into(),
                 Bytes => memory_text(cell.as_u64().unwrap_or(0)).into(),
                 Time if !text(cell).contains(['+', 'Z']) => format!("{}Z", text(cell)).into(),
@@ -143,7 +143,7 @@ impl TableSchema {
 }
 
 /// Removes the colony prefix from a name.
-pub fn unscoped<'a>(name: &'a Value, colony: &Value) -> &'a str {
+pub fn strip_colony_prefix<'a>(name: &'a Value, colony: &Value) -> &'a str {
     text(name).strip_prefix(text(colony)).and_then(|rest| rest.strip_prefix(':')).unwrap_or(text(name))
 }
 
@@ -463,15 +463,15 @@ mod tests {
     fn out_of_range_values_are_made_storable() {
         let conditions = json!({ "cpu": "18446744073709551615m", "gpu": { "mem": "much" } });
         let spec = json!({ "maxretries": i64::MAX, "args": ["\0"], "conditions": conditions });
-        let row = PROCESSES.row(&json!({ "errors": ["a\0"], "spec": spec }));
+        let row = PROCESSES.object_to_row(&json!({ "errors": ["a\0"], "spec": spec }));
         let cells = ["errors", "args", "max_retries", "cpu", "gpumem"].map(|name| &row[name]);
         assert_eq!(json!(cells), json!([["a\u{fffd}"], r#"["\u0000"]"#, i32::MAX, i64::MAX, 0]));
     }
 
     #[test]
     fn names_with_colons_round_trip() {
-        let row = EXECUTORS.row(&json!({ "colonyname": "a:b", "executorname": "c:d" }));
+        let row = EXECUTORS.object_to_row(&json!({ "colonyname": "a:b", "executorname": "c:d" }));
         assert_eq!(row["name"], "a:b:c:d");
-        assert_eq!(EXECUTORS.object(&row).expect("the row is valid")["executorname"], "c:d");
+        assert_eq!(EXECUTORS.row_to_object(&row).expect("the row is valid")["executorname"], "c:d");
     }
 }

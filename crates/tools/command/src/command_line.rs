@@ -36,7 +36,7 @@ pub fn parse_with_go_booleans<T: Parser>(mut words: Vec<&str>) -> Result<T, clap
 }
 
 /// Parses a command line, runs the command, prints any error, and returns the exit status.
-pub fn command<T: Parser>(
+pub fn parse_and_run<T: Parser>(
     name: &str,
     arguments: &[String],
     run: impl FnOnce(T) -> anyhow::Result<ExitCode>,

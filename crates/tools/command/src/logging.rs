@@ -14,7 +14,7 @@ pub fn install(settings: &Settings) -> anyhow::Result<()> {
 }
 
 /// Returns settings that log only to standard error.
-pub fn on_stderr(level: LevelFilter, format: Format) -> Settings {
+pub fn stderr_settings(level: LevelFilter, format: Format) -> Settings {
     Settings { level, format, outputs: vec!["stderr".to_owned()], rotation: None }
 }
 

@@ -34,10 +34,10 @@ pub fn start_trimming() {
         loop {
             let before = cpu_time();
             std::thread::sleep(CHECK_INTERVAL);
-            let Some((resident, busy)) = resident_bytes().zip(cpu_time().checked_sub(before)) else {
+            let Some((resident, cpu_used)) = resident_bytes().zip(cpu_time().checked_sub(before)) else {
                 continue;
             };
-            if policy.is_due(resident, busy) {
+            if policy.is_due(resident, cpu_used) {
                 // SAFETY: the call only releases unused pages, under the allocator's own locks.
                 unsafe { libc::malloc_trim(0) };
                 policy.baseline_bytes = resident_bytes().unwrap_or(resident);
@@ -65,9 +65,9 @@ struct TrimPolicy {
 impl TrimPolicy {
     /// Returns whether to trim, given the resident set size in bytes and the CPU time used since the last
     /// check.
-    fn is_due(&mut self, resident: u64, busy: Duration) -> bool {
+    fn is_due(&mut self, resident: u64, cpu_used: Duration) -> bool {
         self.baseline_bytes = self.baseline_bytes.min(resident);
-        let is_idle = busy * 100 < CHECK_INTERVAL * BUSY_PERCENT;
+        let is_idle = cpu_used * 100 < CHECK_INTERVAL * BUSY_PERCENT;
         resident - self.baseline_bytes >= if is_idle { IDLE_GROWTH_BYTES } else { BUSY_GROWTH_BYTES }
     }
 }

@@ -57,7 +57,7 @@ pub fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
 pub fn serve(
     work: impl AsyncFnOnce(&mut StopSignals) -> anyhow::Result<ExitCode>,
 ) -> anyhow::Result<ExitCode> {
-    raise_open_files();
+    raise_open_file_limit();
     crate::memory::start_trimming();
     runtime()?.block_on(async { work(&mut StopSignals::install()?).await })
 }
@@ -75,7 +75,7 @@ pub fn report_stopped(stopped: &quorate::MemberStopped) -> ExitCode {
 
 /// Raises the soft limit on open files to the hard limit, as etcd's Go runtime does. The usual default exists
 /// to protect programs that use `select`, and is too low for a server with many clients.
-pub fn raise_open_files() {
+pub fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
         debug!(open_files = format_limit(limit.maximum), "the open file limit is already at its maximum");

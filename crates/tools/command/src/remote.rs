@@ -30,7 +30,7 @@ fn percent_decode(text: &str) -> String {
 
 /// Builds the TLS settings from the options in `query`.
 fn parse_tls_options(query: &str, mut has_tls: bool) -> anyhow::Result<Option<ClientTls>> {
-    let (mut verifies, mut ca, mut cert, mut key) = (true, None, None, None);
+    let (mut verify_cert, mut ca, mut cert, mut key) = (true, None, None, None);
     for option in query.split('&').filter(|option| !option.is_empty()) {
         let (name, value) = option.split_once('=').unwrap_or((option, ""));
         let parse_bool = || {
@@ -41,7 +41,7 @@ fn parse_tls_options(query: &str, mut has_tls: bool) -> anyhow::Result<Option<Cl
         };
         match name.to_ascii_lowercase().as_str() {
             "tls" => has_tls = parse_bool()?,
-            "tlsverifycert" => verifies = parse_bool()?,
+            "tlsverifycert" => verify_cert = parse_bool()?,
             "tlscafile" => ca = Some(percent_decode(value)),
             "usercertfile" => cert = Some(percent_decode(value)),
             "userkeyfile" => key = Some(percent_decode(value)),
@@ -53,7 +53,7 @@ fn parse_tls_options(query: &str, mut has_tls: bool) -> anyhow::Result<Option<Cl
         return Ok(None);
     }
     let tls = match ca {
-        _ if !verifies => ClientTls::new().insecure_trust_anyone(),
+        _ if !verify_cert => ClientTls::new().insecure_trust_anyone(),
         Some(ca) => ClientTls::new().ca_file(ca),
         None => ClientTls::new().ca_file(quorate_api_etcd3::discovery::system_cas()?),
     };

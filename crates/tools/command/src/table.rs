@@ -16,13 +16,13 @@ impl TextTable {
     }
 
     /// Adds a row. Control characters are escaped, so that no cell can break the frame.
-    pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        let plain = |cell: String| -> String {
+    pub fn add_row(&mut self, cells: impl IntoIterator<Item = String>) {
+        let escape_controls = |cell: String| -> String {
             let escape =
                 |char: char| if char.is_control() { char.escape_default().to_string() } else { char.into() };
             cell.chars().map(escape).collect()
         };
-        self.rows.push(cells.into_iter().map(plain).collect());
+        self.rows.push(cells.into_iter().map(escape_controls).collect());
     }
 }
 
@@ -54,8 +54,8 @@ mod tests {
     #[test]
     fn columns_fit_their_widest_cell() {
         let mut table = TextTable::new(&["NAME", "PORT"]);
-        table.row(["größer als".to_owned(), "1".to_owned()]);
-        table.row(["a\nb".to_owned(), String::new()]);
+        table.add_row(["größer als".to_owned(), "1".to_owned()]);
+        table.add_row(["a\nb".to_owned(), String::new()]);
         let expected = "\
 +------------+------+
 | NAME       | PORT |

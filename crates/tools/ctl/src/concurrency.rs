@@ -4,7 +4,7 @@ use std::process::{ExitCode, ExitStatus};
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use quorate::client::{Client, KeyValue, Lock as Held, LockLost};
+use quorate::client::{Client, KeyValue, Lock, LockLost};
 use quorate_command::process::StopSignals;
 use serde_json::json;
 
@@ -36,7 +36,7 @@ pub struct LockArgs {
 }
 
 impl LockArgs {
-    pub fn has_table(&self) -> bool {
+    pub fn supports_table(&self) -> bool {
         matches!(self.action, Some(LockAction::Ls { .. }))
     }
 
@@ -53,7 +53,7 @@ impl LockArgs {
         let status = if self.command.is_empty() {
             let json = json!({ "key": json::base64(lock.key()), "revision": lock.revision() });
             out.line_or_json(String::from_utf8_lossy(lock.key()), &json)?;
-            until_signal(&mut signals, lock.lost()).await.context("the lock was lost")?;
+            hold_until_signal(&mut signals, lock.lost()).await.context("the lock was lost")?;
             ExitCode::SUCCESS
         } else {
             run(&self.command, &lock, &mut signals).await?
@@ -63,7 +63,7 @@ impl LockArgs {
     }
 }
 
-async fn until_signal(
+async fn hold_until_signal(
     signals: &mut StopSignals,
     lost: impl Future<Output = LockLost>,
 ) -> Result<(), LockLost> {
@@ -75,7 +75,7 @@ async fn until_signal(
 
 /// Runs a command to completion. The command is sent SIGTERM if this process receives SIGTERM or loses the
 /// lock.
-async fn run(command: &[String], lock: &Held, signals: &mut StopSignals) -> anyhow::Result<ExitCode> {
+async fn run(command: &[String], lock: &Lock, signals: &mut StopSignals) -> anyhow::Result<ExitCode> {
     let (program, arguments) = command.split_first().context("no command was given")?;
     let mut child = tokio::process::Command::new(program)
         .args(arguments)
@@ -153,7 +153,7 @@ impl ElectArgs {
         };
         let kv = client.get(leadership.key()).await?.context("the leadership was lost immediately")?;
         print_leader(&kv, out)?;
-        until_signal(&mut signals, leadership.lost()).await.context("the leadership was lost")?;
+        hold_until_signal(&mut signals, leadership.lost()).await.context("the leadership was lost")?;
         leadership.resign().await.context("cannot resign; the leadership lasts until its lease expires")?;
         Ok(ExitCode::SUCCESS)
     }

@@ -92,7 +92,7 @@ impl ConnectionArgs {
     /// Fills in unset options from the environment and the defaults.
     pub fn resolve(&self, lookup: EnvLookup<'_>) -> anyhow::Result<ConnectionSettings> {
         let text = |name: &str| variable(lookup, name, name).map(|(_, text)| text);
-        let time = |flag: Option<Duration>, name: &str, default| match flag {
+        let resolve_duration = |flag: Option<Duration>, name: &str, default| match flag {
             Some(flag) => Ok(flag),
             None => variable(lookup, name, name).map_or(Ok(default), |(variable, text)| {
                 duration(&text).map_err(anyhow::Error::msg).with_context(|| format!("{variable}={text}"))
@@ -104,8 +104,12 @@ impl ConnectionArgs {
             endpoints: endpoints.split(',').map(|endpoint| endpoint.trim().to_owned()).collect(),
             user: self.user(lookup)?,
             tls: self.tls(lookup)?,
-            dial_timeout: time(self.dial_timeout, "DIAL_TIMEOUT", DIAL_TIMEOUT_DEFAULT)?,
-            command_timeout: time(self.command_timeout, "COMMAND_TIMEOUT", COMMAND_TIMEOUT_DEFAULT)?,
+            dial_timeout: resolve_duration(self.dial_timeout, "DIAL_TIMEOUT", DIAL_TIMEOUT_DEFAULT)?,
+            command_timeout: resolve_duration(
+                self.command_timeout,
+                "COMMAND_TIMEOUT",
+                COMMAND_TIMEOUT_DEFAULT,
+            )?,
         })
     }
 

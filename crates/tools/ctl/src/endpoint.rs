@@ -103,7 +103,7 @@ impl EndpointCommand {
                 )
                 .await
             }
-            Self::Health(all) => health(&all, client, out).await,
+            Self::Health(all) => check_health(&all, client, out).await,
             Self::Hashkv { rev, all } => {
                 let action = |address: &str| format!("get the hash of endpoint {address}");
                 let query = async |address: &str| client.hash_kv(address, rev).await;
@@ -233,7 +233,7 @@ async fn probe(client: &Client, endpoint: &str) -> Result<(), String> {
     Err(format!("Active Alarm(s): {}", names.join(", ")))
 }
 
-async fn health(all: &EndpointSelection, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
+async fn check_health(all: &EndpointSelection, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
     let query = async |endpoint: &str| {
         let start = Instant::now();
         (probe(client, endpoint).await, start.elapsed())

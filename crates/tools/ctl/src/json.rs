@@ -182,7 +182,10 @@ mod tests {
             count: 1,
         };
         let expected = r#"{"header":{"cluster_id":1,"member_id":2,"revision":4},"kvs":[{"key":"YQ==","create_revision":2,"mod_revision":3,"version":2,"value":"Mg=="}],"count":1}"#;
-        assert_eq!(range(&response), serde_json::from_str::<Value>(expected).expect("JSON"));
+        assert_eq!(
+            range(&response),
+            serde_json::from_str::<Value>(expected).expect("the text is valid JSON")
+        );
         assert_eq!(delete(&DeleteRangeResponse::default()), json!({}));
     }
 }

@@ -140,7 +140,7 @@ impl GetArgs {
     }
 
     /// Converts the command to a transaction operation.
-    pub fn op(&self) -> anyhow::Result<Op> {
+    pub fn to_txn_op(&self) -> anyhow::Result<Op> {
         if self.print_value_only || self.consistency == Consistency::S {
             bail!("--print-value-only and --consistency are not supported inside a transaction");
         }
@@ -213,7 +213,7 @@ impl PutArgs {
 
     /// Converts the command to a transaction operation. The value cannot come from standard input in this
     /// case.
-    pub fn op(&self) -> anyhow::Result<Op> {
+    pub fn to_txn_op(&self) -> anyhow::Result<Op> {
         match &self.value {
             Some(value) => Ok(Op::put_with(&self.key, value, self.options())),
             None if self.ignore_value => Ok(Op::put_with(&self.key, "", self.options())),
@@ -260,7 +260,7 @@ impl DelArgs {
     }
 
     /// Converts the command to a transaction operation.
-    pub fn op(&self) -> Op {
+    pub fn to_txn_op(&self) -> Op {
         Op::delete_with(self.selector.keys(), self.options())
     }
 

@@ -140,15 +140,15 @@ impl KeepAliveArgs {
                 out,
             );
         }
-        let mut alive = match client.lease_keep_alive(id).await {
+        let mut keep_alive = match client.lease_keep_alive(id).await {
             Err(error) if error.kind() == ErrorKind::LeaseNotFound => return print_expired(id, out),
-            alive => alive?,
+            keep_alive => keep_alive?,
         };
         loop {
-            if let Some(renewal) = alive.last_renewal() {
+            if let Some(renewal) = keep_alive.last_renewal() {
                 print_renewal(&renewal, out)?;
             }
-            match alive.renewed().await {
+            match keep_alive.renewed().await {
                 Ok(_) => {}
                 Err(LeaseLost::Gone) => return print_expired(id, out),
                 Err(reason @ LeaseLost::NotRenewed) => bail!("lease {}: {reason}", format_id(id)),

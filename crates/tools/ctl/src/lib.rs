@@ -30,7 +30,7 @@ use clap::{Parser, Subcommand};
 pub use connection::{ConnectionArgs, ConnectionSettings, environment};
 pub use endpoint::query_concurrently;
 pub use printer::{OutputArgs, OutputFormat, Printer};
-use quorate_command::command_line::command;
+use quorate_command::command_line::parse_and_run;
 use quorate_command::print::write;
 use quorate_command::process;
 use quorate_command::version::ETCD_VERSION;
@@ -49,7 +49,7 @@ pub struct CtlArgs {
     #[command(flatten)]
     connection: ConnectionArgs,
     #[command(flatten)]
-    form: OutputArgs,
+    output_args: OutputArgs,
     #[command(subcommand)]
     command: Command,
 }
@@ -107,20 +107,20 @@ enum Command {
 
 impl Command {
     /// Returns whether the command supports `--output table`.
-    fn has_table(&self) -> bool {
+    fn supports_table(&self) -> bool {
         match self {
             Self::Get(_) | Self::Endpoint(_) | Self::Snapshot(snapshot::SnapshotCommand::Status { .. }) => {
                 true
             }
             Self::Member(member::MemberCommand::List) | Self::Lease(lease::LeaseCommand::List) => true,
             Self::Alarm(maintenance::AlarmCommand::List) => true,
-            Self::Lock(command) => command.has_table(),
+            Self::Lock(command) => command.supports_table(),
             _ => false,
         }
     }
 
     /// Returns whether the command supports `--output fields`, which it does wherever etcdctl does.
-    fn has_fields(&self) -> bool {
+    fn supports_fields(&self) -> bool {
         match self {
             Self::Get(_) | Self::Put(_) | Self::Del(_) | Self::Txn(_) | Self::Watch(_) => true,
             Self::Compaction(_) | Self::Lease(_) | Self::Endpoint(_) | Self::Alarm(_) | Self::Role(_) => true,
@@ -135,7 +135,7 @@ impl Command {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    command("quorate ctl", arguments, run)
+    parse_and_run("quorate ctl", arguments, run)
 }
 
 /// Returns etcdctl's version lines, which scripts parse, followed by the Quorate version.
@@ -148,17 +148,17 @@ fn version() -> String {
 }
 
 fn run(ctl: CtlArgs) -> anyhow::Result<ExitCode> {
-    let CtlArgs { connection, form, command } = ctl;
+    let CtlArgs { connection, output_args, command } = ctl;
     if matches!(command, Command::Version) {
         write(version().as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
     let settings = connection.resolve(&environment)?;
-    let mut out = form.printer(&environment, OutputFormat::Simple)?;
-    if out.output() == OutputFormat::Table && !command.has_table() {
+    let mut out = output_args.printer(&environment, OutputFormat::Simple)?;
+    if out.output() == OutputFormat::Table && !command.supports_table() {
         anyhow::bail!("this command does not support table output; use --output simple or --output json");
     }
-    if out.output() == OutputFormat::Fields && !command.has_fields() {
+    if out.output() == OutputFormat::Fields && !command.supports_fields() {
         anyhow::bail!("this command does not support fields output; use --output simple or --output json");
     }
     process::runtime()?.block_on(async {
@@ -248,7 +248,7 @@ mod tests {
             "ctl role grant-permission r readwrite k/ --prefix",
             "ctl role revoke-permission r a b",
         ] {
-            assert!(read(line).is_ok(), "{line}: {}", read(line).expect_err("refused"));
+            assert!(read(line).is_ok(), "{line}: {}", read(line).expect_err("parsing failed"));
         }
         for line in [
             "ctl get k --prefix --from-key",

@@ -1,7 +1,7 @@
 //! The `ctl alarm` and `ctl defrag` commands. Quorate members do not need defragmentation.
 
 use clap::{Args, Subcommand};
-use quorate::client::{Alarm as Kind, AlarmMember, AlarmResponse, Client};
+use quorate::client::{Alarm as AlarmKind, AlarmMember, AlarmResponse, Client};
 use serde_json::json;
 
 use super::endpoint::EndpointSelection;
@@ -35,8 +35,8 @@ impl AlarmCommand {
             let mut disarmed = Vec::new();
             for alarm in std::mem::take(&mut response.alarms) {
                 let kind = match alarm.alarm {
-                    NO_SPACE => Kind::NoSpace,
-                    CORRUPT => Kind::Corrupt,
+                    NO_SPACE => AlarmKind::NoSpace,
+                    CORRUPT => AlarmKind::Corrupt,
                     other => anyhow::bail!("unknown alarm type {other} on member {:x}", alarm.member_id),
                 };
                 let result = client.alarm_disarm(alarm.member_id, kind).await?;

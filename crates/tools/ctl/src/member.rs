@@ -2,7 +2,7 @@
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use quorate::client::{Client, Member as Info, MemberUpdated};
+use quorate::client::{Client, Member, MemberUpdated};
 use serde_json::json;
 
 use super::json;
@@ -71,7 +71,7 @@ fn print_change(id: u64, action: &str, response: &MemberUpdated, out: &mut Print
     out.line_or_json(format!("Member {id:16x} {action} cluster {cluster:16x}"), &json)
 }
 
-fn columns(member: &Info) -> [String; 6] {
+fn columns(member: &Member) -> [String; 6] {
     let status = if member.name.is_empty() { "unstarted" } else { "started" };
     [
         format!("{:x}", member.id),
@@ -106,7 +106,7 @@ impl AddMemberArgs {
         let cluster = response.header.map_or(0, |header| header.cluster_id);
         out.line(format!("Member {:16x} added to cluster {cluster:16x}\n", added.id))?;
         let name =
-            |member: &Info| if member.id == added.id { self.name.clone() } else { member.name.clone() };
+            |member: &Member| if member.id == added.id { self.name.clone() } else { member.name.clone() };
         let initial_cluster: Vec<String> = response
             .members
             .iter()

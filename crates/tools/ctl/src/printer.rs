@@ -84,7 +84,7 @@ impl Printer {
             return rows.into_iter().try_for_each(|row| self.line(row.join(", ")));
         }
         let mut table = TextTable::new(&headers);
-        rows.into_iter().for_each(|row| table.row(row));
+        rows.into_iter().for_each(|row| table.add_row(row));
         write(table.to_string().as_bytes())
     }
 
@@ -114,7 +114,7 @@ impl Printer {
     }
 
     /// Appends a key or value to `into`, hex-escaped if requested, followed by a newline.
-    fn field(&self, bytes: &[u8], into: &mut Vec<u8>) {
+    fn append_bytes(&self, bytes: &[u8], into: &mut Vec<u8>) {
         if self.hex {
             into.extend(bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()));
         } else {
@@ -126,15 +126,15 @@ impl Printer {
     /// Writes a key and its value on separate lines.
     pub fn key_and_value(&mut self, kv: &KeyValue) -> anyhow::Result<()> {
         let mut text = Vec::with_capacity(kv.key.len() + kv.value.len() + 2);
-        self.field(&kv.key, &mut text);
-        self.field(&kv.value, &mut text);
+        self.append_bytes(&kv.key, &mut text);
+        self.append_bytes(&kv.value, &mut text);
         write(&text)
     }
 
     /// Writes only the value.
     pub fn value(&mut self, kv: &KeyValue) -> anyhow::Result<()> {
         let mut text = Vec::with_capacity(kv.value.len() + 1);
-        self.field(&kv.value, &mut text);
+        self.append_bytes(&kv.value, &mut text);
         write(&text)
     }
 }
@@ -146,20 +146,20 @@ mod tests {
     #[test]
     fn format_flag_overrides_the_environment() {
         let lookup = |name: &str| (name == "ETCDCTL_WRITE_OUT").then(|| "json".to_owned());
-        let form = OutputArgs { output: None, hex: false };
+        let args = OutputArgs { output: None, hex: false };
         assert_eq!(
-            form.printer(&lookup, OutputFormat::Simple).expect("valid options").output(),
+            args.printer(&lookup, OutputFormat::Simple).expect("valid options").output(),
             OutputFormat::Json
         );
-        let form = OutputArgs { output: Some(OutputFormat::Table), hex: false };
+        let args = OutputArgs { output: Some(OutputFormat::Table), hex: false };
         assert_eq!(
-            form.printer(&lookup, OutputFormat::Simple).expect("valid options").output(),
+            args.printer(&lookup, OutputFormat::Simple).expect("valid options").output(),
             OutputFormat::Table
         );
-        let form = OutputArgs { output: None, hex: true };
-        assert!(form.printer(&lookup, OutputFormat::Simple).is_err(), "--hex is rejected with JSON output");
+        let args = OutputArgs { output: None, hex: true };
+        assert!(args.printer(&lookup, OutputFormat::Simple).is_err(), "--hex is rejected with JSON output");
         assert_eq!(
-            form.printer(&|_| None, OutputFormat::Simple).expect("valid options").output(),
+            args.printer(&|_| None, OutputFormat::Simple).expect("valid options").output(),
             OutputFormat::Simple
         );
     }
@@ -168,7 +168,7 @@ mod tests {
     fn bytes_are_printed_raw_or_in_hex() {
         let formatted = |hex| {
             let mut text = Vec::new();
-            Printer { output: OutputFormat::Simple, hex }.field(b"a\xff", &mut text);
+            Printer { output: OutputFormat::Simple, hex }.append_bytes(b"a\xff", &mut text);
             text
         };
         assert_eq!(formatted(false), b"a\xff\n");

@@ -10,7 +10,7 @@ use quorate_bolt::snapshot::{self, SnapshotStatus};
 use serde_json::json;
 
 use super::printer::{OutputFormat, Printer};
-use quorate_backup::backup::private_file;
+use quorate_backup::backup::create_private_file;
 use quorate_backup::restore::{self, RestoreArgs};
 
 #[derive(Debug, Subcommand)]
@@ -58,7 +58,7 @@ impl SnapshotCommand {
 async fn save(client: &Client, temp_path: &Path, file: &Path) -> anyhow::Result<String> {
     let write_context = || format!("cannot write {}", temp_path.display());
     let mut snapshot = client.snapshot().await?;
-    let mut out = BufWriter::new(private_file(temp_path).with_context(write_context)?);
+    let mut out = BufWriter::new(create_private_file(temp_path).with_context(write_context)?);
     while let Some(bytes) = snapshot.next().await? {
         out.write_all(&bytes).with_context(write_context)?;
     }
@@ -74,7 +74,7 @@ async fn save(client: &Client, temp_path: &Path, file: &Path) -> anyhow::Result<
 
 fn print(status: SnapshotStatus, out: &mut Printer) -> anyhow::Result<()> {
     let SnapshotStatus { hash, revision, keys, bytes } = status;
-    let row = [format!("{hash:x}"), revision.to_string(), keys.to_string(), size(bytes)];
+    let row = [format!("{hash:x}"), revision.to_string(), keys.to_string(), format_size(bytes)];
     match out.output() {
         OutputFormat::Json => {
             out.json(&json!({ "hash": hash, "revision": revision, "totalKey": keys, "totalSize": bytes }))
@@ -84,7 +84,7 @@ fn print(status: SnapshotStatus, out: &mut Printer) -> anyhow::Result<()> {
 }
 
 /// Formats a byte count as etcdctl does: at least two digits, in powers of 1000.
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let (mut value, mut unit) = (bytes as f64, 0);
     while value >= 1000.0 {
@@ -98,14 +98,14 @@ fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::size;
+    use super::format_size;
 
     #[test]
     fn sizes_are_formatted_as_in_etcdctl() {
         for (bytes, expected) in
             [(9, "9 B"), (20_560, "21 kB"), (5_300_000, "5.3 MB"), (82_000_000_000, "82 GB")]
         {
-            assert_eq!(size(bytes), expected);
+            assert_eq!(format_size(bytes), expected);
         }
     }
 }

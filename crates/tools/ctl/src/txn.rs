@@ -64,6 +64,7 @@ fn print(reply: &TxnResponse, out: &mut Printer) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Reads the input line by line, and tracks the line number for error messages.
 struct LineReader<R> {
     input: R,
     number: usize,
@@ -71,7 +72,7 @@ struct LineReader<R> {
 
 impl<R: BufRead> LineReader<R> {
     /// Parses the lines of one block with `parse`. A block ends at an empty line or at the end of the input.
-    fn block<T>(&mut self, parse: impl Fn(&str) -> anyhow::Result<T>) -> anyhow::Result<Vec<T>> {
+    fn read_block<T>(&mut self, parse: impl Fn(&str) -> anyhow::Result<T>) -> anyhow::Result<Vec<T>> {
         let mut parsed = Vec::new();
         loop {
             let mut line = String::new();
@@ -91,22 +92,22 @@ fn read<R: BufRead>(
     prompt: impl Fn(&str),
 ) -> anyhow::Result<quorate::client::Txn> {
     prompt("compares:");
-    let compares = lines.block(compare)?;
+    let compares = lines.read_block(parse_comparison)?;
     prompt("success requests (get, put, del):");
-    let success = lines.block(operation)?;
+    let success = lines.read_block(parse_operation)?;
     prompt("failure requests (get, put, del):");
-    let failure = lines.block(operation)?;
+    let failure = lines.read_block(parse_operation)?;
     if success.is_empty() && failure.is_empty() {
         bail!("the transaction has no operation");
     }
     Ok(quorate::client::Txn::new().when(compares).and_then(success).or_else(failure))
 }
 
-fn operation(line: &str) -> anyhow::Result<Op> {
-    match TxnOperation::try_parse_from(words(line)?) {
-        Ok(TxnOperation::Get(get)) => get.op(),
-        Ok(TxnOperation::Put(put)) => put.op(),
-        Ok(TxnOperation::Del(del)) => Ok(del.op()),
+fn parse_operation(line: &str) -> anyhow::Result<Op> {
+    match TxnOperation::try_parse_from(split_words(line)?) {
+        Ok(TxnOperation::Get(get)) => get.to_txn_op(),
+        Ok(TxnOperation::Put(put)) => put.to_txn_op(),
+        Ok(TxnOperation::Del(del)) => Ok(del.to_txn_op()),
         Err(error) => {
             let text = error.to_string();
             bail!("{}", text.lines().next().unwrap_or_default().trim_start_matches("error: "))
@@ -115,10 +116,10 @@ fn operation(line: &str) -> anyhow::Result<Op> {
 }
 
 /// Parses a comparison of the form `target("key") operator "operand"`.
-fn compare(line: &str) -> anyhow::Result<Compare> {
+fn parse_comparison(line: &str) -> anyhow::Result<Compare> {
     let syntax_hint = || "a comparison has the form mod(\"key\") > \"0\"";
     let (target, rest) = line.split_once('(').with_context(syntax_hint)?;
-    let (key, rest) = word(rest)?.with_context(syntax_hint)?;
+    let (key, rest) = next_word(rest)?.with_context(syntax_hint)?;
     let rest = rest.trim_start().strip_prefix(')').with_context(syntax_hint)?.trim_start();
     let end = rest.find(|char: char| !"=!<>".contains(char)).with_context(syntax_hint)?;
     let operator = match &rest[..end] {
@@ -128,7 +129,7 @@ fn compare(line: &str) -> anyhow::Result<Compare> {
         ">" => Is::Greater,
         other => bail!("{other:?} is not one of =, !=, <, >"),
     };
-    let (operand, rest) = word(&rest[end..])?.with_context(syntax_hint)?;
+    let (operand, rest) = next_word(&rest[end..])?.with_context(syntax_hint)?;
     if !rest.trim().is_empty() {
         bail!("unexpected text after the comparison: {rest}");
     }
@@ -143,10 +144,10 @@ fn compare(line: &str) -> anyhow::Result<Compare> {
     })
 }
 
-fn words(line: &str) -> anyhow::Result<Vec<String>> {
+fn split_words(line: &str) -> anyhow::Result<Vec<String>> {
     let mut parsed = Vec::new();
     let mut rest = line;
-    while let Some((next, after)) = word(rest)? {
+    while let Some((next, after)) = next_word(rest)? {
         parsed.push(next);
         rest = after;
     }
@@ -155,7 +156,7 @@ fn words(line: &str) -> anyhow::Result<Vec<String>> {
 
 /// Returns the next word and the remaining text. Double quotes allow spaces and escapes (`\n`, `\t`, `\r`,
 /// `\\`, `\"`, `\xNN`); single quotes are literal. Outside quotes, a word ends at whitespace or ')'.
-fn word(text: &str) -> anyhow::Result<Option<(String, &str)>> {
+fn next_word(text: &str) -> anyhow::Result<Option<(String, &str)>> {
     let text = text.trim_start();
     if text.is_empty() {
         return Ok(None);

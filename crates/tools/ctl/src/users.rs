@@ -73,7 +73,7 @@ pub struct NewPassword {
 }
 
 impl NewPassword {
-    fn get(self) -> anyhow::Result<String> {
+    fn read(self) -> anyhow::Result<String> {
         if let Some(password) = self.new_user_password {
             return Ok(password);
         }
@@ -133,7 +133,7 @@ impl UserCommand {
                 let (name, password) = match name.split_once(':') {
                     _ if no_password => (name.as_str(), None),
                     Some((name, password)) => (name, Some(password.to_owned())),
-                    None => (name.as_str(), Some(password.get()?)),
+                    None => (name.as_str(), Some(password.read()?)),
                 };
                 let header = client.user_add(name, password.as_deref()).await?;
                 out.acknowledge(format!("User {name} created"), header.as_ref())
@@ -156,10 +156,10 @@ impl UserCommand {
             }
             Self::List => {
                 let response = client.user_list().await?;
-                list("users", response.header.as_ref(), response.users, out)
+                print_names("users", response.header.as_ref(), response.users, out)
             }
             Self::Passwd { name, password } => {
-                let header = client.user_change_password(&name, &password.get()?).await?;
+                let header = client.user_change_password(&name, &password.read()?).await?;
                 out.acknowledge("Password updated", header.as_ref())
             }
             Self::GrantRole { user, role } => {
@@ -189,7 +189,7 @@ async fn print_user_detail(
     Ok(())
 }
 
-fn list(
+fn print_names(
     json_key: &str,
     header: Option<&ResponseHeader>,
     names: Vec<String>,
@@ -266,7 +266,7 @@ impl RoleCommand {
             Self::Get { name } => return print_role(&name, &client.role_get(&name).await?, out),
             Self::List => {
                 let response = client.role_list().await?;
-                return list("roles", response.header.as_ref(), response.roles, out);
+                return print_names("roles", response.header.as_ref(), response.roles, out);
             }
             Self::GrantPermission { role, access, range } => {
                 let access = match access {

@@ -58,19 +58,19 @@ impl WatchArgs {
                 if !matches!(out.output(), OutputFormat::Json | OutputFormat::Fields) {
                     print(event, out)?;
                 }
-                self.execute(event, response.revision).await?;
+                self.run_command(event, response.revision).await?;
             }
         }
         bail!("the watch ended")
     }
 
-    async fn execute(&self, event: &Event, revision: i64) -> anyhow::Result<()> {
+    async fn run_command(&self, event: &Event, revision: i64) -> anyhow::Result<()> {
         let Some((program, arguments)) = self.command.split_first() else { return Ok(()) };
         let text = |bytes: &[u8]| format!("{:?}", String::from_utf8_lossy(bytes));
         let status = tokio::process::Command::new(program)
             .args(arguments)
             .env("ETCD_WATCH_REVISION", revision.to_string())
-            .env("ETCD_WATCH_EVENT_TYPE", format!("{:?}", name(event.kind)))
+            .env("ETCD_WATCH_EVENT_TYPE", format!("{:?}", event_type_name(event.kind)))
             .env("ETCD_WATCH_KEY", text(&event.kv.key))
             .env("ETCD_WATCH_VALUE", text(&event.kv.value))
             .status()
@@ -83,7 +83,7 @@ impl WatchArgs {
     }
 }
 
-fn name(kind: EventKind) -> &'static str {
+fn event_type_name(kind: EventKind) -> &'static str {
     match kind {
         EventKind::Put => "PUT",
         EventKind::Delete => "DELETE",
@@ -91,7 +91,7 @@ fn name(kind: EventKind) -> &'static str {
 }
 
 fn print(event: &Event, out: &mut Printer) -> anyhow::Result<()> {
-    out.line(name(event.kind))?;
+    out.line(event_type_name(event.kind))?;
     event.previous.iter().try_for_each(|previous| out.key_and_value(previous))?;
     out.key_and_value(&event.kv)
 }

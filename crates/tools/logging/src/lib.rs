@@ -262,13 +262,13 @@ mod tests {
     fn log_one_event(format: Format) -> String {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let path = dir.path().join("log");
-        let outputs = Outputs::open(&[path.display().to_string()], None).expect("opens");
+        let outputs = Outputs::open(&[path.display().to_string()], None).expect("the file can be opened");
         let layer =
             tracing_subscriber::fmt::layer().event_format(LineFormatter::new(format)).with_writer(outputs);
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
             tracing::warn!(target: "quorate_test", size_bytes = 7_u64, path = %"/a\"b", msg = "not the message", "all is {}", "well");
         });
-        std::fs::read_to_string(path).expect("readable")
+        std::fs::read_to_string(path).expect("the file is readable")
     }
 
     #[test]
@@ -300,7 +300,10 @@ mod tests {
 
     #[test]
     fn error_names_the_output_that_cannot_be_opened() {
-        let error = Outputs::open(&["/no/such/dir/log".to_owned()], None).err().expect("refused").to_string();
+        let error = Outputs::open(&["/no/such/dir/log".to_owned()], None)
+            .err()
+            .expect("the output cannot be opened")
+            .to_string();
         assert!(error.starts_with("log-outputs: cannot open /no/such/dir/log: "), "{error}");
     }
 }

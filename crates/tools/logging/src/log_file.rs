@@ -21,7 +21,7 @@ const MEGABYTE: u64 = 1 << 20;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The size limit that etcd uses when `maxsize` is zero.
 const MEGABYTES_DEFAULT: u64 = 100;
-/// The length of the timestamp in a rotated file's name, such as `2006-01-02T15-04-05.000`.
+/// The format of the timestamp in a rotated file's name, such as `2006-01-02T15-04-05.000`.
 const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
 /// The log rotation policy: when a file is rotated and which rotated files are retained.
@@ -208,7 +208,11 @@ mod tests {
         let mut names: Vec<String> = fs::read_dir(dir)
             .expect("the directory is readable")
             .map(|entry| {
-                entry.expect("the directory entry is readable").file_name().into_string().expect("UTF-8")
+                entry
+                    .expect("the directory entry is readable")
+                    .file_name()
+                    .into_string()
+                    .expect("the text is valid UTF-8")
             })
             .collect();
         names.sort();
@@ -219,21 +223,21 @@ mod tests {
     fn full_file_is_rotated_without_losing_lines() {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let path = dir.path().join("q.log");
-        let mut log = LogFile::open(&path, Some(rotation(25))).expect("opens");
+        let mut log = LogFile::open(&path, Some(rotation(25))).expect("the file can be opened");
         for number in 0..5 {
-            log.write_line(format!("line {number}....\n").as_bytes()).expect("written");
+            log.write_line(format!("line {number}....\n").as_bytes()).expect("the file can be written");
         }
         let names = files(dir.path());
         assert_eq!(names.len(), 3, "{names:?}");
-        let text = |name: &String| fs::read_to_string(dir.path().join(name)).expect("readable");
+        let text = |name: &String| fs::read_to_string(dir.path().join(name)).expect("the file is readable");
         assert_eq!(text(&names[0]), "line 0....\nline 1....\n");
         assert_eq!(text(&names[1]), "line 2....\nline 3....\n");
         assert_eq!(names[2], "q.log");
         assert_eq!(text(&names[2]), "line 4....\n");
         // After reopening, the existing file size counts toward the limit.
         drop(log);
-        let mut log = LogFile::open(&path, Some(rotation(25))).expect("opens");
-        log.write_line(b"one line too long\n").expect("written");
+        let mut log = LogFile::open(&path, Some(rotation(25))).expect("the file can be opened");
+        log.write_line(b"one line too long\n").expect("the file can be written");
         assert_eq!(files(dir.path()).len(), 4);
     }
 
@@ -244,17 +248,17 @@ mod tests {
         let old_backup = format!("q-{old}.log");
         let others = ["q-notes.log", "q.txt", "p-2001-01-01T00-00-00.000.log"];
         for name in others.iter().chain([&old_backup.as_str()]) {
-            fs::write(dir.path().join(name), "x").expect("written");
+            fs::write(dir.path().join(name), "x").expect("the file can be written");
         }
         let aged = LogRotation { age_max: Some(2 * DAY), ..rotation(5) };
-        let mut log = LogFile::open(&dir.path().join("q.log"), Some(aged)).expect("opens");
-        log.write_line(b"12345\n").expect("written");
+        let mut log = LogFile::open(&dir.path().join("q.log"), Some(aged)).expect("the file can be opened");
+        log.write_line(b"12345\n").expect("the file can be written");
         assert!(dir.path().join(&old_backup).exists(), "nothing was rotated yet");
-        log.write_line(b"67890\n").expect("written");
+        log.write_line(b"67890\n").expect("the file can be written");
         assert!(!dir.path().join(&old_backup).exists(), "the file exceeded the age limit");
         log.rotation = Some(LogRotation { backups_max: Some(1), ..rotation(5) });
         for _ in 0..3 {
-            log.write_line(b"more\n").expect("written");
+            log.write_line(b"more\n").expect("the file can be written");
         }
         let names = files(dir.path());
         assert_eq!(names.iter().filter(|name| name.starts_with("q-2")).count(), 1, "{names:?}");
@@ -265,23 +269,23 @@ mod tests {
     fn externally_removed_file_is_recreated() {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let path = dir.path().join("q.log");
-        let mut log = LogFile::open(&path, Some(rotation(5))).expect("opens");
-        log.write_line(b"first\n").expect("written");
-        fs::remove_file(&path).expect("removed");
+        let mut log = LogFile::open(&path, Some(rotation(5))).expect("the file can be opened");
+        log.write_line(b"first\n").expect("the file can be written");
+        fs::remove_file(&path).expect("the removal succeeds");
         log.write_line(b"second\n").expect("logging continues");
-        assert_eq!(fs::read_to_string(&path).expect("readable"), "second\n");
+        assert_eq!(fs::read_to_string(&path).expect("the file is readable"), "second\n");
     }
 
     #[test]
     fn failed_rotation_does_not_stop_logging() {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let (inner, moved) = (dir.path().join("inner"), dir.path().join("moved"));
-        fs::create_dir(&inner).expect("made");
-        let mut log = LogFile::open(&inner.join("q.log"), Some(rotation(5))).expect("opens");
-        log.write_line(b"first\n").expect("written");
-        fs::rename(&inner, &moved).expect("moved");
+        fs::create_dir(&inner).expect("the directory can be created");
+        let mut log = LogFile::open(&inner.join("q.log"), Some(rotation(5))).expect("the file can be opened");
+        log.write_line(b"first\n").expect("the file can be written");
+        fs::rename(&inner, &moved).expect("the directory can be renamed");
         log.write_line(b"second\n").expect("logging continues");
-        let text = fs::read_to_string(moved.join("q.log")).expect("readable");
+        let text = fs::read_to_string(moved.join("q.log")).expect("the file is readable");
         assert!(text.starts_with("first\ncannot rotate ") && text.ends_with("second\n"), "{text}");
     }
 
@@ -291,8 +295,9 @@ mod tests {
         let parse = |text: &str| LogRotation::parse(text, &file);
         let default =
             parse(r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#);
-        assert_eq!(default.expect("fine"), rotation(100 * MEGABYTE));
-        let custom = parse(r#"{"maxsize": 1, "maxage": 7, "maxbackups": 3}"#).expect("fine");
+        assert_eq!(default.expect("the settings are valid"), rotation(100 * MEGABYTE));
+        let custom =
+            parse(r#"{"maxsize": 1, "maxage": 7, "maxbackups": 3}"#).expect("the settings are valid");
         assert_eq!(custom, LogRotation { bytes_max: MEGABYTE, age_max: Some(7 * DAY), backups_max: Some(3) });
         for (text, expected) in [
             ("{", "log-rotation-config-json: EOF"),

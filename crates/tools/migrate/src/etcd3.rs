@@ -39,7 +39,7 @@ pub struct KeyChange {
 /// The state of a key after a put.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyVersion {
-    pub create: u64,
+    pub create_revision: u64,
     pub version: u64,
     /// The lease ID, or 0 for none. The lease may have ended since.
     pub lease: i64,
@@ -65,7 +65,7 @@ pub struct Etcd3Data {
     pub leases: Vec<(i64, i64)>,
     /// The compaction revision. Versions superseded at or before it may be missing.
     pub compacted: u64,
-    pub access: AuthState,
+    pub auth: AuthState,
     /// The members of the source cluster, sorted by name.
     pub members: Vec<Etcd3Member>,
     /// The member that owns the data directory, or `None` for a snapshot.
@@ -126,10 +126,10 @@ enum Mutation {
 /// The entry type of a command, as opposed to a membership change.
 const ENTRY_NORMAL: i32 = 0;
 
-/// Opens a file written by `etcdctl snapshot save`. If `check` is false, its checksum may be missing or
-/// wrong.
-pub fn snapshot(file: &Path, check: bool) -> Result<Etcd3Data, Error> {
-    let database = snapshot::open(file, check).map_err(Error::database(file))?;
+/// Opens a file written by `etcdctl snapshot save`. If `verify_checksum` is false, its checksum may be
+/// missing or wrong.
+pub fn snapshot(file: &Path, verify_checksum: bool) -> Result<Etcd3Data, Error> {
+    let database = snapshot::open(file, verify_checksum).map_err(Error::database(file))?;
     Etcd3Data::new(file, database)
 }
 
@@ -148,10 +148,10 @@ pub fn open_data_dir(dir: &Path, wal: Option<&Path>) -> Result<Etcd3Data, Error>
     }
     let default_wal = file.parent().and_then(Path::parent).unwrap_or(dir).join("wal");
     let wal_dir = wal.unwrap_or(&default_wal);
-    in_use::check(wal_dir)?;
+    in_use::ensure_not_in_use(wal_dir)?;
     let database = snapshot::open(&file, false).map_err(Error::database(&file))?;
     let mut keys = Etcd3Data::new(&file, database)?;
-    let applied = keys.number(CONSISTENT_INDEX)?;
+    let applied = keys.meta_u64(CONSISTENT_INDEX)?;
     let log = wal::read(wal_dir, applied, &mut keys.notes)?;
     keys.owner = log.owner;
     let is_missing = |request: RaftRequest| request.mutation.is_some_and(|change| !keys.reflects(&change));
@@ -168,7 +168,7 @@ pub fn open_data_dir(dir: &Path, wal: Option<&Path>) -> Result<Etcd3Data, Error>
 
 /// Decodes all values of a small bucket, or returns none if the bucket does not exist. `what` names a value
 /// in error messages.
-fn values<T, E: ToString>(
+fn decode_bucket_values<T, E: ToString>(
     database: &Database<FileSource>,
     file: &Path,
     bucket: &str,
@@ -193,27 +193,27 @@ fn changes(database: &Database<FileSource>, file: &Path) -> Result<TreeCursor, E
 impl Etcd3Data {
     fn new(file: &Path, database: Database<FileSource>) -> Result<Self, Error> {
         let changes = changes(&database, file)?;
-        let leases = values(&database, file, LEASES, "a lease", Lease::decode)?;
+        let leases = decode_bucket_values(&database, file, LEASES, "a lease", Lease::decode)?;
         let leases = leases.into_iter().map(|lease| (lease.id, lease.ttl)).collect();
-        let access = AuthState {
+        let auth = AuthState {
             enabled: false,
-            users: values(&database, file, USERS, "a user", Message::decode)?,
-            roles: values(&database, file, ROLES, "a role", Message::decode)?,
+            users: decode_bucket_values(&database, file, USERS, "a user", Message::decode)?,
+            roles: decode_bucket_values(&database, file, ROLES, "a role", Message::decode)?,
         };
         let mut keys = Self {
             file: file.to_owned(),
             changes,
             leases,
             compacted: 0,
-            access,
+            auth,
             members: members::members(&database, file)?,
             owner: None,
             notes: Vec::new(),
             database,
         };
-        keys.access.enabled = keys.entry(AUTH, AUTH_ENABLED)?.is_some_and(|value| value[..] == [1]);
+        keys.auth.enabled = keys.bucket_value(AUTH, AUTH_ENABLED)?.is_some_and(|value| value[..] == [1]);
         for name in [COMPACT_SCHEDULED, COMPACT_FINISHED] {
-            let revision = keys.entry(META, name)?.and_then(|value| RevisionKey::read(&value));
+            let revision = keys.bucket_value(META, name)?.and_then(|value| RevisionKey::decode(&value));
             keys.compacted = keys.compacted.max(revision.map_or(0, |revision| revision.main));
         }
         Ok(keys)
@@ -227,12 +227,12 @@ impl Etcd3Data {
             Mutation::Compaction(CompactionRequest { revision, .. }) => *revision <= self.compacted as i64,
             Mutation::LeaseGrant(LeaseGrantRequest { id, .. }) => has_lease(*id),
             Mutation::LeaseRevoke(LeaseRevokeRequest { id }) => !has_lease(*id),
-            Mutation::AuthEnable(_) => self.access.enabled,
+            Mutation::AuthEnable(_) => self.auth.enabled,
             _ => false,
         }
     }
 
-    fn entry(&self, bucket: &str, name: &[u8]) -> Result<Option<Bytes>, Error> {
+    fn bucket_value(&self, bucket: &str, name: &[u8]) -> Result<Option<Bytes>, Error> {
         let to_error = Error::database(&self.file);
         let Some(bucket) = self.database.bucket(bucket.as_bytes()).map_err(&to_error)? else {
             return Ok(None);
@@ -247,8 +247,8 @@ impl Etcd3Data {
     }
 
     /// Returns an integer from the [`META`] bucket, or 0 if it is absent.
-    fn number(&self, name: &'static [u8]) -> Result<u64, Error> {
-        let value = self.entry(META, name)?;
+    fn meta_u64(&self, name: &'static [u8]) -> Result<u64, Error> {
+        let value = self.bucket_value(META, name)?;
         Ok(value.and_then(|value| Some(u64::from_be_bytes(*value.first_chunk()?))).unwrap_or(0))
     }
 
@@ -262,8 +262,8 @@ impl Etcd3Data {
     pub fn next_change(&mut self) -> Result<Option<KeyChange>, Error> {
         let entry = self.changes.next(&self.database).map_err(Error::database(&self.file))?;
         let Some(entry) = entry else { return Ok(None) };
-        let malformed = |what, why: String| Corruption::malformed(what, why).at(&self.file, 0);
-        let revision_key = RevisionKey::read(&entry.key).ok_or_else(|| {
+        let malformed = |what, reason: String| Corruption::malformed(what, reason).at(&self.file, 0);
+        let revision_key = RevisionKey::decode(&entry.key).ok_or_else(|| {
             malformed("a revision", format!("{:02x?}", &entry.key[..entry.key.len().min(18)]))
         })?;
         let number =
@@ -276,7 +276,7 @@ impl Etcd3Data {
         } else {
             let (create, version) =
                 (number("a revision", kv.create_revision)?, number("a version", kv.version)?);
-            Some(KeyVersion { create, version, lease: kv.lease, value: kv.value })
+            Some(KeyVersion { create_revision: create, version, lease: kv.lease, value: kv.value })
         };
         Ok(Some(KeyChange { revision: revision_key.main, sub, key: kv.key, put }))
     }

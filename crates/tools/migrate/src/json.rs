@@ -36,7 +36,7 @@ struct NodeJson {
 
 /// Parses a store. `fixed` has the same meaning as in [`V2Store::new`].
 pub(crate) fn store(json: &[u8], fixed: &[&'static [u8]]) -> Result<V2Store, Corruption> {
-    let depth = nesting(json);
+    let depth = nesting_depth(json);
     if depth > NESTING_MAX {
         let reason = format!("its nesting depth is {depth}, but the limit is {NESTING_MAX}");
         return Err(Corruption::malformed("the store", reason));
@@ -84,7 +84,7 @@ fn restore(store: &mut V2Store, parent: &[u8], name: &str, node: NodeJson) -> Re
 }
 
 /// Returns the maximum nesting depth of objects and arrays, ignoring the content of strings.
-fn nesting(json: &[u8]) -> usize {
+fn nesting_depth(json: &[u8]) -> usize {
     let (mut depth, mut deepest) = (0usize, 0);
     let (mut in_string, mut escaped) = (false, false);
     for byte in json {
@@ -124,7 +124,7 @@ mod tests {
         for _ in 0..1000 {
             text = node(&format!("{{\"d\":{text}}}"));
         }
-        let store = store(saved(&text).as_bytes(), &[]).expect("readable");
+        let store = store(saved(&text).as_bytes(), &[]).expect("the store can be parsed");
         assert_eq!(store.index, 7);
         assert_eq!(store.nodes(b"", |_| false).len(), 1000);
         assert_eq!(store.value("/d".repeat(1000).as_bytes()), Some(&b"v"[..]));
@@ -142,9 +142,9 @@ mod tests {
             (format!("{}x", saved(&node("{}"))), "trailing characters"),
             (deep, "nesting depth is 5000"),
         ] {
-            let message = store(json.as_bytes(), &[]).expect_err("refused").to_string();
+            let message = store(json.as_bytes(), &[]).expect_err("the JSON is rejected").to_string();
             assert!(message.contains(expected), "{json}: {message}");
         }
-        assert_eq!(nesting(br#"{"a[[[\"[[":[1,{}]}"#), 3, "brackets in strings do not count");
+        assert_eq!(nesting_depth(br#"{"a[[[\"[[":[1,{}]}"#), 3, "brackets in strings do not count");
     }
 }

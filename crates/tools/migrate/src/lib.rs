@@ -60,7 +60,7 @@ impl std::fmt::Display for EtcdVersion {
 /// The tree read from an etcd data directory.
 #[derive(Clone, Debug)]
 pub struct ImportedTree {
-    pub kind: EtcdVersion,
+    pub version: EtcdVersion,
     /// The nodes sorted by path, so each follows its parent directory. The cluster's own membership records
     /// are excluded.
     pub nodes: Vec<TreeNode>,

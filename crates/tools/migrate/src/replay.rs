@@ -216,7 +216,7 @@ impl V2Store {
         true
     }
 
-    fn meets(&self, path: &[u8], conditions: &Preconditions) -> bool {
+    fn meets_preconditions(&self, path: &[u8], conditions: &Preconditions) -> bool {
         self.nodes.get(path).is_some_and(|state| {
             !state.dir
                 && (conditions.value.is_empty() || conditions.value == state.value)
@@ -225,11 +225,11 @@ impl V2Store {
     }
 
     pub fn compare_and_swap(&mut self, path: &[u8], conditions: &Preconditions, write: WriteArgs) -> bool {
-        self.meets(path, conditions) && self.update(path, write)
+        self.meets_preconditions(path, conditions) && self.update(path, write)
     }
 
     pub fn compare_and_delete(&mut self, path: &[u8], conditions: &Preconditions) -> bool {
-        self.meets(path, conditions) && self.delete(path, false, false)
+        self.meets_preconditions(path, conditions) && self.delete(path, false, false)
     }
 
     pub fn delete(&mut self, path: &[u8], dir: bool, recursive: bool) -> bool {

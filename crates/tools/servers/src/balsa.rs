@@ -99,7 +99,7 @@ impl ConsoleSink for Terminal {
 }
 
 fn run(environment: &BalsaEnvironment) -> anyhow::Result<ExitCode> {
-    logging::install(&logging::on_stderr(environment.log_level, Format::Console))?;
+    logging::install(&logging::stderr_settings(environment.log_level, Format::Console))?;
     process::serve(async |signals| {
         let mut settings = environment.settings.clone();
         settings.traces = quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;

@@ -124,7 +124,7 @@ fn port_base(text: &str) -> Result<u16, String> {
 }
 
 fn run(options: &DevOptions) -> anyhow::Result<ExitCode> {
-    logging::install(&logging::on_stderr(options.level, Format::Console))?;
+    logging::install(&logging::stderr_settings(options.level, Format::Console))?;
     let table: Vec<MemberPorts> =
         (0..MEMBERS).filter_map(|number| ports(options.port_base, number)).collect();
     check_ports_free(&table, options.port_base)?;
@@ -206,7 +206,7 @@ fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-fn colonies_port(table: &[MemberPorts], own: &MemberPorts) -> ApiPort {
+fn colonies_port(table: &[MemberPorts], local_ports: &MemberPorts) -> ApiPort {
     let server = |(number, ports): (usize, &MemberPorts)| colonies::ServerPorts {
         name: name(number),
         host: "127.0.0.1".to_owned(),
@@ -215,21 +215,25 @@ fn colonies_port(table: &[MemberPorts], own: &MemberPorts) -> ApiPort {
         relay: 0,
     };
     let settings = colonies::Settings {
-        api_port: own.colonies,
+        api_port: local_ports.colonies,
         servers: table.iter().enumerate().map(server).collect(),
         ..colonies::Settings::new("", "")
     };
     settings.port()
 }
 
-fn eventstore_port(table: &[MemberPorts], own: &MemberPorts) -> ApiPort {
+fn eventstore_port(table: &[MemberPorts], local_ports: &MemberPorts) -> ApiPort {
     let node = |(number, ports): (usize, &MemberPorts)| eventstore::NodeAddress {
         name: name(number),
         host: "127.0.0.1".to_owned(),
         port: ports.eventstore,
     };
     let nodes = table.iter().enumerate().map(node).collect();
-    eventstore::port([url(own.eventstore)], nodes, Some(eventstore::ProjectionsConfig::with_current_exe()))
+    eventstore::port(
+        [url(local_ports.eventstore)],
+        nodes,
+        Some(eventstore::ProjectionsConfig::with_current_exe()),
+    )
 }
 
 /// Checks all ports up front, so that the error names the busy port and the flag to change before any member
@@ -310,7 +314,7 @@ mod tests {
 
     #[test]
     fn flags_are_parsed_and_invalid_ones_rejected() {
-        let options = read(&["--port-base", "3000", "-data-dir=/d"]).expect("fine");
+        let options = read(&["--port-base", "3000", "-data-dir=/d"]).expect("the flags are valid");
         assert_eq!((options.port_base, options.data_dir), (3000, PathBuf::from("/d")));
         for bad in
             [&["--port-base", "0"][..], &["--port-base=65530"], &["--port-base"], &["--nodes=5"], &["x"]]
@@ -322,7 +326,7 @@ mod tests {
     #[test]
     fn usage_matches_the_port_table() {
         for number in 0..MEMBERS {
-            let ports = ports(PORT_BASE_DEFAULT, number).expect("in range");
+            let ports = ports(PORT_BASE_DEFAULT, number).expect("the ports are in range");
             let MemberPorts { client, peer, etcd2, colonies, eventstore, console } = ports;
             let row = format!(
                 "m{}        {client}       {peer}      {etcd2}        {colonies}        {eventstore}           {console}",
@@ -338,7 +342,7 @@ mod tests {
     #[test]
     fn a_busy_port_names_the_flag_to_change() {
         let taken = TcpListener::bind("127.0.0.1:0").expect("a free port exists");
-        let port = taken.local_addr().expect("bound").port();
+        let port = taken.local_addr().expect("the listener is bound").port();
         let ports = MemberPorts {
             client: port,
             peer: port,
@@ -347,7 +351,7 @@ mod tests {
             eventstore: port,
             console: port,
         };
-        let error = check_ports_free(&[ports], port).expect_err("busy").to_string();
+        let error = check_ports_free(&[ports], port).expect_err("the port is busy").to_string();
         assert!(error.contains(&port.to_string()) && error.contains("--port-base"), "{error}");
     }
 }

@@ -27,17 +27,17 @@ pub fn main(arguments: &[String]) -> ExitCode {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(format!("cannot read {path}: {error}")),
     };
-    let mut start = match read(arguments, process::variables(), &read_file) {
+    let mut startup = match read(arguments, process::variables(), &read_file) {
         Ok(Command::Help) => return print::text(&page()),
         Ok(Command::Version) => return print::line(&quorate_command::version::quorate_line()),
         Ok(Command::WhatIf(text)) => return print::text(&text),
-        Ok(Command::Start(start)) => start,
+        Ok(Command::Start(startup)) => startup,
         Err(problem) => {
             eprintln!("quorate eventstore: {problem}\nRun 'quorate eventstore --help' for the options.");
             return ExitCode::from(2);
         }
     };
-    match run(&mut start) {
+    match run(&mut startup) {
         Ok(status) => status,
         Err(error) => {
             error!("the node is stopping: {}", print::error_chain(&error));
@@ -46,37 +46,37 @@ pub fn main(arguments: &[String]) -> ExitCode {
     }
 }
 
-fn install_log(start: &EventStoreStartup) -> anyhow::Result<()> {
+fn install_log(startup: &EventStoreStartup) -> anyhow::Result<()> {
     let mut outputs = vec!["stdout".to_owned()];
-    if let Some(dir) = &start.log_dir {
+    if let Some(dir) = &startup.log_dir {
         std::fs::create_dir_all(dir)
             .with_context(|| format!("--log: cannot create the directory {}", dir.display()))?;
         outputs.push(Path::new(dir).join(LOG_FILE).display().to_string());
     }
     logging::install(&logging::Settings {
-        level: start.log_level,
+        level: startup.log_level,
         format: Format::Console,
         outputs,
         rotation: None,
     })
 }
 
-fn run(start: &mut EventStoreStartup) -> anyhow::Result<ExitCode> {
-    if let Err(error) = install_log(start) {
+fn run(startup: &mut EventStoreStartup) -> anyhow::Result<ExitCode> {
+    if let Err(error) = install_log(startup) {
         eprintln!("quorate eventstore: {}", print::error_chain(&error));
         return Ok(ExitCode::FAILURE);
     }
-    start.settings.traces =
+    startup.settings.traces =
         quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
-    for Notice { severity, text } in &start.notices {
+    for Notice { severity, text } in &startup.notices {
         match severity {
             Severity::Info => info!("{text}"),
             Severity::Warning => warn!("{text}"),
         }
     }
-    process::raise_open_files();
+    process::raise_open_file_limit();
     memory::start_trimming();
-    process::runtime()?.block_on(serve(&start.settings))
+    process::runtime()?.block_on(serve(&startup.settings))
 }
 
 async fn serve(settings: &Settings) -> anyhow::Result<ExitCode> {

@@ -24,7 +24,7 @@ pub fn main(arguments: &[String], selection_notice: Option<Notice>) -> ExitCode 
     if flag_values.bool("version") {
         return print::line(&version::text());
     }
-    if let Some(file) = snet::file(&flag_values) {
+    if let Some(file) = snet::config_path(&flag_values) {
         return snet::main(&file, &flag_values);
     }
     let settings = match Settings::gather(flag_values, process::variables()) {

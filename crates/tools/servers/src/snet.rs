@@ -14,7 +14,7 @@ const FLAG: &str = "snet-config";
 const VARIABLE: &str = "QUORATE_SNET_CONFIG";
 
 /// Returns the path of the configuration file, if one is set.
-pub fn file(values: &FlagValues) -> Option<PathBuf> {
+pub fn config_path(values: &FlagValues) -> Option<PathBuf> {
     values.non_empty_text(FLAG).map(PathBuf::from).or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from))
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use quorate_interop::Member;
 
+/// The offset files of the members' wall clocks.
 #[derive(Debug)]
 pub struct Clocks {
     files: Vec<PathBuf>,

@@ -244,7 +244,7 @@ impl ChaosEnvironment<'_> {
             | Fault::Deaf(_)
             | Fault::Partition(..)
             | Fault::PartitionAll => self.set_links(fault, Link::Cut)?,
-            Fault::Slow(index) => self.network.slow(*index, true)?,
+            Fault::Slow(index) => self.network.set_slow(*index, true)?,
             Fault::Flap(_) | Fault::SlowDisk | Fault::Replace(_) => {}
         }
         Ok(())
@@ -305,7 +305,7 @@ impl ChaosEnvironment<'_> {
             Fault::ClockJump(index, _) => {
                 self.clocks.as_ref().context("this run cannot control the clocks")?.set(*index, 0)?
             }
-            Fault::Slow(index) => self.network.slow(*index, false)?,
+            Fault::Slow(index) => self.network.set_slow(*index, false)?,
             Fault::Replace(index) => {
                 let via = (*index + 1) % self.size();
                 let network = &self.network;
@@ -322,10 +322,10 @@ impl ChaosEnvironment<'_> {
     pub fn heal(&mut self) {
         for from in 0..self.size() {
             for to in (0..self.size()).filter(|&to| to != from) {
-                let _ = self.network.set(from, to, Link::Open);
+                let _ = self.network.set_link(from, to, Link::Open);
             }
             if self.network.supports_slow_links() {
-                let _ = self.network.slow(from, false);
+                let _ = self.network.set_slow(from, false);
             }
             let _ = self.signal(from, "CONT");
         }
@@ -393,7 +393,7 @@ impl ChaosEnvironment<'_> {
                     _ => false,
                 };
                 if is_affected {
-                    self.network.set(from, to, link)?;
+                    self.network.set_link(from, to, link)?;
                 }
             }
         }

@@ -21,6 +21,7 @@ const PEER_PORT: u16 = 2380;
 const FIRST_RULE_PRIORITY: usize = 1000;
 const RULE_STRIDE: usize = 16;
 
+/// The members' network namespaces and the links that are currently cut.
 #[derive(Debug)]
 pub struct Namespaces {
     /// The idle processes that keep the members' namespaces alive.
@@ -152,7 +153,7 @@ impl Namespaces {
         }
     }
 
-    pub fn set(&mut self, from: usize, to: usize, link: Link) -> anyhow::Result<()> {
+    pub fn set_link(&mut self, from: usize, to: usize, link: Link) -> anyhow::Result<()> {
         let was_cut = self.cut_links.contains(&(from, to));
         let preference = FIRST_RULE_PRIORITY + from * RULE_STRIDE + to;
         match link {

@@ -25,6 +25,7 @@ pub enum Link {
 
 const SLOW_LINK_DELAY: Duration = Duration::from_millis(60);
 
+/// The implementation of the links that a chaos run uses.
 #[derive(Debug)]
 pub enum Network {
     Namespaces(Namespaces),
@@ -48,7 +49,7 @@ impl Network {
     }
 
     /// Slows down all traffic between one member and the others, or restores its normal speed.
-    pub fn slow(&mut self, index: usize, slow: bool) -> anyhow::Result<()> {
+    pub fn set_slow(&mut self, index: usize, slow: bool) -> anyhow::Result<()> {
         match self {
             Self::Namespaces(namespaces) => namespaces.slow(index, slow),
             Self::Proxies(proxies) => {
@@ -79,11 +80,11 @@ impl Network {
     }
 
     /// Sets the state of the link from `from` to `to`.
-    pub fn set(&mut self, from: usize, to: usize, link: Link) -> anyhow::Result<()> {
+    pub fn set_link(&mut self, from: usize, to: usize, link: Link) -> anyhow::Result<()> {
         match self {
-            Self::Namespaces(namespaces) => namespaces.set(from, to, link),
+            Self::Namespaces(namespaces) => namespaces.set_link(from, to, link),
             Self::Proxies(proxies) => {
-                proxies.set(from, to, link);
+                proxies.set_link(from, to, link);
                 Ok(())
             }
         }

@@ -20,6 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const READ_TIMEOUT: Duration = Duration::from_millis(200);
 const CHUNK_BYTES: usize = 64 * 1024;
 
+/// One proxy in front of each member's peer port.
 #[derive(Debug)]
 pub struct Proxies {
     proxy_ports: Vec<u16>,
@@ -39,7 +40,7 @@ impl ProxyState {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)[from * self.size + to]
     }
 
-    /// Returns the member whose process owns the connection from `port` to the proxy port `front`.
+    /// Returns the member whose process owns the connection from `port` to `proxy_port`.
     fn connecting_member(&self, port: u16, proxy_port: u16) -> Option<usize> {
         let inode = inode_of(port, proxy_port)?;
         let socket_name = format!("socket:[{inode}]");
@@ -78,14 +79,14 @@ impl Proxies {
         });
         let (mut proxy_ports, mut member_ports) = (Vec::new(), Vec::new());
         for to in 0..size {
-            let (proxy_address, listen_address) = (free_port(), free_port());
+            let (proxy_port, member_port) = (free_port(), free_port());
             let listener =
-                TcpListener::bind(("127.0.0.1", proxy_address)).context("cannot bind the proxy port")?;
+                TcpListener::bind(("127.0.0.1", proxy_port)).context("cannot bind the proxy port")?;
             let shared = Arc::clone(&shared);
             // Like all proxy threads, this one runs until the process exits.
-            std::thread::spawn(move || accept(&listener, &shared, to, proxy_address, listen_address));
-            proxy_ports.push(proxy_address);
-            member_ports.push(listen_address);
+            std::thread::spawn(move || accept(&listener, &shared, to, proxy_port, member_port));
+            proxy_ports.push(proxy_port);
+            member_ports.push(member_port);
         }
         Ok(Self { proxy_ports, member_ports, shared })
     }
@@ -100,15 +101,15 @@ impl Proxies {
         format!("127.0.0.1:{}", self.member_ports[index])
     }
 
-    pub fn set(&self, from: usize, to: usize, link: Link) {
+    pub fn set_link(&self, from: usize, to: usize, link: Link) {
         self.shared.links.lock().unwrap_or_else(PoisonError::into_inner)[from * self.shared.size + to] = link;
     }
 
     /// Sets all links from and to a member.
     pub fn set_member_links(&self, index: usize, link: Link) {
         for other in (0..self.shared.size).filter(|&other| other != index) {
-            self.set(index, other, link);
-            self.set(other, index, link);
+            self.set_link(index, other, link);
+            self.set_link(other, index, link);
         }
     }
 

@@ -24,7 +24,7 @@ impl ChaosRng {
 
     /// Returns an index into a list of length `len`.
     pub fn index(&mut self, len: usize) -> usize {
-        usize::try_from(self.below(len as u64)).expect("the value is less than a usize")
+        usize::try_from(self.below(len as u64)).expect("the index fits in a usize")
     }
 
     /// Returns a number in `from..=to`.

@@ -51,7 +51,7 @@ fn add(tools: &Tools, cluster: &mut Cluster, new_member: usize, learner: bool) -
     add_via(tools, cluster, new_member, 0, learner, &|_| ())
 }
 
-/// Adds a member through the member `via`. `started` is called once the new member's process is running,
+/// Adds a member through the member `via`. `on_started` is called once the new member's process is running,
 /// before it is ready.
 fn add_via(
     tools: &Tools,
@@ -169,7 +169,8 @@ fn replace_wiped(
     load.wait_for(PUTS_PER_PHASE).context("after the wiped member was replaced")
 }
 
-/// Removes a member, deletes its data and adds it again. `started` is called once its new process is running.
+/// Removes a member, deletes its data and adds it again. `on_started` is called once its new process is
+/// running.
 pub fn replace(
     tools: &Tools,
     cluster: &mut Cluster,

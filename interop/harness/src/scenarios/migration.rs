@@ -159,7 +159,7 @@ fn start(tools: &Tools, log: &Path, arguments: &[String], client: &str) -> anyho
 /// Migrates the v2 tree of etcd 3.4, with all indexes and TTLs, to `quorate server`, to `quorate etcd2`, and
 /// to v3 keys.
 pub fn from_etcd(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
-    let etcd = tools.etcd.as_ref().context("no etcd")?;
+    let etcd = tools.etcd.as_ref().context("etcd is not available")?;
     let from = scratch.join("etcd");
     let (mut process, client) = start_etcd(etcd, &from, &scratch.join("etcd.log"))?;
     let last = fill(&client)?;
@@ -175,15 +175,15 @@ pub fn from_etcd(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         .filter(|entry| entry.path().extension().is_some_and(|extension| extension == "snap"));
     ensure!(snapshots.count() > 0, "etcd wrote no snapshot");
 
-    to_server(tools, scratch, &from, &expected, last)?;
-    to_etcd2(tools, scratch, &from, &expected, last)?;
-    to_keys(tools, scratch, &from, &expected)?;
-    corrupt_wal(tools, scratch, &from)?;
+    check_migration_to_server(tools, scratch, &from, &expected, last)?;
+    check_migration_to_etcd2(tools, scratch, &from, &expected, last)?;
+    check_migration_to_v3_keys(tools, scratch, &from, &expected)?;
+    check_corrupt_wal_is_rejected(tools, scratch, &from)?;
     println!("         {} nodes, last change at index {last}", expected.len());
     Ok(())
 }
 
-fn to_server(
+fn check_migration_to_server(
     tools: &Tools,
     scratch: &Path,
     from: &Path,
@@ -231,7 +231,13 @@ fn to_server(
 }
 
 /// Migrates the first machine, and joins a second one to it.
-fn to_etcd2(tools: &Tools, scratch: &Path, from: &Path, expected: &Listing, last: u64) -> anyhow::Result<()> {
+fn check_migration_to_etcd2(
+    tools: &Tools,
+    scratch: &Path,
+    from: &Path,
+    expected: &Listing,
+    last: u64,
+) -> anyhow::Result<()> {
     let to = scratch.join("machine1");
     let addresses: Vec<String> = (0..4).map(|_| format!("127.0.0.1:{}", free_port())).collect();
     // A machine that starts with a different peer address than the migrated one may be registered twice,
@@ -265,7 +271,12 @@ fn to_etcd2(tools: &Tools, scratch: &Path, from: &Path, expected: &Listing, last
     Ok(())
 }
 
-fn to_keys(tools: &Tools, scratch: &Path, from: &Path, expected: &Listing) -> anyhow::Result<()> {
+fn check_migration_to_v3_keys(
+    tools: &Tools,
+    scratch: &Path,
+    from: &Path,
+    expected: &Listing,
+) -> anyhow::Result<()> {
     let to = scratch.join("keys");
     let (client, peer) = (format!("127.0.0.1:{}", free_port()), format!("127.0.0.1:{}", free_port()));
     let peer_url = format!("http://{peer}");
@@ -300,7 +311,7 @@ fn to_keys(tools: &Tools, scratch: &Path, from: &Path, expected: &Listing) -> an
 }
 
 /// Corrupts one byte of the WAL. The error must name the file and offset, and nothing may be written.
-fn corrupt_wal(tools: &Tools, scratch: &Path, from: &Path) -> anyhow::Result<()> {
+fn check_corrupt_wal_is_rejected(tools: &Tools, scratch: &Path, from: &Path) -> anyhow::Result<()> {
     let dir = from.join("member/wal");
     let mut files: Vec<_> = std::fs::read_dir(&dir)?
         .filter_map(Result::ok)

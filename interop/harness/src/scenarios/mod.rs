@@ -210,8 +210,8 @@ fn etcdctl(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
             ],
             &format!("ctl/{number}/range/c\n\nctl/{number}/range/b"),
         )?;
-        transaction(tools, &member.client, &key)?;
-        watch(tools, &member.client, number)?;
+        check_etcdctl_txn(tools, &member.client, &key)?;
+        check_etcdctl_watch(tools, &member.client, number)?;
         expect(&["del", &format!("ctl/{number}/range/"), "--prefix"], "3")?;
         let members = run(&["member", "list"])?;
         ensure!(
@@ -230,7 +230,7 @@ fn etcdctl(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     cluster.terminate()
 }
 
-fn transaction(tools: &Tools, endpoint: &str, key: &str) -> anyhow::Result<()> {
+fn check_etcdctl_txn(tools: &Tools, endpoint: &str, key: &str) -> anyhow::Result<()> {
     let mut command = tools.etcdctl_command(endpoint)?;
     let mut child = command
         .arg("txn")
@@ -248,7 +248,7 @@ fn transaction(tools: &Tools, endpoint: &str, key: &str) -> anyhow::Result<()> {
 
 /// Checks that a watch that starts at the first event's revision also reports the changes made after it was
 /// created.
-fn watch(tools: &Tools, endpoint: &str, number: usize) -> anyhow::Result<()> {
+fn check_etcdctl_watch(tools: &Tools, endpoint: &str, number: usize) -> anyhow::Result<()> {
     let key = format!("ctl/{number}/watch");
     let first = tools.etcdctl(endpoint, &["put", &key, "0", "-w", "json"])?;
     let revision = first

@@ -68,7 +68,9 @@ impl PatroniServer {
         let file = dir.join(format!("{name}.json"));
         std::fs::write(&file, config.to_string())?;
         let mut command = Command::new("unshare");
-        command.args(UNSHARE_OPTIONS.split(' ')).arg(tools.gateway.as_ref().context("no Patroni")?);
+        command
+            .args(UNSHARE_OPTIONS.split(' '))
+            .arg(tools.gateway.as_ref().context("Patroni is not available")?);
         command.args(["-m", "patroni"]).arg(file);
         Ok(Self { command, log: dir.join(format!("{name}.log")), api, port, host: None })
     }
@@ -93,7 +95,7 @@ impl PatroniServer {
     }
 
     fn sql(&self, tools: &Tools, text: &str) -> anyhow::Result<String> {
-        let psql = tools.postgresql.as_ref().context("no PostgreSQL")?.join("psql");
+        let psql = tools.postgresql.as_ref().context("PostgreSQL is not available")?.join("psql");
         let server = format!(
             "host=127.0.0.1 port={} user=admin password=it dbname=postgres connect_timeout=5",
             self.port

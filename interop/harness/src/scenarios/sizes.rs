@@ -78,14 +78,14 @@ impl Etcd2Cluster {
         bail!("no machine accepts a write: {last}")
     }
 
-    fn writes(&mut self) -> anyhow::Result<()> {
+    fn write_several(&mut self) -> anyhow::Result<()> {
         (0..WRITES).try_for_each(|_| self.write())
     }
 
     /// Returns the index of the leader, as reported by any live machine.
     fn leader(&self) -> anyhow::Result<usize> {
         let mut leader = None;
-        wait_until("a leader", || {
+        wait_until("a leader is elected", || {
             let reported: Vec<String> = self
                 .alive()
                 .filter_map(|machine| machine.get("/v2/leader").ok().filter(|(status, _)| *status == 200))
@@ -121,7 +121,7 @@ impl Etcd2Cluster {
     }
 
     /// Checks that every acknowledged write is on every machine.
-    fn check(&self) -> anyhow::Result<()> {
+    fn check_acknowledged_writes(&self) -> anyhow::Result<()> {
         for machine in &self.all {
             for (key, value) in &self.acknowledged {
                 wait_until(&format!("{} has {key}", machine.name), || machine.has_value(key, value))?;
@@ -140,13 +140,13 @@ pub fn tolerated_failures(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         std::fs::create_dir_all(&dir)?;
         let machines = (1..=*size).map(|n| Machine::new(&tools.binary, &dir, &format!("machine{n}")));
         let mut machines = Etcd2Cluster::start(machines.collect())?;
-        machines.writes()?;
+        machines.write_several()?;
         for _ in 0..(size - 1) / 2 {
             // Kill the leader, so that each failure also forces an election.
             let victim = machines.leader()?;
             machines.all[victim].kill();
             machines
-                .writes()
+                .write_several()
                 .with_context(|| format!("{size} machines, with the maximum tolerated number dead"))?;
         }
         let one_more = machines.leader()?;
@@ -155,8 +155,8 @@ pub fn tolerated_failures(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
             .assert_writes_rejected()
             .with_context(|| format!("{size} machines, with one more dead than tolerated"))?;
         machines.restart_dead()?;
-        machines.writes().with_context(|| format!("{size} machines, all restarted"))?;
-        machines.check()?;
+        machines.write_several().with_context(|| format!("{size} machines, all restarted"))?;
+        machines.check_acknowledged_writes()?;
         println!(
             "         {size} machines: {} dead, then {}; {} writes acknowledged, none lost ({:.1} s)",
             (size - 1) / 2,
@@ -198,10 +198,10 @@ pub fn slow_minority(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         "the leader {} is one of the machines to be slowed",
         machines.all[leader].name
     );
-    let before = median_write(&machines.all[leader], "before")?;
+    let before = median_write_latency(&machines.all[leader], "before")?;
     let memory_before = machines.all[leader].process().memory_kib()?;
     proxies.iter().for_each(|proxy| proxy.set_delay(SLOW_BY));
-    let during = median_write(&machines.all[leader], "during")?;
+    let during = median_write_latency(&machines.all[leader], "during")?;
     // Waiting for a slow machine would take at least its delay.
     ensure!(
         during < SLOW_BY,
@@ -220,7 +220,7 @@ pub fn slow_minority(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     ensure!(machines.leader()? == leader, "leadership moved because of slow machines");
     proxies.iter().for_each(|proxy| proxy.set_delay(Duration::ZERO));
     machines.write()?;
-    machines.check()?;
+    machines.check_acknowledged_writes()?;
     println!(
         "         median write {before:.1?}, with 4 of 9 slowed by 500 ms {during:.1?}; the leader's memory {} MiB, then {} MiB",
         memory_before / 1024,
@@ -229,7 +229,7 @@ pub fn slow_minority(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn median_write(leader: &Machine, prefix: &str) -> anyhow::Result<Duration> {
+fn median_write_latency(leader: &Machine, prefix: &str) -> anyhow::Result<Duration> {
     let mut latencies = Vec::with_capacity(MEASURED_WRITES);
     for number in 0..MEASURED_WRITES {
         let start = Instant::now();

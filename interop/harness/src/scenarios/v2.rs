@@ -12,7 +12,7 @@ use crate::tools::{Tools, output};
 const FLAGS: [&str; 1] = ["--enable-v2"];
 
 fn script(tools: &Tools, name: &str) -> anyhow::Result<Command> {
-    let mut command = Command::new(tools.python.as_ref().context("no Python")?);
+    let mut command = Command::new(tools.python.as_ref().context("Python is not available")?);
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../python").join(name));
     Ok(command)
 }
@@ -26,7 +26,7 @@ fn python_etcd(tools: &Tools, endpoints: &str, extra: &[&str]) -> anyhow::Result
 
 fn node_etcd(tools: &Tools, endpoints: &str, extra: &[&str]) -> anyhow::Result<()> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/v2.mjs");
-    let dir = tools.node.as_ref().context("no npm directory")?;
+    let dir = tools.node.as_ref().context("the npm package directory is not available")?;
     output(Command::new("node").arg(script).arg(endpoints).args(extra).env("NODE_DIR", dir)).map(drop)
 }
 
@@ -101,7 +101,7 @@ pub fn etcdctl_on_machines(tools: &Tools, scratch: &Path) -> anyhow::Result<()> 
             let run = |arguments: &[&str]| {
                 output(etcdctl_command(tools, endpoint)?.arg("--no-sync").args(arguments))
             };
-            keys_by_etcdctl(&run)?;
+            check_keys_with_etcdctl(&run)?;
             run(&["rm", "--recursive", "/ctl"])?;
         }
         Ok(())
@@ -109,7 +109,7 @@ pub fn etcdctl_on_machines(tools: &Tools, scratch: &Path) -> anyhow::Result<()> 
 }
 
 fn etcdctl_command(tools: &Tools, endpoint: &str) -> anyhow::Result<Command> {
-    let mut command = Command::new(tools.etcdctl.as_ref().context("no etcdctl")?);
+    let mut command = Command::new(tools.etcdctl.as_ref().context("etcdctl is not available")?);
     command.env("ETCDCTL_API", "2").args(["--endpoints", &format!("http://{endpoint}")]);
     Ok(command)
 }
@@ -117,23 +117,23 @@ fn etcdctl_command(tools: &Tools, endpoint: &str) -> anyhow::Result<Command> {
 /// A function that runs etcdctl with the given arguments and returns its output.
 type EtcdctlRunner<'a> = &'a dyn Fn(&[&str]) -> anyhow::Result<String>;
 
-fn expect(run: EtcdctlRunner<'_>, arguments: &[&str], expected: &str) -> anyhow::Result<()> {
+fn expect_output(run: EtcdctlRunner<'_>, arguments: &[&str], expected: &str) -> anyhow::Result<()> {
     let printed = run(arguments)?;
     ensure!(printed.trim() == expected, "{arguments:?} printed {printed:?}, but expected {expected:?}");
     Ok(())
 }
 
-fn keys_by_etcdctl(run: EtcdctlRunner<'_>) -> anyhow::Result<()> {
-    expect(run, &["set", "/ctl/a", "1"], "1")?;
-    expect(run, &["get", "--quorum", "/ctl/a"], "1")?;
+fn check_keys_with_etcdctl(run: EtcdctlRunner<'_>) -> anyhow::Result<()> {
+    expect_output(run, &["set", "/ctl/a", "1"], "1")?;
+    expect_output(run, &["get", "--quorum", "/ctl/a"], "1")?;
     ensure!(run(&["mk", "/ctl/a", "2"]).is_err(), "creating an existing key succeeded");
-    expect(run, &["set", "/ctl/a", "2", "--swap-with-value", "1"], "2")?;
+    expect_output(run, &["set", "/ctl/a", "2", "--swap-with-value", "1"], "2")?;
     run(&["setdir", "/ctl/dir", "--ttl", "100"])?;
-    expect(run, &["ls", "--recursive", "--sort", "-p", "--quorum", "/ctl"], "/ctl/a\n/ctl/dir/")
+    expect_output(run, &["ls", "--recursive", "--sort", "-p", "--quorum", "/ctl"], "/ctl/a\n/ctl/dir/")
 }
 
 /// Creates users and roles through one member, and checks them through another.
-fn users_by_etcdctl(tools: &Tools, cluster: &Cluster) -> anyhow::Result<()> {
+fn check_users_with_etcdctl(tools: &Tools, cluster: &Cluster) -> anyhow::Result<()> {
     let (one, other) = (&cluster.members[0].client, &cluster.members[CLUSTER_SIZE - 1].client);
     let execute = |endpoint: &str, user: &str, arguments: &[&str]| -> anyhow::Result<Output> {
         let mut command = etcdctl_command(tools, endpoint)?;
@@ -154,7 +154,7 @@ fn users_by_etcdctl(tools: &Tools, cluster: &Cluster) -> anyhow::Result<()> {
     run(one, "", &["user", "add", "someone:pw"])?;
     run(one, "", &["user", "grant", "someone", "--roles", "ctl"])?;
     run(one, "", &["auth", "enable"])?;
-    expect(&|arguments| run(other, "someone:pw", arguments), &["set", "/ctl/x", "1"], "1")?;
+    expect_output(&|arguments| run(other, "someone:pw", arguments), &["set", "/ctl/x", "1"], "1")?;
     for (user, arguments) in [
         ("someone:pw", &["set", "/other", "1"][..]),
         ("someone:guess", &["get", "/ctl/x"]),
@@ -164,8 +164,8 @@ fn users_by_etcdctl(tools: &Tools, cluster: &Cluster) -> anyhow::Result<()> {
         let output = execute(other, user, arguments)?;
         ensure!(!output.status.success(), "{arguments:?} as {user:?} was not rejected: {output:?}");
     }
-    expect(&|arguments| run(other, ROOT, arguments), &["user", "list"], "root\nsomeone")?;
-    expect(&|arguments| run(other, ROOT, arguments), &["role", "list"], "ctl\nguest\nroot")?;
+    expect_output(&|arguments| run(other, ROOT, arguments), &["user", "list"], "root\nsomeone")?;
+    expect_output(&|arguments| run(other, ROOT, arguments), &["role", "list"], "ctl\nguest\nroot")?;
     run(other, ROOT, &["auth", "disable"])?;
     for arguments in [["user", "remove", "someone"], ["role", "remove", "ctl"], ["user", "remove", "root"]] {
         run(one, "", &arguments)?;
@@ -179,7 +179,7 @@ pub fn etcdctl_on_servers(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     cluster.start_all()?;
     for member in &cluster.members {
         let run = |arguments: &[&str]| output(etcdctl_command(tools, &member.client)?.args(arguments));
-        keys_by_etcdctl(&run)?;
+        check_keys_with_etcdctl(&run)?;
         let members = run(&["member", "list"])?;
         ensure!(
             members.lines().count() == CLUSTER_SIZE && members.contains("isLeader=true"),
@@ -189,7 +189,7 @@ pub fn etcdctl_on_servers(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         ensure!(health.contains("cluster is healthy"), "health: {health}");
         run(&["rm", "--recursive", "/ctl"])?;
     }
-    users_by_etcdctl(tools, &cluster)?;
+    check_users_with_etcdctl(tools, &cluster)?;
     cluster.terminate()
 }
 
@@ -203,7 +203,7 @@ struct EtcdServer {
 /// Starts an etcd cluster of `size` members, and waits until it is ready. Dropping the returned processes
 /// stops it.
 fn start_etcd(tools: &Tools, scratch: &Path, size: usize) -> anyhow::Result<(Vec<EtcdServer>, Vec<Process>)> {
-    let etcd = tools.etcd.as_ref().context("no etcd")?;
+    let etcd = tools.etcd.as_ref().context("etcd is not available")?;
     let address = || format!("127.0.0.1:{}", free_port());
     let servers: Vec<EtcdServer> = (1..=size)
         .map(|number| EtcdServer { name: format!("etcd{number}"), client: address(), peer: address() })
@@ -236,7 +236,12 @@ fn start_etcd(tools: &Tools, scratch: &Path, size: usize) -> anyhow::Result<(Vec
     Ok((servers, running))
 }
 
-fn compare(tools: &Tools, name: &str, etcd_urls: &[String], quorate_urls: &[String]) -> anyhow::Result<()> {
+fn run_comparison_script(
+    tools: &Tools,
+    name: &str,
+    etcd_urls: &[String],
+    quorate_urls: &[String],
+) -> anyhow::Result<()> {
     let compared = output(script(tools, name)?.arg(etcd_urls.join(",")).arg(quorate_urls.join(",")))?;
     println!("         {}", compared.trim());
     Ok(())
@@ -256,7 +261,7 @@ pub fn compare_with_etcd(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         let (servers, _running) = start_etcd(tools, &scratch, size)?;
         let etcd_urls = urls(servers.iter().map(|server| &server.client));
         let quorate_urls = urls(cluster.members.iter().map(|member| &member.client));
-        compare(tools, name, &etcd_urls, &quorate_urls)?;
+        run_comparison_script(tools, name, &etcd_urls, &quorate_urls)?;
         cluster.terminate()?;
     }
     Ok(())

@@ -563,22 +563,25 @@ mod tests {
         let spec: FunctionSpec =
             serde_json::from_value(normalize_json(json, &[])).expect("the specification parses");
         assert_eq!(spec.funcname, "f");
-        let text = serde_json::to_string(&spec).expect("written");
+        let text = serde_json::to_string(&spec).expect("the specification is serializable");
         assert!(!text.contains("null") && text.contains("\"executornames\":[]"), "{text}");
     }
 
     #[test]
     fn camel_case_fields_round_trip() {
         let handler = Handler { executor_type: "t".to_owned(), ..Handler::default() };
-        let json = serde_json::to_value(&handler).expect("written");
+        let json = serde_json::to_value(&handler).expect("the handler is serializable");
         assert_eq!(json["executorType"], "t");
-        assert_eq!(serde_json::from_value::<Handler>(normalize_json(json, &[])).expect("read"), handler);
+        assert_eq!(
+            serde_json::from_value::<Handler>(normalize_json(json, &[])).expect("the handler parses"),
+            handler
+        );
     }
 
     #[test]
     fn capabilities_are_read_in_both_forms() {
         for text in [r#"{"hardware":{"cpu":"1000m"}}"#, r#"{"hardware":[{"cpu":"1000m"}]}"#] {
-            let capabilities: Capabilities = serde_json::from_str(text).expect("read");
+            let capabilities: Capabilities = serde_json::from_str(text).expect("the capabilities parse");
             assert_eq!(capabilities.hardware.0[0].cpu, "1000m");
         }
     }

@@ -62,7 +62,12 @@ fn find_role(tables: &quorate_store::Tables, name: &str) -> Option<Role> {
 
 impl Etcd2Thread {
     /// Handles `/v2/auth` and the paths under it.
-    pub(super) async fn auth(&self, head: &request::Parts, path: &[u8], body: RequestBody) -> Response<Body> {
+    pub(super) async fn handle_auth(
+        &self,
+        head: &request::Parts,
+        path: &[u8],
+        body: RequestBody,
+    ) -> Response<Body> {
         let Ok(path) = std::str::from_utf8(path) else { return not_found() };
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
         let (resource, methods) = match *parts {
@@ -77,7 +82,7 @@ impl Etcd2Thread {
         if !methods.split(',').any(|method| method == head.method.as_str()) {
             return not_allowed(methods);
         }
-        match self.auth_request(head, &resource, body).await {
+        match self.execute_auth_request(head, &resource, body).await {
             // An unauthorized client does not get the cluster ID.
             Err(StatusError(status @ StatusCode::UNAUTHORIZED, message)) => {
                 message_response(status, &message)
@@ -87,7 +92,7 @@ impl Etcd2Thread {
         }
     }
 
-    async fn auth_request(
+    async fn execute_auth_request(
         &self,
         head: &request::Parts,
         resource: &AuthResource<'_>,
@@ -106,9 +111,9 @@ impl Etcd2Thread {
         for _ in 0..AUTH_ATTEMPTS_MAX {
             // Validate against all previously acknowledged writes. If the records change later, the command
             // has no effect and the loop retries.
-            let authority = self.authorize_linearizable(head, &RequiredPermission::Root).await?;
+            let authorization = self.authorize_linearizable(head, &RequiredPermission::Root).await?;
             let (change, status, text) = self.plan_change(&request)?;
-            let command = tree::Command::ChangeAuth { auth_revision: authority.revision, change };
+            let command = tree::Command::ChangeAuth { auth_revision: authorization.revision, change };
             match self.propose(&command).await?.reply {
                 tree::TreeResult::AuthChanged { revision, .. } => {
                     tracing::info!(
@@ -185,7 +190,7 @@ impl Etcd2Thread {
             AuthResource::User(name) if is_delete => AuthRequest::DeleteUser(name),
             AuthResource::Role(name) if is_delete => AuthRequest::DeleteRole(name),
             AuthResource::User(name) => {
-                let body = form::read_body(body, REQUEST_BYTES_MAX, &self.share(head)).await?;
+                let body = form::read_body(body, REQUEST_BYTES_MAX, &self.body_reservation(head)).await?;
                 let Some(request) = UserDocument::read(&body) else {
                     return bad_request("Invalid JSON in request body.");
                 };
@@ -196,7 +201,7 @@ impl Etcd2Thread {
                 AuthRequest::PutUser(request, hash)
             }
             AuthResource::Role(name) => {
-                let body = form::read_body(body, REQUEST_BYTES_MAX, &self.share(head)).await?;
+                let body = form::read_body(body, REQUEST_BYTES_MAX, &self.body_reservation(head)).await?;
                 let Some(request) = RoleDocument::read(&body) else {
                     return bad_request("Invalid JSON in request body.");
                 };
@@ -265,13 +270,13 @@ impl Etcd2Thread {
             }
             AuthRequest::PutUser(request, hash) => {
                 let old = user(&request.user).map(rules::with_root_role);
-                let (new, status): (User, _) = rules::user(old, request, hash.as_deref())?;
+                let (new, status): (User, _) = rules::apply_user_request(old, request, hash.as_deref())?;
                 rules::check_user(&new)?;
                 let text = document::changed_user_json(&new);
                 (AuthChange::PutUser(new), status, text)
             }
             AuthRequest::PutRole(request) => {
-                let (new, status) = rules::role(tree::role(&tables, &request.role), request)?;
+                let (new, status) = rules::apply_role_request(tree::role(&tables, &request.role), request)?;
                 rules::check_role(&new)?;
                 let text = if status == StatusCode::CREATED {
                     request.json()

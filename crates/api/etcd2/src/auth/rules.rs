@@ -58,7 +58,7 @@ pub fn with_root_role(mut user: User) -> User {
 
 /// Applies a request to the existing user, if any, and returns the new user and the HTTP status. `old` must
 /// already include the implicit root role. `hash` is the hash of the new password, if one was given.
-pub fn user(
+pub fn apply_user_request(
     old: Option<User>,
     request: &UserDocument,
     hash: Option<&str>,
@@ -120,7 +120,10 @@ fn updated_user(old: User, request: &UserDocument, hash: Option<&str>) -> Result
 }
 
 /// Applies a request to the existing role, if any, and returns the new role and the HTTP status.
-pub fn role(old: Option<Role>, request: &RoleDocument) -> Result<(Role, StatusCode), StatusError> {
+pub fn apply_role_request(
+    old: Option<Role>,
+    request: &RoleDocument,
+) -> Result<(Role, StatusCode), StatusError> {
     let name = &request.role;
     let empty = |request: &Option<Permissions>| request.as_ref().is_none_or(Permissions::is_empty);
     if empty(&request.grant) && empty(&request.revoke) {
@@ -264,20 +267,20 @@ mod tests {
 
     #[test]
     fn user_requires_a_password_and_cannot_be_created_twice() {
-        let error = user(None, &request("u"), None).expect_err("a password is required");
+        let error = apply_user_request(None, &request("u"), None).expect_err("a password is required");
         assert_eq!(
             error,
             StatusError::new(StatusCode::BAD_REQUEST, "auth: Cannot create user u with an empty password")
         );
-        let created = user(None, &request("u"), Some("h")).expect("made");
+        let created = apply_user_request(None, &request("u"), Some("h")).expect("the user is created");
         assert_eq!(created, (stored_user("u", None), StatusCode::CREATED));
         let with_roles = UserDocument { roles: texts(&["b", "a"]), ..request("u") };
-        let created = user(None, &with_roles, Some("h")).expect("made");
+        let created = apply_user_request(None, &with_roles, Some("h")).expect("the user is created");
         assert_eq!(created, (stored_user("u", texts(&["b", "a"])), StatusCode::OK));
-        let again =
-            user(Some(stored_user("u", None)), &with_roles, Some("h")).expect_err("the user already exists");
+        let again = apply_user_request(Some(stored_user("u", None)), &with_roles, Some("h"))
+            .expect_err("the user already exists");
         assert_eq!(again, StatusError::new(StatusCode::CONFLICT, "auth: User u already exists."));
-        let root = user(None, &request("root"), Some("h")).expect("made").0;
+        let root = apply_user_request(None, &request("root"), Some("h")).expect("the user is created").0;
         assert_eq!(root.roles, texts(&["root"]));
     }
 
@@ -285,46 +288,72 @@ mod tests {
     fn roles_of_a_user_are_granted_and_revoked_as_sets() {
         let old = stored_user("u", texts(&["b"]));
         let grant = UserDocument { grant: vec!["a".to_owned()], ..request("u") };
-        assert_eq!(user(Some(old.clone()), &grant, None).expect("granted").0.roles, texts(&["a", "b"]));
+        assert_eq!(
+            apply_user_request(Some(old.clone()), &grant, None).expect("the role is granted").0.roles,
+            texts(&["a", "b"])
+        );
         let twice = UserDocument { grant: vec!["b".to_owned()], ..request("u") };
-        assert_eq!(user(Some(old.clone()), &twice, None).expect_err("twice").0, StatusCode::CONFLICT);
+        assert_eq!(
+            apply_user_request(Some(old.clone()), &twice, None).expect_err("the role is already granted").0,
+            StatusCode::CONFLICT
+        );
         let revoke = UserDocument { revoke: vec!["x".to_owned()], ..request("u") };
         assert_eq!(
-            user(Some(old.clone()), &revoke, None).expect_err("the role was not granted").1,
+            apply_user_request(Some(old.clone()), &revoke, None).expect_err("the role was not granted").1,
             "auth: Revoking ungranted role x for user u"
         );
-        assert_eq!(user(None, &grant, None).expect_err("the user does not exist").0, StatusCode::NOT_FOUND);
-        let nothing = user(Some(old.clone()), &request("u"), None).expect_err("the request changes nothing");
+        assert_eq!(
+            apply_user_request(None, &grant, None).expect_err("the user does not exist").0,
+            StatusCode::NOT_FOUND
+        );
+        let nothing = apply_user_request(Some(old.clone()), &request("u"), None)
+            .expect_err("the request changes nothing");
         assert_eq!(nothing.0, StatusCode::BAD_REQUEST);
         let both = UserDocument { roles: texts(&["c"]), ..grant };
-        assert_eq!(user(Some(old), &both, None).expect_err("both").0, StatusCode::BAD_REQUEST);
+        assert_eq!(
+            apply_user_request(Some(old), &both, None).expect_err("roles and grant cannot be combined").0,
+            StatusCode::BAD_REQUEST
+        );
     }
 
     #[test]
     fn roles_can_be_created_granted_and_revoked_except_root() {
         let request = |name: &str| RoleDocument { role: name.to_owned(), ..RoleDocument::default() };
         let some = |read: &[&str]| Some(Permissions { read: texts(read), write: None });
-        let (created, status) = role(None, &request("r")).expect("made");
+        let (created, status) = apply_role_request(None, &request("r")).expect("the role is created");
         assert_eq!((status, &created.read), (StatusCode::CREATED, &None));
-        assert_eq!(role(Some(created.clone()), &request("r")).expect_err("twice").0, StatusCode::CONFLICT);
+        assert_eq!(
+            apply_role_request(Some(created.clone()), &request("r")).expect_err("the role already exists").0,
+            StatusCode::CONFLICT
+        );
         let grant = RoleDocument { grant: some(&["/b", "/a"]), ..request("r") };
-        let (granted, status) = role(Some(created), &grant).expect("granted");
+        let (granted, status) = apply_role_request(Some(created), &grant).expect("the patterns are granted");
         assert_eq!(
             (status, &granted.read, &granted.write),
             (StatusCode::OK, &texts(&["/a", "/b"]), &texts(&[]))
         );
-        let again = role(Some(granted.clone()), &grant).expect_err("the pattern is already granted");
+        let again =
+            apply_role_request(Some(granted.clone()), &grant).expect_err("the pattern is already granted");
         assert_eq!(again, StatusError::conflict("auth: Granting duplicate read permission /b".to_owned()));
         let revoke = RoleDocument { revoke: some(&["/x", "/a"]), ..request("r") };
-        assert_eq!(role(Some(granted.clone()), &revoke).expect("revoked").0.read, texts(&["/b"]));
+        assert_eq!(
+            apply_role_request(Some(granted.clone()), &revoke).expect("the patterns are revoked").0.read,
+            texts(&["/b"])
+        );
         let nothing = RoleDocument { revoke: some(&["/x"]), ..request("r") };
         assert_eq!(
-            role(Some(granted), &nothing).expect_err("the request changes nothing").0,
+            apply_role_request(Some(granted), &nothing).expect_err("the request changes nothing").0,
             StatusCode::BAD_REQUEST
         );
-        assert_eq!(role(None, &grant).expect_err("the role does not exist").0, StatusCode::NOT_FOUND);
+        assert_eq!(
+            apply_role_request(None, &grant).expect_err("the role does not exist").0,
+            StatusCode::NOT_FOUND
+        );
         for document in [request(ROOT), RoleDocument { grant: some(&["/"]), ..request(ROOT) }] {
-            assert_eq!(role(None, &document).expect_err("root").0, StatusCode::FORBIDDEN);
+            assert_eq!(
+                apply_role_request(None, &document).expect_err("the root role cannot be modified").0,
+                StatusCode::FORBIDDEN
+            );
         }
     }
 

@@ -1,8 +1,13 @@
 //! The leader's duties in an etcd 0.4 cluster. It promotes standbys while the active size allows, demotes
 //! surplus or unresponsive voters, and keeps the tree's list of machines in sync with the member list.
 //!
-//! Invariant: only the leader makes these decisions, and each change is conditional on the state that it
-//! read. A deposed leader that has not noticed yet therefore cannot make a wrong change.
+//! A machine performs these duties only while it believes that it leads, so a deposed leader may act on
+//! outdated state:
+//!
+//! - Creating or updating a tree entry is conditional: it fails if the entry has changed since it was read.
+//! - A membership change is validated by the current leader, which may reject it.
+//! - Removing a tree entry is unconditional, so it can delete an entry that is valid again. The current
+//!   leader restores the entry at its next reconciliation, with a new creation index.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -171,8 +176,9 @@ async fn demote_unresponsive(
         return Ok(());
     }
     let delay = Duration::from_secs_f64(registry.settings(bootstrap_settings).await?.promote_delay_seconds);
-    let silent_nanos = u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX);
-    let changes = votes::demotions_of_unresponsive(members, registry.handle.identity().member, silent_nanos);
+    let unresponsive_nanos = u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX);
+    let changes =
+        votes::demotions_of_unresponsive(members, registry.handle.identity().member, unresponsive_nanos);
     if let Some(changed) = apply_first_change(registry, changes).await? {
         tracing::warn!(
             ?changed,

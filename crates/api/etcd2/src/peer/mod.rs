@@ -23,7 +23,7 @@ use serde_json::Value;
 use self::registry::{MACHINES, STANDBYS};
 use super::errors::{Error, KEY_NOT_FOUND, PROMOTION_FAILED, RAFT_INTERNAL};
 use super::json::array;
-use super::{Dialect, HandlerResult, form, method_not_allowed, text};
+use super::{Dialect, HandlerResult, form, method_not_allowed, text_response};
 
 pub use self::leader::run_leader_duties;
 pub use self::registry::{MachineRegistry, RegistryError, percent_encoded};
@@ -100,7 +100,7 @@ impl PeerApiState {
     /// Checks that the cluster may be changed through this port. The port has no authentication, so it allows
     /// changes only if clients need none either.
     async fn check_changes_allowed(&self) -> Result<(), Error> {
-        self.handle.read_index().await.map_err(internal)?;
+        self.handle.read_index().await.map_err(internal_error)?;
         let reason = if self.config.closed {
             "this machine was started with -closed and accepts no cluster changes"
         } else if quorate_models::is_auth_enabled(&self.handle.store().read()) {
@@ -121,12 +121,12 @@ impl PeerApiState {
             self.check_changes_allowed().await?;
         }
         match path.as_str() {
-            "/name" => return Ok(text(self.config.name.clone())),
-            "/version" => return Ok(text(STORE_VERSION)),
-            "/etcdURL" => return Ok(text(self.config.client_url.clone())),
+            "/name" => return Ok(text_response(self.config.name.clone())),
+            "/version" => return Ok(text_response(STORE_VERSION)),
+            "/etcdURL" => return Ok(text_response(self.config.client_url.clone())),
             // The store always has the latest version, so there is nothing to upgrade.
-            "/upgrade" => return Ok(text("")),
-            "/v2/admin/config" => return self.settings(method, request.into_body()).await,
+            "/upgrade" => return Ok(text_response("")),
+            "/v2/admin/config" => return self.handle_settings(method, request.into_body()).await,
             "/vote" | "/log" | "/log/append" | "/snapshot" | "/snapshotRecovery" => {
                 return Ok(reply(StatusCode::NOT_IMPLEMENTED, TEXT, format!("{ETCD_0_4_UNSUPPORTED}\n")));
             }
@@ -198,7 +198,7 @@ impl PeerApiState {
     }
 
     async fn remove(&self, name: &str) -> HandlerResult {
-        self.handle.read_index().await.map_err(internal)?;
+        self.handle.read_index().await.map_err(internal_error)?;
         let members = self.handle.members();
         let Some(member) = members.iter().find(|member| member.name == name) else {
             return Err(Error::new(KEY_NOT_FOUND, name.to_owned()));
@@ -207,22 +207,22 @@ impl PeerApiState {
         match self.handle.change_membership(MembershipRequest::Remove { id: member.id }).await {
             // A concurrent request may already have removed the member.
             Ok(_) | Err(RequestError::Rejected { reason: MembershipRejection::NotFound }) => {}
-            Err(error) => return Err(internal(error)),
+            Err(error) => return Err(internal_error(error)),
         }
         for directory in [MACHINES, STANDBYS] {
-            self.registry.remove(directory, name).await.map_err(internal)?;
+            self.registry.remove(directory, name).await.map_err(internal_error)?;
         }
-        Ok(text(""))
+        Ok(text_response(""))
     }
 
     /// Promotes this machine to a voter if it is a standby.
     async fn promote(&self) -> HandlerResult {
         let this = self.handle.identity().member;
         if !self.handle.status().is_learner {
-            return Ok(text(""));
+            return Ok(text_response(""));
         }
         match self.handle.change_membership(MembershipRequest::Promote { id: this }).await {
-            Ok(_) => Ok(text("")),
+            Ok(_) => Ok(text_response("")),
             Err(error) => Err(Error::new(PROMOTION_FAILED, error.to_string())),
         }
     }
@@ -230,11 +230,11 @@ impl PeerApiState {
     /// Handles a restarted machine's announcement of its current addresses. The member ID identifies the
     /// machine.
     async fn handle_announcement(&self, name: &str, body: RequestBody) -> HandlerResult {
-        let share = self.bodies.reservation();
-        let body = form::read_body(body, BODY_BYTES_MAX, &share).await?;
-        let error_with = |status, reason: String| Err(internal(reason).with_status(status));
+        let reservation = self.bodies.reservation();
+        let body = form::read_body(body, BODY_BYTES_MAX, &reservation).await?;
+        let error_with = |status, reason: String| Err(internal_error(reason).with_status(status));
         let Some(announcement) = Announcement::read(&body) else {
-            return Err(internal(ETCD_0_4_UNSUPPORTED).with_status(StatusCode::BAD_REQUEST));
+            return Err(internal_error(ETCD_0_4_UNSUPPORTED).with_status(StatusCode::BAD_REQUEST));
         };
         let this = self.handle.identity();
         if announcement.cluster != this.cluster {
@@ -247,7 +247,7 @@ impl PeerApiState {
             );
         }
         // Catch up first, or a lagging machine could miss a member that the cluster has.
-        self.handle.read_index().await.map_err(internal)?;
+        self.handle.read_index().await.map_err(internal_error)?;
         let members = self.handle.members();
         let Some(member) = members.iter().find(|member| member.id == announcement.member) else {
             return error_with(
@@ -265,7 +265,7 @@ impl PeerApiState {
             tracing::info!(name, member = %member.id, url = announcement.peer_url, "a machine has a new peer address");
             let update =
                 MembershipRequest::Update { id: member.id, peer_urls: vec![announcement.peer_url.clone()] };
-            self.handle.change_membership(update).await.map_err(internal)?;
+            self.handle.change_membership(update).await.map_err(internal_error)?;
         }
         // Publish the client URL immediately, so that the machine's entry in the tree is written only once.
         if member.client_urls != [announcement.client_url.as_str()] {
@@ -274,27 +274,27 @@ impl PeerApiState {
                 name: name.to_owned(),
                 client_urls: vec![announcement.client_url],
             };
-            self.handle.change_membership(publish).await.map_err(internal)?;
+            self.handle.change_membership(publish).await.map_err(internal_error)?;
         }
-        Ok(text(""))
+        Ok(text_response(""))
     }
 
     // ---- settings ----
 
-    async fn settings(&self, method: Method, body: RequestBody) -> HandlerResult {
+    async fn handle_settings(&self, method: Method, body: RequestBody) -> HandlerResult {
         let stored = self.registry.settings(self.config.bootstrap_settings);
         if method == Method::GET {
-            return Ok(json(stored.await.map_err(internal)?.json()));
+            return Ok(json(stored.await.map_err(internal_error)?.json()));
         }
         if method != Method::PUT {
             return Ok(method_not_allowed());
         }
-        let share = self.bodies.reservation();
-        let body = form::read_body(body, BODY_BYTES_MAX, &share).await?;
-        self.handle.read_index().await.map_err(internal)?;
-        let changed = stored.await.map_err(internal)?.merged_with(&body);
-        let changed = changed.map_err(|error| internal(error).with_status(StatusCode::BAD_REQUEST))?;
-        self.registry.put_settings(changed).await.map_err(internal)?;
+        let reservation = self.bodies.reservation();
+        let body = form::read_body(body, BODY_BYTES_MAX, &reservation).await?;
+        self.handle.read_index().await.map_err(internal_error)?;
+        let changed = stored.await.map_err(internal_error)?.merged_with(&body);
+        let changed = changed.map_err(|error| internal_error(error).with_status(StatusCode::BAD_REQUEST))?;
+        self.registry.put_settings(changed).await.map_err(internal_error)?;
         Ok(json(changed.json()))
     }
 }
@@ -336,7 +336,7 @@ pub fn announcement(cluster: ClusterId, member: MemberId, peer_url: &str, client
 }
 
 /// Converts a failure of the member or the tree to a v2 error.
-fn internal(error: impl ToString) -> Error {
+fn internal_error(error: impl ToString) -> Error {
     Error::new(RAFT_INTERNAL, error.to_string())
 }
 
@@ -347,7 +347,7 @@ mod tests {
     #[test]
     fn announcement_round_trips_and_etcd_join_body_is_rejected() {
         let body = announcement(ClusterId(u64::MAX), MemberId(7), "http://a:1", "http://a:2");
-        let read = Announcement::read(body.as_bytes()).expect("readable");
+        let read = Announcement::read(body.as_bytes()).expect("the announcement can be parsed");
         assert_eq!(
             (read.cluster, read.member, read.peer_url.as_str()),
             (ClusterId(u64::MAX), MemberId(7), "http://a:1")

@@ -3,8 +3,9 @@
 //!
 //! The member list is authoritative, and the tree mirrors it for clients.
 //!
-//! Invariant: the tree is written only where it differs from the member list, and only if it is unchanged
-//! since it was read. Restarts, elections and retries therefore consume no tree index.
+//! Invariant: an entry is created or updated only if it differs from the member list, and only if it is
+//! unchanged since it was read. Restarts, elections and retries therefore consume no tree index. Removal is
+//! unconditional.
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -126,7 +127,7 @@ impl MachineRegistry {
         self.propose(&command).await
     }
 
-    /// Deletes the file `name` if it exists.
+    /// Deletes the file `name` if it exists, even if it has changed since the caller read it.
     pub async fn remove(&self, directory: &'static [u8], name: &str) -> Result<(), RegistryError> {
         let file_path = path(directory)?.child(name.as_bytes()).map_err(TreeError::from)?;
         match self.propose(&Command::Delete { path: file_path, dir: false, recursive: false }).await {

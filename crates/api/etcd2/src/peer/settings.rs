@@ -102,8 +102,9 @@ mod tests {
         );
         assert_eq!(start.merged_with(b"{}"), Ok(start));
         assert_eq!(start.merged_with(start.json().as_bytes()), Ok(start));
-        let changed =
-            start.merged_with(b"{\"activeSize\":1,\"removeDelay\":0.5,\"syncInterval\":0}").expect("fine");
+        let changed = start
+            .merged_with(b"{\"activeSize\":1,\"removeDelay\":0.5,\"syncInterval\":0}")
+            .expect("the settings are valid");
         assert_eq!(
             changed.json(),
             "{\"activeSize\":3,\"promoteDelay\":2,\"removeDelay\":2,\"syncInterval\":1}"
@@ -111,7 +112,9 @@ mod tests {
         // Either name works, including when a client sends back both with only one changed.
         let one_changed = br#"{"activeSize":5,"promoteDelay":60,"removeDelay":1800,"syncInterval":5}"#;
         assert!(
-            (start.merged_with(one_changed).expect("fine").promote_delay_seconds - 60.0).abs() < f64::EPSILON
+            (start.merged_with(one_changed).expect("the settings are valid").promote_delay_seconds - 60.0)
+                .abs()
+                < f64::EPSILON
         );
     }
 

@@ -177,7 +177,9 @@ mod tests {
         assert_eq!(peer_url("peers", "h:1", true), Ok("https://h:1".to_owned()));
         assert_eq!(peer_url("peers", "http://h:1/", false), Ok("http://h:1".to_owned()));
         assert_eq!(
-            peer_url("peers", "https://h:1", false).expect_err("refused").to_string(),
+            peer_url("peers", "https://h:1", false)
+                .expect_err("the mismatched scheme is rejected")
+                .to_string(),
             "-peers: https://h:1 uses TLS, but this machine's peer port uses plaintext; all machines \
              must use the same"
         );

@@ -288,12 +288,12 @@ mod tests {
     fn error(change: impl FnOnce(&mut Config)) -> String {
         let mut config = Config::new("m");
         change(&mut config);
-        config.check().expect_err("refused").to_string()
+        config.check().expect_err("the configuration is rejected").to_string()
     }
 
     #[test]
     fn defaults_match_etcd() {
-        let validated = Config::new("m").check().expect("fine");
+        let validated = Config::new("m").check().expect("the defaults are valid");
         assert_eq!(validated.client_url, "http://127.0.0.1:4001");
         assert_eq!(validated.peer_url, "http://127.0.0.1:7001");
         assert_eq!(validated.config.data_dir, PathBuf::from("m.etcd"));
@@ -303,7 +303,7 @@ mod tests {
     fn own_address_is_dropped_from_the_peer_list() {
         let mut config = Config::new("m");
         config.peers = vec!["127.0.0.1:7001".to_owned(), "127.0.0.1:7002".to_owned()];
-        assert_eq!(config.check().expect("fine").peers, ["http://127.0.0.1:7002"]);
+        assert_eq!(config.check().expect("the configuration is valid").peers, ["http://127.0.0.1:7002"]);
     }
 
     #[test]
@@ -311,7 +311,7 @@ mod tests {
         let mut config = Config::new("m");
         config.election_timeout = Duration::from_millis(200);
         assert_eq!(
-            config.check().expect("fine").server.config.member.heartbeat_interval,
+            config.check().expect("the configuration is valid").server.config.member.heartbeat_interval,
             Duration::from_millis(40)
         );
     }

@@ -24,15 +24,19 @@ pub fn extra_port(name: &str, urls: impl IntoIterator<Item = impl Into<String>>)
 
 /// Creates the API of etcd 2.x for the client ports of an etcd v3 server.
 #[must_use]
-pub fn v2_api(handle: &MemberHandle, plan: &ValidatedConfig, history_events: Option<u64>) -> Arc<dyn Api> {
-    let member = &plan.config.member;
+pub fn v2_api(
+    handle: &MemberHandle,
+    validated: &ValidatedConfig,
+    history_events: Option<u64>,
+) -> Arc<dyn Api> {
+    let member = &validated.config.member;
     let config = Config {
         initial_cluster_token: member.initial_cluster_token.clone(),
         request_bytes_max: member.request_bytes_max,
         history_events,
-        client_cert_auth: plan.config.client_tls.client_cert_auth,
+        client_cert_auth: validated.config.client_tls.client_cert_auth,
         initial_index: V2_INITIAL_INDEX,
-        bodies: plan.bodies.clone(),
+        bodies: validated.bodies.clone(),
         ..Config::new(Dialect::V2, member.name.clone())
     };
     Arc::new(Etcd2Api::new(handle.clone(), config))

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use quorate_member::{JoinConfig, ListenAddress};
 use quorate_net::listener::ListenError;
-use quorate_server::data_dir::{DataDirError, refuse};
+use quorate_server::data_dir::{DataDirError, reject_etcd_data};
 use quorate_server::marker::{self, ETCD2_PROTOCOL, MarkerError, ProtocolMarker};
 use quorate_server::ports::listen_config;
 use quorate_server::server::{self, Server, ServerParts, SharedApis};
@@ -98,7 +98,7 @@ pub fn start(config: &Config, shared: SharedApis) -> Result<Server, StartError> 
     if !peers.is_empty() {
         let attempts = u32::try_from(config.join_attempts).unwrap_or(u32::MAX);
         member.join = Some(JoinConfig {
-            // Join as a standby. The leader decides whether the cluster has room for another voter.
+            // Join as a standby. The leader decides whether the active size allows another voter.
             auto_promote: false,
             timeout: config.join_interval.saturating_mul(attempts),
             rejoin_if_removed: true,
@@ -136,7 +136,7 @@ fn claim_data_dir(dir: &Path) -> Result<Vec<String>, StartError> {
             other_protocol(marker.protocol)
         };
     }
-    refuse(dir, ETCD2_PROTOCOL)?;
+    reject_etcd_data(dir, ETCD2_PROTOCOL)?;
     // `quorate etcd2` writes its marker before any data, so a log without a marker belongs to
     // `quorate server`.
     if dir.join(WAL_DIR).is_dir() {

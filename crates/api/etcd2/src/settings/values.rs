@@ -264,11 +264,11 @@ mod tests {
         let mut arguments: Vec<String> = arguments.iter().map(|&argument| argument.to_owned()).collect();
         let system = dir.path().join("etcd.conf");
         if let Some(text) = files.first() {
-            std::fs::write(&system, text).expect("written");
+            std::fs::write(&system, text).expect("the configuration file can be written");
         }
         if let Some(text) = files.get(1) {
             let custom = dir.path().join("own.toml");
-            std::fs::write(&custom, text).expect("written");
+            std::fs::write(&custom, text).expect("the configuration file can be written");
             arguments.extend(["-config".to_owned(), custom.display().to_string()]);
         }
         let variables = variables.iter().map(|&(name, text)| (name.to_owned(), text.to_owned()));
@@ -286,7 +286,7 @@ mod tests {
             &[("ETCD_DATA_DIR", "variable"), ("ETCD_PEER_ADDR", "variable")],
             &files,
         )
-        .expect("fine");
+        .expect("the settings are valid");
         assert_eq!(values.text("name"), "system");
         assert_eq!(values.text("addr"), "own");
         assert_eq!(values.text("peer-addr"), "variable");
@@ -302,7 +302,7 @@ mod tests {
             &[],
             &[],
         )
-        .expect("fine");
+        .expect("the settings are valid");
         assert_eq!((values.text("peer-addr"), values.text("addr"), values.text("name")), ("h:1", "h:2", "m"));
         assert_eq!(values.list("peers"), ["a:1", "b:2"]);
         assert_eq!(values.count("cluster-active-size"), 3);
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn boolean_variable_is_false_only_for_0_and_false() {
         for (text, value) in [("0", false), ("false", false), ("no", true), ("1", true)] {
-            let values = gather(&[], &[("ETCD_VERBOSE", text)], &[]).expect("fine");
+            let values = gather(&[], &[("ETCD_VERBOSE", text)], &[]).expect("the settings are valid");
             assert_eq!(values.bool("v"), value, "{text}");
         }
     }
@@ -323,7 +323,7 @@ mod tests {
             &[("ETCD_NO_SUCH", "1")],
             &["nmae = 'x'\n[cluster]\nactive_size = 5\n"],
         )
-        .expect("fine");
+        .expect("the settings are valid");
         let texts: Vec<&str> = values.notices().iter().map(|notice| notice.text.as_str()).collect();
         assert!(texts.iter().any(|text| text.starts_with("-trace is accepted but ignored")));
         assert!(texts.iter().any(|text| text.starts_with("-snapshot is accepted")));
@@ -350,14 +350,17 @@ mod tests {
             (&["-r", "-2"], "invalid value \"-2\" for flag -r: must not be negative"),
             (&["-snapshot", "true"], "\"true\" is not a valid flag"),
         ] {
-            assert_eq!(gather(arguments, &[], &[]).expect_err("refused").to_string(), expected);
+            assert_eq!(
+                gather(arguments, &[], &[]).expect_err("the arguments are rejected").to_string(),
+                expected
+            );
         }
-        let bad = gather(&[], &[("ETCD_RETRY_INTERVAL", "soon")], &[]).expect_err("refused");
+        let bad = gather(&[], &[("ETCD_RETRY_INTERVAL", "soon")], &[]).expect_err("the variable is rejected");
         assert_eq!(
             bad.to_string(),
             "invalid value \"soon\" for ETCD_RETRY_INTERVAL: must be a number of seconds"
         );
-        let bad = gather(&[], &[], &["peers = 'a'\nname = 3"]).expect_err("refused").to_string();
+        let bad = gather(&[], &[], &["peers = 'a'\nname = 3"]).expect_err("the file is rejected").to_string();
         assert!(
             bad.starts_with("invalid value for \"name\" in the configuration file")
                 && bad.ends_with("must be a string"),

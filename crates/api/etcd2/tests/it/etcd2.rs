@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_api_etcd2::{Config, Dialect, Etcd2Api};
 use quorate_member::{RunningMember, start};
 use quorate_net::listener::{ApiSet, BodyBudget, ListenConfig, RunningListener, serve};
-use quorate_raw_http::{HttpResponse, TIMEOUT, ask, read, request, until};
+use quorate_raw_http::{HttpResponse, TIMEOUT, parse_response, poll_until, request, send_form};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -53,7 +53,7 @@ impl TestMember {
     }
 
     async fn request(&self, method: &str, path: &str, form: &str) -> HttpResponse {
-        ask(self.addr, method, path, form).await
+        send_form(self.addr, method, path, form).await
     }
 
     /// Sends a request and returns the status and the body without its trailing newline.
@@ -64,12 +64,12 @@ impl TestMember {
 
     async fn store_stat(&self, name: &str) -> u64 {
         let (_, stats) = self.status_and_body("GET", "/v2/stats/store", "").await;
-        let stats: serde_json::Value = serde_json::from_str(&stats).expect("JSON");
+        let stats: serde_json::Value = serde_json::from_str(&stats).expect("the body is JSON");
         stats[name].as_u64().expect("the counter is a number")
     }
 
     async fn wait_for_watchers(&self, count: u64) {
-        until(&format!("{count} watchers"), async || self.store_stat("watchers").await == count).await;
+        poll_until(&format!("{count} watchers"), async || self.store_stat("watchers").await == count).await;
     }
 
     /// Starts an additional listener for the same member.
@@ -302,7 +302,7 @@ async fn malformed_and_oversized_requests_return_etcd_errors() {
         let (actual_status, body) = machine.status_and_body(method, path, form).await;
         let request_summary = (&path[..path.len().min(60)], &form[..form.len().min(60)]);
         assert_eq!(actual_status, status, "{method} {request_summary:?}: {body}");
-        let body: serde_json::Value = serde_json::from_str(&body).expect("JSON");
+        let body: serde_json::Value = serde_json::from_str(&body).expect("the body is JSON");
         assert_eq!(body["errorCode"], code, "{request_summary:?}: {body}");
         assert!(!body["cause"].as_str().expect("the error has a cause").is_empty(), "{request_summary:?}");
     }
@@ -323,7 +323,7 @@ async fn watch_sees_past_future_and_descendant_events() {
 
     let spawn_watch = |path: &str| {
         let (addr, path) = (machine.addr, path.to_owned());
-        tokio::spawn(async move { ask(addr, "GET", &path, "").await })
+        tokio::spawn(async move { send_form(addr, "GET", &path, "").await })
     };
     let next = spawn_watch("/v2/keys/w?wait=true&recursive=true");
     let exact = spawn_watch("/v2/keys/w/b?wait=true");
@@ -332,7 +332,7 @@ async fn watch_sees_past_future_and_descendant_events() {
     machine.wait_for_watchers(4).await;
     machine.request("PUT", "/v2/keys/w/_hidden", "value=x").await;
     machine.request("PUT", "/v2/keys/w/a", "value=5").await;
-    let next = next.await.expect("the response can be read");
+    let next = next.await.expect("the watch completes");
     assert!(
         next.body.contains(r#""value":"5","modifiedIndex":5"#),
         "hidden keys do not trigger the watch: {}",
@@ -358,7 +358,7 @@ async fn watch_of_cleared_history_reports_oldest_index() {
     let config = Config { history_events: Some(3), ..Config::new(Dialect::V2, "machine1") };
     let machine = TestMember::start_single(config).await;
     let window = || quorate_models::tree::history_window(&machine.running().handle().store().read());
-    until("the history window is set", async || window() == 3).await;
+    poll_until("the history window is set", async || window() == 3).await;
     for value in 0..10 {
         machine.request("PUT", "/v2/keys/a", &format!("value={value}")).await;
     }
@@ -387,7 +387,7 @@ async fn events(stream: &mut TcpStream, count: usize) -> Vec<u64> {
             }
             let read = stream.read(&mut buffer).await.expect("the stream can be read");
             assert!(read > 0, "the stream ended: {text}");
-            text.push_str(std::str::from_utf8(&buffer[..read]).expect("text"));
+            text.push_str(std::str::from_utf8(&buffer[..read]).expect("the stream is UTF-8"));
         }
     };
     tokio::time::timeout(TIMEOUT, reading).await.expect("the events arrive in time")
@@ -402,7 +402,7 @@ async fn streaming_watch_replays_history_and_ends_on_disconnect() {
         }
         let mut stream = TcpStream::connect(machine.addr).await.expect("the port is open");
         let path = "/v2/keys/s?wait=true&stream=true&recursive=true&waitIndex=3";
-        stream.write_all(request("GET", path, "").as_bytes()).await.expect("sent");
+        stream.write_all(request("GET", path, "").as_bytes()).await.expect("the request can be sent");
         assert_eq!(events(&mut stream, 3).await, [3, 4, 5]);
         for value in 0..20 {
             machine.request("PUT", "/v2/keys/s/b", &format!("value={value}")).await;
@@ -424,7 +424,7 @@ async fn watches_of_disconnected_clients_are_removed() {
         for number in 0..WATCHES {
             let mut stream = TcpStream::connect(machine.addr).await.expect("the port is open");
             let path = format!("/v2/keys/h/{number}?wait=true");
-            stream.write_all(request("GET", &path, "").as_bytes()).await.expect("sent");
+            stream.write_all(request("GET", &path, "").as_bytes()).await.expect("the request can be sent");
             streams.push(stream);
             // Connect in batches, because a burst could overflow the listen backlog on a busy host.
             if number % WATCHES_AT_A_TIME == 0 {
@@ -455,25 +455,29 @@ async fn lock_passes_to_next_waiter() {
     assert_eq!(rejected, (500, "failed to acquire lock".to_owned()));
 
     let addr = machine.addr;
-    let second = tokio::spawn(async move { ask(addr, "POST", "/mod/v2/lock/l", "ttl=1&value=two").await });
+    let second =
+        tokio::spawn(async move { send_form(addr, "POST", "/mod/v2/lock/l", "ttl=1&value=two").await });
     let claims = async || {
         machine.status_and_body("GET", "/v2/keys/_etcd/mod/lock/l", "").await.1.matches("value").count()
     };
-    until("two claims", async || claims().await == 2).await;
+    poll_until("two claims", async || claims().await == 2).await;
     // A third client waits and then disconnects. Its claim must be removed.
     let mut third = TcpStream::connect(addr).await.expect("the port is open");
-    third.write_all(request("POST", lock, "ttl=100&value=three").as_bytes()).await.expect("sent");
-    until("three claims", async || claims().await == 3).await;
+    third
+        .write_all(request("POST", lock, "ttl=100&value=three").as_bytes())
+        .await
+        .expect("the request can be sent");
+    poll_until("three claims", async || claims().await == 3).await;
     drop(third);
-    until("two claims again", async || claims().await == 2).await;
+    poll_until("two claims again", async || claims().await == 2).await;
     // The second client waits for longer than its TTL, so the server must renew its claim.
     let renewed = machine.store_stat("updateSuccess").await;
-    until("two renewals", async || machine.store_stat("updateSuccess").await >= renewed + 2).await;
+    poll_until("two renewals", async || machine.store_stat("updateSuccess").await >= renewed + 2).await;
     assert!(!second.is_finished());
     assert_eq!(machine.status_and_body("DELETE", &format!("{lock}?value=one"), "").await.0, 200);
-    assert_eq!(second.await.expect("the watch completes").status, 200);
+    assert_eq!(second.await.expect("the lock request completes").status, 200);
     // Once the second client holds the lock, nothing renews its claim.
-    until("the lock is free", async || {
+    poll_until("the lock is free", async || {
         machine.status_and_body("GET", lock, "").await == (200, String::new())
     })
     .await;
@@ -495,10 +499,13 @@ async fn cors_allows_only_configured_origins() {
     for (origin, allowed_origin) in [("http://a", Some("http://a")), ("http://b", None)] {
         let mut stream = TcpStream::connect(machine.addr).await.expect("the port is open");
         let request = "OPTIONS /v2/keys/a HTTP/1.1\r\nHost: a\r\nConnection: close\r\nOrigin: ";
-        stream.write_all(format!("{request}{origin}\r\n\r\n").as_bytes()).await.expect("sent");
+        stream
+            .write_all(format!("{request}{origin}\r\n\r\n").as_bytes())
+            .await
+            .expect("the request can be sent");
         let mut text = String::new();
-        stream.read_to_string(&mut text).await.expect("the lock request completes");
-        let response = read(&text);
+        stream.read_to_string(&mut text).await.expect("the response can be read");
+        let response = parse_response(&text);
         assert_eq!((response.status, response.header("Access-Control-Allow-Origin")), (200, allowed_origin));
     }
 }
@@ -536,10 +543,10 @@ pub(crate) async fn start_three_with(api_config: impl Fn(String) -> Config) -> V
     for (number, machine) in machines.iter().enumerate() {
         let url = [format!("http://{}", machine.addr)];
         let running = machine.running();
-        until("published", async || running.handle().publish(&name(number), &url).await.is_ok()).await;
+        poll_until("published", async || running.handle().publish(&name(number), &url).await.is_ok()).await;
     }
     for machine in &machines {
-        until("every member knows all client URLs", async || {
+        poll_until("every member knows all client URLs", async || {
             machine.running().handle().read_index().await.is_ok()
         })
         .await;
@@ -555,7 +562,7 @@ pub(crate) async fn find_leader_and_follower(machines: &[TestMember]) -> (usize,
         let id = machines[leader].running().handle().identity().member;
         machines.iter().all(|machine| status(machine).leader == Some(id)).then_some(leader)
     };
-    until("all members agree on the leader", async || leader().is_some()).await;
+    poll_until("all members agree on the leader", async || leader().is_some()).await;
     let leader = leader().expect("a leader was elected");
     (leader, (leader + 1) % machines.len())
 }
@@ -593,7 +600,7 @@ async fn followers_redirect_to_leader_and_writes_fail_without_one() {
     let last = &machines[follower];
     // A vote that is still in flight from the member that stopped last may make this member the leader.
     assert!(last.running().handle().read_index().await.is_err());
-    until("the member has no leader", async || last.running().handle().status().leader.is_none()).await;
+    poll_until("the member has no leader", async || last.running().handle().status().leader.is_none()).await;
     let leader = last.status_and_body("GET", "/v2/leader", "").await;
     assert_eq!(leader, (500, r#"{"errorCode":301,"message":"During Leader Election","index":1}"#.to_owned()));
     let write = last.status_and_body("PUT", "/v2/keys/a", "value=2").await;
@@ -618,7 +625,8 @@ async fn v2_tree_starts_at_nonzero_index_for_list_then_watch() {
     let machine = TestMember::start_single(config).await;
     let index =
         async || machine.request("GET", "/v2/keys/", "").await.header("X-Etcd-Index").map(ToOwned::to_owned);
-    until("the tree is initialized without a write", async || index().await.as_deref() == Some("3")).await;
+    poll_until("the tree is initialized without a write", async || index().await.as_deref() == Some("3"))
+        .await;
     let first = machine.status_and_body("PUT", "/v2/keys/foo", "value=bar").await;
     let expected =
         r#"{"action":"set","node":{"key":"/foo","value":"bar","modifiedIndex":4,"createdIndex":4}}"#;
@@ -627,9 +635,9 @@ async fn v2_tree_starts_at_nonzero_index_for_list_then_watch() {
     assert_eq!(event, (200, expected.to_owned()));
     // A second API instance on the same tree does not change the index.
     let other = machine.add_listener(Config { initial_index: 90, ..Config::new(Dialect::V2, "machine1") });
-    let second = ask(other.addrs()[0], "PUT", "/v2/keys/foo", "value=baz").await;
+    let second = send_form(other.addrs()[0], "PUT", "/v2/keys/foo", "value=baz").await;
     assert!(second.body.contains("\"modifiedIndex\":5"), "{}", second.body);
-    tokio::task::spawn_blocking(|| other.stop()).await.expect("stopped");
+    tokio::task::spawn_blocking(|| other.stop()).await.expect("the listener stops");
 }
 
 #[tokio::test]
@@ -638,7 +646,7 @@ async fn removed_member_is_gone_and_unknown_member_is_not_found() {
     let (leader, follower) = find_leader_and_follower(&machines).await;
     let id = machines[follower].running().handle().identity().member;
     let path = format!("/v2/members/{id}");
-    until("the member is removed", async || {
+    poll_until("the member is removed", async || {
         machines[leader].status_and_body("DELETE", &path, "").await.0 == 410
     })
     .await;
@@ -657,9 +665,9 @@ async fn body_over_memory_budget_is_rejected_and_accepted_on_retry() {
         let slow = request("PUT", "/v2/keys/slow", &format!("value={}", "v".repeat(880)));
         let (first, last) = slow.split_at(slow.len() - 5);
         let mut stream = TcpStream::connect(machine.addr).await.expect("the port is open");
-        stream.write_all(first.as_bytes()).await.expect("sent");
+        stream.write_all(first.as_bytes()).await.expect("the request can be sent");
         let form = format!("value={}", "v".repeat(500));
-        until("the slow request has reserved its memory", async || budget.bytes_left() < 200).await;
+        poll_until("the slow request has reserved its memory", async || budget.bytes_left() < 200).await;
         let rejected = machine.request("PUT", "/v2/keys/a", &form).await;
         assert_eq!(rejected.status, 503, "{}", rejected.body);
         assert!(rejected.body.contains("\"errorCode\":300"), "{}", rejected.body);
@@ -669,11 +677,11 @@ async fn body_over_memory_budget_is_rejected_and_accepted_on_retry() {
             200,
             "requests without a body are still served"
         );
-        stream.write_all(last.as_bytes()).await.expect("sent");
+        stream.write_all(last.as_bytes()).await.expect("the request can be sent");
         let mut response = String::new();
         stream.read_to_string(&mut response).await.expect("the response can be read");
         assert!(response.starts_with("HTTP/1.1 201"), "{response}");
-        until("the entire budget is released", async || budget.bytes_left() == 1000).await;
+        poll_until("the entire budget is released", async || budget.bytes_left() == 1000).await;
         assert_eq!(machine.status_and_body("PUT", "/v2/keys/a", &form).await.0, 201);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_api_etcd2::{Config, Dialect};
-use quorate_raw_http::{HttpResponse, send, until};
+use quorate_raw_http::{HttpResponse, poll_until, send};
 
 use super::etcd2::{TestMember, find_leader_and_follower, start_three_with};
 
@@ -275,7 +275,7 @@ async fn no_guest_write_is_applied_after_authentication_is_enabled() {
             rejected
         });
     }
-    until("some writes are acknowledged", async || acknowledged.load(Ordering::Relaxed) > 30).await;
+    poll_until("some writes are acknowledged", async || acknowledged.load(Ordering::Relaxed) > 30).await;
     enable_auth(machines[follower].addr).await;
     // A user created through one member is known to every member that is queried afterwards.
     let index = async |machine: &TestMember| {
@@ -315,7 +315,7 @@ async fn membership_changes_require_root_of_the_authenticated_api() {
     let at = users_state(&handle.store().read()).revision;
     let change = UsersChange::Enable { secret: "secret".into() };
     let command = keys::encode(&keys::Command::ChangeUsers { auth_revision: at, change });
-    handle.propose::<quorate_models::keys::Keys>(command).await.expect("done");
+    handle.propose::<quorate_models::keys::Keys>(command).await.expect("v3 authentication can be enabled");
     for (credentials, method, path, body) in [
         ("", "POST", "/v2/members", add),
         (ROOT, "DELETE", "/v2/members/12", ""),

@@ -1,7 +1,7 @@
 //! Tests of the v2 append statistics: which fields appear, in which order, and when they are omitted.
 
 use quorate_api_etcd2::{Config, Dialect};
-use quorate_raw_http::until;
+use quorate_raw_http::poll_until;
 use serde_json::Value;
 
 use super::etcd2::{TestMember, find_leader_and_follower, start_three_with};
@@ -9,7 +9,7 @@ use super::etcd2::{TestMember, find_leader_and_follower, start_three_with};
 async fn stats(machine: &TestMember, path: &str) -> (String, Value) {
     let (status, body) = machine.status_and_body("GET", path, "").await;
     assert_eq!(status, 200, "{path}: {body}");
-    let value = serde_json::from_str(&body).expect("JSON");
+    let value = serde_json::from_str(&body).expect("the body is valid JSON");
     (body, value)
 }
 
@@ -42,9 +42,9 @@ async fn check_leader_reports_follower_stats(dialect: Dialect) {
         let written = machines[leader].status_and_body("PUT", &format!("/v2/keys/{number}"), "value=1").await;
         assert_eq!(written.0, 201, "{written:?}");
     }
-    until("both followers have acknowledged", async || {
+    poll_until("both followers have acknowledged", async || {
         let (_, now) = stats(&machines[leader], "/v2/stats/leader").await;
-        let followers = now["followers"].as_object().expect("followers");
+        let followers = now["followers"].as_object().expect("`followers` is an object");
         assert_eq!(followers.len(), 2, "{now}");
         followers.iter().all(|(name, follower_stats)| {
             let count = |value: &Value| value["counts"]["success"].as_u64().expect("the counter is a number");
@@ -56,10 +56,11 @@ async fn check_leader_reports_follower_stats(dialect: Dialect) {
     .await;
     let (text, json) = stats(&machines[leader], "/v2/stats/leader").await;
     assert!(text.starts_with("{\"leader\":\""), "{text}");
-    for (name, follower_stats) in json["followers"].as_object().expect("followers") {
+    for (name, follower_stats) in json["followers"].as_object().expect("`followers` is an object") {
         let offset = text.find(&format!("\"{name}\":{{")).expect("the follower's name appears in the text");
         assert_eq!(fields(&text[offset..], &FOLLOWER_FIELDS), FOLLOWER_FIELDS, "{text}");
-        let latency = |field: &str| follower_stats["latency"][field].as_f64().expect("milliseconds");
+        let latency =
+            |field: &str| follower_stats["latency"][field].as_f64().expect("the latency is a number");
         let (minimum, maximum) = (latency("minimum"), latency("maximum"));
         assert!(minimum > 0.0 && minimum <= maximum, "{text}");
         assert!((minimum..=maximum).contains(&latency("current")), "{text}");
@@ -68,7 +69,7 @@ async fn check_leader_reports_follower_stats(dialect: Dialect) {
     }
 
     // Rates disappear one second after the last message, so retry in case the host is that slow.
-    until("rates are reported", async || {
+    poll_until("rates are reported", async || {
         machines[leader].status_and_body("PUT", "/v2/keys/a", "value=1").await;
         machines[leader].status_and_body("PUT", "/v2/keys/a", "value=2").await;
         let (sending, _) = stats(&machines[leader], "/v2/stats/self").await;
@@ -113,7 +114,7 @@ async fn heartbeats_are_counted_only_in_v04() {
             statistics.with_heartbeats.sent.count - statistics.appends.sent.count
         };
         let heartbeats_before = heartbeats(&before);
-        until("twenty heartbeats", async || {
+        poll_until("twenty heartbeats", async || {
             heartbeats(&handle.statistics().await.expect("the member is running")) > heartbeats_before + 20
         })
         .await;
@@ -127,7 +128,7 @@ async fn heartbeats_are_counted_only_in_v04() {
                 let (text, _) = stats(&machines[leader], "/v2/stats/self").await;
                 fields(&text, &TRAFFIC_FIELDS) == ["recvAppendRequestCnt", "sendAppendRequestCnt"]
             };
-            until("an idle cluster reports no rates", has_no_rates).await;
+            poll_until("an idle cluster reports no rates", has_no_rates).await;
         }
     }
 }

@@ -137,7 +137,7 @@ fn seconds_now() -> f64 {
 impl Jwt {
     /// Loads the keys.
     pub fn new(settings: &JwtSettings) -> Result<Self, JwtError> {
-        let keys = keys::read(settings)?;
+        let keys = keys::load(settings)?;
         let JwtSettings { algorithm, time_to_live, .. } = *settings;
         // The library checks only the algorithm and the signature. `exp` and `nbf` are checked here, because
         // they are optional, may have fractions of a second, and `exp` also applies to cached tokens. The

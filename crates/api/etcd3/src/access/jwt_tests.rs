@@ -16,11 +16,11 @@ fn jwt(name: &str, private: Option<&str>, public: Option<&str>) -> Result<Jwt, J
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let write = |name: &str, text: &str| {
         let path = dir.path().join(name);
-        std::fs::write(&path, text).expect("written");
+        std::fs::write(&path, text).expect("the key file can be written");
         path
     };
     Jwt::new(&JwtSettings {
-        algorithm: Algorithm::from_name(name).expect("known"),
+        algorithm: Algorithm::from_name(name).expect("the algorithm is supported"),
         private_key: private.map(|text| write("private", text)),
         public_key: public.map(|text| write("public", text)),
         time_to_live: Duration::from_secs(300),
@@ -45,7 +45,7 @@ fn token_is_valid_only_with_its_own_algorithm_and_key() {
         ("EdDSA", ED25519, None),
     ] {
         let jwt = jwt(name, Some(private), public).unwrap_or_else(|error| panic!("{name}: {error}"));
-        let token = jwt.issue("u.v", 7).expect("signed");
+        let token = jwt.issue("u.v", 7).expect("a token can be issued");
         let claims = jwt.verify(&token).unwrap_or_else(|| panic!("{name}: {token}"));
         assert_eq!((&claims.user[..], claims.revision), ("u.v", 7));
         assert_eq!(jwt.verify(&token), Some(claims), "the second verification is served from the cache");
@@ -61,7 +61,10 @@ fn token_is_valid_only_with_its_own_algorithm_and_key() {
 
 #[test]
 fn public_key_verifies_but_cannot_issue_tokens() {
-    let token = jwt("ES256", Some(P256_SEC1), None).expect("the key is valid").issue("u", 3).expect("signed");
+    let token = jwt("ES256", Some(P256_SEC1), None)
+        .expect("the key is valid")
+        .issue("u", 3)
+        .expect("a token can be issued");
     let verifier = jwt("ES256", None, Some(P256_PUBLIC)).expect("the key is valid");
     assert_eq!(verifier.verify(&token).map(|claims| claims.user).as_deref(), Some("u"));
     assert_eq!(verifier.issue("u", 3), None);
@@ -75,7 +78,7 @@ fn expiry_is_enforced_but_optional() {
         let signed = format!("{}.{}", part("{\"alg\":\"HS256\"}"), part(claims));
         let key = secret.keys.signing.as_ref().expect("there is a signing key");
         let signature = jsonwebtoken::crypto::sign(signed.as_bytes(), key, jsonwebtoken::Algorithm::HS256);
-        format!("{signed}.{}", signature.expect("signed"))
+        format!("{signed}.{}", signature.expect("the claims can be signed"))
     };
     for (claims, is_valid) in [
         ("{\"username\":\"u\",\"revision\":3}", true),
@@ -96,7 +99,8 @@ fn expiry_is_enforced_but_optional() {
 
 #[test]
 fn unsuitable_key_error_says_what_is_required() {
-    let error = |name, private, public| jwt(name, private, public).expect_err("refused").to_string();
+    let error =
+        |name, private, public| jwt(name, private, public).expect_err("the key is rejected").to_string();
     assert!(error("RS256", Some(P256_SEC1), None).contains("a private RSA key of 2048 to 4096 bits"));
     assert!(error("ES256", Some(P384_PKCS8), None).contains("a P-256 private key"));
     assert!(error("RS256", Some(RSA_PKCS1), Some(P256_PUBLIC)).contains("does not match priv-key"));

@@ -82,7 +82,7 @@ struct PermissionCache {
 pub(super) struct AuthenticatedUser {
     pub revision: AuthRevision,
     pub name: String,
-    pub rights: Arc<UserPermissions>,
+    pub permissions: Arc<UserPermissions>,
 }
 
 /// The permission that a request requires.
@@ -127,15 +127,15 @@ impl Authenticator {
             return None;
         }
         let mut cache = self.cache();
-        let authenticated = |revision, lookup_user: &Arc<UserPermissions>| AuthenticatedUser {
+        let authenticated = |revision, user_permissions: &Arc<UserPermissions>| AuthenticatedUser {
             revision,
             name: name.to_owned(),
-            rights: Arc::clone(lookup_user),
+            permissions: Arc::clone(user_permissions),
         };
         if cache.revision == auth_revision
-            && let Some(lookup_user) = cache.users.get(name)
+            && let Some(user_permissions) = cache.users.get(name)
         {
-            return Some(Ok((authenticated(auth_revision, lookup_user), cache.secret.clone())));
+            return Some(Ok((authenticated(auth_revision, user_permissions), cache.secret.clone())));
         }
         let tables = handle.store().read();
         let state = users_state(&tables);
@@ -146,11 +146,11 @@ impl Authenticator {
             *cache =
                 PermissionCache { revision: state.revision, secret: state.secret, users: HashMap::new() };
         }
-        let Some(lookup_user) = UserPermissions::load(&tables, name).map(Arc::new) else {
+        let Some(user_permissions) = UserPermissions::load(&tables, name).map(Arc::new) else {
             return Some(Err(cache.revision));
         };
-        cache.users.insert(name.to_owned(), Arc::clone(&lookup_user));
-        Some(Ok((authenticated(cache.revision, &lookup_user), cache.secret.clone())))
+        cache.users.insert(name.to_owned(), Arc::clone(&user_permissions));
+        Some(Ok((authenticated(cache.revision, &user_permissions), cache.secret.clone())))
     }
 
     /// Returns the JWT signer, if JWTs are used instead of built-in tokens.
@@ -160,7 +160,11 @@ impl Authenticator {
 
     /// Issues a built-in token for a user whose password has been verified.
     pub fn issue_token(&self, secret: &[u8], caller: &AuthenticatedUser) -> Option<String> {
-        caller.rights.password.as_deref().map(|password| self.tokens.issue(secret, &caller.name, password))
+        caller
+            .permissions
+            .password
+            .as_deref()
+            .map(|password| self.tokens.issue(secret, &caller.name, password))
     }
 
     /// Returns the user to whom a token was issued, or `None` if authentication is disabled.
@@ -189,7 +193,7 @@ impl Authenticator {
             None => Ok(None),
             Some(Err(_)) => Err(INVALID_AUTH_TOKEN),
             Some(Ok((caller, secret))) => {
-                let password = caller.rights.password.as_deref();
+                let password = caller.permissions.password.as_deref();
                 let is_valid = is_cached
                     || password.is_some_and(|hash| self.tokens.verify(token, caller.revision, &secret, hash));
                 if is_valid { Ok(Some(caller)) } else { Err(INVALID_AUTH_TOKEN) }
@@ -221,29 +225,29 @@ impl Authenticator {
     pub fn may_still_read(&self, handle: &MemberHandle, user: &str, key: &[u8], end: &RangeEnd) -> bool {
         match self.lookup_user(handle, user) {
             None => true,
-            Some(lookup) => lookup.is_ok_and(|(caller, _)| caller.rights.may_read(key, end)),
+            Some(lookup) => lookup.is_ok_and(|(caller, _)| caller.permissions.may_read(key, end)),
         }
     }
 }
 
 impl RequiredPermission<'_> {
     fn is_met(&self, handle: &MemberHandle, caller: &AuthenticatedUser) -> bool {
-        let rights = &caller.rights;
+        let permissions = &caller.permissions;
         match self {
             Self::AnyUser => true,
-            Self::Root => rights.is_root,
-            Self::User(name) => rights.is_root || caller.name == *name,
-            Self::Role(name) => rights.is_root || rights.roles.iter().any(|role| role == name),
-            Self::Read(key, end) => rights.may_read(key, end),
-            Self::ReadKeys(keys) => keys.iter().all(|key| rights.may_read(key, &RangeEnd::Single)),
-            Self::RenewLease(id) => rights.is_root || may_write_lease_keys(handle, rights, *id),
-            Self::ReadTxn(txn) => rights.may_txn(txn),
+            Self::Root => permissions.is_root,
+            Self::User(name) => permissions.is_root || caller.name == *name,
+            Self::Role(name) => permissions.is_root || permissions.roles.iter().any(|role| role == name),
+            Self::Read(key, end) => permissions.may_read(key, end),
+            Self::ReadKeys(keys) => keys.iter().all(|key| permissions.may_read(key, &RangeEnd::Single)),
+            Self::RenewLease(id) => permissions.is_root || may_write_lease_keys(handle, permissions, *id),
+            Self::ReadTxn(txn) => permissions.may_run_txn(txn),
             Self::Command(command) => {
-                rights.may_propose(command)
-                    && (rights.is_root
+                permissions.may_propose(command)
+                    && (permissions.is_root
                         || permissions::leases_of(command)
                             .into_iter()
-                            .all(|id| may_write_lease_keys(handle, rights, id)))
+                            .all(|id| may_write_lease_keys(handle, permissions, id)))
             }
         }
     }
@@ -256,11 +260,11 @@ impl RequiredPermission<'_> {
 }
 
 /// Returns whether a user may write all keys attached to a lease, which are deleted when it ends.
-fn may_write_lease_keys(handle: &MemberHandle, rights: &UserPermissions, id: i64) -> bool {
+fn may_write_lease_keys(handle: &MemberHandle, permissions: &UserPermissions, id: i64) -> bool {
     let mut last: Option<Bytes> = None;
     loop {
         let keys = lease_keys(&handle.store().read(), id, last.as_deref(), SLICE_KEYS);
-        if !keys.iter().all(|key| rights.may_write(key, &RangeEnd::Single)) {
+        if !keys.iter().all(|key| permissions.may_write(key, &RangeEnd::Single)) {
             return false;
         }
         if keys.len() < SLICE_KEYS {
@@ -329,9 +333,9 @@ impl CallContext<'_> {
     pub async fn propose(&self, command: &Command) -> Result<keys::KeysResult, Status> {
         for _ in 0..AUTH_ATTEMPTS_MAX {
             let caller = self.authorize(&RequiredPermission::Command(command)).await?;
-            let authority =
+            let authorization =
                 caller.map(|caller| Authorization { revision: caller.revision, user: Some(caller.name) });
-            match self.shared.propose_as(authority.as_ref(), command).await? {
+            match self.shared.propose_as(authorization.as_ref(), command).await? {
                 keys::KeysResult::StaleAuth { .. } => {}
                 keys::KeysResult::Rejected { error, .. } => return Err(error.into()),
                 reply => return Ok(reply),
@@ -344,10 +348,10 @@ impl CallContext<'_> {
 impl Etcd3State {
     pub(super) async fn propose_as(
         &self,
-        authority: Option<&Authorization>,
+        authorization: Option<&Authorization>,
         command: &Command,
     ) -> Result<keys::KeysResult, Status> {
-        let command = keys::encode_for(authority, command);
+        let command = keys::encode_authorized(authorization, command);
         if command.len() > self.config.request_bytes_max {
             return Err(super::errors::REQUEST_TOO_LARGE);
         }
@@ -358,8 +362,9 @@ impl Etcd3State {
     pub(super) async fn propose_internal(&self, command: &Command) -> Result<keys::KeysResult, RequestError> {
         for _ in 0..AUTH_ATTEMPTS_MAX {
             let revision = self.handle.feed().enforced_auth_revision();
-            let authority = (revision != AuthRevision(0)).then_some(Authorization { revision, user: None });
-            let command = keys::encode_for(authority.as_ref(), command);
+            let authorization =
+                (revision != AuthRevision(0)).then_some(Authorization { revision, user: None });
+            let command = keys::encode_authorized(authorization.as_ref(), command);
             match self.handle.propose::<Keys>(command).await?.reply {
                 keys::KeysResult::StaleAuth { .. } => {}
                 reply => return Ok(reply),

@@ -49,12 +49,12 @@ impl UserPermissions {
     }
 
     /// Returns whether the user may run a transaction, checking its comparisons and both branches.
-    pub fn may_txn(&self, txn: &Txn) -> bool {
+    pub fn may_run_txn(&self, txn: &Txn) -> bool {
         let op = |op: &Op| match op {
             Op::Range(query) => self.may_query(query),
             Op::Put(put) => self.may_put(&put.key, put.prev_kv),
             Op::DeleteRange(delete) => self.may_delete(&delete.key, &delete.end, delete.prev_kv),
-            Op::Txn(nested) => self.may_txn(nested),
+            Op::Txn(nested) => self.may_run_txn(nested),
         };
         txn.compare.iter().all(|compare| self.may_read(&compare.key, &compare.end))
             && txn.success.iter().chain(&txn.failure).all(op)
@@ -74,7 +74,7 @@ impl UserPermissions {
         match command {
             Command::Put(put) => self.may_put(&put.key, put.prev_kv),
             Command::DeleteRange(delete) => self.may_delete(&delete.key, &delete.end, delete.prev_kv),
-            Command::Txn(txn) => self.may_txn(txn),
+            Command::Txn(txn) => self.may_run_txn(txn),
             Command::LeaseGrant { .. } | Command::LeaseRevoke { .. } => true,
             Command::Move(_)
             | Command::Compact { .. }

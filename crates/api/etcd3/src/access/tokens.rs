@@ -18,6 +18,7 @@ use ring::hmac;
 /// it was issued.
 const TRACKED_TOKENS_MAX: usize = 1 << 16;
 
+/// A verified token whose last use is tracked.
 struct ActiveToken {
     user: String,
     /// The auth revision at which the signature was verified.
@@ -39,7 +40,7 @@ struct TokenParts<'a> {
 }
 
 impl<'a> TokenParts<'a> {
-    fn read(token: &'a str) -> Option<Self> {
+    fn parse(token: &'a str) -> Option<Self> {
         let mut parts = token.split('.');
         let (signature, issued_at, user) = (parts.next()?, parts.next()?.parse().ok()?, parts.next()?);
         let user = String::from_utf8(URL_SAFE_NO_PAD.decode(user).ok()?).ok()?;
@@ -47,9 +48,9 @@ impl<'a> TokenParts<'a> {
     }
 }
 
-fn signed_part(user: &str, issued_at: u64, password: &str) -> Vec<u8> {
+fn signed_part(user: &str, issued_at: u64, password_hash: &str) -> Vec<u8> {
     let mut part = issued_at.to_be_bytes().to_vec();
-    for text in [user, password] {
+    for text in [user, password_hash] {
         part.extend_from_slice(&(text.len() as u64).to_be_bytes());
         part.extend_from_slice(text.as_bytes());
     }
@@ -65,12 +66,12 @@ impl SimpleTokens {
         Self { time_to_live, in_use: Mutex::default() }
     }
 
-    /// Issues a token for a user. `password` is the user's stored password hash.
-    pub fn issue(&self, secret: &[u8], cached_user: &str, password: &str) -> String {
+    /// Issues a token for a user. `password_hash` is the user's stored password hash.
+    pub fn issue(&self, secret: &[u8], user: &str, password_hash: &str) -> String {
         let issued_at = seconds_now();
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
-        let signature = hmac::sign(&key, &signed_part(cached_user, issued_at, password));
-        format!("{}.{issued_at}.{}", URL_SAFE_NO_PAD.encode(signature), URL_SAFE_NO_PAD.encode(cached_user))
+        let signature = hmac::sign(&key, &signed_part(user, issued_at, password_hash));
+        format!("{}.{issued_at}.{}", URL_SAFE_NO_PAD.encode(signature), URL_SAFE_NO_PAD.encode(user))
     }
 
     /// Returns the token's user if the token was already verified at this auth revision and has not expired,
@@ -86,16 +87,17 @@ impl SimpleTokens {
 
     /// Returns the user that a token names, without verifying it.
     pub fn claimed_user(token: &str) -> Option<String> {
-        TokenParts::read(token).map(|parts| parts.user)
+        TokenParts::parse(token).map(|parts| parts.user)
     }
 
     /// Verifies a token against a user's stored password hash. A valid token is then tracked as in use.
-    pub fn verify(&self, token: &str, revision: AuthRevision, secret: &[u8], password: &str) -> bool {
+    pub fn verify(&self, token: &str, revision: AuthRevision, secret: &[u8], password_hash: &str) -> bool {
         // Without a secret, no token can have been issued.
-        let Some(parts) = TokenParts::read(token).filter(|_| !secret.is_empty()) else { return false };
+        let Some(parts) = TokenParts::parse(token).filter(|_| !secret.is_empty()) else { return false };
         let Ok(signature) = URL_SAFE_NO_PAD.decode(parts.signature) else { return false };
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
-        if hmac::verify(&key, &signed_part(&parts.user, parts.issued_at, password), &signature).is_err() {
+        if hmac::verify(&key, &signed_part(&parts.user, parts.issued_at, password_hash), &signature).is_err()
+        {
             return false;
         }
         let now = Instant::now();

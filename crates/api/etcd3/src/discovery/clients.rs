@@ -92,13 +92,17 @@ mod tests {
     #[tokio::test]
     async fn only_verified_endpoints_are_trusted() {
         let resolver = name_server(RECORDS, false).await;
-        let all = clients("example.com", "", &resolver, &EndpointTrust::Anything).await.expect("records");
+        let all = clients("example.com", "", &resolver, &EndpointTrust::Anything)
+            .await
+            .expect("the lookup succeeds");
         assert_eq!(all.iter().map(|record| record.port).collect::<Vec<_>>(), [1, 2379]);
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let settings = TlsSettings { auto_tls: true, ..TlsSettings::default() };
-        settings.identity(PortKind::Client, Some(dir.path()), &["localhost".to_owned()]).expect("made");
+        settings
+            .identity(PortKind::Client, Some(dir.path()), &["localhost".to_owned()])
+            .expect("a certificate can be generated");
         let trust = EndpointTrust::Certificates(Some(dir.path().join("cert.pem")));
-        let verified = clients("example.com", "", &resolver, &trust).await.expect("records");
+        let verified = clients("example.com", "", &resolver, &trust).await.expect("the lookup succeeds");
         assert_eq!(verified, [], "no endpoint listens with TLS");
     }
 }

@@ -121,7 +121,7 @@ impl Discovery {
         }
         let (token, initial_cluster) = match self {
             Self::Records { domain, suffix, resolver } => {
-                return records::complete(config, domain, suffix, resolver).await;
+                return records::discover_initial_members(config, domain, suffix, resolver).await;
             }
             Self::Service(service) => {
                 let registration = Registration::new(&config, &service.token);
@@ -176,8 +176,8 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         assert!(matches!(select_initial_members(3, &registration, all(&[(7, "b"), (5, "a")])), Ok(None)));
-        let initial_cluster =
-            select_initial_members(2, &registration, all(&[(9, "c"), (7, "b"), (5, "a")])).expect("complete");
+        let initial_cluster = select_initial_members(2, &registration, all(&[(9, "c"), (7, "b"), (5, "a")]))
+            .expect("this member is among the first two");
         assert_eq!(initial_cluster.as_deref(), Some("a=http://h:5,b=http://h:7"));
         assert!(matches!(
             select_initial_members(2, &registration, all(&[(9, "b"), (7, "c"), (5, "a")])),

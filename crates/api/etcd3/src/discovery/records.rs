@@ -11,7 +11,7 @@ use crate::server::Config;
 
 /// Returns `config` with the initial peer URLs from the SRV records of `domain`. The records carry no member
 /// names, so each member publishes its name once it is running.
-pub(super) async fn complete(
+pub(super) async fn discover_initial_members(
     config: Config,
     domain: &str,
     suffix: &str,
@@ -81,17 +81,17 @@ mod tests {
 
     async fn discover(own_urls: &str, suffix: &str) -> Result<Config, DiscoveryError> {
         let config = Config::new("m1").memory_only().advertise_peer_urls([own_urls]);
-        complete(config, "example.com", suffix, &name_server(RECORDS, false).await).await
+        discover_initial_members(config, "example.com", suffix, &name_server(RECORDS, false).await).await
     }
 
     #[tokio::test]
     async fn member_discovers_itself_and_its_peers() {
-        let config = discover("http://127.0.0.1:2380", "").await.expect("found");
+        let config = discover("http://127.0.0.1:2380", "").await.expect("a record matches this member");
         assert_eq!(config.base.effective_peer_urls(), ["http://localhost:2380"]);
         let all = ["http://127.0.0.1:2480", "http://away.invalid:2380", "http://localhost:2380"];
         assert_eq!(config.base.initial_peer_urls, all);
         assert!(config.listen_peer_urls(["http://127.0.0.1:2380"]).check().is_ok());
-        let blue = discover("https://127.0.0.1:2380", "blue").await.expect("found");
+        let blue = discover("https://127.0.0.1:2380", "blue").await.expect("a record matches this member");
         assert_eq!(blue.base.initial_peer_urls, ["https://localhost:2380"]);
     }
 

@@ -44,7 +44,7 @@ pub fn to_json(descriptor: MessageDescriptor, message: Bytes) -> Result<Vec<u8>,
 }
 
 /// Parses JSON into a message.
-pub fn message(descriptor: MessageDescriptor, json: &[u8]) -> Result<DynamicMessage, Status> {
+pub fn from_json(descriptor: MessageDescriptor, json: &[u8]) -> Result<DynamicMessage, Status> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     DynamicMessage::deserialize_with_options(descriptor, &mut Deserializer::from_slice(json), &options)
         .map_err(|error| invalid_json(&error))
@@ -65,8 +65,8 @@ pub struct JsonRequestReader {
     buffer: BytesMut,
     /// The number of buffered bytes that have been scanned, and the scanner's state after them.
     scanned: (usize, JsonDepthScanner),
-    /// The buffer's share of the memory budget.
-    share: BodyReservation,
+    /// The buffer's reservation in the memory budget.
+    reservation: BodyReservation,
     ended: bool,
 }
 
@@ -76,7 +76,7 @@ impl JsonRequestReader {
         descriptor: MessageDescriptor,
         is_streaming: bool,
         bytes_max: usize,
-        share: BodyReservation,
+        reservation: BodyReservation,
     ) -> Self {
         Self {
             body,
@@ -85,7 +85,7 @@ impl JsonRequestReader {
             bytes_max,
             buffer: BytesMut::new(),
             scanned: Default::default(),
-            share,
+            reservation,
             ended: false,
         }
     }
@@ -96,13 +96,13 @@ impl JsonRequestReader {
             if (self.ended || (self.is_streaming && self.should_parse()))
                 && let Some(message) = self.try_parse_message()?
             {
-                self.share.release();
+                self.reservation.release();
                 return Ok(Some(message));
             }
             if self.ended {
                 return Ok(None);
             }
-            self.share.grow_to(self.buffer.len()).await.map_err(grpc::Status::from)?;
+            self.reservation.grow_to(self.buffer.len()).await.map_err(grpc::Status::from)?;
             match self.body.frame().await {
                 None => self.ended = true,
                 Some(Err(error)) => {
@@ -141,7 +141,7 @@ impl JsonRequestReader {
             Some(Err(error)) if error.is_eof() && !self.ended => return Ok(None),
             Some(Err(error)) => return Err(invalid_json(&error)),
         };
-        let message = message(self.descriptor.clone(), &self.buffer[..end])?;
+        let message = from_json(self.descriptor.clone(), &self.buffer[..end])?;
         self.buffer.advance(end);
         self.scanned = Default::default();
         Ok(Some(grpc::framed(&message)))

@@ -50,18 +50,18 @@ pub struct Gateway {
 impl Gateway {
     /// Converts the JSON body of a request for `path` to its protobuf message. Returns `None` if the path is
     /// unknown.
-    pub fn request(&self, path: &str, body: &[u8]) -> Option<Result<Bytes, Status>> {
-        let types = self.types(at_gateway_path(path)?);
-        Some(json::message(types.input, body).map(|message| message.encode_to_vec().into()))
+    pub fn request_from_json(&self, path: &str, body: &[u8]) -> Option<Result<Bytes, Status>> {
+        let types = self.method_types(at_gateway_path(path)?);
+        Some(json::from_json(types.input, body).map(|message| message.encode_to_vec().into()))
     }
 
     /// Converts a protobuf request message for `path` to its JSON body. This is the inverse of
     /// [`Self::request`].
-    pub fn body(&self, path: &str, message: Bytes) -> Option<Result<Vec<u8>, Status>> {
-        Some(json::to_json(self.types(at_gateway_path(path)?).input, message))
+    pub fn request_to_json(&self, path: &str, message: Bytes) -> Option<Result<Vec<u8>, Status>> {
+        Some(json::to_json(self.method_types(at_gateway_path(path)?).input, message))
     }
 
-    fn types(&self, method: Method) -> MethodTypes {
+    fn method_types(&self, method: Method) -> MethodTypes {
         let pool = self.pool.get_or_init(|| {
             DescriptorPool::decode(quorate_etcd3_wire::DESCRIPTORS)
                 .expect("the generated descriptors are valid")
@@ -105,7 +105,7 @@ async fn respond(
     if request.method() != Verb::POST {
         return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));
     }
-    let types = thread.shared.gateway.types(method);
+    let types = thread.shared.gateway.method_types(method);
     let kind = method.entry().kind;
     let mut head = call_head(method, request.headers());
     // Only the console passes on certificate names. Elsewhere a certificate must not authenticate a user,
@@ -116,13 +116,13 @@ async fn respond(
         head.extensions_mut().insert(names.clone());
     }
     let bytes_max = json::bytes_max(thread.shared.config.message_bytes_max());
-    let share = thread.shared.config.bodies.reservation();
+    let reservation = thread.shared.config.bodies.reservation();
     let mut requests = JsonRequestReader::new(
         request.into_body(),
         types.input,
         is_body_open || kind == RpcKind::Bidi,
         bytes_max,
-        share,
+        reservation,
     );
 
     let first = tokio::time::timeout(thread.shared.config.request_timeout, requests.next()).await;
@@ -155,7 +155,7 @@ async fn respond(
     }
     let (outgoing, body) = body_channel();
     tokio::spawn(async move {
-        if let Err(status) = stream(&types.output, first, responses, forwarder, &outgoing).await {
+        if let Err(status) = stream_responses(&types.output, first, responses, forwarder, &outgoing).await {
             let line = json!({ "error": error_json(&status, true) });
             outgoing.push(format!("{line}\n").into());
         }
@@ -193,9 +193,9 @@ struct ResponseMessage {
 struct ResponseReader {
     thread: Arc<Etcd3Thread>,
     body: Body,
-    /// The bytes received of the next message, including its prefix. The next field is its memory
-    /// reservation.
+    /// The bytes received so far of the next message, including its prefix.
     buffer: BytesMut,
+    /// The memory reservation for the message in `buffer`.
     reservation: Option<MemoryReservation>,
     /// The call's status, once it has arrived in the headers or trailers.
     status: Option<Result<(), grpc::Status>>,
@@ -277,7 +277,7 @@ impl RequestForwarder {
 }
 
 /// Streams a call's responses until the call ends or the client disconnects.
-async fn stream(
+async fn stream_responses(
     output: &MessageDescriptor,
     first: ResponseMessage,
     mut responses: ResponseReader,
@@ -353,7 +353,7 @@ mod tests {
         let gateway = Gateway::default();
         for entry in METHODS {
             let method = at_path(entry.path).expect("the method is in the table");
-            let _ = gateway.types(method);
+            let _ = gateway.method_types(method);
         }
     }
 

@@ -67,10 +67,10 @@ pub struct RequestMetrics {
     ranges: LatencyHistograms,
     clients: IntCounterVec,
     by_version: RwLock<BTreeMap<String, VersionCounters>>,
-    promoted: IntCounter,
-    not_promoted: IntCounterVec,
-    check: IntGaugeVec,
-    checks: IntCounterVec,
+    promote_successes: IntCounter,
+    promote_failures: IntCounterVec,
+    last_health_check: IntGaugeVec,
+    health_checks: IntCounterVec,
     pub snapshot_seconds: Histogram,
     defragment_seconds: Histogram,
     defragmenting: IntGauge,
@@ -111,19 +111,19 @@ impl RequestMetrics {
                 &["type", "client_api_version"],
             ),
             by_version: RwLock::default(),
-            promoted: add(
+            promote_successes: add(
                 registry,
                 IntCounter::new(
                     "etcd_server_learner_promote_successes",
                     "Total number of learners promoted through this member.",
                 ),
             ),
-            not_promoted: counters(
+            promote_failures: counters(
                 "etcd_server_learner_promote_failures",
                 "Total number of rejected learner promotions.",
                 &["Reason"],
             ),
-            check: add(
+            last_health_check: add(
                 registry,
                 IntGaugeVec::new(
                     Opts::new(
@@ -133,7 +133,7 @@ impl RequestMetrics {
                     &["type", "name"],
                 ),
             ),
-            checks: counters(
+            health_checks: counters(
                 "etcd_server_healthchecks_total",
                 "Total number of /livez and /readyz checks.",
                 &["type", "name", "status"],
@@ -207,18 +207,18 @@ impl RequestMetrics {
     /// Records the result of a learner promotion. `rejection` is the reason if it failed.
     pub fn record_promotion(&self, rejection: Option<&str>) {
         match rejection {
-            None => self.promoted.inc(),
-            Some(reason) => self.not_promoted.with_label_values(&[reason]).inc(),
+            None => self.promote_successes.inc(),
+            Some(reason) => self.promote_failures.with_label_values(&[reason]).inc(),
         }
     }
 
     pub fn record_health_check(&self, endpoint: &str, check: &str, succeeded: bool) {
-        self.check.with_label_values(&[endpoint, check]).set(i64::from(succeeded));
+        self.last_health_check.with_label_values(&[endpoint, check]).set(i64::from(succeeded));
         let status = if succeeded { "success" } else { "error" };
-        self.checks.with_label_values(&[endpoint, check, status]).inc();
+        self.health_checks.with_label_values(&[endpoint, check, status]).inc();
     }
 
-    pub fn defragment<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub fn measure_defragment<T>(&self, work: impl FnOnce() -> T) -> T {
         self.defragmenting.inc();
         let started_at = Instant::now();
         let result = work();

@@ -159,7 +159,13 @@ mod tests {
     }
 
     fn source(nodes: Vec<TreeNode>) -> ImportedTree {
-        ImportedTree { kind: EtcdVersion::V2, nodes, index: 9, log: LogExtent::default(), notes: Vec::new() }
+        ImportedTree {
+            version: EtcdVersion::V2,
+            nodes,
+            index: 9,
+            log: LogExtent::default(),
+            notes: Vec::new(),
+        }
     }
 
     const SECOND: u64 = NANOS_PER_SECOND;
@@ -176,7 +182,8 @@ mod tests {
             node("/_hidden", Some("6"), None),
         ];
         let form = ImportForm::Keys { prefix: "v2".to_owned() };
-        let prepared = ImportCommands::new(&source(nodes), &form, 10 * SECOND).expect("fine");
+        let prepared =
+            ImportCommands::new(&source(nodes), &form, 10 * SECOND).expect("the nodes can be imported");
         assert_eq!(prepared.tree_commands().count(), 0);
         assert_eq!(prepared.stats, MigrationStats { nodes: 0, keys: 4, expired: 1, directories: 1 });
         let [
@@ -201,7 +208,8 @@ mod tests {
     #[test]
     fn commands_are_limited_in_nodes_and_bytes_and_end_import_comes_last() {
         let small = (0..2500).map(|n| node(&format!("/{n}"), Some("x"), None)).collect();
-        let prepared = ImportCommands::new(&source(small), &ImportForm::Tree, 0).expect("fine");
+        let prepared =
+            ImportCommands::new(&source(small), &ImportForm::Tree, 0).expect("the nodes can be imported");
         let counts: Vec<usize> = prepared
             .tree_commands()
             .map(|command| match command {
@@ -212,7 +220,8 @@ mod tests {
             .collect();
         assert_eq!(counts, [1000, 1000, 500, 9]);
         let large = vec![node("/a", Some(&"x".repeat(CHUNK_BYTES)), None), node("/b", Some("y"), None)];
-        let prepared = ImportCommands::new(&source(large), &ImportForm::Tree, 0).expect("fine");
+        let prepared =
+            ImportCommands::new(&source(large), &ImportForm::Tree, 0).expect("the nodes can be imported");
         assert_eq!(prepared.tree_commands().count(), 3, "each node gets its own command");
         let multi_entry = vec![node("/huge", Some(&"x".repeat(5 << 20)), None)];
         assert!(ImportCommands::new(&source(multi_entry), &ImportForm::Tree, 0).is_ok());

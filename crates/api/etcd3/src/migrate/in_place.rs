@@ -28,8 +28,8 @@ const REVISION_PREFIX: &str = "revision ";
 const WAL_DIR: &str = "wal";
 
 /// Checks that neither directory contains a Quorate member's data yet.
-pub(super) fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), MigrateError> {
-    complete(data_dir, wal_dir)?;
+pub(super) fn check_no_quorate_data(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), MigrateError> {
+    move_committed_data(data_dir, wal_dir)?;
     let log = wal_dir.unwrap_or(data_dir).join(WAL_DIR);
     if has_quorate_data(data_dir)? || log.exists() {
         return Err(MigrateError::NotEmpty(data_dir.to_owned()));
@@ -63,12 +63,12 @@ pub(super) fn bootstrap(
     std::fs::rename(&staging, &committed).map_err(MigrateError::io("renaming to", &committed))?;
     sync_path(data_dir)?;
     drop((lock, log_lock));
-    complete(data_dir, wal_dir)
+    move_committed_data(data_dir, wal_dir)
 }
 
 /// Moves committed data into place, if there is any. It is idempotent, so an interrupted move resumes at the
 /// next start.
-pub(super) fn complete(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), MigrateError> {
+pub(super) fn move_committed_data(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), MigrateError> {
     let committed = data_dir.join(COMMITTED_DIR);
     let entries = match std::fs::read_dir(&committed) {
         Ok(entries) => entries,
@@ -147,17 +147,19 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let (data, log) = (dir.path().join("data"), dir.path().join("log"));
         let committed = data.join(COMMITTED_DIR);
-        std::fs::create_dir_all(committed.join("store-1")).expect("made");
-        std::fs::create_dir_all(log.join(STAGING_DIR).join(WAL_DIR)).expect("made");
-        std::fs::write(committed.join(REVISION_FILE), "revision 7\n").expect("written");
-        std::fs::write(committed.join("lock"), "").expect("written");
+        std::fs::create_dir_all(committed.join("store-1")).expect("the directory can be created");
+        std::fs::create_dir_all(log.join(STAGING_DIR).join(WAL_DIR)).expect("the directory can be created");
+        std::fs::write(committed.join(REVISION_FILE), "revision 7\n")
+            .expect("the revision file can be written");
+        std::fs::write(committed.join("lock"), "").expect("the lock file can be written");
         // Simulate an interruption after the log was moved and before the store was.
-        std::fs::rename(log.join(STAGING_DIR).join(WAL_DIR), log.join(WAL_DIR)).expect("moved");
-        complete(&data, Some(&log)).expect("complete");
+        std::fs::rename(log.join(STAGING_DIR).join(WAL_DIR), log.join(WAL_DIR))
+            .expect("the log can be moved");
+        move_committed_data(&data, Some(&log)).expect("the remaining data is moved into place");
         assert!(data.join("store-1").is_dir() && log.join(WAL_DIR).is_dir());
         assert!(!committed.exists() && !log.join(STAGING_DIR).exists() && !data.join("lock").exists());
         assert_eq!(migrated_revision(&data).expect("the revision file is readable"), Some(7));
-        complete(&data, Some(&log)).expect("a second call does nothing");
+        move_committed_data(&data, Some(&log)).expect("a second call does nothing");
         assert_eq!(leftover_etcd(&data).expect("there are no etcd files"), LeftoverEtcd::Unchanged);
     }
 }

@@ -80,7 +80,7 @@ pub fn restore_in_place(
     revisions: RevisionOptions,
 ) -> Result<RestoreStats, MigrateError> {
     new_member.check_settings()?;
-    in_place::check(&new_member.data_dir, wal_dir)?;
+    in_place::check_no_quorate_data(&new_member.data_dir, wal_dir)?;
     import(keys, revisions, |ids, commands| in_place::bootstrap(new_member, wal_dir, ids, commands))
 }
 
@@ -94,7 +94,7 @@ pub(super) fn import(
     revisions: RevisionOptions,
     bootstrap: impl FnOnce(IdSource, &mut CommandStream<'_>) -> Result<(), MigrateError>,
 ) -> Result<RestoreStats, MigrateError> {
-    let auth_commands = build_auth_commands(&keys.access)?;
+    let auth_commands = build_auth_commands(&keys.auth)?;
     let (mut digest, mut first_pass) =
         (Sha256::new(), ImportCommandIter::new(&mut keys, auth_commands.clone(), revisions)?);
     for command in &mut first_pass {
@@ -108,6 +108,7 @@ pub(super) fn import(
     Ok(stats)
 }
 
+/// An iterator over the key changes in etcd's data.
 struct ChangeIter<'a>(&'a mut Etcd3Data);
 
 impl Iterator for ChangeIter<'_> {
@@ -119,18 +120,18 @@ impl Iterator for ChangeIter<'_> {
 }
 
 /// Returns the commands that create the roles and users, and then enable authentication if it was enabled.
-fn build_auth_commands(access: &AuthState) -> Result<Vec<Command>, MigrateError> {
+fn build_auth_commands(auth: &AuthState) -> Result<Vec<Command>, MigrateError> {
     let import_error = |kind: &str, name: &[u8], reason: String| {
         let path = format!("{kind} {}", String::from_utf8_lossy(name));
         MigrateError::Node { path, reason }
     };
     let mut changes = Vec::new();
-    for role in &access.roles {
+    for role in &auth.roles {
         let record = user_records::role(role.clone());
         let record = record.map_err(|status| import_error("role", &role.name, status.message.to_string()))?;
         changes.push((("role", &role.name), UsersChange::PutRole(record)));
     }
-    for user in &access.users {
+    for user in &auth.users {
         let record = user_records::user(user);
         let record = record.map_err(|status| import_error("user", &user.name, status.message.to_string()))?;
         changes.push((("user", &user.name), UsersChange::PutUser(record)));
@@ -144,7 +145,7 @@ fn build_auth_commands(access: &AuthState) -> Result<Vec<Command>, MigrateError>
         commands.push(command);
         auth_revision.0 += 1;
     }
-    if access.enabled {
+    if auth.enabled {
         // All initial members must start with identical state, and a backup must not reveal the token signing
         // secret. The secret is therefore left empty, and the running cluster generates it at the first
         // password authentication.
@@ -172,13 +173,12 @@ impl Iterator for ImportCommandIter<'_> {
     type Item = Result<(ModelId, Bytes), MigrateError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let next_import_command =
-            if self.ended { Ok(self.auth_commands.next()?) } else { self.next_import_command() };
-        if next_import_command.is_err() {
+        let command = if self.ended { Ok(self.auth_commands.next()?) } else { self.next_import_command() };
+        if command.is_err() {
             self.ended = true;
             self.auth_commands = Vec::new().into_iter();
         }
-        Some(next_import_command.map(|next_import_command| (ModelId::KEYS, encode(&next_import_command))))
+        Some(command.map(|command| (ModelId::KEYS, encode(&command))))
     }
 }
 
@@ -190,8 +190,7 @@ impl<'a> ImportCommandIter<'a> {
     ) -> Result<Self, MigrateError> {
         keys.rewind()?;
         let (leases, compacted) = (keys.leases.clone(), keys.compacted);
-        let (users, roles, auth_enabled) =
-            (keys.access.users.len(), keys.access.roles.len(), keys.access.enabled);
+        let (users, roles, auth_enabled) = (keys.auth.users.len(), keys.auth.roles.len(), keys.auth.enabled);
         let stats =
             RestoreStats { leases: leases.len(), users, roles, auth_enabled, ..RestoreStats::default() };
         let (changes, auth_commands) = (ChangeIter(keys).peekable(), auth_commands.into_iter());
@@ -247,7 +246,7 @@ impl<'a> ImportCommandIter<'a> {
 
 fn to_imported_change(change: KeyChange) -> ImportedChange {
     let put = change.put.map(|put| ImportedPut {
-        create_revision: Revision(put.create),
+        create_revision: Revision(put.create_revision),
         version: put.version,
         lease: put.lease,
         value: put.value,

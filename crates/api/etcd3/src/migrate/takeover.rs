@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use quorate_migrate::etcd3::{self, Etcd3Data, Etcd3Member};
-use quorate_server::data_dir::{DataDirContents, DataDirError, detect_contents, other_kind};
+use quorate_server::data_dir::{DataDirContents, DataDirError, detect_contents, etcd_data_error};
 use quorate_server::url::Url;
 
 use super::bootstrap::{IdSource, NewMember};
@@ -62,15 +62,15 @@ pub(crate) fn take_over(validated: &ValidatedConfig) -> Result<(), TakeoverError
     let wal_dir = member.wal_dir.as_deref();
     let unusable = |source| unusable(data_dir, source);
     detect_contents(data_dir).map_err(|source| DataDirError::Closed { source })?;
-    in_place::complete(data_dir, wal_dir).map_err(unusable)?;
+    in_place::move_committed_data(data_dir, wal_dir).map_err(unusable)?;
     match detect_contents(data_dir).map_err(|error| unusable(error.into()))? {
         DataDirContents::Nothing => Ok(()),
         DataDirContents::Quorate => check_leftover_etcd_files(data_dir),
         // The operator asked to discard the data.
         _ if member.discard_data => Ok(()),
         DataDirContents::Etcd3 => migrate_etcd3(validated, data_dir, wal_dir),
-        DataDirContents::Etcd2 => Err(other_kind(data_dir, "etcd 2", "server").into()),
-        DataDirContents::Etcd04 => Err(other_kind(data_dir, "etcd 0.4", "server").into()),
+        DataDirContents::Etcd2 => Err(etcd_data_error(data_dir, "etcd 2", "server").into()),
+        DataDirContents::Etcd04 => Err(etcd_data_error(data_dir, "etcd 0.4", "server").into()),
     }
 }
 
@@ -159,7 +159,7 @@ fn import_keys(
     preserved_ids: Option<IdSource>,
 ) -> Result<RestoreStats, MigrateError> {
     new_member.check_settings()?;
-    in_place::check(&new_member.data_dir, wal_dir)?;
+    in_place::check_no_quorate_data(&new_member.data_dir, wal_dir)?;
     let tree = if validated.config.enable_v2 {
         Some(ImportCommands::new(
             &read(&new_member.data_dir, etcd_wal_dir)?,

@@ -19,11 +19,15 @@ pub use self::validation::ValidatedConfig;
 
 /// Validates the configuration, opens the data directory, binds the ports and starts the member. Returns
 /// before a leader is elected.
-pub fn start(config: &Config, shared: SharedApis, others: ClientPortApis) -> Result<Server, StartError> {
+pub fn start(
+    config: &Config,
+    shared: SharedApis,
+    client_port_apis: ClientPortApis,
+) -> Result<Server, StartError> {
     let missing = |setting, feature| ConfigError::MissingFeature { setting, feature };
     first_error([
-        (config.enable_v2 && others.v2.is_none(), missing("enable-v2", "etcd2")),
-        (config.balsa_prefix.is_some() && others.balsa.is_none(), missing("balsa", "balsa")),
+        (config.enable_v2 && client_port_apis.v2.is_none(), missing("enable-v2", "etcd2")),
+        (config.balsa_prefix.is_some() && client_port_apis.balsa.is_none(), missing("balsa", "balsa")),
     ])?;
     let validated = config.check()?;
     let client_tls = tls::client_acceptor(&validated.server).map_err(ConfigError::from)?;
@@ -39,6 +43,6 @@ pub fn start(config: &Config, shared: SharedApis, others: ClientPortApis) -> Res
     let exporter = TraceExporter::from_config(&validated.server)?;
     let traces = exporter.as_ref().map(TraceExporter::traces);
     let (listen, api_binder) =
-        etcd_ports(&validated, client_tls.as_ref(), traces, others).map_err(ConfigError::from)?;
+        etcd_ports(&validated, client_tls.as_ref(), traces, client_port_apis).map_err(ConfigError::from)?;
     Server::compose(ServerParts { validated: validated.server, member, listen, api_binder, exporter, shared })
 }

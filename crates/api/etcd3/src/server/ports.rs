@@ -33,22 +33,22 @@ pub struct ClientPortApis {
     pub balsa: Option<MakeBalsaApi>,
 }
 
-/// The ports of `quorate server`, in the order that
-/// [`BoundAddrs::new`](quorate_server::ports::BoundAddrs::new) expects, and what has them show a member.
-/// `traces`: where traces of calls go.
+/// Returns the ports of `quorate server`, in the order that
+/// [`BoundAddrs::new`](quorate_server::ports::BoundAddrs::new) expects, and the binder that attaches a
+/// running member's APIs to them. `traces` receives the traces of calls.
 pub(super) fn etcd_ports(
     validated: &ValidatedConfig,
     tls: Option<&Arc<TlsAcceptor>>,
     traces: Option<Tracer>,
-    others: ClientPortApis,
+    client_port_apis: ClientPortApis,
 ) -> Result<(ListenConfig, Box<dyn ApiBinder>), TlsError> {
     // The APIs of the ordinary client ports, and those of the metrics and health ports.
     let (clients, monitoring) = (ApiSet::default(), ApiSet::default());
     let mut config = listen_config(&validated.server, tls, &clients);
     let is_split = !validated.server.listen_http.is_empty();
-    config.ports.iter_mut().for_each(|port| port.only = is_split.then_some(RequestFilter::Grpc));
+    config.ports.iter_mut().for_each(|port| port.request_filter = is_split.then_some(RequestFilter::Grpc));
     let mut http = ports(&validated.server.listen_http, tls, &clients);
-    http.iter_mut().for_each(|port| port.only = Some(RequestFilter::Web));
+    http.iter_mut().for_each(|port| port.request_filter = Some(RequestFilter::Web));
     let mut metrics = ports(&validated.server.listen_metrics, tls, &monitoring);
     metrics.iter_mut().for_each(|port| port.reserved_connections = METRICS_RESERVED_CONNECTIONS);
     config.ports.extend(http.into_iter().chain(metrics));
@@ -57,7 +57,7 @@ pub(super) fn etcd_ports(
     let validated = validated.clone();
     let api_binder = move |member: &RunningMember| {
         let handle = &member.handle();
-        let (apis, monitoring_api) = etcd_apis(handle, &validated, traces.as_ref(), others);
+        let (apis, monitoring_api) = etcd_apis(handle, &validated, traces.as_ref(), client_port_apis);
         clients.replace(apis);
         monitoring.replace(vec![monitoring_api]);
         additional.serve(handle);
@@ -75,7 +75,7 @@ fn etcd_apis(
     handle: &MemberHandle,
     validated: &ValidatedConfig,
     traces: Option<&Tracer>,
-    others: ClientPortApis,
+    client_port_apis: ClientPortApis,
 ) -> (Vec<Arc<dyn Api>>, Arc<dyn Api>) {
     let (member, clients) = (&validated.server.config.member, &validated.config.clients);
     let client_cert_auth = validated.server.config.client_tls.client_cert_auth;
@@ -112,10 +112,10 @@ fn etcd_apis(
     let backup_config = backup::Config { requires_auth, accepts_certificates: client_cert_auth };
     let mut apis: Vec<Arc<dyn Api>> = vec![Arc::new(BackupApi::new(handle.clone(), backup_config))];
     // These APIs handle only their own paths. The etcd v3 API handles all others.
-    if let Some(make) = others.v2.filter(|_| validated.config.enable_v2) {
+    if let Some(make) = client_port_apis.v2.filter(|_| validated.config.enable_v2) {
         apis.push(make(handle, &validated.server, validated.config.v2_history_events));
     }
-    if let Some((make, prefix)) = others.balsa.zip(validated.config.balsa_prefix.as_deref()) {
+    if let Some((make, prefix)) = client_port_apis.balsa.zip(validated.config.balsa_prefix.as_deref()) {
         // Both etcd and balsa define `/readyz`. List etcd's first so that it takes precedence.
         apis.extend([Arc::clone(&monitoring), make(handle, &validated.server, prefix)]);
     }

@@ -55,7 +55,7 @@ mod tests {
     }
 
     fn error(config: Config) -> String {
-        config.check().expect_err("refused").to_string()
+        config.check().expect_err("the configuration is rejected").to_string()
     }
 
     #[test]
@@ -63,7 +63,7 @@ mod tests {
         let single = Config::new("default").check().expect("the defaults are valid");
         assert!(single.server.cluster.is_none());
         assert_eq!(single.server.config.member.data_dir.as_deref(), Some(Path::new("default.etcd")));
-        let validated = three_member_config().check().expect("fine");
+        let validated = three_member_config().check().expect("the configuration is valid");
         assert_eq!(validated.server.cluster.map(|initial_members| initial_members.len()), Some(3));
     }
 
@@ -88,7 +88,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let moved = three_member_config().data_dir(dir.path()).advertise_peer_urls(["http://10.0.0.1:2380"]);
         assert!(matches!(moved.check(), Err(ConfigError::UrlMismatch { .. })));
-        std::fs::write(dir.path().join("member"), b"data").expect("written");
+        std::fs::write(dir.path().join("member"), b"data").expect("the file can be written");
         assert!(moved.check().is_ok());
     }
 

@@ -64,7 +64,8 @@ mod tests {
     fn token_is_simple_or_jwt_with_options() {
         assert_eq!(parse(""), Ok(None));
         assert_eq!(parse("simple"), Ok(None));
-        let settings = parse("jwt,pub-key=a.pub,priv-key=a.key,sign-method=PS512,ttl=10m").expect("fine");
+        let settings = parse("jwt,pub-key=a.pub,priv-key=a.key,sign-method=PS512,ttl=10m")
+            .expect("the options are valid");
         let expected = JwtSettings {
             algorithm: JwtAlgorithm::Ps512,
             private_key: Some("a.key".into()),

@@ -59,12 +59,16 @@ mod tests {
             ("periodic", "1h30m", minutes(90)),
             ("revision", "1000", AutoCompaction::KeepRevisions(1000)),
         ] {
-            assert_eq!(parse_rule(mode, retention).expect("fine"), expected, "{mode} {retention}");
+            assert_eq!(
+                parse_rule(mode, retention).expect("the retention is valid"),
+                expected,
+                "{mode} {retention}"
+            );
         }
         for (mode, retention) in
             [("revision", "5m"), ("periodic", "soon"), ("periodic", "-5m"), ("periodic", "")]
         {
-            let error = parse_rule(mode, retention).expect_err("refused").to_string();
+            let error = parse_rule(mode, retention).expect_err("the retention is rejected").to_string();
             assert!(error.starts_with("--auto-compaction-retention: "), "{error}");
         }
     }

@@ -28,7 +28,7 @@ mod tests {
 
     fn values(arguments: &[&str]) -> FlagValues {
         let arguments: Vec<String> = arguments.iter().map(|&argument| argument.to_owned()).collect();
-        match read(&arguments).expect("readable") {
+        match read(&arguments).expect("the arguments are valid") {
             ParsedCommandLine::Values(values) => values,
             ParsedCommandLine::Help => panic!("help was not requested"),
         }
@@ -36,7 +36,7 @@ mod tests {
 
     fn error(arguments: &[&str]) -> FlagError {
         let arguments: Vec<String> = arguments.iter().map(|&argument| argument.to_owned()).collect();
-        read(&arguments).expect_err("unreadable")
+        read(&arguments).expect_err("the arguments are rejected")
     }
 
     #[test]

@@ -201,7 +201,7 @@ mod tests {
             "name: 'a'\ndata-dir:\nheartbeat-interval: 50\nlisten-client-urls: [http://127.0.0.1:1, http://127.0.0.1:2]\n\
              pre-vote: false\nlog-outputs: [stderr]\nwarning-apply-duration: 100000000\n",
         )
-        .expect("fine");
+        .expect("the file is valid");
         assert_eq!(values.text("name"), "a");
         assert!(!values.is_set("data-dir"));
         assert_eq!(values.uint("heartbeat-interval"), 50);
@@ -216,7 +216,7 @@ mod tests {
         let values = file(
             "peer-transport-security:\n  cert-file: p.pem\nclient-transport-security:\n  crl-file: revoked.pem\n",
         )
-        .expect("fine");
+        .expect("the file is valid");
         assert_eq!(values.text("peer-cert-file"), "p.pem");
         assert_eq!(values.text("client-crl-file"), "revoked.pem");
     }
@@ -227,7 +227,7 @@ mod tests {
             "discovery-config:\n  token: t\n  client:\n    endpoints: [a:1, b:1]\n    dial-timeout: 1000000000\n    \
              secure: {cacert: ca.pem, insecure-transport: false}\n    auth: {username: u, password: p}\n",
         )
-        .expect("fine");
+        .expect("the file is valid");
         assert_eq!(
             (values.text("discovery-token"), values.list("discovery-endpoints").len()),
             ("t".into(), 2)
@@ -237,7 +237,9 @@ mod tests {
             ("u".into(), "ca.pem".into())
         );
         assert!(!values.bool("discovery-insecure-transport"));
-        let error = file("discovery-config: {client: {secure: {ca: x}}}\n").expect_err("unknown").to_string();
+        let error = file("discovery-config: {client: {secure: {ca: x}}}\n")
+            .expect_err("the unknown key is rejected")
+            .to_string();
         assert!(error.contains("\"discovery-config.client.secure.ca\""), "{error}");
     }
 
@@ -273,7 +275,7 @@ mod tests {
 
     #[test]
     fn an_empty_file_means_the_defaults() {
-        assert_eq!(file("").expect("fine").text("name"), "default");
-        assert_eq!(file("# nothing\n").expect("fine").text("name"), "default");
+        assert_eq!(file("").expect("an empty file is valid").text("name"), "default");
+        assert_eq!(file("# nothing\n").expect("a file with only a comment is valid").text("name"), "default");
     }
 }

@@ -124,7 +124,7 @@ mod tests {
                 "--discovery-cert and --discovery-key must both be set",
             ),
         ] {
-            let error = discovery(arguments).expect_err("refused").to_string();
+            let error = discovery(arguments).expect_err("the flags are rejected").to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn variable_sets_its_flag_and_the_command_line_overrides_it() {
         let values = values_from(&["--name", "flag"], &[("ETCD_NAME", "variable"), ("ETCD_DATA_DIR", "/d")])
-            .expect("fine");
+            .expect("the variables are valid");
         assert_eq!(values.text("name"), "flag");
         assert_eq!(values.text("data-dir"), "/d");
         let notices = values.check_support().expect("all flags are supported");
@@ -100,7 +100,8 @@ mod tests {
 
     #[test]
     fn passwords_are_not_logged() {
-        let values = values_from(&[], &[("ETCD_DISCOVERY_PASSWORD", "secret")]).expect("fine");
+        let values =
+            values_from(&[], &[("ETCD_DISCOVERY_PASSWORD", "secret")]).expect("the variable is valid");
         let notices = values.check_support().expect("all flags are supported");
         assert_eq!(notices[0].text, "recognized and used environment variable ETCD_DISCOVERY_PASSWORD");
     }
@@ -111,31 +112,33 @@ mod tests {
             &[],
             &[("ETCD_NO_SUCH", "1"), ("HOME", "/"), ("ETCD_NAME", ""), ("QUORATE_ENDPOINTS", "h:1")],
         )
-        .expect("fine");
+        .expect("unknown variables are not errors");
         let notices = values.check_support().expect("all flags are supported");
         assert_eq!(notices.len(), 1);
         assert_eq!(notices[0].text, "unrecognized environment variable ETCD_NO_SUCH");
-        let error = values_from(&[], &[("ETCD_PRE_VOTE", "perhaps")]).expect_err("refused");
+        let error =
+            values_from(&[], &[("ETCD_PRE_VOTE", "perhaps")]).expect_err("the invalid value is rejected");
         assert_eq!(error.to_string(), "invalid value \"perhaps\" for ETCD_PRE_VOTE: must be true or false");
     }
 
     #[test]
     fn unsupported_flag_is_rejected_only_when_enabled() {
-        let enabled = values_from(&["--proxy=on"], &[]).expect("readable");
-        let error = enabled.check_support().expect_err("refused").to_string();
+        let enabled = values_from(&["--proxy=on"], &[]).expect("the flag can be parsed");
+        let error = enabled.check_support().expect_err("the unsupported flag is rejected").to_string();
         assert!(
             error.starts_with("--proxy is not supported: ") && error.contains("quorate gateway"),
             "{error}"
         );
-        let values = values_from(&["--proxy=off", "--experimental-enable-v2v3="], &[]).expect("readable");
+        let values = values_from(&["--proxy=off", "--experimental-enable-v2v3="], &[])
+            .expect("the flags can be parsed");
         assert_eq!(values.check_support(), Ok(Vec::new()));
     }
 
     #[test]
     fn ignored_flags_and_deprecated_aliases_are_accepted_with_a_notice() {
         let values = values_from(&["--max-wals=3", "--experimental-compaction-batch-limit=10"], &[])
-            .expect("readable");
-        let notices = values.check_support().expect("accepted");
+            .expect("the flags can be parsed");
+        let notices = values.check_support().expect("ignored and deprecated flags are accepted");
         assert!(notices.iter().any(|n| n.text.starts_with("--max-wals is accepted but ignored")));
         assert!(notices.iter().any(|n| n.text.contains("deprecated alias of --compaction-batch-limit")));
     }

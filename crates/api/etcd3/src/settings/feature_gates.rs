@@ -5,6 +5,7 @@
 
 use quorate_server::settings::go_values;
 
+/// One of etcd's feature gates. Quorate accepts it, but its value has no effect.
 struct FeatureGate {
     name: &'static str,
     /// The gate's default in etcd.

@@ -54,7 +54,7 @@ fn describe(page: &mut String, flag: &Flag) {
 /// Returns a flag's help text, including how Quorate treats it.
 #[must_use]
 pub fn flag_help(flag: &Flag) -> String {
-    match flag.status {
+    match flag.support {
         FlagSupport::Supported => flag.help.to_owned(),
         FlagSupport::Unsupported(reason) => format!("{} Not supported: {reason}.", flag.help),
         FlagSupport::Ignored(reason) => format!("{} Accepted but ignored: {reason}.", flag.help),

@@ -132,8 +132,8 @@ fn config(values: &FlagValues) -> Result<Config, SettingsError> {
         .enable_v2(values.bool("enable-v2"))
         .v2_history_events(values.uint("v2-history-window"))
         .client_limits(client_limits(values)?)
-        .client_tls(tls(values, "")?)
-        .peer_tls(tls(values, "peer-")?)
+        .client_tls(tls_settings(values, "")?)
+        .peer_tls(tls_settings(values, "peer-")?)
         .promote_learners(values.bool("promote-learners"))
         .slow_apply(non_zero(values.duration("warning-apply-duration")))
         .unsafe_no_sync(values.bool("unsafe-no-fsync"))
@@ -195,8 +195,8 @@ fn client_limits(values: &FlagValues) -> Result<ClientLimits, AuthTokenError> {
 }
 
 /// Returns the TLS settings of the port whose flags start with `prefix`.
-fn tls(values: &FlagValues, prefix: &str) -> Result<TlsSettings, TlsError> {
-    let peer = !prefix.is_empty();
+fn tls_settings(values: &FlagValues, prefix: &str) -> Result<TlsSettings, TlsError> {
+    let is_peer = !prefix.is_empty();
     let path = |name: &str| values.non_empty_text(&format!("{prefix}{name}")).map(PathBuf::from);
     let version = |name, default| {
         values.non_empty_text(name).map_or(Ok(default), |text| TlsVersion::parse(name, &text))
@@ -204,16 +204,16 @@ fn tls(values: &FlagValues, prefix: &str) -> Result<TlsSettings, TlsError> {
     Ok(TlsSettings {
         cert_file: path("cert-file"),
         key_file: path("key-file"),
-        client_cert_file: path("client-cert-file").filter(|_| peer),
-        client_key_file: path("client-key-file").filter(|_| peer),
+        client_cert_file: path("client-cert-file").filter(|_| is_peer),
+        client_key_file: path("client-key-file").filter(|_| is_peer),
         trusted_ca_file: path("trusted-ca-file"),
         client_cert_auth: values.bool(&format!("{prefix}client-cert-auth")),
         auto_tls: values.bool(&format!("{prefix}auto-tls")),
-        allowed_common_names: if peer { values.list("peer-cert-allowed-cn") } else { Vec::new() },
+        allowed_common_names: if is_peer { values.list("peer-cert-allowed-cn") } else { Vec::new() },
         allowed_hostnames: values
-            .list(&format!("{}-cert-allowed-hostname", if peer { "peer" } else { "client" })),
-        check_addresses: peer && !values.bool("peer-skip-client-san-verification"),
-        crl_file: path(if peer { "crl-file" } else { "client-crl-file" }),
+            .list(&format!("{}-cert-allowed-hostname", if is_peer { "peer" } else { "client" })),
+        check_addresses: is_peer && !values.bool("peer-skip-client-san-verification"),
+        crl_file: path(if is_peer { "crl-file" } else { "client-crl-file" }),
         cipher_suites: values.list("cipher-suites"),
         versions: TlsVersions {
             min: version("tls-min-version", TlsVersion::Tls12)?,

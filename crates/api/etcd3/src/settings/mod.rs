@@ -75,7 +75,7 @@ impl FlagGroup {
         default: &'static str,
         help: &'static str,
     ) -> Flag {
-        Flag { group: self, name, kind, default, status: FlagSupport::Supported, help }
+        Flag { group: self, name, kind, default, support: FlagSupport::Supported, help }
     }
 
     #[must_use]
@@ -165,19 +165,19 @@ pub struct Flag {
     pub kind: ValueKind,
     /// The default, in command-line notation. An empty string can also mean that there is none.
     pub default: &'static str,
-    pub status: FlagSupport,
+    pub support: FlagSupport,
     pub help: &'static str,
 }
 
 impl Flag {
     /// Marks the flag as accepted but ignored, for the given reason.
     const fn ignored(self, reason: &'static str) -> Self {
-        Self { status: FlagSupport::Ignored(reason), ..self }
+        Self { support: FlagSupport::Ignored(reason), ..self }
     }
 
     /// Marks the flag as unsupported, for the given reason.
     const fn unsupported(self, reason: &'static str) -> Self {
-        Self { status: FlagSupport::Unsupported(reason), ..self }
+        Self { support: FlagSupport::Unsupported(reason), ..self }
     }
 
     /// Returns the flag's environment variable: `ETCD_...`, or `QUORATE_...` for Quorate's own flags.

@@ -32,7 +32,7 @@ impl FlagValues {
     /// Parses and stores a value for `flag`, unless it already has one from a source with higher precedence.
     pub(super) fn set(&mut self, flag: &'static Flag, text: &str, source: ValueSource) -> Result<(), String> {
         let value = flag.kind.parse(text)?;
-        let target = match flag.status {
+        let target = match flag.support {
             FlagSupport::Renamed(target) => {
                 self.warn(format!("--{} is a deprecated alias of --{target}", flag.name));
                 find(target).expect("a renamed flag's target is in the table").name
@@ -129,7 +129,7 @@ impl FlagValues {
         let mut notices = self.notices.clone();
         for (name, (value, _)) in &self.explicit {
             let flag = find(name).expect("only flags in the table are stored");
-            match flag.status {
+            match flag.support {
                 FlagSupport::Supported => {}
                 FlagSupport::Renamed(_) => unreachable!("an alias's value is stored under its target"),
                 FlagSupport::Unsupported(_) if *value == flag.default_value() || is_off(value) => {}

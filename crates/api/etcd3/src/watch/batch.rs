@@ -14,6 +14,7 @@ use quorate_models::keys::watch::{RevisionEvents, WatchId};
 use super::encode::{self, EncodedEvent};
 use crate::errors::Status;
 
+/// The encoded events of several revisions, and the watchers that receive each of them.
 #[derive(Default)]
 pub struct EventBatch {
     /// The encoded events, each with the ID of the part that added it. A large revision is added in several
@@ -94,7 +95,7 @@ impl WatcherEvents {
         self.revisions[0].0
     }
 
-    pub fn events(&self) -> u64 {
+    pub fn event_count(&self) -> u64 {
         self.revisions.iter().map(|(_, events)| events.len() as u64).sum()
     }
 

@@ -118,14 +118,14 @@ pub fn messages(
         let events: Vec<&EncodedEvent> =
             revisions[start..index].iter().flat_map(|(_, events)| events).collect();
         match fragment_bytes {
-            Some(max) if len > max => fragments(header, watch_id, &events, max, &mut out),
+            Some(max) if len > max => push_fragments(header, watch_id, &events, max, &mut out),
             _ => out.push(message(header, watch_id, &events, false)),
         }
     }
     out
 }
 
-fn fragments(
+fn push_fragments(
     header: &pb::ResponseHeader,
     watch_id: i64,
     events: &[&EncodedEvent],

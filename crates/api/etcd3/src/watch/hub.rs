@@ -30,9 +30,9 @@ use crate::errors::{PERMISSION_DENIED, Status, WATCH_DUPLICATE_ID};
 use crate::metrics::WatchSendTotals;
 use crate::{Etcd3State, responses};
 
-/// The number of revisions read from the feed in one step. The next constant is the number of changes read
-/// from the history per acquisition of the store's lock.
+/// The number of revisions read from the feed in one step.
 const FEED_REVISIONS: usize = 64;
+/// The number of changes read from the history per acquisition of the store's lock.
 const HISTORY_CHANGES: usize = 256;
 /// A stream is aborted when its queue reaches this multiple of its limit. Only a revision that is delivered
 /// in parts can cause that.
@@ -91,6 +91,7 @@ struct WatchTarget {
     was_sent: bool,
 }
 
+/// The hub's state for one client stream.
 struct WatchStream {
     outgoing: Arc<BodySender>,
     /// The stream's watchers, by the watch ID that the client sees.
@@ -100,6 +101,7 @@ struct WatchStream {
     parked: Arc<Notify>,
 }
 
+/// A stream's watcher: either active in the watch set, or parked until the client drains its queue.
 enum WatcherSlot {
     Active(WatchId),
     Parked(Box<(Watcher, WatchTarget)>),
@@ -177,7 +179,7 @@ impl WatchHub {
     fn send_response(&self, stream: &WatchStream, revision: Revision, response: pb::WatchResponse) {
         let response = pb::WatchResponse { header: Some(self.header(revision)), ..response };
         let message = grpc::framed(&response);
-        self.shared.metrics.watch_sent(&WatchSendTotals {
+        self.shared.metrics.record_watch_sent(&WatchSendTotals {
             messages: 1,
             bytes: message.len() as u64,
             events: 0,
@@ -464,7 +466,7 @@ impl WatchHub {
         batch.distribute(&header, |watch, events| {
             self.enqueue(&mut state, watch, events, in_parts, &mut sent)
         });
-        self.shared.metrics.watch_sent(&sent);
+        self.shared.metrics.record_watch_sent(&sent);
     }
 
     fn enqueue(
@@ -501,7 +503,7 @@ impl WatchHub {
             sent.bytes += message.len() as u64;
             stream.outgoing.push(message.clone());
         }
-        sent.events += events.events();
+        sent.events += events.event_count();
     }
 
     /// Ends the streams of watchers whose events cannot be read. Their clients know their last revision and

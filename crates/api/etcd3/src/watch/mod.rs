@@ -45,10 +45,10 @@ pub fn serve(
     let outgoing = Arc::new(outgoing);
     tokio::spawn(async move {
         let parked = Arc::new(Notify::new());
-        let stream = thread.hub.open(Arc::clone(&outgoing), Arc::clone(&parked));
+        let stream = thread.watch_hub.open(Arc::clone(&outgoing), Arc::clone(&parked));
         let mut task = WatchStreamTask { thread, head, outgoing, messages, metrics, stream };
         let Err(status) = task.run(needs_leader, &parked).await;
-        task.thread.hub.close(task.stream);
+        task.thread.watch_hub.close(task.stream);
         task.metrics.end(status.code);
         task.outgoing.finish(grpc::trailers(&status));
     });
@@ -92,7 +92,7 @@ impl WatchStreamTask {
                         is_request_stream_open = false;
                         continue;
                     };
-                    self.metrics.received(message.len());
+                    self.metrics.record_received(message.len());
                     self.handle_request(grpc::decode(message)?).await;
                 }
                 drained = self.outgoing.wait_until_below(queue_bytes_max), if !has_capacity => {
@@ -111,7 +111,7 @@ impl WatchStreamTask {
                     if !drained {
                         return Err(CANCELED);
                     }
-                    self.thread.hub.resume(self.stream);
+                    self.thread.watch_hub.resume(self.stream);
                 }
                 _ = leader_check.tick(), if needs_leader => {
                     let has_leader = self.thread.handle().status().leader.is_some();
@@ -128,8 +128,10 @@ impl WatchStreamTask {
         use pb::watch_request::RequestUnion;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
-            Some(RequestUnion::CancelRequest(cancel)) => self.thread.hub.cancel(self.stream, cancel.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => self.thread.hub.request_progress(self.stream),
+            Some(RequestUnion::CancelRequest(cancel)) => {
+                self.thread.watch_hub.cancel(self.stream, cancel.watch_id)
+            }
+            Some(RequestUnion::ProgressRequest(_)) => self.thread.watch_hub.request_progress(self.stream),
             // etcd ignores a message without a known request, assuming that it comes from a future version.
             None => {}
         }
@@ -138,36 +140,37 @@ impl WatchStreamTask {
     /// Creates a watch. A rejection is a response on the stream, with a message that clients act on. The
     /// other watches continue.
     async fn create(&mut self, request: pb::WatchCreateRequest) {
-        let watcher = match translate(&request) {
+        let watcher = match to_watcher(&request) {
             Ok(watcher) => watcher,
-            Err(reason) => return self.thread.hub.reject(self.stream, reason),
+            Err(reason) => return self.thread.watch_hub.reject(self.stream, reason),
         };
         let call = CallContext { thread: &self.thread, head: &self.head };
         match call.authorize(&RequiredPermission::Read(&watcher.key, &watcher.end)).await {
-            Ok(_) if is_empty(&watcher) => self.thread.hub.reject(self.stream, WATCH_EMPTY_RANGE),
+            Ok(_) if has_empty_range(&watcher) => {
+                self.thread.watch_hub.reject(self.stream, WATCH_EMPTY_RANGE)
+            }
             Ok(caller) => {
-                let reader = caller.map(|caller| WatchPermission {
+                let permission = caller.map(|caller| WatchPermission {
                     user: caller.name,
                     key: watcher.key.clone(),
                     end: watcher.end.clone(),
                 });
                 let pb::WatchCreateRequest { watch_id, progress_notify, fragment, .. } = request;
-                let create =
-                    CreateWatcher { permission: reader, watcher, watch_id, progress_notify, fragment };
-                self.thread.hub.create(self.stream, create);
+                let create = CreateWatcher { permission, watcher, watch_id, progress_notify, fragment };
+                self.thread.watch_hub.create(self.stream, create);
             }
-            Err(status) => self.thread.hub.reject(self.stream, &status.to_rpc_error_string()),
+            Err(status) => self.thread.watch_hub.reject(self.stream, &status.to_rpc_error_string()),
         }
     }
 }
 
 /// Returns whether a watcher's range contains no key.
-fn is_empty(watcher: &Watcher) -> bool {
+fn has_empty_range(watcher: &Watcher) -> bool {
     matches!(&watcher.end, RangeEnd::Before(end) if watcher.key >= *end)
 }
 
 /// Converts a create request to a watcher, or returns the cancel reason.
-fn translate(request: &pb::WatchCreateRequest) -> Result<Watcher, &'static str> {
+fn to_watcher(request: &pb::WatchCreateRequest) -> Result<Watcher, &'static str> {
     use pb::watch_create_request::FilterType;
     let key = if request.key.is_empty() { bytes::Bytes::from_static(b"\0") } else { request.key.clone() };
     let end = range_end(request.range_end.clone());
@@ -197,17 +200,17 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            translate(&request("", "\0", 0)).map(|watcher| watcher.key),
+            to_watcher(&request("", "\0", 0)).map(|watcher| watcher.key),
             Ok(Bytes::from_static(b"\0"))
         );
         for (key, end, empty) in [("b", "b", true), ("b", "a", true), ("b", "c", false), ("b", "\0", false)] {
             assert_eq!(
-                translate(&request(key, end, 0)).map(|watcher| is_empty(&watcher)),
+                to_watcher(&request(key, end, 0)).map(|watcher| has_empty_range(&watcher)),
                 Ok(empty),
                 "{key} {end}"
             );
         }
-        assert_eq!(translate(&request("a", "", -1)), Err(WATCH_COMPACTED));
-        assert_eq!(translate(&request("a", "", 7)).map(|watcher| watcher.next_revision), Ok(Revision(7)));
+        assert_eq!(to_watcher(&request("a", "", -1)), Err(WATCH_COMPACTED));
+        assert_eq!(to_watcher(&request("a", "", 7)).map(|watcher| watcher.next_revision), Ok(Revision(7)));
     }
 }

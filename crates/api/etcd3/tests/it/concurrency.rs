@@ -13,7 +13,7 @@ use crate::Cluster;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-async fn lease(cluster: &Cluster, ttl: i64) -> i64 {
+async fn grant_lease(cluster: &Cluster, ttl: i64) -> i64 {
     let mut leases = LeaseClient::new(cluster.channel().await);
     leases
         .lease_grant(pb::LeaseGrantRequest { ttl, id: 0 })
@@ -37,7 +37,7 @@ async fn wait_for_queue(cluster: &Cluster, len: i64) -> Vec<String> {
             let read = client.range(all.clone()).await.expect("the range request succeeds").into_inner();
             if read.count == len {
                 let text = |kv: quorate_etcd3_wire::mvccpb::KeyValue| String::from_utf8(kv.key.to_vec());
-                return read.kvs.into_iter().map(text).collect::<Result<_, _>>().expect("text");
+                return read.kvs.into_iter().map(text).collect::<Result<_, _>>().expect("the keys are UTF-8");
             }
             tokio::task::yield_now().await;
         }
@@ -62,14 +62,15 @@ async fn await_lock(task: LockTask) -> Result<lock::LockResponse, Status> {
 
 async fn unlock(cluster: &Cluster, key: bytes::Bytes) {
     let mut client = LockClient::new(cluster.channel().await);
-    client.unlock(lock::UnlockRequest { key }).await.expect("unlocked");
+    client.unlock(lock::UnlockRequest { key }).await.expect("the lock is released");
 }
 
 #[tokio::test]
 async fn a_lock_has_one_holder_and_passes_on_in_order() {
     let cluster = Cluster::start().await;
-    let (a, b, c) = (lease(&cluster, 60).await, lease(&cluster, 60).await, lease(&cluster, 60).await);
-    let first = await_lock(spawn_lock(&cluster, a).await).await.expect("locked");
+    let (a, b, c) =
+        (grant_lease(&cluster, 60).await, grant_lease(&cluster, 60).await, grant_lease(&cluster, 60).await);
+    let first = await_lock(spawn_lock(&cluster, a).await).await.expect("the lock is acquired");
     assert_eq!(first.key, format!("q/{a:x}"));
     let again = await_lock(spawn_lock(&cluster, a).await).await.expect("the holder can lock again");
     assert_eq!(again.key, first.key);
@@ -90,25 +91,25 @@ async fn a_lock_has_one_holder_and_passes_on_in_order() {
 #[tokio::test]
 async fn lock_is_released_when_its_lease_ends() {
     let cluster = Cluster::start().await;
-    let (a, b) = (lease(&cluster, 60).await, lease(&cluster, 60).await);
-    await_lock(spawn_lock(&cluster, a).await).await.expect("locked");
+    let (a, b) = (grant_lease(&cluster, 60).await, grant_lease(&cluster, 60).await);
+    await_lock(spawn_lock(&cluster, a).await).await.expect("the lock is acquired");
     let second = spawn_lock(&cluster, b).await;
     wait_for_queue(&cluster, 2).await;
     revoke(&cluster, a).await;
     await_lock(second).await.expect("the lock is free");
     // This lease expires instead of being revoked.
-    let short = lease(&cluster, 1).await;
+    let short = grant_lease(&cluster, 1).await;
     revoke(&cluster, b).await;
-    await_lock(spawn_lock(&cluster, short).await).await.expect("locked");
-    let c = lease(&cluster, 60).await;
+    await_lock(spawn_lock(&cluster, short).await).await.expect("the lock is acquired");
+    let c = grant_lease(&cluster, 60).await;
     await_lock(spawn_lock(&cluster, c).await).await.expect("the lock is free once the lease expired");
 }
 
 #[tokio::test]
 async fn waiter_whose_lease_ends_does_not_acquire_the_lock() {
     let cluster = Cluster::start().await;
-    let (a, b) = (lease(&cluster, 60).await, lease(&cluster, 60).await);
-    let first = await_lock(spawn_lock(&cluster, a).await).await.expect("locked");
+    let (a, b) = (grant_lease(&cluster, 60).await, grant_lease(&cluster, 60).await);
+    let first = await_lock(spawn_lock(&cluster, a).await).await.expect("the lock is acquired");
     let second = spawn_lock(&cluster, b).await;
     wait_for_queue(&cluster, 2).await;
     revoke(&cluster, b).await;
@@ -122,8 +123,8 @@ async fn waiter_whose_lease_ends_does_not_acquire_the_lock() {
 #[tokio::test]
 async fn canceled_waiter_leaves_the_queue() {
     let cluster = Cluster::start().await;
-    let (a, b) = (lease(&cluster, 60).await, lease(&cluster, 60).await);
-    await_lock(spawn_lock(&cluster, a).await).await.expect("locked");
+    let (a, b) = (grant_lease(&cluster, 60).await, grant_lease(&cluster, 60).await);
+    await_lock(spawn_lock(&cluster, a).await).await.expect("the lock is acquired");
     let second = spawn_lock(&cluster, b).await;
     wait_for_queue(&cluster, 2).await;
     second.abort();
@@ -133,9 +134,14 @@ async fn canceled_waiter_leaves_the_queue() {
 #[tokio::test]
 async fn a_lock_without_a_lease_gets_one_of_its_own() {
     let cluster = Cluster::start().await;
-    await_lock(spawn_lock(&cluster, 0).await).await.expect("locked");
+    await_lock(spawn_lock(&cluster, 0).await).await.expect("the lock is acquired");
     let mut leases = LeaseClient::new(cluster.channel().await);
-    let granted = leases.lease_leases(pb::LeaseLeasesRequest {}).await.expect("leases").into_inner().leases;
+    let granted = leases
+        .lease_leases(pb::LeaseLeasesRequest {})
+        .await
+        .expect("the leases can be listed")
+        .into_inner()
+        .leases;
     assert_eq!(wait_for_queue(&cluster, 1).await, [format!("q/{:x}", granted[0].id)]);
 }
 
@@ -150,7 +156,7 @@ async fn campaign(
         client
             .campaign(request)
             .await
-            .expect("elected")
+            .expect("the campaign succeeds")
             .into_inner()
             .leader
             .expect("the response has a leader key")
@@ -165,9 +171,9 @@ async fn an_election_has_one_leader_whom_observers_see() {
     let no_leader = client.leader(name()).await.expect_err("there is no campaign yet");
     assert_eq!((no_leader.code(), no_leader.message()), (Code::Unknown, "election: no leader"));
     let mut observed = client.observe(name()).await.expect("the stream opens").into_inner();
-    let (a, b) = (lease(&cluster, 60).await, lease(&cluster, 60).await);
+    let (a, b) = (grant_lease(&cluster, 60).await, grant_lease(&cluster, 60).await);
 
-    let first = campaign(&cluster, a, "one").await.await.expect("elected");
+    let first = campaign(&cluster, a, "one").await.await.expect("the first candidate is elected");
     assert_eq!((first.key.clone(), first.lease), (format!("q/{a:x}").into(), a));
     let second = campaign(&cluster, b, "two").await;
     wait_for_queue(&cluster, 2).await;
@@ -194,12 +200,18 @@ async fn an_election_has_one_leader_whom_observers_see() {
     client
         .proclaim(election::ProclaimRequest { leader: Some(first.clone()), value })
         .await
-        .expect("proclaimed");
+        .expect("the leader can proclaim");
     assert_eq!(next().await, "one more");
     assert!(!second.is_finished());
 
-    client.resign(election::ResignRequest { leader: Some(first.clone()) }).await.expect("resigned");
-    let second = tokio::time::timeout(TIMEOUT, second).await.expect("in time").expect("elected");
+    client
+        .resign(election::ResignRequest { leader: Some(first.clone()) })
+        .await
+        .expect("the leader can resign");
+    let second = tokio::time::timeout(TIMEOUT, second)
+        .await
+        .expect("the campaign completes in time")
+        .expect("the second candidate is elected");
     assert_eq!(second.lease, b);
     assert_eq!(next().await, "two", "observers see a leader whose key is older than the last proclamation");
     let late = election::ProclaimRequest { leader: Some(first.clone()), value: "late".into() };

@@ -43,7 +43,7 @@ async fn call_with_expired_deadline(cluster: &Cluster, method: &str) -> (String,
     let response = sender.send_request(request).await.expect("the server responds");
     let text = |name: &str| {
         let value: Option<&HeaderValue> = response.headers().get(name);
-        value.expect("the response is trailers-only").to_str().expect("text").to_owned()
+        value.expect("the response is trailers-only").to_str().expect("the header is text").to_owned()
     };
     (text("grpc-status"), text("grpc-message"))
 }

@@ -15,7 +15,7 @@ fn free_url() -> String {
 }
 
 async fn names(server: &Server) -> Vec<String> {
-    let members = server.client().member_list().await.expect("members").members;
+    let members = server.client().member_list().await.expect("the members can be listed").members;
     let mut names: Vec<String> = members.into_iter().map(|member| member.name).collect();
     names.sort();
     names
@@ -28,8 +28,8 @@ async fn members_listed_only_by_url_bootstrap_one_cluster_and_publish_their_name
         Server::start(member(name, url).initial_peer_urls(&urls)).expect("the member starts")
     };
     let (a, b) = (start("a", &urls[0]), start("b", &urls[1]));
-    a.ready().await.expect("ready");
-    b.ready().await.expect("ready");
+    a.ready().await.expect("the member becomes ready");
+    b.ready().await.expect("the member becomes ready");
     assert_eq!(a.cluster_id(), b.cluster_id());
     assert_eq!(
         (names(&a).await, names(&b).await),
@@ -42,7 +42,7 @@ async fn members_listed_only_by_url_bootstrap_one_cluster_and_publish_their_name
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_register_with_a_running_cluster() {
     let running = Server::start(member("service", "http://127.0.0.1:0")).expect("the member starts");
-    running.ready().await.expect("ready");
+    running.ready().await.expect("the member becomes ready");
     let endpoint = running.client_addrs()[0].to_string();
     let service = DiscoveryService {
         endpoints: vec![endpoint.clone()],
@@ -57,13 +57,14 @@ async fn members_register_with_a_running_cluster() {
     let error = discovery.complete(member("a", &url_a)).await.expect_err("the cluster size is not set");
     assert!(matches!(error, DiscoveryError::NoSize(_)), "{error}");
     let client = Client::new([endpoint]).expect("the endpoint is valid");
-    client.put("/_etcd/registry/blue/_config/size", "2").await.expect("put");
+    client.put("/_etcd/registry/blue/_config/size", "2").await.expect("the cluster size can be written");
     let (a, b) =
         tokio::join!(discovery.complete(member("a", &url_a)), discovery.complete(member("b", &url_b)));
-    let (a, b) = (Server::start(a.expect("found")), Server::start(b.expect("found")));
+    let (a, b) =
+        (Server::start(a.expect("discovery succeeds")), Server::start(b.expect("discovery succeeds")));
     let (a, b) = (a.expect("the member starts"), b.expect("the member starts"));
-    a.ready().await.expect("ready");
-    b.ready().await.expect("ready");
+    a.ready().await.expect("the member becomes ready");
+    b.ready().await.expect("the member becomes ready");
     assert_eq!(names(&a).await, ["a", "b"]);
     // A member that stopped before bootstrapping finds its registration again. A third member is rejected.
     let _ = discovery.complete(member("a", &url_a)).await.expect("the member is already registered");
@@ -79,7 +80,7 @@ async fn members_register_with_a_running_cluster() {
 async fn members_register_in_a_directory_of_the_v2_api() {
     let running =
         Server::start(member("service", "http://127.0.0.1:0").enable_v2(true)).expect("the member starts");
-    running.ready().await.expect("ready");
+    running.ready().await.expect("the member becomes ready");
     let url = format!("http://{}/v2/keys/t", running.client_addrs()[0]);
     let discovery = Discovery::Url { url: url.clone(), proxy: String::new() };
     let (url_a, url_b) = (free_url(), free_url());
@@ -88,7 +89,7 @@ async fn members_register_in_a_directory_of_the_v2_api() {
     put(running.client_addrs()[0], "/v2/keys/t/_config/size", "value=2");
     let (a, b) =
         tokio::join!(discovery.complete(member("a", &url_a)), discovery.complete(member("b", &url_b)));
-    let (a, b) = (a.expect("found").check(), b.expect("found").check());
+    let (a, b) = (a.expect("discovery succeeds").check(), b.expect("discovery succeeds").check());
     assert!(a.is_ok() && b.is_ok(), "{a:?} {b:?}");
     let _ = discovery.complete(member("a", &url_a)).await.expect("the member is already registered");
     let late =

@@ -19,7 +19,7 @@ fn put(key: &str, value: &str) -> pb::PutRequest {
     pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
 }
 
-fn all() -> pb::RangeRequest {
+fn all_keys() -> pb::RangeRequest {
     pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() }
 }
 
@@ -55,7 +55,7 @@ impl TestWatchStream {
     }
 }
 
-fn prefix(key: &'static str, end: &'static str, start_revision: i64) -> pb::WatchCreateRequest {
+fn watch_range(key: &'static str, end: &'static str, start_revision: i64) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { key: key.into(), range_end: end.into(), start_revision, ..Default::default() }
 }
 
@@ -76,16 +76,16 @@ async fn keys_are_put_read_and_deleted() {
     client.put(put("b", "3")).await.expect("the put succeeds");
 
     let read = client
-        .range(pb::RangeRequest { limit: 1, ..all() })
+        .range(pb::RangeRequest { limit: 1, ..all_keys() })
         .await
         .expect("the range request succeeds")
         .into_inner();
     assert_eq!((read.kvs.len(), read.count, read.more), (1, 2, true));
     assert_eq!((read.kvs[0].create_revision, read.kvs[0].mod_revision, read.kvs[0].version), (2, 3, 2));
-    let past = pb::RangeRequest { revision: 2, ..all() };
+    let past = pb::RangeRequest { revision: 2, ..all_keys() };
     assert_eq!(client.range(past).await.expect("the range request succeeds").into_inner().kvs[0].value, "1");
     let future = client
-        .range(pb::RangeRequest { revision: 99, ..all() })
+        .range(pb::RangeRequest { revision: 99, ..all_keys() })
         .await
         .expect_err("the revision is in the future");
     assert_eq!(future.code(), Code::OutOfRange);
@@ -94,7 +94,7 @@ async fn keys_are_put_read_and_deleted() {
     let delete = pb::DeleteRangeRequest { key: "a".into(), range_end: "c".into(), prev_kv: true };
     let deleted = client.delete_range(delete).await.expect("the delete succeeds").into_inner();
     assert_eq!((deleted.deleted, deleted.prev_kvs.len()), (2, 2));
-    assert_eq!(client.range(all()).await.expect("the range request succeeds").into_inner().count, 0);
+    assert_eq!(client.range(all_keys()).await.expect("the range request succeeds").into_inner().count, 0);
 }
 
 #[tokio::test]
@@ -106,10 +106,10 @@ async fn large_range_is_returned_completely() {
     for i in 0..KEYS {
         client.put(put(&format!("k{i:04}"), &value)).await.expect("the put succeeds");
     }
-    let read = client.range(all()).await.expect("the range request succeeds").into_inner();
+    let read = client.range(all_keys()).await.expect("the range request succeeds").into_inner();
     assert_eq!((read.kvs.len(), read.count, read.more), (KEYS, KEYS as i64, false));
     assert!(read.kvs.iter().all(|kv| kv.value == value.as_bytes()));
-    let mut stream = client.range_stream(all()).await.expect("the stream opens").into_inner();
+    let mut stream = client.range_stream(all_keys()).await.expect("the stream opens").into_inner();
     let mut keys = Vec::new();
     let mut last = None;
     while let Some(chunk) = stream.message().await.expect("the stream does not fail") {
@@ -128,7 +128,7 @@ async fn a_watcher_gets_each_change_once_and_in_order() {
     let mut client = KvClient::new(cluster.channel().await);
     client.put(put("k1", "before")).await.expect("the put succeeds");
     let mut watch = TestWatchStream::open(&cluster).await;
-    let created = watch.create(prefix("k", "l", 2)).await;
+    let created = watch.create(watch_range("k", "l", 2)).await;
     assert!(created.created && created.watch_id == 0);
     client.put(put("k2", "after")).await.expect("the put succeeds");
     client.put(put("other", "unwatched")).await.expect("the put succeeds");
@@ -154,9 +154,9 @@ async fn a_watcher_gets_each_change_once_and_in_order() {
     assert_eq!((progress.watch_id, progress.events.len()), (-1, 0));
     assert_eq!(progress.header.expect("the response has a header").revision, 5);
 
-    let duplicate = watch.create(pb::WatchCreateRequest { watch_id: 7, ..prefix("x", "", 0) }).await;
+    let duplicate = watch.create(pb::WatchCreateRequest { watch_id: 7, ..watch_range("x", "", 0) }).await;
     assert!(duplicate.created && !duplicate.canceled);
-    let duplicate = watch.create(pb::WatchCreateRequest { watch_id: 7, ..prefix("x", "", 0) }).await;
+    let duplicate = watch.create(pb::WatchCreateRequest { watch_id: 7, ..watch_range("x", "", 0) }).await;
     assert!(duplicate.created && duplicate.canceled && duplicate.watch_id == -1);
     assert_eq!(duplicate.cancel_reason, "mvcc: duplicate watch ID provided on the WatchStream");
     watch.send(pb::watch_request::RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 7 })).await;
@@ -176,7 +176,7 @@ async fn watch_of_compacted_history_reports_compact_revision() {
         .await
         .expect("the compaction succeeds");
     let mut watch = TestWatchStream::open(&cluster).await;
-    assert!(watch.create(prefix("k", "", 2)).await.created);
+    assert!(watch.create(watch_range("k", "", 2)).await.created);
     let canceled = watch.next().await;
     assert!(canceled.canceled);
     assert_eq!(canceled.compact_revision, 4);
@@ -185,10 +185,10 @@ async fn watch_of_compacted_history_reports_compact_revision() {
 #[tokio::test]
 async fn slow_watcher_receives_every_event_exactly_once() {
     const PUTS: i64 = 200;
-    let cluster = Cluster::with(|config, _| config.watch_queue_bytes_max = 32 * 1024).await;
+    let cluster = Cluster::start_with(|config, _| config.watch_queue_bytes_max = 32 * 1024).await;
     let mut client = KvClient::new(cluster.channel().await);
     let mut watch = TestWatchStream::open(&cluster).await;
-    assert!(watch.create(prefix("k", "l", 0)).await.created);
+    assert!(watch.create(watch_range("k", "l", 0)).await.created);
     // Write far more than the flow control windows and the watch queue can hold before reading the first
     // event.
     let value = "v".repeat(64 * 1024);
@@ -237,11 +237,14 @@ async fn leases_are_granted_kept_alive_and_revoked() {
     );
     leases.lease_revoke(pb::LeaseRevokeRequest { id: granted.id }).await.expect("the lease is revoked");
     assert_eq!(
-        client.range(all()).await.expect("the range request succeeds").into_inner().count,
+        client.range(all_keys()).await.expect("the range request succeeds").into_inner().count,
         0,
         "the lease's key is deleted"
     );
-    let missing = leases.lease_revoke(pb::LeaseRevokeRequest { id: granted.id }).await.expect_err("gone");
+    let missing = leases
+        .lease_revoke(pb::LeaseRevokeRequest { id: granted.id })
+        .await
+        .expect_err("the lease no longer exists");
     assert_eq!(
         (missing.code(), missing.message()),
         (Code::NotFound, "etcdserver: requested lease not found")
@@ -277,10 +280,13 @@ async fn nospace_alarm_rejects_only_puts() {
     let error = client.put(put("k", "v")).await.expect_err("the NOSPACE alarm rejects puts");
     assert_eq!(error.message(), "etcdserver: mvcc: database space exceeded");
     assert_eq!(error.code(), Code::ResourceExhausted);
-    client.range(all()).await.expect("reads still succeed");
+    client.range(all_keys()).await.expect("reads still succeed");
     let delete = pb::DeleteRangeRequest { key: "k".into(), ..Default::default() };
     client.delete_range(delete).await.expect("deletes still succeed");
-    maintenance.alarm(pb::AlarmRequest { action: 2, member_id: 0, alarm: 0 }).await.expect("cleared");
+    maintenance
+        .alarm(pb::AlarmRequest { action: 2, member_id: 0, alarm: 0 })
+        .await
+        .expect("the alarm is cleared");
     client.put(put("k", "v")).await.expect("the put succeeds");
     let status =
         maintenance.status(pb::StatusRequest {}).await.expect("the status request succeeds").into_inner();
@@ -335,14 +341,14 @@ async fn range_stream_accepts_sort_target_without_sort_order() {
         }
         (values, last.expect("the stream has at least one chunk"))
     };
-    let (values, last) = streamed(pb::RangeRequest { sort_target: by_value, ..all() }).await;
+    let (values, last) = streamed(pb::RangeRequest { sort_target: by_value, ..all_keys() }).await;
     assert_eq!(values, (1..=KEYS).map(|value| format!("{value:02}")).collect::<Vec<_>>());
     assert_eq!((last.count, last.more, last.header.is_some()), (i64::from(KEYS), false, true));
-    let (values, last) = streamed(pb::RangeRequest { sort_target: by_value, limit: 2, ..all() }).await;
+    let (values, last) = streamed(pb::RangeRequest { sort_target: by_value, limit: 2, ..all_keys() }).await;
     assert_eq!(
         (values, last.count, last.more),
         (vec!["01".to_owned(), "02".to_owned()], i64::from(KEYS), true)
     );
-    let ascending = pb::RangeRequest { sort_order: 1, ..all() };
+    let ascending = pb::RangeRequest { sort_order: 1, ..all_keys() };
     assert_eq!(streamed(ascending).await.0.len(), KEYS as usize, "ascending key order is the default");
 }

@@ -125,7 +125,7 @@ async fn leases_locks_members_and_status() {
     // As in etcd, the request body may be omitted.
     let status = post_text(addr, "/v3/maintenance/status", "").await;
     assert_eq!(status.header("Content-Type"), Some("application/json"));
-    let status: Value = serde_json::from_str(&status.body).expect("JSON");
+    let status: Value = serde_json::from_str(&status.body).expect("the body is JSON");
     assert_eq!(status["version"], "3.7.1");
     assert!(status["dbSize"].is_string(), "{status}");
 }
@@ -138,14 +138,15 @@ async fn watch_streams_one_result_per_line() {
     let mut stream = TcpStream::connect(addr).await.expect("the port is open");
     let head =
         format!("POST /v3/watch HTTP/1.1\r\nHost: test\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(head.as_bytes()).await.expect("sent");
+    stream.write_all(head.as_bytes()).await.expect("the request can be sent");
     let mut lines = BufReader::new(stream).lines();
     let mut next = async || {
         let line = async {
             loop {
-                let line = lines.next_line().await.expect("readable").expect("the stream continues");
+                let line =
+                    lines.next_line().await.expect("the stream can be read").expect("the stream continues");
                 if line.starts_with('{') {
-                    return serde_json::from_str::<Value>(&line).expect("JSON");
+                    return serde_json::from_str::<Value>(&line).expect("the line is JSON");
                 }
             }
         };
@@ -171,11 +172,12 @@ async fn watch_ignores_a_leading_empty_message() {
     let mut stream = TcpStream::connect(cluster.addr).await.expect("the port is open");
     let head =
         format!("POST /v3/watch HTTP/1.1\r\nHost: test\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(head.as_bytes()).await.expect("sent");
+    stream.write_all(head.as_bytes()).await.expect("the request can be sent");
     let mut lines = BufReader::new(stream).lines();
     let event = async {
         loop {
-            let line = lines.next_line().await.expect("readable").expect("the stream continues");
+            let line =
+                lines.next_line().await.expect("the stream can be read").expect("the stream continues");
             if line.contains("events") {
                 return line;
             }
@@ -186,7 +188,7 @@ async fn watch_ignores_a_leading_empty_message() {
 
 #[tokio::test]
 async fn request_and_response_size_limits_are_enforced() {
-    let cluster = Cluster::with(|config, _| config.response_bytes_max = 8 << 20).await;
+    let cluster = Cluster::start_with(|config, _| config.response_bytes_max = 8 << 20).await;
     let addr = cluster.addr;
     let value = STANDARD.encode(vec![7; 1 << 20]);
     post_ok(addr, "/v3/kv/put", json!({"key": base64("k1"), "value": value})).await;
@@ -210,7 +212,7 @@ async fn errors_carry_grpc_and_http_status_codes() {
     let addr = cluster.addr;
     let post_failing = async |path: &str, body: &str| {
         let response = post_text(addr, path, body).await;
-        let error: Value = serde_json::from_str(&response.body).expect("JSON");
+        let error: Value = serde_json::from_str(&response.body).expect("the body is JSON");
         assert_eq!(error["error"], error["message"], "`error` repeats `message`, as in older etcd versions");
         (
             response.status,
@@ -247,7 +249,7 @@ async fn errors_carry_grpc_and_http_status_codes() {
 
 #[tokio::test]
 async fn disabled_gateway_returns_not_found() {
-    let cluster = Cluster::with(|config, _| config.json_gateway = false).await;
+    let cluster = Cluster::start_with(|config, _| config.json_gateway = false).await;
     assert_eq!(post_text(cluster.addr, "/v3/kv/range", "{}").await.status, 404);
 }
 
@@ -255,17 +257,17 @@ type Socket = FragmentCollector<TcpStream>;
 
 /// Opens a WebSocket to a gateway path.
 async fn socket(addr: SocketAddr, path: &str) -> Socket {
-    let mut stream = TcpStream::connect(addr).await.expect("connected");
+    let mut stream = TcpStream::connect(addr).await.expect("the port is open");
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: Bearer, none\r\n\r\n"
     );
-    stream.write_all(request.as_bytes()).await.expect("sent");
+    stream.write_all(request.as_bytes()).await.expect("the request can be sent");
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.expect("the response can be read"));
     }
-    let head = String::from_utf8(head).expect("text").to_lowercase();
+    let head = String::from_utf8(head).expect("the response head is UTF-8").to_lowercase();
     assert!(
         head.starts_with("http/1.1 101 ") && head.contains("sec-websocket-protocol: bearer\r\n"),
         "{head}"
@@ -275,7 +277,7 @@ async fn socket(addr: SocketAddr, path: &str) -> Socket {
 
 async fn send_json(socket: &mut Socket, message: Value) {
     let text = message.to_string().into_bytes();
-    socket.write_frame(Frame::text(Payload::Owned(text))).await.expect("sent");
+    socket.write_frame(Frame::text(Payload::Owned(text))).await.expect("the message can be sent");
 }
 
 /// Returns the next message, or `None` if the member closes the socket.
@@ -283,8 +285,9 @@ async fn receive_json(socket: &mut Socket) -> Option<Value> {
     let frame = tokio::time::timeout(TIMEOUT, socket.read_frame())
         .await
         .expect("a frame arrives in time")
-        .expect("open");
-    (frame.opcode == OpCode::Text).then(|| serde_json::from_slice(&frame.payload).expect("JSON"))
+        .expect("the socket is open");
+    (frame.opcode == OpCode::Text)
+        .then(|| serde_json::from_slice(&frame.payload).expect("the message is JSON"))
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Sends `bytes` and reads until the server closes the connection.
 async fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(addr).await.expect("the port is open");
-    stream.write_all(bytes).await.expect("written");
+    stream.write_all(bytes).await.expect("the bytes can be sent");
     let mut response = Vec::new();
     // A connection reset counts as a close.
     let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response))
@@ -53,7 +53,7 @@ async fn broken_http2_connection_does_not_affect_others() {
 
 #[tokio::test]
 async fn silent_connection_is_closed_after_handshake_timeout() {
-    let cluster = Cluster::with(|_, listen| listen.handshake_timeout = Duration::from_millis(50)).await;
+    let cluster = Cluster::start_with(|_, listen| listen.handshake_timeout = Duration::from_millis(50)).await;
     for beginning in [&b""[..], b"PRI * HT", b"GE"] {
         assert_eq!(exchange(cluster.addr, beginning).await, b"");
     }
@@ -62,13 +62,13 @@ async fn silent_connection_is_closed_after_handshake_timeout() {
 
 #[tokio::test]
 async fn connections_over_the_limit_are_closed() {
-    let cluster = Cluster::with(|_, listen| listen.connections_max = 1).await;
+    let cluster = Cluster::start_with(|_, listen| listen.connections_max = 1).await;
     let open_channel = cluster.channel().await;
     assert_eq!(exchange(cluster.addr, b"GET /health HTTP/1.1\r\nhost: a\r\n\r\n").await, b"");
     KvClient::new(open_channel)
         .range(pb::RangeRequest { key: "a".into(), ..Default::default() })
         .await
-        .expect("served");
+        .expect("the first connection is still served");
 }
 
 #[tokio::test]
@@ -87,7 +87,8 @@ async fn http_and_grpc_share_a_port() {
         ("POST /etcdserverpb.KV/Put", "415", "requires gRPC"),
     ] {
         let text = format!("{request} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
-        let response = String::from_utf8(exchange(cluster.addr, text.as_bytes()).await).expect("text");
+        let response =
+            String::from_utf8(exchange(cluster.addr, text.as_bytes()).await).expect("the response is UTF-8");
         assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{request}: {response}");
         assert!(response.contains(part), "{request}: {response}");
     }

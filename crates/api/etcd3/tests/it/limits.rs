@@ -22,7 +22,7 @@ fn put(key: &str, value: &str) -> pb::PutRequest {
 
 #[tokio::test]
 async fn puts_over_quota_are_rejected_until_space_is_freed() {
-    let cluster = Cluster::with(|config, _| config.quota_bytes = 100_000).await;
+    let cluster = Cluster::start_with(|config, _| config.quota_bytes = 100_000).await;
     let mut client = KvClient::new(cluster.channel().await);
     let value = "v".repeat(10_000);
     let rejection = async {
@@ -41,7 +41,7 @@ async fn puts_over_quota_are_rejected_until_space_is_freed() {
     let mut maintenance = MaintenanceClient::new(cluster.channel().await);
     let get = pb::AlarmRequest::default();
     let raised = async {
-        while maintenance.alarm(get).await.expect("alarms").into_inner().alarms.is_empty() {
+        while maintenance.alarm(get).await.expect("the alarms can be listed").into_inner().alarms.is_empty() {
             tokio::task::yield_now().await;
         }
     };
@@ -62,14 +62,19 @@ async fn puts_over_quota_are_rejected_until_space_is_freed() {
     };
     tokio::time::timeout(TIMEOUT, accepted).await.expect("puts are accepted again without intervention");
     let mut maintenance = MaintenanceClient::new(cluster.channel().await);
-    let alarms = maintenance.alarm(pb::AlarmRequest::default()).await.expect("alarms").into_inner().alarms;
+    let alarms = maintenance
+        .alarm(pb::AlarmRequest::default())
+        .await
+        .expect("the alarms can be listed")
+        .into_inner()
+        .alarms;
     assert_eq!(alarms, [], "the alarm is cleared automatically");
 }
 
 #[tokio::test]
 async fn periodic_auto_compaction_removes_old_history() {
     let rule = AutoCompaction::OlderThan(Duration::from_millis(200));
-    let cluster = Cluster::with(|config, _| config.auto_compaction = rule).await;
+    let cluster = Cluster::start_with(|config, _| config.auto_compaction = rule).await;
     let mut client = KvClient::new(cluster.channel().await);
     for value in ["1", "2", "3"] {
         client.put(put("k", value)).await.expect("the put succeeds");
@@ -95,7 +100,7 @@ async fn periodic_auto_compaction_removes_old_history() {
 
 #[tokio::test]
 async fn response_over_memory_budget_is_rejected() {
-    let cluster = Cluster::with(|config, _| config.response_bytes_max = 300_000).await;
+    let cluster = Cluster::start_with(|config, _| config.response_bytes_max = 300_000).await;
     let mut client = KvClient::new(cluster.channel().await);
     let value = "v".repeat(100_000);
     for key in ["k1", "k2"] {
@@ -126,7 +131,7 @@ async fn response_over_memory_budget_is_rejected() {
 
 #[tokio::test]
 async fn large_revision_is_fragmented_only_on_request() {
-    let cluster = Cluster::with(|config, _| config.request_bytes_max = 1_200_000).await;
+    let cluster = Cluster::start_with(|config, _| config.request_bytes_max = 1_200_000).await;
     let mut client = KvClient::new(cluster.channel().await);
     // The transaction just fits in one request. With the previous values, its watch events are twice that
     // size.
@@ -151,7 +156,14 @@ async fn large_revision_is_fragmented_only_on_request() {
         let mut watch = WatchClient::new(cluster.channel().await).max_decoding_message_size(16 << 20);
         let requests = tokio_stream::iter([create]).chain(tokio_stream::pending());
         let mut stream = watch.watch(requests).await.expect("the stream opens").into_inner();
-        assert!(stream.message().await.expect("the stream does not fail").expect("created").created);
+        assert!(
+            stream
+                .message()
+                .await
+                .expect("the stream does not fail")
+                .expect("the watcher is created")
+                .created
+        );
         responses.push((fragment, stream));
     }
     client.txn(txn("b")).await.expect("the transaction succeeds");
@@ -178,7 +190,7 @@ async fn large_revision_is_fragmented_only_on_request() {
 async fn http_get(cluster: &Cluster, path: &str) -> String {
     let mut connection = tokio::net::TcpStream::connect(cluster.addr).await.expect("the port is open");
     let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
-    connection.write_all(request.as_bytes()).await.expect("sent");
+    connection.write_all(request.as_bytes()).await.expect("the request can be sent");
     let mut response = String::new();
     connection.read_to_string(&mut response).await.expect("the response can be read");
     response
@@ -203,7 +215,7 @@ const EXPECTED_METRICS: &str = "etcd_server_has_leader etcd_server_is_leader etc
 
 #[tokio::test]
 async fn metrics_used_by_etcd_dashboards_are_exported() {
-    let cluster = Cluster::with(|config, _| {
+    let cluster = Cluster::start_with(|config, _| {
         config.metrics_extensive = true;
         config.quota_bytes = 7 << 30;
     })

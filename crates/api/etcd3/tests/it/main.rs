@@ -33,10 +33,10 @@ struct Cluster {
 
 impl Cluster {
     async fn start() -> Self {
-        Self::with(|_, _| {}).await
+        Self::start_with(|_, _| {}).await
     }
 
-    async fn with(configure: impl FnOnce(&mut Config, &mut ListenConfig)) -> Self {
+    async fn start_with(configure: impl FnOnce(&mut Config, &mut ListenConfig)) -> Self {
         let mut api_config = Config::default();
         let apis = ApiSet::default();
         let mut listen = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], &apis);

@@ -80,7 +80,7 @@ async fn duplicate_and_unknown_leases_are_rejected() {
 #[tokio::test]
 async fn lease_flood_stops_at_quota_and_revocation_frees_space() {
     const QUOTA_BYTES: u64 = 100_000;
-    let cluster = Cluster::with(|config, _| config.quota_bytes = QUOTA_BYTES).await;
+    let cluster = Cluster::start_with(|config, _| config.quota_bytes = QUOTA_BYTES).await;
     let mut leases = LeaseClient::new(cluster.channel().await);
     let mut lease_ids = Vec::new();
     let flood = async {
@@ -112,7 +112,7 @@ async fn lease_flood_stops_at_quota_and_revocation_frees_space() {
 
 #[tokio::test]
 async fn lease_key_list_over_memory_budget_is_rejected() {
-    let cluster = Cluster::with(|config, _| config.response_bytes_max = 70_000).await;
+    let cluster = Cluster::start_with(|config, _| config.response_bytes_max = 70_000).await;
     let mut leases = LeaseClient::new(cluster.channel().await);
     let mut keys = KvClient::new(cluster.channel().await);
     let lease = grant(&mut leases, 0, 1000).await.expect("the lease is granted").id;
@@ -161,7 +161,8 @@ async fn invalid_membership_changes_are_rejected() {
         let result = members.member_add(add(url, true)).await;
         assert_rejected(result, Code::InvalidArgument, "etcdserver: given member URLs are invalid");
     }
-    let added = members.member_add(add("http://127.0.0.1:1", true)).await.expect("added").into_inner();
+    let added =
+        members.member_add(add("http://127.0.0.1:1", true)).await.expect("the learner is added").into_inner();
     let learner = added.member.expect("the response includes the new member").id;
     for is_learner in [true, false] {
         let result = members.member_add(add("http://127.0.0.1:1", is_learner)).await;
@@ -196,7 +197,7 @@ async fn invalid_membership_changes_are_rejected() {
         let result = maintenance.move_leader(pb::MoveLeaderRequest { target_id }).await;
         assert_rejected(result, Code::FailedPrecondition, "etcdserver: bad leader transferee");
     }
-    members.member_remove(pb::MemberRemoveRequest { id: learner }).await.expect("removed");
+    members.member_remove(pb::MemberRemoveRequest { id: learner }).await.expect("the learner is removed");
     assert_rejected(
         members.member_remove(pb::MemberRemoveRequest { id: learner }).await,
         unknown.0,
@@ -205,7 +206,7 @@ async fn invalid_membership_changes_are_rejected() {
     members.member_add(add("http://127.0.0.1:1", true)).await.expect("the learner slot is free again");
 }
 
-/// Opens a watch stream, sends the create requests, and returns the first `answers` responses.
+/// Opens a watch stream, sends the create requests, and returns the first `count` responses.
 async fn watch(
     cluster: &Cluster,
     creates: Vec<pb::WatchCreateRequest>,

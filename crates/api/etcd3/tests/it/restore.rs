@@ -30,7 +30,7 @@ impl Machines {
         format!("http://127.0.0.1:{}", usize::from(self.first_port) + index)
     }
 
-    fn cluster(&self) -> String {
+    fn initial_cluster(&self) -> String {
         NAMES.map(|name| format!("{name}={}", self.url(name))).join(",")
     }
 
@@ -43,11 +43,11 @@ impl Machines {
             data_dir: self.data(name),
             name: name.to_owned(),
             peer_url: self.url(name),
-            initial_cluster: Some(self.cluster()),
+            initial_cluster: Some(self.initial_cluster()),
             initial_cluster_token: "again".to_owned(),
         };
         let keys = etcd3::snapshot(backup, true).expect("the backup is readable");
-        restore(keys, &new_member, RevisionOptions::default()).expect("restored");
+        restore(keys, &new_member, RevisionOptions::default()).expect("the backup is restored");
     }
 
     fn start(&self, name: &str) -> Server {
@@ -55,27 +55,27 @@ impl Machines {
             .data_dir(self.data(name))
             .listen_client_urls(["http://127.0.0.1:0"])
             .listen_peer_urls([self.url(name)])
-            .initial_cluster(self.cluster())
+            .initial_cluster(self.initial_cluster())
             .initial_cluster_token("again");
-        Server::start(config).expect("started")
+        Server::start(config).expect("the member starts")
     }
 }
 
 /// Starts a separate member, runs `write` against it, and saves its snapshot to `to`.
-async fn backup(to: &Path, write: impl AsyncFnOnce(&Client)) {
+async fn save_backup(to: &Path, write: impl AsyncFnOnce(&Client)) {
     let config = Config::new("source")
         .memory_only()
         .listen_client_urls(["http://127.0.0.1:0"])
         .listen_peer_urls(["http://127.0.0.1:0"]);
     let source = Server::start(config).expect("the member starts");
-    source.ready().await.expect("ready");
+    source.ready().await.expect("the member becomes ready");
     let client = client(&source);
     write(&client).await;
     let (mut snapshot, mut file) = (client.snapshot().await.expect("the snapshot starts"), Vec::new());
     while let Some(bytes) = snapshot.next().await.expect("the snapshot stream continues") {
         file.extend_from_slice(&bytes);
     }
-    std::fs::write(to, file).expect("written");
+    std::fs::write(to, file).expect("the snapshot can be saved");
     source.shutdown().await;
 }
 
@@ -87,12 +87,12 @@ fn client(server: &Server) -> Client {
         .expect("the client settings are valid")
 }
 
-async fn ready(servers: &[&Server]) {
+async fn wait_until_ready(servers: &[&Server]) {
     for server in servers {
         tokio::time::timeout(TIMEOUT, server.ready())
             .await
             .expect("the member becomes ready in time")
-            .expect("ready");
+            .expect("the member becomes ready");
     }
 }
 
@@ -100,20 +100,20 @@ async fn ready(servers: &[&Server]) {
 async fn one_backup_restored_on_three_machines_forms_one_cluster_with_its_users() {
     let machines = Machines::new();
     let file = machines.data("backup.db");
-    backup(&file, async |client| {
+    save_backup(&file, async |client| {
         for value in ["1", "2"] {
-            client.put("k", value).await.expect("put");
+            client.put("k", value).await.expect("the put succeeds");
         }
         client.role_add("root").await.expect("the role is added");
         client.user_add("root", Some("pw")).await.expect("the user is added");
-        client.user_grant_role("root", "root").await.expect("granted");
-        client.auth_enable().await.expect("enabled");
+        client.user_grant_role("root", "root").await.expect("the role is granted");
+        client.auth_enable().await.expect("authentication is enabled");
     })
     .await;
     NAMES.iter().for_each(|name| machines.restore(name, &file));
     let servers = NAMES.map(|name| machines.start(name));
     let [a, b, c] = &servers;
-    ready(&[a, b, c]).await;
+    wait_until_ready(&[a, b, c]).await;
     assert!(
         Client::new([a.client_addrs()[0].to_string()])
             .expect("the endpoint is valid")
@@ -123,12 +123,12 @@ async fn one_backup_restored_on_three_machines_forms_one_cluster_with_its_users(
     );
     let entry = client(a).get("k").await.expect("the get succeeds").expect("the key exists");
     assert_eq!((&entry.value[..], entry.version, entry.mod_revision), (&b"2"[..], 2, 3));
-    client(b).put("k", "3").await.expect("put");
+    client(b).put("k", "3").await.expect("the put succeeds");
     assert_eq!([b, c].map(Server::cluster_id), [a.cluster_id(); 2]);
     let mut hashes = Vec::new();
     for server in &servers {
         let (endpoint, client) = (server.client_addrs()[0].to_string(), client(server));
-        assert_eq!(client.get("k").await.expect("the get succeeds").expect("there").value, "3");
+        assert_eq!(client.get("k").await.expect("the get succeeds").expect("the key exists").value, "3");
         hashes.push(client.hash_kv(&endpoint, 4).await.expect("the hash is computed").hash);
     }
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
@@ -142,8 +142,8 @@ async fn members_of_different_backups_do_not_mix_and_a_late_one_catches_up() {
     let machines = Machines::new();
     let (older, newer) = (machines.data("older.db"), machines.data("newer.db"));
     for (file, value) in [(&older, "old"), (&newer, "new")] {
-        backup(file, async |client| {
-            client.put("k", value).await.expect("put");
+        save_backup(file, async |client| {
+            client.put("k", value).await.expect("the put succeeds");
         })
         .await;
     }
@@ -151,18 +151,18 @@ async fn members_of_different_backups_do_not_mix_and_a_late_one_catches_up() {
     machines.restore("b", &newer);
     machines.restore("c", &older);
     let [a, b, c] = NAMES.map(|name| machines.start(name));
-    ready(&[&a, &b]).await;
+    wait_until_ready(&[&a, &b]).await;
     assert_eq!(a.cluster_id(), b.cluster_id());
     assert_ne!(a.cluster_id(), c.cluster_id());
-    assert_eq!(client(&b).get("k").await.expect("the get succeeds").expect("there").value, "new");
+    assert_eq!(client(&b).get("k").await.expect("the get succeeds").expect("the key exists").value, "new");
     assert!(c.handle().status().leader.is_none(), "one member of three cannot elect a leader");
-    client(&b).put("k", "newer").await.expect("put");
+    client(&b).put("k", "newer").await.expect("the put succeeds");
     c.shutdown().await;
-    std::fs::remove_dir_all(machines.data("c")).expect("removed");
+    std::fs::remove_dir_all(machines.data("c")).expect("the data directory can be removed");
     machines.restore("c", &newer);
     let c = machines.start("c");
-    ready(&[&c]).await;
-    assert_eq!(client(&c).get("k").await.expect("the get succeeds").expect("there").value, "newer");
+    wait_until_ready(&[&c]).await;
+    assert_eq!(client(&c).get("k").await.expect("the get succeeds").expect("the key exists").value, "newer");
     for server in [a, b, c] {
         server.shutdown().await;
     }

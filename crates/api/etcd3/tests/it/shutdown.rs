@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_immediately_ends_watches_keep_alives_and_lock_waits() {
-    let mut cluster = Cluster::with(|_, listen| listen.stop_timeout = STOP_TIMEOUT).await;
+    let mut cluster = Cluster::start_with(|_, listen| listen.stop_timeout = STOP_TIMEOUT).await;
     let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
     let request =
         pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
@@ -142,7 +142,8 @@ fn connection_burst_waits_instead_of_being_dropped() {
     let listener = serve(config).expect("a port is available");
     let send_request = |path: &str| {
         let mut stream = TcpStream::connect(listener.addrs()[0]).expect("the port is open");
-        write!(stream, "GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").expect("sent");
+        write!(stream, "GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
+            .expect("the request can be sent");
         stream
     };
     let first = send_request("/hold");

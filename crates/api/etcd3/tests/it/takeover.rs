@@ -28,7 +28,7 @@ fn write_etcd(dir: &Path, values: &[&str], members: &[(u64, &str)]) {
             (4, ProtoField::Number(revision - 1)),
             (5, ProtoField::Bytes(value.as_bytes())),
         ];
-        (key.bytes(), message(&fields))
+        (key.to_bytes(), message(&fields))
     };
     let member = |(id, name): &(u64, &str)| {
         let json = format!(
@@ -49,8 +49,8 @@ fn write_etcd(dir: &Path, values: &[&str], members: &[(u64, &str)]) {
     while let Some(ImageChunk::Bytes(bytes)) = image.next_chunk() {
         file.extend(bytes);
     }
-    std::fs::create_dir_all(dir.join("member/snap")).expect("made");
-    std::fs::write(dir.join("member/snap/db"), file).expect("written");
+    std::fs::create_dir_all(dir.join("member/snap")).expect("the directory can be created");
+    std::fs::write(dir.join("member/snap/db"), file).expect("the file can be written");
     let mut wal = WalWriter::new(&dir.join("member/wal"));
     wal.entry(1, 1, 0, &message(&[(4, ProtoField::Bytes(b"put"))]));
     wal.state(1, 1);
@@ -65,16 +65,16 @@ fn config(dir: &Path) -> Config {
 }
 
 fn start_error(config: Config) -> String {
-    Server::start(config).err().expect("refused").to_string()
+    Server::start(config).err().expect("the server refuses to start").to_string()
 }
 
 async fn value(config: Config) -> String {
-    let server = Server::start(config).expect("started");
-    server.ready().await.expect("ready");
+    let server = Server::start(config).expect("the member starts");
+    server.ready().await.expect("the member becomes ready");
     assert_eq!((server.member_id().0, server.cluster_id().0), OWNER, "the member keeps etcd's IDs");
     let kv = server.client().get("k").await.expect("the get succeeds").expect("the key exists");
     server.shutdown().await;
-    String::from_utf8(kv.value.to_vec()).expect("text")
+    String::from_utf8(kv.value.to_vec()).expect("the value is UTF-8")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,16 +82,16 @@ async fn single_member_etcd_is_migrated_in_place_and_its_files_are_unchanged() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let (data, log) = (dir.path().join("data"), dir.path().join("log"));
     write_etcd(&data, &["1", "2"], &[(OWNER.0, "m")]);
-    let database = std::fs::read(data.join("member/snap/db")).expect("there");
+    let database = std::fs::read(data.join("member/snap/db")).expect("etcd's database can be read");
     // Simulate the remains of a start that was killed during the migration.
-    std::fs::create_dir_all(data.join("taking-over/store-0")).expect("made");
-    std::fs::write(data.join("taking-over/migrating"), "").expect("written");
+    std::fs::create_dir_all(data.join("taking-over/store-0")).expect("the directory can be created");
+    std::fs::write(data.join("taking-over/migrating"), "").expect("the file can be written");
     assert_eq!(value(config(&data).wal_dir(&log)).await, "2");
     assert_eq!(value(config(&data).wal_dir(&log)).await, "2", "a second start serves the same value");
     assert!(
         log.join("wal").is_dir() && !log.join("taking-over").exists() && !data.join("taken-over").exists()
     );
-    assert_eq!(std::fs::read(data.join("member/snap/db")).expect("there"), database);
+    assert_eq!(std::fs::read(data.join("member/snap/db")).expect("etcd's database can be read"), database);
     // The operator went back to etcd and now starts Quorate again.
     write_etcd(&data, &["1", "2", "3"], &[(OWNER.0, "m")]);
     let message = start_error(config(&data).wal_dir(&log));
@@ -102,7 +102,7 @@ async fn single_member_etcd_is_migrated_in_place_and_its_files_are_unchanged() {
 fn regular_file_is_not_mistaken_for_etcd_data() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let file = dir.path().join("file");
-    std::fs::write(&file, "").expect("written");
+    std::fs::write(&file, "").expect("the file can be written");
     let message = start_error(config(&file));
     assert!(message.contains("it must be a directory") && !message.contains("etcd"), "{message}");
 }
@@ -124,8 +124,8 @@ async fn directory_of_a_multi_member_cluster_is_rejected_with_the_commands_to_ru
     assert!(start_error(config(&data)).contains("removed from its etcd cluster"));
     // Like etcd's flag, `force_new_cluster` recovers from the only remaining directory.
     write_etcd(&data, &["1"], &[(OWNER.0, "m"), (9, "n")]);
-    let server = Server::start(config(&data).force_new_cluster(true)).expect("started");
-    server.ready().await.expect("ready");
+    let server = Server::start(config(&data).force_new_cluster(true)).expect("the member starts");
+    server.ready().await.expect("the member becomes ready");
     assert!(server.client().get("k").await.expect("the get succeeds").is_some());
     assert_eq!(server.handle().members().len(), 1);
     server.shutdown().await;
@@ -136,14 +136,14 @@ fn failed_migration_never_starts_an_empty_store() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let data = dir.path();
     write_etcd(data, &["1"], &[(OWNER.0, "m")]);
-    std::fs::write(data.join("member/snap/db"), "corrupt").expect("written");
+    std::fs::write(data.join("member/snap/db"), "corrupt").expect("the file can be written");
     assert!(start_error(config(data)).contains("cannot be migrated"));
-    std::fs::remove_file(data.join("member/snap/db")).expect("removed");
+    std::fs::remove_file(data.join("member/snap/db")).expect("the database can be removed");
     let message = start_error(config(data));
     assert!(message.contains("from etcd 2") && message.contains("quorate migrate --from"), "{message}");
-    std::fs::remove_dir_all(data.join("member")).expect("removed");
-    std::fs::write(data.join("conf"), "{}").expect("written");
-    std::fs::write(data.join("log"), "").expect("written");
+    std::fs::remove_dir_all(data.join("member")).expect("the directory can be removed");
+    std::fs::write(data.join("conf"), "{}").expect("the file can be written");
+    std::fs::write(data.join("log"), "").expect("the file can be written");
     assert!(start_error(config(data)).contains("quorate etcd2"));
     assert!(!data.join("store-0000000000000001").exists());
 }

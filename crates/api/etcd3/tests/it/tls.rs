@@ -27,7 +27,7 @@ async fn start(dir: &Path) -> (Cluster, TlsSettings) {
         .expect("an identity is configured");
     let acceptor =
         TlsAcceptor::new(PortKind::Client, &settings, &identity, &ALPN).expect("the TLS settings are valid");
-    let cluster = Cluster::with(|_, listen| {
+    let cluster = Cluster::start_with(|_, listen| {
         listen.ports[0].tls = Some(Arc::new(acceptor));
     })
     .await;
@@ -57,26 +57,27 @@ async fn grpc_and_http1_share_a_port_with_tls() {
         }
     });
     let endpoint = Endpoint::from_static("http://localhost");
-    let mut kv = KvClient::new(endpoint.connect_with_connector(dial).await.expect("connected"));
+    let mut kv =
+        KvClient::new(endpoint.connect_with_connector(dial).await.expect("the client connects over TLS"));
     // The value is longer than one TLS record.
     let value = vec![7; 100_000];
     let put = PutRequest { key: "k".into(), value: value.clone().into(), ..PutRequest::default() };
-    kv.put(put).await.expect("put");
+    kv.put(put).await.expect("the put succeeds");
     let range = RangeRequest { key: "k".into(), ..RangeRequest::default() };
-    let kvs = kv.range(range).await.expect("range").into_inner().kvs;
+    let kvs = kv.range(range).await.expect("the range request succeeds").into_inner().kvs;
     assert_eq!(kvs[0].value, value);
 
     // Test with and without ALPN negotiation.
     for (alpn, negotiated) in [(&[&b"http/1.1"[..]][..], Some(&b"http/1.1"[..])), (&[], None)] {
         let tls = connector(&client_settings, alpn);
-        let stream = TcpStream::connect(addr).await.expect("connected");
+        let stream = TcpStream::connect(addr).await.expect("the port is open");
         let mut stream = tls.connect("127.0.0.1", stream, TIMEOUT).await.expect("the handshake succeeds");
         assert_eq!(stream.get_ref().1.alpn_protocol(), negotiated);
         stream
             .write_all(b"GET /health HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
             .await
-            .expect("sent");
-        stream.flush().await.expect("sent");
+            .expect("the request can be sent");
+        stream.flush().await.expect("the request can be sent");
         let mut response = String::new();
         stream.read_to_string(&mut response).await.expect("the response can be read");
         assert!(response.starts_with("HTTP/1.1 200"), "{response}");
@@ -92,8 +93,8 @@ async fn plaintext_on_tls_port_gets_only_an_error() {
         (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", ""),
         (b"\x16\x03\x01nonsense that looks like TLS at first", "\u{15}"),
     ] {
-        let mut stream = TcpStream::connect(cluster.addr).await.expect("connected");
-        stream.write_all(sent).await.expect("sent");
+        let mut stream = TcpStream::connect(cluster.addr).await.expect("the port is open");
+        stream.write_all(sent).await.expect("the request can be sent");
         let mut response = Vec::new();
         let ended = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await;
         ended.expect("the connection is closed").ok();
@@ -113,8 +114,10 @@ async fn tls_on_a_plain_port_is_closed() {
         .expect("the certificate can be generated");
     let client_settings =
         TlsSettings { trusted_ca_file: Some(dir.path().join("cert.pem")), ..TlsSettings::default() };
-    let stream = TcpStream::connect(cluster.addr).await.expect("connected");
-    let error =
-        connector(&client_settings, &[]).connect("localhost", stream, TIMEOUT).await.expect_err("plain");
+    let stream = TcpStream::connect(cluster.addr).await.expect("the port is open");
+    let error = connector(&client_settings, &[])
+        .connect("localhost", stream, TIMEOUT)
+        .await
+        .expect_err("the handshake fails on a plaintext port");
     assert!(error.to_string().contains("it may not be using TLS"), "{error}");
 }

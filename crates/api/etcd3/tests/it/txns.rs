@@ -93,7 +93,10 @@ async fn a_physical_compaction_waits_until_old_versions_are_gone() {
     }
     let live = async || size().await - empty;
     let before = live().await;
-    client.compact(pb::CompactionRequest { revision: 51, physical: true }).await.expect("compacted");
+    client
+        .compact(pb::CompactionRequest { revision: 51, physical: true })
+        .await
+        .expect("the compaction succeeds");
     let after = live().await;
     assert!(after * 10 < before, "{before} bytes before, {after} after");
     let again = client.compact(pb::CompactionRequest { revision: 51, physical: true }).await;
@@ -130,7 +133,11 @@ async fn open_ended_delete_and_put_replace_keys_atomically() {
     let new = op(Request::RequestPut(put("conf/a", "new")));
     let all = pb::RangeRequest { key: "conf/".into(), range_end: "conf0".into(), ..Default::default() };
     let txn = |success| pb::TxnRequest { success, ..Default::default() };
-    let replaced = client.txn(txn(vec![delete.clone(), new.clone()])).await.expect("taken").into_inner();
+    let replaced = client
+        .txn(txn(vec![delete.clone(), new.clone()]))
+        .await
+        .expect("the transaction is accepted")
+        .into_inner();
     assert_eq!(replaced.header.expect("the response has a header").revision, 4);
     let remaining = client.range(all.clone()).await.expect("the range request succeeds").into_inner().kvs;
     let [kv] = &remaining[..] else { panic!("{remaining:?}") };

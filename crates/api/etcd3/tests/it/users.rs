@@ -33,8 +33,8 @@ fn get(key: &'static str, range_end: &'static str) -> pb::RangeRequest {
 struct AuthFixture {
     cluster: Cluster,
     channel: Channel,
-    root: String,
-    user: String,
+    root_token: String,
+    user_token: String,
 }
 
 async fn token(channel: &Channel, name: &str, password: &str) -> Result<String, tonic::Status> {
@@ -48,13 +48,13 @@ async fn grant(channel: &Channel, token: &str, perm_type: Type, key: &'static st
     AuthClient::new(channel.clone())
         .role_grant_permission(with_token(token, request))
         .await
-        .expect("granted");
+        .expect("the permission is granted");
 }
 
-/// Starts a cluster with authentication enabled. User `u` may read and write under `extensions/`, and may
-/// read the key `read`.
+/// Starts a cluster with authentication enabled. User `u` may read and write under `own/`, and may read the
+/// key `read`.
 async fn fixture() -> AuthFixture {
-    let cluster = Cluster::with(|config, _| config.access.bcrypt_cost = 4).await;
+    let cluster = Cluster::start_with(|config, _| config.access.bcrypt_cost = 4).await;
     let channel = cluster.channel().await;
     let mut auth = AuthClient::new(channel.clone());
     let rejection = auth.auth_enable(pb::AuthEnableRequest {}).await.expect_err("there is no root user");
@@ -62,22 +62,22 @@ async fn fixture() -> AuthFixture {
     for name in ["root", "u"] {
         let (name, password) = (name.to_owned(), format!("{name}'s"));
         let request = pb::AuthUserAddRequest { name, password, ..Default::default() };
-        auth.user_add(request).await.expect("added");
+        auth.user_add(request).await.expect("the user is added");
     }
     let rejection =
         auth.auth_enable(pb::AuthEnableRequest {}).await.expect_err("the root user lacks the root role");
     assert_eq!(rejection.message(), "etcdserver: root user does not have root role");
-    auth.role_add(pb::AuthRoleAddRequest { name: "r".to_owned() }).await.expect("added");
+    auth.role_add(pb::AuthRoleAddRequest { name: "r".to_owned() }).await.expect("the role is added");
     for (user, role) in [("root", "root"), ("u", "r")] {
         let request = pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
-        auth.user_grant_role(request).await.expect("granted");
+        auth.user_grant_role(request).await.expect("the role is granted");
     }
     grant(&channel, "", Type::Readwrite, "own/", "own0").await;
     grant(&channel, "", Type::Read, "read", "").await;
-    auth.auth_enable(pb::AuthEnableRequest {}).await.expect("enabled");
+    auth.auth_enable(pb::AuthEnableRequest {}).await.expect("authentication is enabled");
     let root = token(&channel, "root", "root's").await.expect("the password is correct");
     let user = token(&channel, "u", "u's").await.expect("the password is correct");
-    AuthFixture { cluster, channel, root, user }
+    AuthFixture { cluster, channel, root_token: root, user_token: user }
 }
 
 #[tokio::test]
@@ -102,20 +102,20 @@ async fn unauthenticated_requests_are_rejected() {
     assert_eq!(anonymous_error.message(), "etcdserver: user name is empty");
     let mut maintenance = MaintenanceClient::new(fixture.channel.clone());
     assert!(maintenance.status(pb::StatusRequest {}).await.is_err());
-    assert!(maintenance.status(with_token(&fixture.user, pb::StatusRequest {})).await.is_ok());
+    assert!(maintenance.status(with_token(&fixture.user_token, pb::StatusRequest {})).await.is_ok());
     let hash = maintenance
-        .hash(with_token(&fixture.user, pb::HashRequest {}))
+        .hash(with_token(&fixture.user_token, pb::HashRequest {}))
         .await
         .expect_err("only root may request a hash");
     assert_eq!(hash.code(), Code::PermissionDenied);
-    assert!(maintenance.hash(with_token(&fixture.root, pb::HashRequest {})).await.is_ok());
+    assert!(maintenance.hash(with_token(&fixture.root_token, pb::HashRequest {})).await.is_ok());
     drop(fixture.cluster);
 }
 
 #[tokio::test]
 async fn user_is_limited_to_its_role_permissions() {
     let fixture = fixture().await;
-    let user = fixture.user.as_str();
+    let user = fixture.user_token.as_str();
     let mut kv = KvClient::new(fixture.channel.clone());
     kv.put(with_token(user, put("own/a"))).await.expect("the user may write its own keys");
     kv.range(with_token(user, get("own/", "own0"))).await.expect("the user may read its own keys");
@@ -144,7 +144,7 @@ async fn user_is_limited_to_its_role_permissions() {
     let mut leases = LeaseClient::new(fixture.channel.clone());
     let grant = pb::LeaseGrantRequest { ttl: 60, id: 7 };
     leases.lease_grant(with_token(user, grant)).await.expect("any user may grant a lease");
-    kv.put(with_token(&fixture.root, pb::PutRequest { lease: 7, ..put("other") }))
+    kv.put(with_token(&fixture.root_token, pb::PutRequest { lease: 7, ..put("other") }))
         .await
         .expect("root may write any key");
     let revoke = pb::LeaseRevokeRequest { id: 7 };
@@ -158,7 +158,7 @@ async fn user_is_limited_to_its_role_permissions() {
     );
     let keys = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
     denied(leases.lease_time_to_live(with_token(user, keys)).await.err(), "listing another user's keys");
-    leases.lease_revoke(with_token(&fixture.root, revoke)).await.expect("root may revoke any lease");
+    leases.lease_revoke(with_token(&fixture.root_token, revoke)).await.expect("root may revoke any lease");
 }
 
 #[tokio::test]
@@ -175,7 +175,7 @@ async fn watch_is_canceled_when_its_permission_is_revoked() {
     sender.send(create("own/a")).await.expect("the channel is open");
     sender.send(create("other")).await.expect("the channel is open");
     let mut events = watch
-        .watch(with_token(&fixture.user, ReceiverStream::new(receiver)))
+        .watch(with_token(&fixture.user_token, ReceiverStream::new(receiver)))
         .await
         .expect("the stream opens")
         .into_inner();
@@ -187,17 +187,17 @@ async fn watch_is_canceled_when_its_permission_is_revoked() {
     let reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     assert_eq!(rejection.cancel_reason, reason);
     let mut kv = KvClient::new(fixture.channel.clone());
-    kv.put(with_token(&fixture.root, put("own/a"))).await.expect("put");
+    kv.put(with_token(&fixture.root_token, put("own/a"))).await.expect("the put succeeds");
     let event_response =
         events.message().await.expect("the stream does not fail").expect("the stream does not end");
     assert_eq!(event_response.events.len(), 1);
     let (role, key, range_end) = ("r".to_owned(), "own/".into(), "own0".into());
     let revoke = pb::AuthRoleRevokePermissionRequest { role, key, range_end };
     AuthClient::new(fixture.channel.clone())
-        .role_revoke_permission(with_token(&fixture.root, revoke))
+        .role_revoke_permission(with_token(&fixture.root_token, revoke))
         .await
-        .expect("revoked");
-    kv.put(with_token(&fixture.root, put("own/a"))).await.expect("put");
+        .expect("the permission is revoked");
+    kv.put(with_token(&fixture.root_token, put("own/a"))).await.expect("the put succeeds");
     let ended = events.message().await.expect("the stream does not fail").expect("the stream does not end");
     assert!(ended.canceled && ended.events.is_empty(), "{ended:?}");
     assert_eq!(ended.cancel_reason, reason);
@@ -230,7 +230,7 @@ async fn rejected_watch_reports_reason_and_stream_stays_open() {
     // Permissions are checked before the range, so only authorized users see validation errors.
     let (sender, receiver) = tokio::sync::mpsc::channel(4);
     let mut responses = watch
-        .watch(with_token(&fixture.user, ReceiverStream::new(receiver)))
+        .watch(with_token(&fixture.user_token, ReceiverStream::new(receiver)))
         .await
         .expect("the stream opens")
         .into_inner();
@@ -249,7 +249,7 @@ async fn rejected_watch_reports_reason_and_stream_stays_open() {
 async fn auth_status_is_public_but_rejects_invalid_tokens() {
     let fixture = fixture().await;
     let mut auth = AuthClient::new(fixture.channel.clone());
-    for token in ["", fixture.user.as_str(), fixture.root.as_str()] {
+    for token in ["", fixture.user_token.as_str(), fixture.root_token.as_str()] {
         let status = auth
             .auth_status(with_token(token, pb::AuthStatusRequest {}))
             .await
@@ -274,14 +274,14 @@ async fn permissions_with_empty_ranges_are_rejected() {
             let request =
                 pb::AuthRoleGrantPermissionRequest { name: name.to_owned(), perm: Some(perm.clone()) };
             let rejection = auth
-                .role_grant_permission(with_token(&fixture.root, request))
+                .role_grant_permission(with_token(&fixture.root_token, request))
                 .await
                 .expect_err("the range is empty");
             assert_eq!(rejection.message(), "etcdserver: invalid auth management", "[{key}, {end})");
         }
     }
     for (key, end) in [("a", ""), ("b", "\0"), ("\0", "\0")] {
-        grant(&fixture.channel, &fixture.root, Type::Read, key, end).await;
+        grant(&fixture.channel, &fixture.root_token, Type::Read, key, end).await;
     }
 }
 
@@ -290,24 +290,25 @@ async fn leases_on_other_users_keys_cannot_be_listed_or_renewed() {
     let fixture = fixture().await;
     let mut kv = KvClient::new(fixture.channel.clone());
     let mut leases = LeaseClient::new(fixture.channel.clone());
-    for (id, token, key) in [(7, &fixture.root, "other"), (8, &fixture.user, "own/a")] {
+    for (id, token, key) in [(7, &fixture.root_token, "other"), (8, &fixture.user_token, "own/a")] {
         leases
             .lease_grant(with_token(token, pb::LeaseGrantRequest { ttl: 60, id }))
             .await
             .expect("any user may grant a lease");
-        kv.put(with_token(token, pb::PutRequest { lease: id, ..put(key) })).await.expect("put");
+        kv.put(with_token(token, pb::PutRequest { lease: id, ..put(key) })).await.expect("the put succeeds");
     }
     let keep_alive = async |token: &str, id: i64| {
         let mut leases = LeaseClient::new(fixture.channel.clone());
         let requests = tokio_stream::iter([pb::LeaseKeepAliveRequest { id }]);
         leases.lease_keep_alive(with_token(token, requests)).await?.into_inner().message().await
     };
-    let renewed = keep_alive(&fixture.user, 8)
+    let renewed = keep_alive(&fixture.user_token, 8)
         .await
         .expect("the user may renew its own lease")
         .expect("a response arrives");
     assert_eq!((renewed.id, renewed.ttl), (8, 60));
-    let denied = keep_alive(&fixture.user, 7).await.expect_err("the lease is attached to another user's key");
+    let denied =
+        keep_alive(&fixture.user_token, 7).await.expect_err("the lease is attached to another user's key");
     assert_eq!(denied.code(), Code::PermissionDenied);
     assert_eq!(
         keep_alive("long.gone", 8).await.expect_err("the token is invalid").code(),
@@ -315,23 +316,23 @@ async fn leases_on_other_users_keys_cannot_be_listed_or_renewed() {
     );
     let list = pb::LeaseLeasesRequest {};
     let denied = leases
-        .lease_leases(with_token(&fixture.user, list))
+        .lease_leases(with_token(&fixture.user_token, list))
         .await
         .expect_err("one lease is attached to another user's key");
     assert_eq!(denied.code(), Code::PermissionDenied);
     let all = leases
-        .lease_leases(with_token(&fixture.root, list))
+        .lease_leases(with_token(&fixture.root_token, list))
         .await
         .expect("root may list all leases")
         .into_inner()
         .leases;
     assert_eq!(all.len(), 2);
     leases
-        .lease_revoke(with_token(&fixture.root, pb::LeaseRevokeRequest { id: 7 }))
+        .lease_revoke(with_token(&fixture.root_token, pb::LeaseRevokeRequest { id: 7 }))
         .await
         .expect("root may revoke any lease");
     let own = leases
-        .lease_leases(with_token(&fixture.user, list))
+        .lease_leases(with_token(&fixture.user_token, list))
         .await
         .expect("only the user's own lease remains")
         .into_inner()
@@ -345,10 +346,12 @@ async fn password_change_invalidates_old_tokens() {
     let mut auth = AuthClient::new(fixture.channel.clone());
     let (name, password) = ("u".to_owned(), "new".to_owned());
     let change = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
-    auth.user_change_password(with_token(&fixture.root, change)).await.expect("changed");
+    auth.user_change_password(with_token(&fixture.root_token, change))
+        .await
+        .expect("the password is changed");
     let mut kv = KvClient::new(fixture.channel.clone());
     let old = kv
-        .put(with_token(&fixture.user, put("own/a")))
+        .put(with_token(&fixture.user_token, put("own/a")))
         .await
         .expect_err("the token predates the password change");
     assert_eq!(old.message(), "etcdserver: invalid auth token");
@@ -359,13 +362,15 @@ async fn password_change_invalidates_old_tokens() {
     let others = auth.user_get(with_token(&user, pb::AuthUserGetRequest { name: "root".to_owned() })).await;
     assert_eq!(others.expect_err("the record belongs to another user").code(), Code::PermissionDenied);
     let root = auth
-        .user_delete(with_token(&fixture.root, pb::AuthUserDeleteRequest { name: "root".to_owned() }))
+        .user_delete(with_token(&fixture.root_token, pb::AuthUserDeleteRequest { name: "root".to_owned() }))
         .await;
     assert_eq!(
         root.expect_err("the root user cannot be deleted").message(),
         "etcdserver: invalid auth management"
     );
-    auth.auth_disable(with_token(&fixture.root, pb::AuthDisableRequest {})).await.expect("disabled");
+    auth.auth_disable(with_token(&fixture.root_token, pb::AuthDisableRequest {}))
+        .await
+        .expect("authentication is disabled");
     kv.put(put("other")).await.expect("authentication is disabled");
 }
 
@@ -382,8 +387,8 @@ async fn the_json_gateway_takes_the_token_from_its_header() {
         );
         quorate_raw_http::send(fixture.cluster.addr, &request).await
     };
-    assert_eq!(post(&fixture.user).await.status, 200);
-    assert_eq!(post(&format!("Bearer {}", fixture.user)).await.status, 200);
+    assert_eq!(post(&fixture.user_token).await.status, 200);
+    assert_eq!(post(&format!("Bearer {}", fixture.user_token)).await.status, 200);
     assert_eq!(post("").await.status, 401);
 }
 
@@ -396,7 +401,10 @@ async fn v3_membership_change_is_denied_when_only_v2_auth_is_enabled() {
     let handle = cluster.running.as_ref().expect("the member is running").handle();
     let at = auth_state(&handle.store().read()).revision;
     let change = tree::Command::ChangeAuth { auth_revision: at, change: AuthChange::Enable { role: None } };
-    handle.propose::<quorate_models::tree::Tree>(tree::encode(&change)).await.expect("done");
+    handle
+        .propose::<quorate_models::tree::Tree>(tree::encode(&change))
+        .await
+        .expect("v2 authentication is enabled");
     let add = pb::MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()], is_learner: true };
     let rejection = members.member_add(add).await.expect_err("the v3 API cannot authenticate v2 users");
     assert_eq!(rejection.code(), Code::PermissionDenied, "{rejection}");

@@ -50,10 +50,10 @@ fn run() -> Result<(), Box<dyn std::error::Error>> {
             timer(libc::ITIMER_VIRTUAL)?,
             Function::new(context.clone(), evaluate)?,
         );
-        let answer: Function = prelude.call(natives)?;
+        let handle_request: Function = prelude.call(natives)?;
         for request in io::stdin().lines() {
-            let answer: String = answer.call((request?,))?;
-            if writeln!(io::stdout(), "{answer}").is_err() {
+            let response: String = handle_request.call((request?,))?;
+            if writeln!(io::stdout(), "{response}").is_err() {
                 break;
             }
         }

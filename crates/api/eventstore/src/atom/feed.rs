@@ -114,7 +114,7 @@ pub(super) struct FeedPage {
     /// The start of the next older page, if there is one.
     pub older: Option<String>,
     /// The query string of a `$all/filtered` page, which links to neighboring pages repeat.
-    pub filtered: Option<String>,
+    pub filter_query: Option<String>,
 }
 
 pub(crate) fn percent_encode(stream: &str) -> String {
@@ -203,7 +203,7 @@ fn pretty(data: &[u8]) -> String {
     text.unwrap_or_else(|| String::from_utf8_lossy(data).into_owned())
 }
 
-fn embedded(base: &str, read: &ReadEvent, embed: Embed) -> Option<Value> {
+fn entry_with_embed(base: &str, read: &ReadEvent, embed: Embed) -> Option<Value> {
     let event = listed_event(read)?;
     let mut entry = entry(base, event);
     if embed == Embed::Content {
@@ -248,7 +248,7 @@ fn merge(into: &mut Value, extra: Value) {
 }
 
 impl FeedPage {
-    pub fn tag(&self, representation: Representation) -> String {
+    pub fn etag(&self, representation: Representation) -> String {
         format!("\"{};{}\"", self.last, representation as u8)
     }
 
@@ -286,7 +286,7 @@ impl FeedPage {
     ) -> Value {
         let self_url = format!("{base}/streams/{}", percent_encode(name));
         let link = |relation: &str, rest: &str| {
-            let uri = match self.filtered.as_ref().filter(|_| relation != "metadata") {
+            let uri = match self.filter_query.as_ref().filter(|_| relation != "metadata") {
                 Some(query) => format!("{self_url}/filtered{rest}?{query}"),
                 None => format!("{self_url}{rest}"),
             };
@@ -300,7 +300,7 @@ impl FeedPage {
         links.push(link("previous", &format!("/{}/forward/{count}", self.newer)));
         links.push(link("metadata", "/metadata"));
         let entries: Vec<Value> =
-            self.entries.iter().filter_map(|read| embedded(base, read, embed)).collect();
+            self.entries.iter().filter_map(|read| entry_with_embed(base, read, embed)).collect();
         let updated = self.entries.first().and_then(listed_event).map(time).unwrap_or_default();
         json!({
             "title": format!("Event stream '{name}'"),
@@ -310,7 +310,7 @@ impl FeedPage {
             "author": { "name": AUTHOR },
             "headOfStream": self.is_head,
             "selfUrl": self_url,
-            "eTag": self.tag(representation).trim_matches('"'),
+            "eTag": self.etag(representation).trim_matches('"'),
             "links": links,
             "entries": entries,
         })
@@ -355,7 +355,7 @@ pub(crate) fn subscription_feed(
     for delivered in events {
         let read = ReadEvent { event: delivered.event.clone(), link: delivered.link.clone(), position: None };
         let Some(id) = read.link.as_ref().or(read.event.as_ref()).map(id) else { continue };
-        let Some(mut entry) = embedded(base, &read, embed) else { continue };
+        let Some(mut entry) = entry_with_embed(base, &read, embed) else { continue };
         if let Some(links) = entry["links"].as_array_mut() {
             links.extend(["ack", "nack"].map(|action| link(format!("{self_url}/{action}/{id}"), action)));
         }
@@ -510,7 +510,7 @@ mod tests {
             is_head: true,
             newer: "4".to_owned(),
             older: Some("2".to_owned()),
-            filtered: None,
+            filter_query: None,
         };
         let page = feed.json("http://h:1", "a&b", 1, Representation::AtomJson, Embed::Body);
         let links: Vec<&str> = page["links"]

@@ -33,9 +33,9 @@ use super::render::{EventFormat, RESPONSE_BYTES_MAX};
 use feed::{Embed, FeedPage, Representation};
 
 /// The default number of entries in a feed page.
-const PAGE: u64 = 20;
+const PAGE_ENTRIES_DEFAULT: u64 = 20;
 /// The maximum number of entries in a feed page.
-const PAGE_MAX: u64 = 4096;
+const PAGE_ENTRIES_MAX: u64 = 4096;
 /// The maximum duration of a long poll.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -82,7 +82,7 @@ fn parse_path(path: &str) -> Option<(String, AtomResource)> {
         [FILTERED, rest @ ..] if name == ALL => (name, rest),
         rest => (name, rest),
     };
-    let count = |text: &str| text.parse().ok().filter(|count| (1..=PAGE_MAX).contains(count));
+    let count = |text: &str| text.parse().ok().filter(|count| (1..=PAGE_ENTRIES_MAX).contains(count));
     let from = |text: &str| match text {
         "head" => Some(ReadStart::End),
         // A position in `$all` is written twice (commit and prepare), in hexadecimal.
@@ -96,10 +96,12 @@ fn parse_path(path: &str) -> Option<(String, AtomResource)> {
         ["metadata"] => AtomResource::Metadata,
         ["incoming", id] => AtomResource::Incoming(super::record::id_from_text(id)?),
         [at] => AtomResource::Event(from(at)?),
-        [at, many] | [at, "backward", many] => {
-            AtomResource::Page { from: from(at)?, forward: false, count: count(many)? }
+        [at, count_text] | [at, "backward", count_text] => {
+            AtomResource::Page { from: from(at)?, forward: false, count: count(count_text)? }
         }
-        [at, "forward", many] => AtomResource::Page { from: from(at)?, forward: true, count: count(many)? },
+        [at, "forward", count_text] => {
+            AtomResource::Page { from: from(at)?, forward: true, count: count(count_text)? }
+        }
         _ => return None,
     };
     (!name.is_empty()).then_some((name, resource))
@@ -119,18 +121,18 @@ fn event_format(request: &Request<RequestBody>) -> EventFormat {
 }
 
 /// Changes a response's content type to its `vnd.kurrent` name, for requests that use that name.
-fn rename_type(headers: &mut HeaderMap) {
+fn use_kurrent_content_type(headers: &mut HeaderMap) {
     let kind =
         headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).filter(|kind| kind.contains("+json"));
     if let Some(kind) = kind.map(|kind| kind.replace("vnd.eventstore.", "vnd.kurrent.")) {
-        put(headers, CONTENT_TYPE.as_str(), &kind);
+        set_header(headers, CONTENT_TYPE.as_str(), &kind);
     }
 }
 
 /// Sets a header with both the `ES-` and the `Kurrent-` prefix.
 fn set_prefixed_header(headers: &mut HeaderMap, name: &str, value: impl ToString) {
     for prefix in ["es-", "kurrent-"] {
-        put(headers, &format!("{prefix}{name}"), &value.to_string());
+        set_header(headers, &format!("{prefix}{name}"), &value.to_string());
     }
 }
 
@@ -165,13 +167,13 @@ impl AtomError {
 
 impl CallContext {
     /// Returns the base URL to which the request was sent.
-    pub(crate) fn base(&self, headers: &HeaderMap) -> String {
+    pub(crate) fn base_url(&self, headers: &HeaderMap) -> String {
         let host = headers.get(::http::header::HOST).and_then(|host| host.to_str().ok());
         let scheme = if self.config.has_tls { "https" } else { "http" };
         format!("{scheme}://{}", host.unwrap_or("127.0.0.1"))
     }
 
-    pub(crate) async fn atom(&self, request: Request<RequestBody>) -> Response<Body> {
+    pub(crate) async fn handle_atom_request(&self, request: Request<RequestBody>) -> Response<Body> {
         let Some((stream, resource)) = parse_path(request.uri().path()) else {
             return AtomError::NotFound.response();
         };
@@ -190,14 +192,14 @@ impl CallContext {
         let mut response = response.unwrap_or_else(AtomError::response);
         let headers = response.headers_mut();
         if uses_kurrent_names {
-            rename_type(headers);
+            use_kurrent_content_type(headers);
         }
         if self.caller.name.is_some() && headers.get(CACHE_CONTROL) == Some(&CACHE_FOREVER) {
             headers.insert(CACHE_CONTROL, CACHE_FOREVER_PRIVATE);
         }
-        put(headers, "vary", "Accept");
+        set_header(headers, "vary", "Accept");
         // Browsers request XML, and would otherwise run scripts contained in an event.
-        put(headers, "content-security-policy", "sandbox");
+        set_header(headers, "content-security-policy", "sandbox");
         if is_head { into_head_response(response) } else { response }
     }
 
@@ -207,7 +209,7 @@ impl CallContext {
         stream: String,
         resource: AtomResource,
     ) -> Result<Response<Body>, AtomError> {
-        let base = self.base(request.headers());
+        let base = self.base_url(request.headers());
         let (head, body) = request.into_parts();
         let expected = expected(&head.headers)?;
         let id = match resource {
@@ -224,10 +226,12 @@ impl CallContext {
         };
         self.authorize(&[Requirement::Stream(StreamPermission::Write, stream.clone())]).await?;
         let content_type = head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        let share = self.config.bodies.reservation();
-        let body =
-            read_full_body(body, self.config.append_bytes_max, &share).await.map_err(AtomError::Body)?;
-        let batch = request_body::events(self, &stream, content_type.unwrap_or_default(), body, kind, id)?;
+        let reservation = self.config.bodies.reservation();
+        let body = read_full_body(body, self.config.append_bytes_max, &reservation)
+            .await
+            .map_err(AtomError::Body)?;
+        let batch =
+            request_body::parse_events(self, &stream, content_type.unwrap_or_default(), body, kind, id)?;
         let events = batch.len() as u64;
         match self.append_to(&stream, expected, batch).await? {
             AppendOutcome::Done { revision, position } => {
@@ -235,7 +239,7 @@ impl CallContext {
                 let mut response = reply(StatusCode::CREATED, TEXT, "");
                 let first = (revision + 1).saturating_sub(events.max(1));
                 let location = format!("{base}/streams/{}/{first}", feed::percent_encode(&stream));
-                put(response.headers_mut(), LOCATION.as_str(), &location);
+                set_header(response.headers_mut(), LOCATION.as_str(), &location);
                 set_prefixed_header(response.headers_mut(), "position", position);
                 set_prefixed_header(response.headers_mut(), "currentversion", revision);
                 Ok(response)
@@ -284,11 +288,11 @@ impl CallContext {
         match resource {
             AtomResource::Metadata => {
                 let stored =
-                    self.one_event(&format!("$${stream}"), ReadStart::End, event_format(request)).await;
+                    self.read_one_event(&format!("$${stream}"), ReadStart::End, event_format(request)).await;
                 if let Ok(event) = &stored
                     && representation != Representation::Data
                 {
-                    return feed::event(&self.base(request.headers()), event, representation)
+                    return feed::event(&self.base_url(request.headers()), event, representation)
                         .ok_or(AtomError::NotFound);
                 }
                 let data = match stored {
@@ -299,8 +303,8 @@ impl CallContext {
                 Ok(reply(StatusCode::OK, "application/json", data))
             }
             AtomResource::Event(from) => {
-                let event = self.one_event(&stream, from, event_format(request)).await?;
-                let mut response = feed::event(&self.base(request.headers()), &event, representation)
+                let event = self.read_one_event(&stream, from, event_format(request)).await?;
+                let mut response = feed::event(&self.base_url(request.headers()), &event, representation)
                     .ok_or(AtomError::NotFound)?;
                 let cache_control = if from == ReadStart::End { NO_CACHE } else { CACHE_FOREVER };
                 response.headers_mut().insert(CACHE_CONTROL, cache_control);
@@ -315,16 +319,24 @@ impl CallContext {
                 Ok(feed::description(&stream, &names))
             }
             AtomResource::Stream => {
-                self.page_of(request, stream, ReadStart::End, false, PAGE, representation).await
+                self.feed_page_response(
+                    request,
+                    stream,
+                    ReadStart::End,
+                    false,
+                    PAGE_ENTRIES_DEFAULT,
+                    representation,
+                )
+                .await
             }
             AtomResource::Page { from, forward, count } => {
-                self.page_of(request, stream, from, forward, count, representation).await
+                self.feed_page_response(request, stream, from, forward, count, representation).await
             }
             AtomResource::Incoming(_) => Err(AtomError::NotFound),
         }
     }
 
-    async fn one_event(
+    async fn read_one_event(
         &self,
         stream: &str,
         from: ReadStart,
@@ -342,7 +354,7 @@ impl CallContext {
         Ok(self.render_event(stored, row.is_virtual.then_some(stream), format).await?)
     }
 
-    async fn page_of(
+    async fn feed_page_response(
         &self,
         request: &Request<RequestBody>,
         stream: String,
@@ -353,7 +365,7 @@ impl CallContext {
     ) -> Result<Response<Body>, AtomError> {
         let wait = header(request.headers(), "longpoll").and_then(|text| text.parse().ok());
         let wait = Duration::from_secs(wait.unwrap_or(0)).min(WAIT_MAX);
-        let until = tokio::time::Instant::now() + wait;
+        let deadline = tokio::time::Instant::now() + wait;
         let mut visible = self.handle.visible();
         let feed = loop {
             visible.borrow_and_update();
@@ -364,7 +376,7 @@ impl CallContext {
             if !feed.entries.is_empty() || !feed.is_head || !forward || wait.is_zero() {
                 break feed;
             }
-            match tokio::time::timeout_at(until, visible.changed()).await {
+            match tokio::time::timeout_at(deadline, visible.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(EventStoreError::from(super::error::STOPPED).into()),
                 Err(_) => break feed,
@@ -374,7 +386,7 @@ impl CallContext {
             // Permissions may have been revoked during the wait.
             self.authorize(&[Requirement::Stream(StreamPermission::Read, stream.clone())]).await?;
         }
-        let tag = feed.tag(representation);
+        let tag = feed.etag(representation);
         let is_cached = request
             .headers()
             .get(IF_NONE_MATCH)
@@ -382,7 +394,7 @@ impl CallContext {
         let mut response = match is_cached {
             true => reply(StatusCode::NOT_MODIFIED, TEXT, ""),
             false => feed.response(
-                &self.base(request.headers()),
+                &self.base_url(request.headers()),
                 &stream,
                 count,
                 representation,
@@ -391,7 +403,7 @@ impl CallContext {
         };
         let is_full = feed.entries.len() as u64 == count && from != ReadStart::End;
         response.headers_mut().insert(CACHE_CONTROL, if is_full { CACHE_FOREVER } else { NO_CACHE });
-        put(response.headers_mut(), ETAG.as_str(), &tag);
+        set_header(response.headers_mut(), ETAG.as_str(), &tag);
         Ok(response)
     }
 
@@ -429,7 +441,7 @@ impl CallContext {
             is_head: newest > last,
             newer: newest.to_string(),
             older: (oldest > visible.start).then(|| (oldest - 1).to_string()),
-            filtered: None,
+            filter_query: None,
         })
     }
 
@@ -450,7 +462,7 @@ impl CallContext {
         let is_filtered = request.uri().path().split('/').nth(3) == Some(FILTERED);
         let filtered = is_filtered.then(|| request.uri().query().unwrap_or_default().to_owned());
         let filter = filtered.as_deref().map(EventFilter::from_query).transpose()?;
-        let window = if is_filtered { PAGE_MAX as usize } else { count };
+        let window = if is_filtered { PAGE_ENTRIES_MAX as usize } else { count };
         // The neighboring pages start beyond the events that were examined.
         let (mut stored, mut oldest, mut newest) = (Vec::new(), at, at);
         for candidate in self.page_of_all(at, window, backwards).await?.events {
@@ -476,7 +488,7 @@ impl CallContext {
             is_head: newest > last,
             newer: at(newest),
             older: (oldest > 1).then(|| at(oldest)),
-            filtered,
+            filter_query: filtered,
         })
     }
 
@@ -505,7 +517,7 @@ impl CallContext {
     }
 }
 
-pub(super) fn put(headers: &mut HeaderMap, name: &str, value: &str) {
+pub(super) fn set_header(headers: &mut HeaderMap, name: &str, value: &str) {
     if let (Ok(name), Ok(value)) =
         (::http::HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(value))
     {
@@ -548,21 +560,23 @@ mod tests {
 
     #[test]
     fn paths_name_streams_events_and_pages() {
-        let of = |path: &str| parse_path(path);
+        let parse = |path: &str| parse_path(path);
         let named = |resource| Some(("a b".to_owned(), resource));
-        assert_eq!(of("/streams/a%20b"), named(AtomResource::Stream));
-        assert_eq!(of("/streams/a%20b/"), named(AtomResource::Stream));
-        assert_eq!(of("/streams/a%20b/metadata"), named(AtomResource::Metadata));
-        assert_eq!(of("/streams/a%20b/7"), named(AtomResource::Event(ReadStart::At(7))));
+        assert_eq!(parse("/streams/a%20b"), named(AtomResource::Stream));
+        assert_eq!(parse("/streams/a%20b/"), named(AtomResource::Stream));
+        assert_eq!(parse("/streams/a%20b/metadata"), named(AtomResource::Metadata));
+        assert_eq!(parse("/streams/a%20b/7"), named(AtomResource::Event(ReadStart::At(7))));
         assert_eq!(
-            of("/streams/a%20b/head/backward/5"),
+            parse("/streams/a%20b/head/backward/5"),
             named(AtomResource::Page { from: ReadStart::End, forward: false, count: 5 })
         );
         let all =
-            of("/streams/%24all/000000000000000A000000000000000A/forward/1").expect("the path is valid");
+            parse("/streams/%24all/000000000000000A000000000000000A/forward/1").expect("the path is valid");
         assert_eq!(all.1, AtomResource::Page { from: ReadStart::At(10), forward: true, count: 1 });
-        for none in ["/streams/", "/streams/a/x", "/streams/a/0/sideways/1", "/streams/a/0/forward/0", "/a"] {
-            assert_eq!(of(none), None, "{none}");
+        for invalid in
+            ["/streams/", "/streams/a/x", "/streams/a/0/sideways/1", "/streams/a/0/forward/0", "/a"]
+        {
+            assert_eq!(parse(invalid), None, "{invalid}");
         }
     }
 

@@ -52,7 +52,7 @@ fn from_xml_element(element: &Value) -> Result<ProposedEvent, EventStoreError> {
 
 /// Parses the events in a body. `kind` and `id` come from the headers or path, and apply if the body is a
 /// single event.
-pub(super) fn events(
+pub(super) fn parse_events(
     shared: &EventStoreState,
     stream: &str,
     content_type: &str,

@@ -19,7 +19,7 @@ impl ProjectionRunner {
     /// Removes what was written in the checkpoint's epoch. Returns the revision at which that epoch ends in
     /// the projection's list of written events.
     pub async fn clear(&self) -> Result<u64, ProjectionHalt> {
-        let written = self.node.row(&storage::written_events_stream(&self.name));
+        let written = self.node.stream_row_or_default(&storage::written_events_stream(&self.name));
         for from in (self.checkpoint.value.written_from..written.count).step_by(BATCH_EVENTS_MAX) {
             let _permit = self.permits.acquire().await;
             let mut append = AppendCommand::default();
@@ -30,8 +30,10 @@ impl ProjectionRunner {
                 }
                 // A concurrent metadata write makes the append fail.
                 let metadata = format!("$${stream}");
-                append.checks.push(check_unchanged(&metadata, self.node.row(&metadata).count));
-                let row = self.node.row(&stream);
+                append
+                    .checks
+                    .push(check_unchanged(&metadata, self.node.stream_row_or_default(&metadata).count));
+                let row = self.node.stream_row_or_default(&stream);
                 if before == row.count {
                     append.checks.push(check_unchanged(&stream, row.count));
                 }
@@ -61,7 +63,7 @@ impl ProjectionRunner {
             .await?
         {
             let stream = text(&node.content(&stored).await?.0);
-            let row = node.row(&stream);
+            let row = node.stream_row_or_default(&stream);
             let first = points.get(&stream).copied().unwrap_or(0).max(row.visible().start);
             if stored.row.revision() == first
                 && !row.is_tombstoned

@@ -39,6 +39,7 @@ pub(super) struct ScriptSource {
     pub names: Vec<String>,
 }
 
+/// How a projection splits its state: not at all, by stream, or by a function of the script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Partitioning {
@@ -77,6 +78,7 @@ pub(super) struct ScriptOutput {
     pub metadata: String,
 }
 
+/// The new state of a partition that a batch changed.
 #[derive(Deserialize)]
 pub(super) struct ChangedState {
     pub partition: String,
@@ -238,11 +240,11 @@ fn count_commas(json: &[u8]) -> usize {
 }
 
 fn check_processed_count(processed: usize, events: &[ScriptInput]) -> Result<(), ProjectionHalt> {
-    if (1..=events.len()).contains(&processed) { Ok(()) } else { Err(tampered()) }
+    if (1..=events.len()).contains(&processed) { Ok(()) } else { Err(tampering_fault()) }
 }
 
 /// Returns the fault for a response that an unmodified engine would never send.
-pub(super) fn tampered() -> ProjectionHalt {
+pub(super) fn tampering_fault() -> ProjectionHalt {
     ProjectionHalt::Fault(
         "the script modified built-in objects that the projection engine depends on".to_owned(),
     )

@@ -72,7 +72,7 @@ impl CallContext {
         &self,
         request: Request<RequestBody>,
     ) -> Result<Response<Body>, EventStoreError> {
-        self.projections()?;
+        self.projections_config()?;
         let (head, body) = request.into_parts();
         let selector = segments_after_first(head.uri.path()).join("/").to_ascii_lowercase();
         let all = match (head.method.as_str(), selector.as_str(), parse_mode(&selector)) {
@@ -112,7 +112,7 @@ impl CallContext {
         &self,
         request: Request<RequestBody>,
     ) -> Result<Response<Body>, EventStoreError> {
-        self.projections()?;
+        self.projections_config()?;
         let (head, body) = request.into_parts();
         let parts = segments_after_first(head.uri.path());
         let Some((name, rest)) = parts.split_first() else { return Ok(not_found()) };

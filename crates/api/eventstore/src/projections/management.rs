@@ -81,7 +81,7 @@ impl ProjectionDefinition {
 }
 
 impl CallContext {
-    pub(super) fn projections(&self) -> Result<&ProjectionsConfig, EventStoreError> {
+    pub(super) fn projections_config(&self) -> Result<&ProjectionsConfig, EventStoreError> {
         Ok(self.config.projections.as_ref().ok_or(NO_PROJECTIONS)?)
     }
 
@@ -97,7 +97,7 @@ impl CallContext {
                 "the query exceeds the limit of {QUERY_BYTES_MAX} bytes"
             )));
         }
-        match ScriptEngine::start(self.projections()?, query).await {
+        match ScriptEngine::start(self.projections_config()?, query).await {
             Ok(_) | Err(ProjectionHalt::Conflict) => Ok(None),
             Err(ProjectionHalt::Fault(reason)) => Ok(Some(ProjectionPhase::Faulted(truncate_text(&reason)))),
             Err(ProjectionHalt::Interrupted(reason)) => Err(Status::with(Code::Internal, reason).into()),
@@ -145,7 +145,7 @@ impl CallContext {
         let created = self.redefine(&name, |current| match current.value.phase {
             ProjectionPhase::Absent => {
                 current.value = ProjectionDefinition {
-                    inherited: self.row(&storage::written_events_stream(&name)).count,
+                    inherited: self.stream_row_or_default(&storage::written_events_stream(&name)).count,
                     ..new.clone()
                 };
                 self.begin_epoch(current);
@@ -191,7 +191,7 @@ impl CallContext {
         let results = storage::result_stream(name, "");
         if previous.phase != ProjectionPhase::Absent
             || self.owns(&previous)
-            || self.row(&results).visible().is_empty()
+            || self.stream_row_or_default(&results).visible().is_empty()
         {
             return Ok(());
         }
@@ -318,7 +318,7 @@ impl CallContext {
             {
                 Ok(_) => return Ok(()),
                 Err(WriteError::Conflict { .. }) => {}
-                Err(WriteError::Request(refused)) => return Err(refused),
+                Err(WriteError::Request(error)) => return Err(error),
             }
         }
         Err(TOO_BUSY.into())

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_models::streams::{AppendCommand, Command, EVENTS_PER_APPEND_MAX, ExpectedState, StreamWrite};
 
 use super::ProjectionHalt;
-use super::engine::{ChangedState, FoldResult, ScriptManifest, ScriptOutput, tampered};
+use super::engine::{ChangedState, FoldResult, ScriptManifest, ScriptOutput, tampering_fault};
 use super::runner::ProjectionRunner;
 use super::storage::{self, ProjectionCheckpoint, check_unchanged, json_content, replace_write};
 use crate::CallContext;
@@ -39,10 +39,10 @@ impl AppendBuilder<'_> {
         data: String,
         metadata: String,
     ) -> Result<u64, ProjectionHalt> {
-        self.push_as(stream, kind, data, metadata, false).await
+        self.push_with_format(stream, kind, data, metadata, false).await
     }
 
-    async fn push_as(
+    async fn push_with_format(
         &mut self,
         stream: &str,
         kind: &str,
@@ -53,7 +53,7 @@ impl AppendBuilder<'_> {
         check_name(stream)?;
         let node = &self.runner.node;
         if !self.next.contains_key(stream) {
-            let row = node.row(stream);
+            let row = node.stream_row_or_default(stream);
             if row.is_tombstoned {
                 return Err(ProjectionHalt::Fault(format!(
                     "the projection writes to the stream '{stream}', which is permanently deleted"
@@ -77,6 +77,7 @@ impl AppendBuilder<'_> {
         Ok(*next - 1)
     }
 
+    /// Adds a write, and records its event in the projection's list of written events.
     fn push_listed(&mut self, mut write: StreamWrite) {
         write.events[0].virtual_streams.push(storage::written_events_stream(&self.runner.name).into());
         self.append.writes.push(write);
@@ -109,7 +110,7 @@ impl AppendBuilder<'_> {
         }
         if definition.tracks
             && !self.next.contains_key(&stream)
-            && self.owner.row(&stream).visible().is_empty()
+            && self.owner.stream_row_or_default(&stream).visible().is_empty()
         {
             self.push(
                 &storage::tracking_stream(&self.runner.name),
@@ -119,7 +120,9 @@ impl AppendBuilder<'_> {
             )
             .await?;
         }
-        self.push_as(&stream, &output.kind, output.data, output.metadata, output.is_text).await.map(drop)
+        self.push_with_format(&stream, &output.kind, output.data, output.metadata, output.is_text)
+            .await
+            .map(drop)
     }
 
     /// Adds a result. A partition's result goes to its own stream, with a link in the projection's result
@@ -132,7 +135,7 @@ impl AppendBuilder<'_> {
         let ScriptOutput { partition, kind, data, metadata, .. } = output;
         // Reject other types, because a link would bypass the read permission check on its target.
         if !["Result", "ResultRemoved"].contains(&kind.as_str()) {
-            return Err(tampered());
+            return Err(tampering_fault());
         }
         let result_stream = match &manifest.result_stream {
             Some(stream) => self.authorize_stream(stream.clone()).await?,
@@ -163,7 +166,7 @@ impl AppendBuilder<'_> {
         }
         let stream = storage::state_stream(&self.runner.name, &changed.partition);
         let content = EventContent { is_json: true, kind: "$ProjectionState".into(), custom, data };
-        self.push_listed(replace_write(&stream, self.owner.row(&stream).count, &content));
+        self.push_listed(replace_write(&stream, self.owner.stream_row_or_default(&stream).count, &content));
         Ok(())
     }
 }
@@ -206,7 +209,7 @@ impl ProjectionRunner {
         match self.node.as_node().write(&[], &Command::Append(append)).await {
             Ok(committed) => Ok(committed.position),
             Err(WriteError::Conflict { .. }) => Err(ProjectionHalt::Conflict),
-            Err(WriteError::Request(refused)) => Err(refused.into()),
+            Err(WriteError::Request(error)) => Err(error.into()),
         }
     }
 

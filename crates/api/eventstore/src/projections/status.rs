@@ -98,7 +98,7 @@ impl CallContext {
     }
 
     /// Returns the statistics of user-defined projections from this node's local state.
-    pub(crate) async fn known_projections(&self) -> Result<Vec<Details>, EventStoreError> {
+    pub(crate) async fn local_projection_statistics(&self) -> Result<Vec<Details>, EventStoreError> {
         self.list_projections(&[], |_| true).await
     }
 
@@ -131,12 +131,15 @@ impl CallContext {
                 checkpoint.position = last;
                 (0, last)
             } else if !checkpoint.next.is_empty() {
-                let total: u64 =
-                    checkpoint.next.keys().map(|stream| self.row(stream).count).fold(0, u64::saturating_add);
+                let total: u64 = checkpoint
+                    .next
+                    .keys()
+                    .map(|stream| self.stream_row_or_default(stream).count)
+                    .fold(0, u64::saturating_add);
                 (total.saturating_sub(checkpoint.next.values().copied().fold(0, u64::saturating_add)), total)
             } else if checkpoint.is_at_end && definition.phase == ProjectionPhase::Running {
-                // The projection's own checkpoint event always lies after its position, so do not count that as
-                // lag.
+                // The projection's own checkpoint event always lies after its position, so do not count that
+                // as lag.
                 (0, last)
             } else {
                 (last.saturating_sub(checkpoint.position), last)

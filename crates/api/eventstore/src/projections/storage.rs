@@ -93,6 +93,7 @@ pub(super) enum ProjectionPhase {
     Absent,
 }
 
+/// A projection's query, options and phase, as stored in its definition stream.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ProjectionDefinition {
     pub query: String,
@@ -113,6 +114,7 @@ pub(super) struct ProjectionDefinition {
     pub inherited: u64,
 }
 
+/// A projection's progress, as stored in its checkpoint stream.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ProjectionCheckpoint {
     pub epoch: u64,
@@ -146,7 +148,7 @@ pub(super) fn check_unchanged(stream: &str, count: u64) -> StreamCheck {
 /// revision `before`.
 pub(super) fn limit_write(stream: &str, before: u64) -> StreamWrite {
     let stream = Bytes::from(stream.to_owned());
-    let governs = Some(LimitsUpdate {
+    let metadata_for = Some(LimitsUpdate {
         stream: stream.clone(),
         limits: StreamLimits { truncate_before: before, max_count: 1, max_age_secs: 0 },
     });
@@ -155,7 +157,7 @@ pub(super) fn limit_write(stream: &str, before: u64) -> StreamWrite {
         expected: ExpectedState::Any,
         events: Vec::new(),
         virtual_streams_if_new: Vec::new(),
-        metadata_for: governs,
+        metadata_for,
     }
 }
 
@@ -179,7 +181,7 @@ pub(super) fn json_content(kind: &'static str, value: &impl Serialize) -> EventC
 }
 
 impl EventStoreState {
-    pub(super) fn row(&self, name: &str) -> StreamRow {
+    pub(super) fn stream_row_or_default(&self, name: &str) -> StreamRow {
         stream(&self.handle.store().read(), name.as_bytes()).unwrap_or_default()
     }
 

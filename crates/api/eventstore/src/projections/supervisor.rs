@@ -22,7 +22,7 @@ const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(100), Duration:
 /// The task of one projection. Dropping it aborts the task.
 struct ProjectionTask {
     /// The definition's event count, as recorded in the catalog.
-    definition: u64,
+    definition_count: u64,
     handle: JoinHandle<()>,
 }
 
@@ -62,17 +62,17 @@ async fn supervise(node: CallContext, config: ProjectionsConfig) {
     while node.handle.status().failed.is_none() {
         if !node.handle.status().is_leader {
             (tasks, catalog_count) = (BTreeMap::new(), 0);
-        } else if node.row(CATALOG).count != catalog_count
+        } else if node.stream_row_or_default(CATALOG).count != catalog_count
             && let Ok(catalog) = node.load_value::<ProjectionCatalog>(CATALOG).await
         {
             catalog_count = catalog.count;
-            tasks.retain(|name, task| catalog.value.get(name) == Some(&task.definition));
-            for (name, definition) in catalog.value {
+            tasks.retain(|name, task| catalog.value.get(name) == Some(&task.definition_count));
+            for (name, definition_count) in catalog.value {
                 let running =
                     run_with_retries(node.clone(), config.clone(), name.clone(), Arc::clone(&permits));
                 tasks
                     .entry(name)
-                    .or_insert_with(|| ProjectionTask { definition, handle: tokio::spawn(running) });
+                    .or_insert_with(|| ProjectionTask { definition_count, handle: tokio::spawn(running) });
             }
         }
         tokio::time::sleep(POLL_INTERVAL.0).await;

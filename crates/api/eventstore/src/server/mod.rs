@@ -341,14 +341,14 @@ async fn start_member(settings: &Settings, shared: SharedApis) -> Result<Server,
             }
             _ => config,
         };
-        return settings.compose(config, shared).await;
+        return settings.start_server(config, shared).await;
     };
     let discovered = gossip::discover_cluster(settings, seeds, &validated).await?;
     let members = match discovered {
         gossip::DiscoveredCluster::New(peers) => {
             tracing::info!(?peers, "discovered the initial nodes of the cluster");
             let config = ServerConfig { initial_peer_urls: peers.into_iter().collect(), ..config };
-            return settings.compose(config, shared).await;
+            return settings.start_server(config, shared).await;
         }
         gossip::DiscoveredCluster::Running(members) => members,
     };
@@ -378,7 +378,7 @@ async fn join_running_cluster(
         let mut as_initial_member =
             ServerConfig { initial_peer_urls: members.iter().cloned().collect(), ..config.clone() };
         as_initial_member.member.initial_state = InitialState::Existing;
-        match settings.compose(as_initial_member, shared).await {
+        match settings.start_server(as_initial_member, shared).await {
             Err(StartError::Server(server::StartError::Member(
                 quorate_member::StartError::Wiped { .. } | quorate_member::StartError::NotAdded { .. },
             ))) => {}
@@ -388,22 +388,22 @@ async fn join_running_cluster(
     let join = JoinConfig::new(members.iter().filter(|url| **url != own_url).cloned());
     let join = JoinConfig { auto_promote: !settings.read_only, timeout: JOIN_TIMEOUT, ..join };
     config.member.join = Some(join);
-    settings.compose(config, shared).await
+    settings.start_server(config, shared).await
 }
 
 impl Settings {
-    async fn compose(&self, config: ServerConfig, shared: SharedApis) -> Result<Server, StartError> {
+    async fn start_server(&self, config: ServerConfig, shared: SharedApis) -> Result<Server, StartError> {
         let (api_config, tcp) =
             (self.api_config(), self.tcp_port.map(|port| self.external.listen_address(port)));
         let starting =
-            tokio::task::spawn_blocking(move || compose_blocking(&config, api_config, tcp, shared));
+            tokio::task::spawn_blocking(move || start_server_blocking(&config, api_config, tcp, shared));
         Ok(starting.await.map_err(|_| StartError::Thread)??)
     }
 }
 
 /// Assembles and starts the server, blocking the calling thread. `tcp` is the listen address for the legacy
 /// TCP protocol.
-fn compose_blocking(
+fn start_server_blocking(
     config: &ServerConfig,
     api_config: crate::Config,
     tcp: Option<String>,
@@ -434,7 +434,7 @@ fn compose_blocking(
             ..port
         });
     }
-    let api_binder = Box::new(NodePorts {
+    let api_binder = Box::new(NodeApiBinder {
         validated: validated.clone(),
         api_config,
         apis,
@@ -447,7 +447,7 @@ fn compose_blocking(
 }
 
 /// Binds the APIs of a node's ports to its member.
-struct NodePorts {
+struct NodeApiBinder {
     validated: ValidatedConfig,
     api_config: crate::Config,
     apis: ApiSet,
@@ -458,7 +458,7 @@ struct NodePorts {
     shared: SharedApis,
 }
 
-impl ApiBinder for NodePorts {
+impl ApiBinder for NodeApiBinder {
     fn bind(&self, member: &RunningMember) -> Result<(), server::StartError> {
         let handle = member.handle();
         self.local.replace(self.shared.in_process_apis(&handle, &self.validated));
@@ -531,7 +531,7 @@ mod tests {
         let peer_port = quorate_interop::free_port();
         let certified = Some(certificates("node"));
         let settings = Settings { peer_port, http_port: 0, certificates: certified, ..Settings::in_memory() };
-        let node = start(&settings, NO_SHARED_APIS).await.expect("started");
+        let node = start(&settings, NO_SHARED_APIS).await.expect("the node starts");
         let rejection = async |name: &str| {
             let settings = certificates(name).peer_tls().expect("the certificate files are readable");
             let identity = settings.identity(PortKind::Peer, None, &[]).expect("the certificate is valid");
@@ -571,13 +571,14 @@ mod tests {
             proposer,
             id: 7,
         };
-        bootstrap_vote::store(Some(dir.path()), Some(&vote)).expect("kept");
+        bootstrap_vote::store(Some(dir.path()), Some(&vote)).expect("the vote can be stored");
         let starting = tokio::spawn(async move { start(&settings, NO_SHARED_APIS).await.map(drop) });
         let fetch_status = || quorate_interop::http_get(&format!("127.0.0.1:{port}"), crate::bootstrap::PATH);
         quorate_interop::wait_until("a gossip response", || fetch_status().is_ok())
             .expect("the node responds");
         let status: crate::bootstrap::BootstrapState =
-            serde_json::from_str(&fetch_status().expect("the node responds").1).expect("JSON");
+            serde_json::from_str(&fetch_status().expect("the node responds").1)
+                .expect("the response is a bootstrap state");
         assert_eq!((status.pledge, status.cluster), (Some(vote), None));
         starting.abort();
     }
@@ -609,7 +610,11 @@ mod tests {
             start(&all[1], NO_SHARED_APIS),
             start(&all[2], NO_SHARED_APIS)
         );
-        let mut nodes = vec![one.expect("started"), two.expect("started"), three.expect("started")];
+        let mut nodes = vec![
+            one.expect("the first node starts"),
+            two.expect("the second node starts"),
+            three.expect("the third node starts"),
+        ];
         for node in &nodes {
             node.ready().await.expect("the node becomes ready");
         }
@@ -618,9 +623,9 @@ mod tests {
         let voters = || nodes[0].handle().members().iter().filter(|member| !member.is_learner).count();
         quorate_interop::wait_until("three voters", || voters() == 3).expect("all nodes become voters");
         let before = nodes[2].member_id();
-        nodes.pop().expect("three").shutdown().await;
+        nodes.pop().expect("there are three nodes").shutdown().await;
         for number in [2, 3] {
-            let node = start(&all[number], NO_SHARED_APIS).await.expect("started");
+            let node = start(&all[number], NO_SHARED_APIS).await.expect("the node starts");
             node.ready().await.expect("the node becomes ready");
             assert_eq!(node.cluster_id(), nodes[0].cluster_id());
             assert_ne!(node.member_id(), before);

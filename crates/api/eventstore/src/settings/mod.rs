@@ -29,7 +29,7 @@ fn normalize_name(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).map(|char| char.to_ascii_lowercase()).collect()
 }
 
-fn find(name: &str) -> Option<&'static OptionSpec> {
+fn find_option(name: &str) -> Option<&'static OptionSpec> {
     let name = normalize_name(name);
     OPTIONS.iter().find(|row| row.names.iter().any(|alias| normalize_name(alias) == name))
 }
@@ -88,7 +88,7 @@ pub fn read(
             "version" => return Ok(Command::Version),
             _ => {}
         }
-        let Some(row) = find(name) else {
+        let Some(row) = find_option(name) else {
             unknown.push(argument.clone());
             // Skip its value, if it has one.
             if inline.is_none() {
@@ -117,7 +117,7 @@ pub fn read(
     for (name, value) in variables {
         let upper = name.to_ascii_uppercase();
         let Some(rest) = PREFIXES.iter().find_map(|prefix| upper.strip_prefix(prefix)) else { continue };
-        match find(rest).filter(|_| !value.is_empty()) {
+        match find_option(rest).filter(|_| !value.is_empty()) {
             Some(row) => from_environment.push((format!("the variable {name}"), row, value)),
             // An empty variable counts as unset. Unknown variables, such as the `X__Y` settings of components
             // that Quorate lacks, only produce a warning.
@@ -218,7 +218,7 @@ impl OptionValues {
             .map_err(|error| format!("{path} is not a valid YAML map of options: {error}"))?;
         for (name, value) in values {
             let origin = format!("{name} in {path}");
-            let Some(row) = find(&name) else {
+            let Some(row) = find_option(&name) else {
                 unknown.push(origin);
                 continue;
             };

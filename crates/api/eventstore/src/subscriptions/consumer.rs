@@ -25,7 +25,7 @@ use crate::access::{Requirement, StreamPermission};
 use crate::error::{EventStoreError, STOPPED};
 use crate::reading::{QUEUED_BYTES_MAX, is_full};
 use crate::record::{event_id, is_virtual_stream};
-use crate::render::{EventFormat, id_in};
+use crate::render::{EventFormat, event_id_in_stream};
 use crate::{CallContext, MESSAGE_TIMEOUT, RequestMessages};
 
 /// The interval at which a node renews its session.
@@ -300,7 +300,7 @@ impl CallContext {
             position: Some(read_event::Position::CommitPosition(stored.position)),
             count: Some(read_event::Count::RetryCount(i32::try_from(retries).unwrap_or(i32::MAX))),
         };
-        Ok(Some((id_in(&stored, virtual_stream), event)))
+        Ok(Some((event_id_in_stream(&stored, virtual_stream), event)))
     }
 
     async fn settle(

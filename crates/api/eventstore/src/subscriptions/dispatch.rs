@@ -314,7 +314,7 @@ impl CallContext {
         let parked = parked_stream(&subscription.name);
         let resolves = options(subscription).settings.is_some_and(|settings| settings.resolve_links);
         let mut positions = Vec::with_capacity(parking.len());
-        for (position, WaitingEvent { park_reason: parks, since, .. }) in parking {
+        for (position, WaitingEvent { park_reason, since, .. }) in parking {
             positions.push(position);
             let Some(stored) = self.subscription_event(subscription, position).await? else { continue };
             let (stream_name, content) = self.content(&stored).await?;
@@ -326,7 +326,7 @@ impl CallContext {
             };
             let custom = serde_json::json!({
                 "added": jiff::Timestamp::now().to_string(),
-                "reason": parks.unwrap_or_default(),
+                "reason": park_reason.unwrap_or_default(),
                 "subscriptionEventNumber": position.offset,
             });
             // The ID is the same when this append is retried, but differs if the same event is parked again
@@ -348,6 +348,7 @@ impl CallContext {
     }
 }
 
+/// A page of events from a subscription's source.
 struct SourcePage {
     /// Each event with its position and whether it is still within the stream's retention period.
     events: Vec<(u64, StoredEvent, bool)>,

@@ -28,11 +28,11 @@ use super::{MANAGE_REQUIREMENTS, not_found, parked_stream, rejection_error, sett
 use crate::CallContext;
 use crate::access::{Requirement, StreamPermission};
 use crate::atom::feed::{self, Embed, Representation};
-use crate::atom::put;
+use crate::atom::set_header;
 use crate::error::EventStoreError;
 use crate::http::{json_page, query_parameter, segments_after_first};
 use crate::record::id_from_text;
-use crate::render::{EventFormat, id_in};
+use crate::render::{EventFormat, event_id_in_stream};
 
 /// The suffix that marks the description of an HTTP consumer.
 const HTTP_CONSUMER_SUFFIX: &str = " by HTTP";
@@ -66,7 +66,7 @@ struct HttpSettings {
     #[serde(rename = "extrastatistics")]
     extra_statistics: bool,
     #[serde(rename = "maxretrycount")]
-    tries_max: i32,
+    retries_max: i32,
     #[serde(rename = "livebuffersize")]
     live_buffer: i32,
     #[serde(rename = "buffersize")]
@@ -74,7 +74,7 @@ struct HttpSettings {
     #[serde(rename = "readbatchsize")]
     read_batch: i32,
     #[serde(rename = "preferroundrobin")]
-    in_turn: bool,
+    prefer_round_robin: bool,
     #[serde(rename = "checkpointaftermilliseconds")]
     checkpoint_after_ms: i32,
     #[serde(rename = "mincheckpointcount")]
@@ -94,11 +94,11 @@ impl Default for HttpSettings {
             start_from: 0,
             timeout_ms: 10_000,
             extra_statistics: false,
-            tries_max: 10,
+            retries_max: 10,
             live_buffer: 500,
             buffer: 500,
             read_batch: 20,
-            in_turn: false,
+            prefer_round_robin: false,
             checkpoint_after_ms: 1000,
             checkpoint_min: 10,
             checkpoint_max: 500,
@@ -131,8 +131,8 @@ impl HttpSettings {
             live_buffer_size: self.live_buffer,
             read_batch_size: self.read_batch,
             buffer_size: self.buffer,
-            max_retry_count: self.tries_max,
-            prefer_round_robin: self.in_turn,
+            max_retry_count: self.retries_max,
+            prefer_round_robin: self.prefer_round_robin,
             checkpoint_after_time: self.checkpoint_after_ms,
             checkpoint_max_count: self.checkpoint_max,
             checkpoint_min_count: self.checkpoint_min,
@@ -193,7 +193,7 @@ impl CallContext {
             (&Method::GET, ["viewparkedmessages", source, name, from, direction, count]) => {
                 let stream = feed::percent_encode(&parked_stream(&named(source, name)));
                 let path = format!("/streams/{stream}/{from}/{direction}/{count}?{query}");
-                Ok(self.atom(with_path(request, &path)?).await)
+                Ok(self.handle_atom_request(with_path(request, &path)?).await)
             }
             (&Method::GET, [source]) => {
                 let pages: Vec<Value> =
@@ -242,7 +242,7 @@ impl CallContext {
                 })?;
                 let subscription = named(source, name);
                 let events = self.fetch_events(&subscription, count, stopping).await?;
-                let base = self.base(request.headers());
+                let base = self.base_url(request.headers());
                 let self_url = format!(
                     "{base}/subscriptions/{}/{}",
                     feed::percent_encode(source),
@@ -285,8 +285,8 @@ impl CallContext {
         let mut response = reply(status, TEXT, "");
         let (source, name) =
             (feed::percent_encode(&subscription.source), feed::percent_encode(&subscription.name));
-        let location = format!("{}/subscriptions/{source}/{name}", self.base(&head.headers));
-        put(response.headers_mut(), "location", &location);
+        let location = format!("{}/subscriptions/{source}/{name}", self.base_url(&head.headers));
+        set_header(response.headers_mut(), "location", &location);
         Ok(response)
     }
 
@@ -427,7 +427,7 @@ impl CallContext {
                 let id = self
                     .subscription_event(&subscription, position)
                     .await?
-                    .map(|stored| id_in(&stored, virtual_stream_of(&subscription, position)));
+                    .map(|stored| event_id_in_stream(&stored, virtual_stream_of(&subscription, position)));
                 if id.is_some_and(|id| ids.contains(&id)) {
                     settled.push(Settlement { position, outcome: outcome.clone() });
                 }
@@ -461,7 +461,7 @@ mod tests {
         let settings = HttpSettings::parse(br#"{"StartFrom": -1, "resolveLinktos": true, "bufferSize": 40}"#);
         let settings = settings.expect("all fields are known");
         assert_eq!(
-            (settings.start_from, settings.resolve_links, settings.buffer, settings.tries_max),
+            (settings.start_from, settings.resolve_links, settings.buffer, settings.retries_max),
             (-1, true, 40, 10)
         );
         assert_eq!(HttpSettings::parse(b" ").expect("an empty body is valid").strategy, "RoundRobin");
@@ -473,7 +473,10 @@ mod tests {
         let id_text = "00000000-0000-0000-0000-00000000000a";
         let last = |ids: Vec<EventId>| ids.iter().map(|id| id[15]).collect::<Vec<_>>();
         assert_eq!(parse_ids(id_text).map(last).expect("the ID is valid"), [10]);
-        assert_eq!(parse_ids(&format!("{id_text}%2c{id_text}")).map(last).expect("two"), [10, 10]);
+        assert_eq!(
+            parse_ids(&format!("{id_text}%2c{id_text}")).map(last).expect("both IDs are valid"),
+            [10, 10]
+        );
         assert!(parse_ids("x").is_err() && parse_nack_action(Some("drop")).is_err());
     }
 }

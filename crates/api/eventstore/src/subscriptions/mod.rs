@@ -1,9 +1,9 @@
 //! Persistent subscriptions: groups of consumers that share the events of a stream or of `$all`.
 //!
 //! The connected consumers, the deliveries and their outcomes are all recorded in the log (see
-//! `quorate_models::streams::groups`), so any node can serve any consumer. The call of a subscription's
-//! oldest consumer acts as the dispatcher for all its consumers: it decides which events can be delivered,
-//! and to whom.
+//! `quorate_models::streams::subscriptions`), so any node can serve any consumer. The call of a
+//! subscription's oldest consumer acts as the dispatcher for all its consumers: it decides which events can
+//! be delivered, and to whom.
 
 mod consumer;
 mod dispatch;
@@ -236,7 +236,7 @@ impl CallContext {
         until: Option<u64>,
     ) -> Result<(), EventStoreError> {
         self.read_index().await?;
-        let parked = stream_count(self, &parked_stream(&subscription));
+        let parked = event_count(self, &parked_stream(&subscription));
         let until = until.map_or(parked, |until| until.min(parked));
         self.manage_subscription(
             &subscription,
@@ -263,7 +263,7 @@ impl CallContext {
         match self.write(&MANAGE_REQUIREMENTS, &Command::Append(append)).await {
             Ok(_) => Ok(()),
             Err(WriteError::Conflict { .. }) => Err(super::error::TOO_BUSY.into()),
-            Err(WriteError::Request(rejection_error)) => Err(rejection_error),
+            Err(WriteError::Request(error)) => Err(error),
         }
     }
 
@@ -314,6 +314,6 @@ impl CallContext {
 }
 
 /// Returns the number of events that were ever appended to a stream.
-fn stream_count(shared: &EventStoreState, name: &str) -> u64 {
+fn event_count(shared: &EventStoreState, name: &str) -> u64 {
     stream(&shared.handle.store().read(), name.as_bytes()).map_or(0, |row| row.count)
 }

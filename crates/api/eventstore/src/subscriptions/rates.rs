@@ -20,6 +20,7 @@ struct RateSample {
     settled: HashMap<u64, u64>,
 }
 
+/// The number of events settled recently, and the resulting rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SettlementRate {
     pub events: i64,

@@ -35,7 +35,7 @@ use super::appending::{AppendBatch, AppendOutcome, check_name, expected_from_num
 use super::error::EventStoreError;
 use super::record::{ProposedEvent, id_to_wire};
 use super::{CallContext, EventStoreState};
-use packages::{CorrelationId, Package, decode_package, event_id, package};
+use packages::{CorrelationId, Package, decode_package, package, swap_event_id_byte_order};
 use subscriptions::TcpSubscription;
 
 /// The maximum number of requests in progress per connection, including subscriptions.
@@ -114,11 +114,11 @@ impl Protocol for TcpProtocol {
     fn serve(&self, connection: Box<dyn Connection>, stopping: ShutdownSignal) -> ServingConnection {
         let shared = Arc::clone(&self.0);
         Box::pin(async move {
-            let (out, responses) = mpsc::channel(QUEUED_RESPONSES_MAX);
+            let (outgoing, responses) = mpsc::channel(QUEUED_RESPONSES_MAX);
             let session = TcpSession {
                 shared,
                 stopping,
-                out,
+                outgoing,
                 subscriptions: Mutex::default(),
                 transactions: Mutex::default(),
                 name: OnceLock::new(),
@@ -139,14 +139,14 @@ struct TcpTransaction {
     expected: ExpectedState,
     batch: AppendBatch,
     /// The reservations for these events in the memory budget that all clients share.
-    shares: Vec<BodyReservation>,
+    reservations: Vec<BodyReservation>,
 }
 
 /// The state of one client connection.
 struct TcpSession {
     shared: Arc<EventStoreState>,
     stopping: ShutdownSignal,
-    out: mpsc::Sender<Bytes>,
+    outgoing: mpsc::Sender<Bytes>,
     /// The subscriptions, by the correlation ID of the package that started them.
     subscriptions: Mutex<HashMap<CorrelationId, TcpSubscription>>,
     transactions: Mutex<HashMap<i64, TcpTransaction>>,
@@ -191,7 +191,7 @@ impl TcpSession {
         };
         let reading = async {
             let bytes_max = self.shared.config.append_bytes_max.saturating_add(PACKAGE_OVERHEAD_BYTES);
-            let share = self.shared.config.bodies.reservation();
+            let reservation = self.shared.config.bodies.reservation();
             let (mut buffer, mut jobs) = (BytesMut::new(), FuturesUnordered::new());
             // The total size of the packages that are being handled.
             let mut in_flight_bytes = 0;
@@ -209,11 +209,11 @@ impl TcpSession {
                             in_flight_bytes += bytes;
                             jobs.push(self.handle_package(package).map(move |()| bytes));
                         }
-                        share.grow_to(in_flight_bytes + buffer.len()).await?;
+                        reservation.grow_to(in_flight_bytes + buffer.len()).await?;
                     }
                     Some(bytes) = jobs.next(), if !jobs.is_empty() => {
                         in_flight_bytes -= bytes;
-                        share.shrink_to(in_flight_bytes + buffer.len());
+                        reservation.shrink_to(in_flight_bytes + buffer.len());
                     }
                     _ = heartbeat.tick() => {
                         if last_received.elapsed() > SILENCE_MAX {
@@ -221,7 +221,7 @@ impl TcpSession {
                         }
                         // Skip the heartbeat if the response queue is full.
                         let id = quorate_tls::random().to_be_bytes();
-                        let _ = self.out.try_send(package(command::HEARTBEAT_REQUEST, &id, &()));
+                        let _ = self.outgoing.try_send(package(command::HEARTBEAT_REQUEST, &id, &()));
                     }
                 }
             }
@@ -235,7 +235,7 @@ impl TcpSession {
 
     async fn send(&self, command: u8, id: &CorrelationId, message: &impl Message) {
         // If the connection is closed, the response is not needed.
-        let _ = self.out.send(package(command, id, message)).await;
+        let _ = self.outgoing.send(package(command, id, message)).await;
     }
 
     async fn handle_package(&self, package: Package) {
@@ -281,9 +281,9 @@ impl TcpSession {
 
     async fn execute(&self, package: Package) -> Result<(), EventStoreError> {
         let Package { command, id, login, body } = package;
-        let claim =
+        let credentials =
             login.map_or(Credentials::Anonymous, |(name, password)| Credentials::Password(name, password));
-        let caller = self.shared.caller(&claim).await?;
+        let caller = self.shared.authenticate(&credentials).await?;
         let call = CallContext { shared: Arc::clone(&self.shared), caller: Arc::new(caller) };
         match command {
             // With authentication disabled, every client is accepted.
@@ -331,7 +331,7 @@ impl TcpSession {
             }
             _ => {
                 let message = Bytes::copy_from_slice(error.status.message.as_bytes());
-                let _ = self.out.send(packages::text(command::BAD_REQUEST, id, &message)).await;
+                let _ = self.outgoing.send(packages::text(command::BAD_REQUEST, id, &message)).await;
             }
         }
     }
@@ -343,7 +343,7 @@ impl TcpSession {
         events: Vec<tcp::NewEvent>,
     ) -> Result<(), EventStoreError> {
         for event in events {
-            let id = event_id(&event.event_id)
+            let id = swap_event_id_byte_order(&event.event_id)
                 .ok_or_else(|| EventStoreError::invalid("an event ID is not a valid UUID"))?;
             let custom = event.metadata.unwrap_or_default();
             let is_json = event.data_content_type == 1;
@@ -484,8 +484,12 @@ impl TcpSession {
                     .await;
                     return Ok(());
                 }
-                let transaction =
-                    TcpTransaction { stream, expected, batch: AppendBatch::default(), shares: Vec::new() };
+                let transaction = TcpTransaction {
+                    stream,
+                    expected,
+                    batch: AppendBatch::default(),
+                    reservations: Vec::new(),
+                };
                 // Use a random ID rather than a counter, because a client that reconnects keeps using IDs
                 // that it got from another node or before a restart.
                 let transaction_id = (quorate_tls::random() % TRANSACTION_IDS) as i64;
@@ -502,8 +506,8 @@ impl TcpSession {
                 self.send(command + 1, id, &completed).await;
             }
             command::TRANSACTION_WRITE => {
-                let share = self.shared.config.bodies.reservation();
-                share.grow_to(body.len()).await.map_err(Status::from)?;
+                let reservation = self.shared.config.bodies.reservation();
+                reservation.grow_to(body.len()).await.map_err(Status::from)?;
                 let request: tcp::TransactionWrite = read(body)?;
                 let transaction_id = request.transaction_id;
                 {
@@ -513,9 +517,9 @@ impl TcpSession {
                         return Err(EventStoreError::append_too_large(self.shared.config.append_bytes_max));
                     }
                     let transaction = transactions.get_mut(&transaction_id).ok_or_else(not_found)?;
-                    let TcpTransaction { stream, batch, shares, .. } = transaction;
+                    let TcpTransaction { stream, batch, reservations, .. } = transaction;
                     self.add_events(batch, stream, request.events)?;
-                    shares.push(share);
+                    reservations.push(reservation);
                 }
                 let completed = TransactionWriteCompleted { transaction_id, result, message: None };
                 self.send(command + 1, id, &completed).await;
@@ -525,7 +529,7 @@ impl TcpSession {
                 let transaction =
                     self.transactions().remove(&request.transaction_id).ok_or_else(not_found)?;
                 // Hold the memory reservations until the append completes.
-                let TcpTransaction { stream, expected, batch, shares: _shares } = transaction;
+                let TcpTransaction { stream, expected, batch, reservations: _reservations } = transaction;
                 let completed = self.append(call, &stream, expected, batch).await?;
                 let completed = TransactionCommitCompleted {
                     transaction_id: request.transaction_id,

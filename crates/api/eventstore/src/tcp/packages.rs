@@ -83,7 +83,7 @@ pub fn text(command: u8, id: &CorrelationId, text: &[u8]) -> Bytes {
 
 /// Converts an event ID to or from this protocol's byte order, in which the first three UUID fields are
 /// reversed. Returns `None` if it is not 16 bytes long.
-pub fn event_id(bytes: &[u8]) -> Option<EventId> {
+pub fn swap_event_id_byte_order(bytes: &[u8]) -> Option<EventId> {
     let mut id: EventId = bytes.try_into().ok()?;
     id[..4].reverse();
     id[4..6].reverse();
@@ -117,8 +117,11 @@ mod tests {
     #[test]
     fn event_id_byte_order_round_trips() {
         let id = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
-        let swapped = event_id(&id).expect("16 bytes");
+        let swapped = swap_event_id_byte_order(&id).expect("the ID has 16 bytes");
         assert_eq!(swapped[..8], [3, 2, 1, 0, 5, 4, 7, 6]);
-        assert_eq!((event_id(&swapped), event_id(&id[1..])), (Some(id), None));
+        assert_eq!(
+            (swap_event_id_byte_order(&swapped), swap_event_id_byte_order(&id[1..])),
+            (Some(id), None)
+        );
     }
 }

@@ -15,7 +15,7 @@ use quorate_eventstore_wire::eventstore::tcp::{
 use quorate_models::streams::{last_position, read_stream};
 use quorate_net::grpc::Code;
 
-use super::packages::{CorrelationId, event_id};
+use super::packages::{CorrelationId, swap_event_id_byte_order};
 use super::{TcpSession, command, read};
 use crate::CallContext;
 use crate::access::{Requirement, StreamPermission};
@@ -35,7 +35,7 @@ fn to_event_record(event: RecordedEvent) -> EventRecord {
     let is_json = event.metadata.get("content-type").is_some_and(|kind| kind == "application/json");
     let ticks = event.metadata.get("created").and_then(|ticks| ticks.parse::<i64>().ok()).unwrap_or(0);
     let stream = event.stream_identifier.map(|stream| stream.stream_name).unwrap_or_default();
-    let id = id_of(event.id).and_then(|id| event_id(&id)).unwrap_or_default();
+    let id = id_of(event.id).and_then(|id| swap_event_id_byte_order(&id)).unwrap_or_default();
     EventRecord {
         event_stream_id: String::from_utf8_lossy(&stream).into_owned(),
         event_number: event.stream_revision.cast_signed(),
@@ -71,8 +71,8 @@ pub(super) fn to_resolved_event(read: ReadEvent) -> ResolvedEvent {
     ResolvedEvent { event, link, commit_position: position, prepare_position: position }
 }
 
-fn event_format(resolves: bool) -> EventFormat {
-    EventFormat { structured_ids: true, resolve_links: resolves }
+fn event_format(resolve_links: bool) -> EventFormat {
+    EventFormat { structured_ids: true, resolve_links }
 }
 
 /// Translates a filter to its gRPC form, with a checkpoint every `window` events.
@@ -152,7 +152,7 @@ impl TcpSession {
         call: &CallContext,
         name: &str,
         SliceRange { from, count, backwards }: SliceRange,
-        resolves: bool,
+        resolve_links: bool,
     ) -> Result<Option<StreamSlice>, EventStoreError> {
         call.authorize(&[Requirement::Stream(StreamPermission::Read, name.to_owned())]).await?;
         let Some(row) = call.readable_stream(name)? else { return Ok(None) };
@@ -173,8 +173,9 @@ impl TcpSession {
                 count = stored.revision.abs_diff(from);
                 break;
             }
-            let rendered =
-                call.render_event(stored, row.is_virtual.then_some(name), event_format(resolves)).await?;
+            let rendered = call
+                .render_event(stored, row.is_virtual.then_some(name), event_format(resolve_links))
+                .await?;
             bytes += rendered.encoded_len();
             events.push(to_indexed_event(rendered.event, rendered.link));
         }

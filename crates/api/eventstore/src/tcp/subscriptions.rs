@@ -22,7 +22,7 @@ use quorate_net::grpc::{self, Code, MessageReader};
 use quorate_net::listener::{Body, RequestBody};
 use tokio::sync::{mpsc, oneshot};
 
-use super::packages::{CorrelationId, event_id, package};
+use super::packages::{CorrelationId, package, swap_event_id_byte_order};
 use super::reading::{filter_options, to_indexed_event, to_resolved_event};
 use super::{TcpSession, command, read};
 use crate::error::EventStoreError;
@@ -146,7 +146,7 @@ impl TcpSession {
             while let Ok(Some(response)) = responses.next().await {
                 let Some(package) = to_package(grpc::decode(response)?) else { continue };
                 // If the connection is closed, the response is not needed.
-                let _ = self.out.send(package).await;
+                let _ = self.outgoing.send(package).await;
             }
             Ok::<(), EventStoreError>(())
         };
@@ -258,7 +258,10 @@ impl TcpSession {
     /// Forwards an acknowledgement or negative acknowledgement to its persistent subscription.
     pub(super) async fn settle(&self, command: u8, id: &CorrelationId, body: Bytes) {
         let ids = |ids: Vec<Bytes>| {
-            ids.iter().filter_map(|id| event_id(id)).map(|id| id_to_wire(&id, true)).collect::<Vec<_>>()
+            ids.iter()
+                .filter_map(|id| swap_event_id_byte_order(id))
+                .map(|id| id_to_wire(&id, true))
+                .collect::<Vec<_>>()
         };
         let content = match command {
             command::ACK => read::<tcp::AckEvents>(body).map(|ack| {

@@ -192,7 +192,7 @@ fn records_in(packet: &Packet<'_>) -> Result<Vec<SrvRecord>, DnsQueryError> {
         _ => None,
     };
     let mut records: Vec<SrvRecord> =
-        packet.answers.iter().filter_map(|response| record(&response.rdata)).collect();
+        packet.answers.iter().filter_map(|resource| record(&resource.rdata)).collect();
     // Servers return records in varying order, so sort them.
     records.sort_by(|a, b| (a.priority, &a.host, a.port).cmp(&(b.priority, &b.host, b.port)));
     Ok(records)
@@ -213,7 +213,8 @@ mod tests {
     async fn lookup_uses_udp_and_falls_back_to_tcp_when_truncated() {
         for truncate_udp in [false, true] {
             let resolver = name_server(RECORDS, truncate_udp).await;
-            let records = resolver.look_up("etcd-server", "example.com.").await.expect("records");
+            let records =
+                resolver.look_up("etcd-server", "example.com.").await.expect("the lookup finds the records");
             let hosts: Vec<&str> = records.iter().map(|record| record.host.as_str()).collect();
             assert_eq!(hosts, ["a.example.com", "b.example.com"], "truncated: {truncate_udp}");
             assert_eq!(records[0].port, 2380);
@@ -226,7 +227,10 @@ mod tests {
         let missing = resolver.look_up("etcd-client", "short").await;
         assert_eq!(missing, Err(SrvError::NoRecords("_etcd-client._tcp.short".to_owned())));
         resolver.search = vec!["ns.cluster.local".to_owned(), "cluster.local.".to_owned()];
-        let records = resolver.look_up("etcd-client", "short").await.expect("records");
+        let records = resolver
+            .look_up("etcd-client", "short")
+            .await
+            .expect("the lookup finds the record in a search domain");
         assert_eq!(records[0].host, "c.cluster.local");
     }
 
@@ -247,8 +251,8 @@ mod tests {
         let text =
             "# made by hand\nnameserver 10.0.0.1\nnameserver ::1 \ndomain a\nsearch b.c d\noptions ndots:5\n";
         let resolver = Resolver::parse(text);
-        let servers = ["10.0.0.1:53", "[::1]:53"].map(|addr| addr.parse().expect("the socket is bound"));
+        let servers = ["10.0.0.1:53", "[::1]:53"].map(|addr| addr.parse().expect("the address is valid"));
         assert_eq!(resolver, Resolver { servers: servers.to_vec(), search: vec!["b.c".into(), "d".into()] });
-        assert_eq!(Resolver::parse("").servers, ["127.0.0.1:53".parse().expect("the socket is bound")]);
+        assert_eq!(Resolver::parse("").servers, ["127.0.0.1:53".parse().expect("the address is valid")]);
     }
 }

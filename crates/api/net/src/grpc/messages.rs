@@ -63,8 +63,8 @@ pub struct MessageReader<B> {
     chunk: Bytes,
     /// The buffer for a message that spans several chunks.
     buffer: BytesMut,
-    /// The memory budget share of an incomplete message.
-    share: BodyReservation,
+    /// The memory reserved in the request body budget for an incomplete message.
+    reservation: BodyReservation,
 }
 
 impl<B> MessageReader<B>
@@ -72,18 +72,18 @@ where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: std::fmt::Display,
 {
-    pub fn new(body: B, message_bytes_max: usize, share: BodyReservation) -> Self {
-        Self { body, message_bytes_max, chunk: Bytes::new(), buffer: BytesMut::new(), share }
+    pub fn new(body: B, message_bytes_max: usize, reservation: BodyReservation) -> Self {
+        Self { body, message_bytes_max, chunk: Bytes::new(), buffer: BytesMut::new(), reservation }
     }
 
     /// Returns the next message, or `None` when the client has finished sending. It is cancellation-safe.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(message) = self.try_parse_message()? {
-                self.share.release();
+                self.reservation.release();
                 return Ok(Some(message));
             }
-            self.share.grow_to(self.chunk.len() + self.buffer.len()).await?;
+            self.reservation.grow_to(self.chunk.len() + self.buffer.len()).await?;
             match self.body.frame().await {
                 None if self.chunk.is_empty() && self.buffer.is_empty() => return Ok(None),
                 None => return Err(Status::new(Code::Internal, "unexpected EOF")),
@@ -122,7 +122,7 @@ where
 
     /// Discards the rest of the request, until it ends or `timeout` expires.
     pub async fn discard(mut self, timeout: Duration) {
-        drop((self.chunk, self.buffer, self.share));
+        drop((self.chunk, self.buffer, self.reservation));
         let rest = async { while let Some(Ok(_)) = self.body.frame().await {} };
         let _ = tokio::time::timeout(timeout, rest).await;
     }
@@ -255,7 +255,7 @@ mod tests {
                 MAX,
                 BodyBudget::default().reservation(),
             );
-            block_on(messages.single_message()).expect_err("hostile").code
+            block_on(messages.single_message()).expect_err("the message is rejected").code
         };
         assert_eq!(code(b""), Code::Internal, "nothing");
         assert_eq!(code(b"\0\0\0"), Code::Internal, "half a prefix");

@@ -4,7 +4,7 @@
 //! Invariants:
 //!
 //! - A request is served by the APIs that are current when it arrives. Replaced APIs get no new requests.
-//! - Each network thread creates one handler per API for all ports that share a [`ApiSet`].
+//! - Each network thread creates one handler per API for all ports that share an [`ApiSet`].
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -115,8 +115,8 @@ impl ThreadApiCache {
         if let Some(existing) = self.all.iter().find(|existing| Arc::ptr_eq(&existing.apis.0, &apis.0)) {
             return Arc::clone(existing);
         }
-        let get_or_create = Arc::new(ThreadApis::new(apis.clone(), self.stopping.clone()));
-        self.all.push(Arc::clone(&get_or_create));
-        get_or_create
+        let created = Arc::new(ThreadApis::new(apis.clone(), self.stopping.clone()));
+        self.all.push(Arc::clone(&created));
+        created
     }
 }

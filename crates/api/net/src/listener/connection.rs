@@ -136,12 +136,12 @@ impl ConnectionHandler {
         peer: RemoteAddress,
     ) -> Option<(DetectedProtocol, Vec<u8>)> {
         let mut stopping = self.stopping.clone();
-        let detect_protocol = tokio::select! {
-            detect_protocol = tokio::time::timeout(self.config.handshake_timeout, detect::read_protocol(stream)) => detect_protocol,
+        let result = tokio::select! {
+            result = tokio::time::timeout(self.config.handshake_timeout, detect::read_protocol(stream)) => result,
             _ = stopping.wait_for(|stopping| *stopping) => return None,
         };
-        match detect_protocol {
-            Ok(Ok(detect_protocol)) => Some(detect_protocol),
+        match result {
+            Ok(Ok(detected)) => Some(detected),
             Ok(Err(error)) => {
                 tracing::debug!(%peer, %error, "a connection closed before its protocol was identified");
                 None
@@ -168,7 +168,7 @@ impl ConnectionHandler {
                 let service = self.service(names);
                 http2::serve(stream, service, self.stopping).await.map_err(BoxError::from)
             }
-            DetectedProtocol::Http1 => self.http1(stream, names).await,
+            DetectedProtocol::Http1 => self.serve_http1(stream, names).await,
             DetectedProtocol::Tls | DetectedProtocol::Unknown => {
                 self.log_closed(peer, "uses neither HTTP/1 nor HTTP/2");
                 Ok(())
@@ -205,7 +205,7 @@ impl ConnectionHandler {
         RequestRouter { apis, config, port: self.port.clone(), names }
     }
 
-    async fn http1<S>(self, stream: S, names: Option<ClientCertNames>) -> Result<(), BoxError>
+    async fn serve_http1<S>(self, stream: S, names: Option<ClientCertNames>) -> Result<(), BoxError>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -251,11 +251,11 @@ impl RequestRouter {
         }
         let Some(handler) = self.apis.handler_for(request.uri().path()) else { return ready(not_found()) };
         let Some(port) = &self.port else { return self.dispatch(&*handler, request) };
-        if port.only.is_none() && port.web.is_none() {
+        if port.request_filter.is_none() && port.web.is_none() {
             return self.dispatch(&*handler, request);
         }
         let is_grpc = web::is_grpc(request.headers());
-        if port.only.is_some_and(|only| is_grpc != (only == RequestFilter::Grpc)) {
+        if port.request_filter.is_some_and(|filter| is_grpc != (filter == RequestFilter::Grpc)) {
             return ready(not_found());
         }
         // A web page can label its request as gRPC, but no browser uses HTTP/2 without TLS. Apply the web

@@ -30,7 +30,7 @@ pub struct ListenPort {
     pub tls: Option<Arc<TlsAcceptor>>,
     pub apis: ApiSet,
     /// Restricts the port to one kind of request; the others get 404. `None` accepts all.
-    pub only: Option<RequestFilter>,
+    pub request_filter: Option<RequestFilter>,
     /// The CORS and host rules for non-gRPC requests to any of the port's APIs. With `None`, each API applies
     /// its own rules.
     pub web: Option<WebRules>,
@@ -45,7 +45,15 @@ impl ListenPort {
     /// Returns a plaintext port that accepts all requests.
     #[must_use]
     pub fn plain(address: ListenAddress, apis: ApiSet) -> Self {
-        Self { address, tls: None, apis, only: None, web: None, raw_protocol: None, reserved_connections: 0 }
+        Self {
+            address,
+            tls: None,
+            apis,
+            request_filter: None,
+            web: None,
+            raw_protocol: None,
+            reserved_connections: 0,
+        }
     }
 }
 

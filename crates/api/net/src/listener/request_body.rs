@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //!
-//! - The shares never exceed the budget.
+//! - The reservations never exceed the budget.
 //! - A client that sends nothing holds nothing.
 //! - No request waits forever, so requests that wait for each other's memory cannot deadlock.
 
@@ -124,7 +124,7 @@ impl BodyBudget {
         Arc::clone(&self.semaphore).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
     }
 
-    /// Returns an empty share for one request.
+    /// Returns an empty reservation for one request.
     #[must_use]
     pub fn reservation(&self) -> BodyReservation {
         BodyReservation { budget: self.clone(), permit: Arc::default() }
@@ -139,7 +139,7 @@ pub struct BodyReservation {
 }
 
 impl BodyReservation {
-    /// Grows the share by `bytes` bytes, waiting for memory if necessary.
+    /// Grows the reservation by `bytes` bytes, waiting for memory if necessary.
     async fn grow_by(&self, bytes: usize) -> Result<(), BodyError> {
         let additional = match self.budget.try_reserve(bytes) {
             Some(additional) => additional,
@@ -175,28 +175,28 @@ impl BodyReservation {
         self.permit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Grows the share to at least `bytes` bytes, waiting for memory if necessary.
+    /// Grows the reservation to at least `bytes` bytes, waiting for memory if necessary.
     pub async fn grow_to(&self, bytes: usize) -> Result<(), BodyError> {
         let held = self.bytes();
         if bytes > held { self.grow_by(bytes - held).await } else { Ok(()) }
     }
 
-    /// Grows the share to at least `bytes` bytes without waiting. A large waiting reservation would block all
-    /// later ones.
+    /// Grows the reservation to at least `bytes` bytes without waiting. A large waiting reservation would
+    /// block all later ones.
     pub fn try_grow_to(&self, bytes: usize) -> Result<(), BodyError> {
         let additional = self.budget.try_reserve(bytes.saturating_sub(self.bytes()));
         self.add_permit(additional.ok_or(BodyError::OverBudget { bytes_max: self.budget.bytes_max })?);
         Ok(())
     }
 
-    /// Releases whatever the share holds beyond `bytes` bytes.
+    /// Releases whatever the reservation holds beyond `bytes` bytes.
     pub fn shrink_to(&self, bytes: usize) {
         if let Some(permit) = self.lock().as_mut() {
             drop(permit.split(permit.num_permits().saturating_sub(bytes)));
         }
     }
 
-    /// Releases the whole share. The request continues without holding budgeted memory.
+    /// Releases the whole reservation. The request continues without holding budgeted memory.
     pub fn release(&self) {
         *self.lock() = None;
     }

@@ -184,6 +184,7 @@ fn runtime() -> io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
+/// One network thread, which serves the connections that the accept thread passes to it.
 struct NetThread {
     config: Arc<ListenConfig>,
     stopping: watch::Receiver<bool>,
@@ -333,7 +334,7 @@ impl ConnectionAcceptor {
 
     async fn handle_accept(&self, accepted: io::Result<(Socket, RemoteAddress)>, port: &Arc<ListenPort>) {
         match accepted {
-            Ok((socket, peer)) => self.queues(socket, peer, port).await,
+            Ok((socket, peer)) => self.enqueue(socket, peer, port).await,
             Err(error) => {
                 self.log_accept_failure(&error);
                 tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
@@ -366,7 +367,7 @@ impl ConnectionAcceptor {
 
     /// Passes a connection to the next network thread whose queue has room, and waits if none has. A
     /// connection over the limit is closed.
-    async fn queues(&self, socket: Socket, peer: RemoteAddress, port: &Arc<ListenPort>) {
+    async fn enqueue(&self, socket: Socket, peer: RemoteAddress, port: &Arc<ListenPort>) {
         let slot = match self.take_slot(port.reserved_connections) {
             Ok(slot) => slot,
             Err(reason) => {

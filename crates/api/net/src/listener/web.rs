@@ -133,7 +133,7 @@ mod tests {
         }
         let rejection = rules
             .intercept(&request("OPTIONS", "evil.example:2379"), false, &LogRateLimiter::default())
-            .expect("refused");
+            .expect("the host is rejected");
         assert_eq!(rejection.status(), 421);
         assert!(misdirected_message("evil.example").contains("--host-whitelist \"evil.example\"\n"));
         assert!(
@@ -163,7 +163,7 @@ mod tests {
                 headers.insert(ORIGIN, HeaderValue::from_static(from));
             }
             let rules = WebRules { origins: texts(origins), ..WebRules::default() };
-            rules.origin(&headers).map(|origin| origin.to_str().expect("text").to_owned())
+            rules.origin(&headers).map(|origin| origin.to_str().expect("the header is ASCII").to_owned())
         };
         assert_eq!(origin(&[], None).as_deref(), Some("*"));
         assert_eq!(origin(&["http://a", "*"], Some("http://b")).as_deref(), Some("*"));

@@ -101,8 +101,8 @@ impl TlsAcceptor {
         }
     }
 
-    /// Checks that the client's certificate is valid for the source address `from`, if the settings require
-    /// it. DNS lookups for the certificate's names take at most a few seconds.
+    /// Checks that the client's certificate is valid for the address `source`, if the settings require it.
+    /// DNS lookups for the certificate's names take at most a few seconds.
     pub async fn check_address<S>(
         &self,
         stream: &MaybeTlsStream<S>,

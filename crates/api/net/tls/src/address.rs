@@ -112,10 +112,10 @@ mod tests {
 
     fn certificate(hosts: &[&str]) -> CertificateDer<'static> {
         let hosts = hosts.iter().map(|&host| host.to_owned()).collect::<Vec<_>>();
-        let params = CertificateParams::new(hosts).expect("parameters");
+        let params = CertificateParams::new(hosts).expect("the host names are valid");
         params
             .self_signed(&KeyPair::generate().expect("a key can be generated"))
-            .expect("signed")
+            .expect("the certificate can be signed")
             .der()
             .clone()
     }

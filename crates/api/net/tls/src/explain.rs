@@ -40,7 +40,7 @@ impl HandshakeErrorContext {
             Error::NoCertificatesPresented => {
                 format!("it presented no certificate, but {} requires one", self.client_auth_setting)
             }
-            Error::AlertReceived(explain_alert) => self.explain_alert(*explain_alert),
+            Error::AlertReceived(alert) => self.explain_alert(*alert),
             Error::InvalidMessage(_) => format!("it is not using TLS ({error})"),
             Error::PeerIncompatible(_) => {
                 format!("it has no TLS version or cipher suite in common with us ({error})")
@@ -83,9 +83,9 @@ impl HandshakeErrorContext {
         }
     }
 
-    fn explain_alert(&self, explain_alert: AlertDescription) -> String {
+    fn explain_alert(&self, alert: AlertDescription) -> String {
         let own_certificate = if self.own_certificate.is_empty() { "(none)" } else { &self.own_certificate };
-        match explain_alert {
+        match alert {
             AlertDescription::UnknownCA
             | AlertDescription::BadCertificate
             | AlertDescription::CertificateUnknown
@@ -93,7 +93,7 @@ impl HandshakeErrorContext {
             | AlertDescription::DecryptError
             | AlertDescription::AccessDenied => {
                 format!(
-                    "it rejected our certificate {own_certificate} ({explain_alert:?}); check that it \
+                    "it rejected our certificate {own_certificate} ({alert:?}); check that it \
                      trusts our CA"
                 )
             }

@@ -19,14 +19,14 @@ async fn cluster(test: &str) -> (Client, String, Option<Server>) {
         .as_nanos();
     let prefix = format!("{test}/{unique}/");
     if let Ok(endpoints) = std::env::var("QUORATE_TEST_ENDPOINTS") {
-        return (Client::new(endpoints.split(',')).expect("endpoints"), prefix, None);
+        return (Client::new(endpoints.split(',')).expect("the endpoints are valid"), prefix, None);
     }
     let config = Config::new("alone")
         .memory_only()
         .listen_client_urls(["http://127.0.0.1:0"])
         .listen_peer_urls(["http://127.0.0.1:0"]);
     let server = Server::start(config).expect("the member starts");
-    server.ready().await.expect("ready");
+    server.ready().await.expect("the member becomes ready");
     let client = Client::new([server.client_addrs()[0].to_string()]).expect("the endpoint is valid");
     (client, prefix, Some(server))
 }
@@ -35,45 +35,57 @@ async fn cluster(test: &str) -> (Client, String, Option<Server>) {
 async fn keys_are_written_read_compared_and_deleted() {
     let (client, prefix, _server) = cluster("keys").await;
     let key = |name: &str| format!("{prefix}{name}");
-    client.put(key("a"), "1").await.expect("put");
-    let old = client.put_with(key("a"), "2", PutOptions::new().previous()).await.expect("put");
+    client.put(key("a"), "1").await.expect("the put succeeds");
+    let old = client.put_with(key("a"), "2", PutOptions::new().previous()).await.expect("the put succeeds");
     assert_eq!(old.prev_kv.expect("the response has the previous value").value, "1");
-    client.put(key("b"), "3").await.expect("put");
-    assert_eq!(client.get(key("a")).await.expect("get").expect("found").version, 2);
-    let all = client.range(Keys::prefix(&prefix), RangeOptions::new().limit(1)).await.expect("range");
+    client.put(key("b"), "3").await.expect("the put succeeds");
+    assert_eq!(client.get(key("a")).await.expect("the get succeeds").expect("the key exists").version, 2);
+    let all = client
+        .range(Keys::prefix(&prefix), RangeOptions::new().limit(1))
+        .await
+        .expect("the range read succeeds");
     assert_eq!((all.kvs.len(), all.count, all.more), (1, 2, true));
     let txn = Txn::new()
         .when([Compare::value(key("a"), Is::Equal, "2"), Compare::version(key("c"), Is::Equal, 0)])
         .and_then([Op::put(key("c"), "4"), Op::txn(Txn::new().and_then([Op::get(key("b"))]))])
         .or_else([Op::get(key("a"))]);
-    let response = client.txn(txn).await.expect("txn");
+    let response = client.txn(txn).await.expect("the transaction succeeds");
     assert!(response.succeeded);
     let OpResponse::Txn(inner) = &response.responses[1] else { panic!("{response:?}") };
     let OpResponse::Get(range) = &inner.responses[0] else { panic!("{response:?}") };
     assert_eq!(range.kvs[0].value, "3");
     let rejection = client.put("", "x").await.expect_err("an empty key is rejected");
     assert_eq!(rejection.kind(), ErrorKind::KeyNotProvided);
-    assert_eq!(client.delete(Keys::prefix(&prefix)).await.expect("delete").deleted, 3);
+    assert_eq!(client.delete(Keys::prefix(&prefix)).await.expect("the delete succeeds").deleted, 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_delivers_future_and_past_events() {
     let (client, prefix, _server) = cluster("watch").await;
     let key = format!("{prefix}k");
-    let before =
-        client.put(&key, "1").await.expect("put").header.expect("the response has a header").revision;
+    let before = client
+        .put(&key, "1")
+        .await
+        .expect("the put succeeds")
+        .header
+        .expect("the response has a header")
+        .revision;
     let mut live = client.watch(&key, WatchOptions::new().previous()).await.expect("the watch is created");
-    client.put(&key, "2").await.expect("put");
-    let response = live.next().await.expect("open").expect("a response arrives");
+    client.put(&key, "2").await.expect("the put succeeds");
+    let response = live.next().await.expect("the watch is still open").expect("a response arrives");
     assert_eq!(response.events[0].kv.value, "2");
-    assert_eq!(response.events[0].previous.as_ref().expect("previous").value, "1");
-    client.delete(&key).await.expect("delete");
-    assert_eq!(live.next().await.expect("open").expect("fine").events[0].kind, EventKind::Delete);
+    assert_eq!(response.events[0].previous.as_ref().expect("the event has the previous value").value, "1");
+    client.delete(&key).await.expect("the delete succeeds");
+    assert_eq!(
+        live.next().await.expect("the watch is still open").expect("a response arrives").events[0].kind,
+        EventKind::Delete
+    );
     let mut past =
         client.watch(&key, WatchOptions::new().start_revision(before)).await.expect("the watch is created");
     let mut events = Vec::new();
     while events.len() < 3 {
-        events.extend(past.next().await.expect("open").expect("fine").events);
+        events
+            .extend(past.next().await.expect("the watch is still open").expect("a response arrives").events);
     }
     assert_eq!(events[0].kv.mod_revision, before);
 }
@@ -82,23 +94,27 @@ async fn watch_delivers_future_and_past_events() {
 async fn lease_is_kept_alive_and_revoking_it_deletes_its_keys() {
     let (client, prefix, _server) = cluster("lease").await;
     let key = format!("{prefix}k");
-    let lease = client.lease_grant(60).await.expect("grant").id;
-    client.put_with(&key, "x", PutOptions::new().lease(lease)).await.expect("put");
-    let alive = client.lease_keep_alive(lease).await.expect("alive");
+    let lease = client.lease_grant(60).await.expect("the lease is granted").id;
+    client.put_with(&key, "x", PutOptions::new().lease(lease)).await.expect("the put succeeds");
+    let alive = client.lease_keep_alive(lease).await.expect("the keep-alive starts");
     assert_eq!(alive.ttl_seconds(), Some(60));
-    let remaining = client.lease_time_to_live(lease, true).await.expect("ttl").expect("a lease exists");
+    let remaining = client
+        .lease_time_to_live(lease, true)
+        .await
+        .expect("the TTL query succeeds")
+        .expect("a lease exists");
     assert_eq!((remaining.granted_seconds, remaining.keys.len()), (60, 1));
-    client.lease_revoke(lease).await.expect("revoke");
-    assert!(client.get(&key).await.expect("get").is_none());
-    assert!(client.lease_time_to_live(lease, false).await.expect("ttl").is_none());
-    let error = client.lease_keep_alive_once(lease).await.expect_err("revoked");
+    client.lease_revoke(lease).await.expect("the lease can be revoked");
+    assert!(client.get(&key).await.expect("the get succeeds").is_none());
+    assert!(client.lease_time_to_live(lease, false).await.expect("the TTL query succeeds").is_none());
+    let error = client.lease_keep_alive_once(lease).await.expect_err("the lease was revoked");
     assert_eq!(error.kind(), ErrorKind::LeaseNotFound);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn next_lock_holder_has_a_greater_revision() {
     let (client, prefix, _server) = cluster("lock").await;
-    let first = client.lock(&prefix, 30).await.expect("free");
+    let first = client.lock(&prefix, 30).await.expect("the lock is acquired");
     let revision = first.revision();
     let waiting = tokio::spawn({
         let (client, name) = (client.clone(), prefix.clone());
@@ -106,12 +122,18 @@ async fn next_lock_holder_has_a_greater_revision() {
     });
     // The second locker is waiting once its key appears in the queue.
     let queue = Keys::prefix(format!("{prefix}/"));
-    while client.range(queue.clone(), RangeOptions::new().count_only()).await.expect("range").count < 2 {}
+    while client
+        .range(queue.clone(), RangeOptions::new().count_only())
+        .await
+        .expect("the range read succeeds")
+        .count
+        < 2
+    {}
     assert!(!waiting.is_finished());
-    first.unlock().await.expect("unlock");
+    first.unlock().await.expect("the unlock succeeds");
     let second = waiting.await.expect("the task does not panic").expect("the waiter acquires the lock");
     assert!(second.revision() > revision);
-    second.unlock().await.expect("unlock");
+    second.unlock().await.expect("the unlock succeeds");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -123,7 +145,7 @@ async fn observer_sees_every_leader_and_proclaimed_value() {
         let observed = leaders.next().await.expect("a leader is elected").value;
         (leaders, observed)
     });
-    let first = client.campaign(&name, "first", 30).await.expect("elected");
+    let first = client.campaign(&name, "first", 30).await.expect("the candidate is elected");
     let revision = first.revision();
     let leader =
         client.election_leader(&name).await.expect("a response arrives").expect("a leader is elected");
@@ -133,32 +155,37 @@ async fn observer_sees_every_leader_and_proclaimed_value() {
         async move { client.campaign(&name, "second", 30).await }
     });
     let candidates = Keys::prefix(format!("{name}/"));
-    while client.range(candidates.clone(), RangeOptions::new().count_only()).await.expect("range").count < 2 {
-    }
+    while client
+        .range(candidates.clone(), RangeOptions::new().count_only())
+        .await
+        .expect("the range read succeeds")
+        .count
+        < 2
+    {}
     let (mut leaders, observed) = observing.await.expect("the task does not panic");
     assert_eq!(observed, "first");
     for value in ["first, still", "first, again"] {
-        first.proclaim(value).await.expect("leading");
+        first.proclaim(value).await.expect("the leader can proclaim a value");
         assert_eq!(leaders.next().await.expect("a leader is elected").value, value);
     }
-    first.resign().await.expect("resigned");
+    first.resign().await.expect("the leader can resign");
     let second = waiting.await.expect("the task does not panic").expect("the second candidate is elected");
     assert!(second.revision() > revision);
     assert_eq!(leaders.next().await.expect("a leader is elected").value, "second");
-    second.proclaim("second, still").await.expect("leading");
+    second.proclaim("second, still").await.expect("the leader can proclaim a value");
     assert_eq!(leaders.next().await.expect("a leader is elected").value, "second, still");
-    second.resign().await.expect("resigned");
+    second.resign().await.expect("the leader can resign");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_is_reported_and_a_dead_endpoint_is_skipped() {
     let (client, prefix, _server) = cluster("endpoints").await;
     let mut endpoints = client.endpoints();
-    let status = client.status(&endpoints[0]).await.expect("status");
+    let status = client.status(&endpoints[0]).await.expect("the member reports its status");
     assert_ne!(status.leader, 0);
-    assert!(!client.member_list().await.expect("members").members.is_empty());
+    assert!(!client.member_list().await.expect("the members can be listed").members.is_empty());
     endpoints.insert(0, "127.0.0.1:1".to_owned());
-    client.set_endpoints(endpoints).expect("fine");
+    client.set_endpoints(endpoints).expect("the endpoints are valid");
     client.put(format!("{prefix}k"), "v").await.expect("another member accepts the write");
 }
 

@@ -23,7 +23,7 @@ async fn start_three_members() -> Vec<Server> {
     };
     let members: Vec<Server> = ports.iter().enumerate().map(member).collect();
     for member in &members {
-        member.ready().await.expect("ready");
+        member.ready().await.expect("the member becomes ready");
     }
     members
 }
@@ -34,7 +34,7 @@ fn endpoint(server: &Server) -> String {
 
 /// Removes the leader, or the first follower, from `members` and returns it.
 async fn take_member(members: &mut Vec<Server>, leader: bool) -> Server {
-    let client = Client::new(members.iter().map(endpoint)).expect("endpoints");
+    let client = Client::new(members.iter().map(endpoint)).expect("the endpoints are valid");
     let leading = client.leader_endpoint().await.expect("a leader is elected");
     let index = members.iter().position(|member| (endpoint(member) == leading) == leader);
     members.remove(index.expect("the cluster has a leader and a follower"))
@@ -53,11 +53,13 @@ async fn assert_watch_survives(leader: bool) {
     let dying = take_member(&mut members, leader).await;
     let staying: Vec<String> = members.iter().map(endpoint).collect();
     // List the dying member first, so that the watch connects to it.
-    let client = Client::new([vec![endpoint(&dying)], staying.clone()].concat()).expect("endpoints");
+    let client =
+        Client::new([vec![endpoint(&dying)], staying.clone()].concat()).expect("the endpoints are valid");
     let mut watch =
         client.watch(Keys::prefix("k/"), WatchOptions::new()).await.expect("the watch is created");
     let writer = tokio::spawn(async move {
-        let client = Client::builder(staying).request_timeout(TIMEOUT).build().expect("endpoints");
+        let client =
+            Client::builder(staying).request_timeout(TIMEOUT).build().expect("the endpoints are valid");
         let mut unknown = 0;
         for number in 0..PUTS {
             // A put that was in flight when the leader died may have an unknown outcome; the final read
@@ -77,7 +79,7 @@ async fn assert_watch_survives(leader: bool) {
     while stored.as_ref().is_none_or(|stored: &Vec<_>| delivered.len() < stored.len()) {
         tokio::select! {
             response = tokio::time::timeout(TIMEOUT, watch.next()) => {
-                let response = response.expect("the watch continues").expect("open").expect("a response arrives");
+                let response = response.expect("the watch continues").expect("the watch is still open").expect("a response arrives");
                 delivered.extend(response.events.into_iter().map(|event| (event.kv.mod_revision, event.kv.key)));
             }
             result = async { writer.as_mut().expect("the writer is running").await }, if writer.is_some() => {
@@ -94,12 +96,12 @@ async fn assert_watch_survives(leader: bool) {
     assert_eq!(Some(delivered), stored, "each event is delivered once, in order, without gaps");
     death.expect("the member was killed").await.expect("the member stopped");
     // The watch is now served by another member.
-    client.put("k/last", "x").await.expect("put");
+    client.put("k/last", "x").await.expect("the put succeeds");
     let last = tokio::time::timeout(TIMEOUT, watch.next())
         .await
         .expect("the wait does not time out")
-        .expect("open")
-        .expect("fine");
+        .expect("the watch is still open")
+        .expect("a response arrives");
     assert_eq!(last.events[0].kv.key, "k/last");
 }
 
@@ -118,17 +120,17 @@ async fn a_lease_and_a_lock_under_it_outlive_the_member_that_renewed_them() {
     let mut members = start_three_members().await;
     let dying = take_member(&mut members, true).await;
     let staying: Vec<String> = members.iter().map(endpoint).collect();
-    let client = Client::new([vec![endpoint(&dying)], staying].concat()).expect("endpoints");
-    let lease = client.lease_grant(12).await.expect("a lease exists").id;
-    let mut alive = client.lease_keep_alive(lease).await.expect("alive");
-    let lock = client.lock("l", 12).await.expect("free");
+    let client = Client::new([vec![endpoint(&dying)], staying].concat()).expect("the endpoints are valid");
+    let lease = client.lease_grant(12).await.expect("the lease is granted").id;
+    let mut alive = client.lease_keep_alive(lease).await.expect("the keep-alive starts");
+    let lock = client.lock("l", 12).await.expect("the lock is acquired");
     kill(dying).await;
     for _ in 0..3 {
         let renewed =
             tokio::time::timeout(TIMEOUT, alive.renewed()).await.expect("the wait does not time out");
         assert_eq!(renewed, Ok(12));
     }
-    let still_ours = client.get(lock.key()).await.expect("get").expect("the lock's key exists");
+    let still_ours = client.get(lock.key()).await.expect("the get succeeds").expect("the lock's key exists");
     assert_eq!(still_ours.create_revision, lock.revision());
-    lock.unlock().await.expect("unlock");
+    lock.unlock().await.expect("the unlock succeeds");
 }

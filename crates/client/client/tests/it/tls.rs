@@ -14,29 +14,31 @@ struct TestCa {
 
 impl TestCa {
     fn new(dir: &Path, name: &str) -> Self {
-        let mut params = CertificateParams::new(Vec::new()).expect("parameters");
+        let mut params = CertificateParams::new(Vec::new()).expect("the certificate parameters are valid");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().expect("a valid key is available");
         let file = dir.join(format!("{name}.pem"));
-        std::fs::write(&file, params.self_signed(&key).expect("signed").pem()).expect("written");
+        std::fs::write(&file, params.self_signed(&key).expect("the certificate can be signed").pem())
+            .expect("the file can be written");
         Self { issuer: Issuer::new(params, key), file }
     }
 
     /// Signs a certificate for `name`, and writes it and its key to the given files.
     fn sign(&self, name: &str, certificate: &Path, key_file: &Path) {
-        let mut params = CertificateParams::new(vec![name.to_owned()]).expect("parameters");
+        let mut params =
+            CertificateParams::new(vec![name.to_owned()]).expect("the certificate parameters are valid");
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let key = KeyPair::generate().expect("a valid key is available");
-        let signed = params.signed_by(&key, &self.issuer).expect("signed");
-        std::fs::write(certificate, signed.pem()).expect("written");
-        std::fs::write(key_file, key.serialize_pem()).expect("written");
+        let signed = params.signed_by(&key, &self.issuer).expect("the certificate can be signed");
+        std::fs::write(certificate, signed.pem()).expect("the file can be written");
+        std::fs::write(key_file, key.serialize_pem()).expect("the file can be written");
     }
 }
 
 /// Starts a member that requires client certificates. Returns it with its CA and a directory for further
 /// certificates.
-async fn member() -> (Server, TestCa, tempfile::TempDir) {
+async fn start_member() -> (Server, TestCa, tempfile::TempDir) {
     let dir = tempfile::tempdir().expect("the directory is accessible");
     let ca = TestCa::new(dir.path(), "ca");
     let (certificate, key) = (dir.path().join("server.pem"), dir.path().join("server-key.pem"));
@@ -53,7 +55,7 @@ async fn member() -> (Server, TestCa, tempfile::TempDir) {
             ..TlsSettings::default()
         });
     let server = Server::start(config).expect("the member starts");
-    server.ready().await.expect("ready");
+    server.ready().await.expect("the member becomes ready");
     (server, ca, dir)
 }
 
@@ -71,26 +73,29 @@ async fn rejected_put(server: &Server, tls: ClientTls) -> Error {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_with_a_certificate_is_served() {
-    let (server, ca, dir) = member().await;
+    let (server, ca, dir) = start_member().await;
     let (certificate, key) = (dir.path().join("c.pem"), dir.path().join("c-key.pem"));
     ca.sign("a client", &certificate, &key);
     let tls = ClientTls::new().ca_file(&ca.file).certificate_files(&certificate, &key);
     let served = client(&server, tls.clone());
     let mut watch = served.watch("k", WatchOptions::new()).await.expect("the watch is created");
-    served.put("k", "v").await.expect("put");
-    let response = watch.next().await.expect("open").expect("a response arrives");
+    served.put("k", "v").await.expect("the put succeeds");
+    let response = watch.next().await.expect("the watch is still open").expect("a response arrives");
     assert_eq!(response.events[0].kv.value, "v");
-    assert_eq!(served.status(&served.endpoints()[0]).await.expect("status").leader, server.member_id().0);
+    assert_eq!(
+        served.status(&served.endpoints()[0]).await.expect("the member reports its status").leader,
+        server.member_id().0
+    );
     // An endpoint without a scheme uses TLS by default, and the in-process client uses none.
     let bare =
         Client::builder([server.client_addrs()[0].to_string()]).tls(tls).build().expect("create a client");
-    assert_eq!(bare.get("k").await.expect("get").expect("found").value, "v");
-    assert_eq!(server.client().get("k").await.expect("get").expect("found").value, "v");
+    assert_eq!(bare.get("k").await.expect("the get succeeds").expect("the key exists").value, "v");
+    assert_eq!(server.client().get("k").await.expect("the get succeeds").expect("the key exists").value, "v");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn untrusted_clients_get_an_error_and_their_writes_are_not_applied() {
-    let (server, ca, dir) = member().await;
+    let (server, ca, dir) = start_member().await;
     let other = TestCa::new(dir.path(), "other-ca");
     let (certificate, key) = (dir.path().join("c.pem"), dir.path().join("c-key.pem"));
     other.sign("untrusted client", &certificate, &key);
@@ -111,12 +116,12 @@ async fn untrusted_clients_get_an_error_and_their_writes_are_not_applied() {
     assert_eq!(error.kind(), ErrorKind::Config, "{error}");
     let error = rejected_put(&server, ClientTls::new().ca_file(dir.path().join("none.pem"))).await;
     assert!(error.kind() == ErrorKind::Config && error.message().contains("none.pem"), "{error}");
-    assert!(server.client().get("k").await.expect("get").is_none(), "nothing was applied");
+    assert!(server.client().get("k").await.expect("the get succeeds").is_none(), "nothing was applied");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn renewed_certificate_is_used_without_a_new_client() {
-    let (server, ca, dir) = member().await;
+    let (server, ca, dir) = start_member().await;
     let other = TestCa::new(dir.path(), "other-ca");
     let (certificate, key) = (dir.path().join("c.pem"), dir.path().join("c-key.pem"));
     other.sign("not yet known", &certificate, &key);

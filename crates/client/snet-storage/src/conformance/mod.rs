@@ -65,6 +65,6 @@ fn bytes(text: impl AsRef<[u8]>) -> Bytes {
 /// Returns a counter's value, or 0 if the key does not exist.
 fn number(value: Option<&crate::Entry>) -> i64 {
     value.map_or(0, |entry| {
-        std::str::from_utf8(&entry.value).expect("text").parse().expect("the value is a number")
+        std::str::from_utf8(&entry.value).expect("the value is UTF-8").parse().expect("the value is a number")
     })
 }

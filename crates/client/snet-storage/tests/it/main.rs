@@ -17,7 +17,7 @@ async fn member() -> Server {
         .listen_client_urls(["http://127.0.0.1:0"])
         .listen_peer_urls(["http://127.0.0.1:0"]);
     let server = Server::start(config).expect("the member starts");
-    server.ready().await.expect("ready");
+    server.ready().await.expect("the member becomes ready");
     server
 }
 
@@ -30,7 +30,7 @@ async fn cluster(test: &str) -> (Cluster, String, Option<Server>) {
         .as_nanos();
     let namespace = format!("{test}/{unique}");
     if let Ok(endpoints) = std::env::var("QUORATE_TEST_ENDPOINTS") {
-        let client = Client::new(endpoints.split(',')).expect("endpoints");
+        let client = Client::new(endpoints.split(',')).expect("the endpoints are valid");
         return (Cluster::new(client), namespace, None);
     }
     let server = member().await;

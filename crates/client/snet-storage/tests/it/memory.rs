@@ -11,24 +11,25 @@ use quorate_snet_storage::{
 async fn a_held_lock_is_renewed_beyond_its_ttl() {
     let storage = Arc::new(Memory::new());
     let ttl = Duration::from_secs(1);
-    let held = Locks::new(storage.clone(), "holder").ttl(ttl).try_lock(b"l").await.expect("free");
+    let held = Locks::new(storage.clone(), "holder").ttl(ttl).try_lock(b"l").await.expect("the lock is free");
     let waited = Locks::new(storage, "waiter").lock(b"l", 2 * ttl).await;
     assert!(matches!(waited, Err(LockError::Held { .. })), "{waited:?}");
     assert!(held.why_lost().is_none());
-    assert!(held.unlock().await.expect("unlock"));
+    assert!(held.unlock().await.expect("the unlock request succeeds"));
 }
 
 #[tokio::test]
 async fn expired_lease_deletes_its_keys() {
     let storage = Memory::new();
-    let lease = storage.grant_lease(1).await.expect("grant");
+    let lease = storage.grant_lease(1).await.expect("the lease is granted");
     let put = quorate_snet_storage::Write::put_under_lease("k", "v", lease);
-    storage.commit(quorate_snet_storage::Commit::new(vec![], vec![put])).await.expect("put");
-    let guard = storage.keep_lease_alive(lease).await.expect("alive");
-    let created = storage.get(b"k").await.expect("get").expect("the key exists").create_revision;
+    storage.commit(quorate_snet_storage::Commit::new(vec![], vec![put])).await.expect("the put succeeds");
+    let guard = storage.keep_lease_alive(lease).await.expect("the lease is alive");
+    let created =
+        storage.get(b"k").await.expect("the read succeeds").expect("the key exists").create_revision;
     drop(guard);
     storage.wait_gone(b"k", created).await.expect("the key is deleted when the lease expires");
-    assert!(storage.lease_seconds_left(lease).await.expect("left").is_none());
+    assert!(storage.lease_seconds_left(lease).await.expect("the lease can be queried").is_none());
 }
 
 #[tokio::test]

@@ -14,18 +14,20 @@ async fn switch_moves_from_memory_to_a_cluster_while_in_use() {
     let switch = Arc::new(Switch::new(memory.clone()));
     let handle: Arc<dyn LeaseStorage> = switch.clone();
     for number in 0..1200 {
-        handle.put(format!("k{number}").as_bytes(), b"v").await.expect("put");
+        handle.put(format!("k{number}").as_bytes(), b"v").await.expect("the put succeeds");
     }
-    let lock = Locks::new(handle.clone(), "me").try_lock(b"lock").await.expect("free");
+    let lock = Locks::new(handle.clone(), "me").try_lock(b"lock").await.expect("the lock is free");
     let target = Prefixed::new(cluster.clone(), namespace);
-    let copied = switch.migrate(Arc::new(target.clone()), false).await.expect("migrate");
+    let copied = switch.migrate(Arc::new(target.clone()), false).await.expect("the migration succeeds");
     assert_eq!((copied.written, copied.deleted), (1200, 0), "a held lock is not copied");
-    assert!(verify_copy(&*memory, &target, 1).await.expect("verify").is_empty());
-    handle.put(b"k1", b"new").await.expect("put");
-    assert_eq!(target.get(b"k1").await.expect("get").expect("the key exists").value, "new");
+    assert!(verify_copy(&*memory, &target, 1).await.expect("the copy can be verified").is_empty());
+    handle.put(b"k1", b"new").await.expect("the put succeeds");
+    assert_eq!(target.get(b"k1").await.expect("the read succeeds").expect("the key exists").value, "new");
     let plan = Plan::on(["k1"]).fenced_by(lock.token());
-    let outcome: Outcome<()> =
-        handle.execute(&plan, |_| Ok(Decision::Commit(vec![Write::put("k1", "x")]))).await.expect("execute");
+    let outcome: Outcome<()> = handle
+        .execute(&plan, |_| Ok(Decision::Commit(vec![Write::put("k1", "x")])))
+        .await
+        .expect("the transaction runs without an error");
     assert_eq!(
         outcome,
         Outcome::ConditionFailed { stale_token: true },
@@ -36,12 +38,20 @@ async fn switch_moves_from_memory_to_a_cluster_while_in_use() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_switch_keeps_the_old_storage_in_use() {
     let memory = Arc::new(Memory::new());
-    memory.put(b"k", b"v").await.expect("put");
+    memory.put(b"k", b"v").await.expect("the put succeeds");
     let switch = Switch::new(memory);
     let client = quorate_client::Client::builder(["127.0.0.1:1"])
         .request_timeout(std::time::Duration::from_millis(200))
         .build()
-        .expect("create a client");
+        .expect("the client can be created");
     switch.migrate(Arc::new(Cluster::new(client)), false).await.expect_err("the target is unreachable");
-    assert_eq!(switch.get(b"k").await.expect("get").expect("the key is still in the old storage").value, "v");
+    assert_eq!(
+        switch
+            .get(b"k")
+            .await
+            .expect("the read succeeds")
+            .expect("the key is still in the old storage")
+            .value,
+        "v"
+    );
 }

@@ -91,9 +91,9 @@ enum RelativeNumber {
 }
 
 impl RelativeNumber {
-    fn resolve(&self, own: u64, commit: u64) -> u64 {
+    fn resolve(&self, victim_value: u64, commit: u64) -> u64 {
         match *self {
-            Self::Near(delta) => own.saturating_add_signed(delta),
+            Self::Near(delta) => victim_value.saturating_add_signed(delta),
             Self::Commit(delta) => commit.saturating_add_signed(delta),
             Self::Exactly(number) => number,
         }
@@ -136,7 +136,7 @@ fn forged() -> impl Strategy<Value = Forged> {
 }
 
 impl Forged {
-    fn bytes(&self, victim: &Victim) -> Vec<u8> {
+    fn encode(&self, victim: &Victim) -> Vec<u8> {
         let status = victim.consensus.status();
         let term = self.term.resolve(status.term.0, 0).max(1);
         let index = self.index.resolve(status.last_index.0, status.commit.0);
@@ -232,7 +232,7 @@ impl Victim {
         }
     }
 
-    fn ready(&mut self) {
+    fn handle_readies(&mut self) {
         while let Some(ready) = self.consensus.ready() {
             for entry in &ready.committed {
                 if entry.kind == EntryKind::Membership {
@@ -242,7 +242,7 @@ impl Victim {
                     let _ = self.consensus.apply_membership(entry.index, change);
                 }
                 self.applied = entry.index;
-                self.consensus.applied(entry.index);
+                self.consensus.report_applied(entry.index);
             }
             if let Some(point) = &ready.snapshot {
                 self.applied = point.index;
@@ -256,7 +256,7 @@ impl Victim {
     fn apply_event(&mut self, event: FuzzEvent) {
         match event {
             FuzzEvent::Forged(forged) => {
-                if let Ok(message) = Message::decode(&forged.bytes(self)) {
+                if let Ok(message) = Message::decode(&forged.encode(self)) {
                     let result = self.consensus.step(message);
                     assert!(
                         !matches!(result, Err(StepError::Rejected(_))),
@@ -284,11 +284,11 @@ impl Victim {
             }
             FuzzEvent::Unreachable(peer) => self.consensus.report_unreachable(id(peer)),
             FuzzEvent::SnapshotReport(peer, ok) => self.consensus.report_snapshot(id(peer), ok),
-            FuzzEvent::Ready => self.ready(),
+            FuzzEvent::Ready => self.handle_readies(),
             FuzzEvent::Persist if self.outstanding.is_empty() => {}
             FuzzEvent::Persist => {
                 let ready = self.outstanding.remove(0);
-                self.consensus.persisted(ready.number);
+                self.consensus.report_persisted(ready.number);
             }
             FuzzEvent::Compact => {
                 let _ = self.consensus.compact(self.consensus.status().applied);

@@ -21,6 +21,7 @@ pub fn members(voters: &[u64], learners: &[u64]) -> Membership {
     Membership::new(voters.iter().copied().map(id), learners.iter().copied().map(id)).unwrap()
 }
 
+/// One member of a test cluster: its consensus instance, its simulated disk and its outputs so far.
 pub struct TestMember {
     pub consensus: Consensus,
     pub config: Config,
@@ -30,9 +31,9 @@ pub struct TestMember {
     pub unsynced: VecDeque<Ready>,
     /// While set, nothing becomes durable.
     pub stalled: bool,
-    /// While set, snapshot messages are queued in `held` instead of being stepped.
+    /// While set, snapshot messages are queued in `held_snapshots` instead of being stepped.
     pub hold_snapshots: bool,
-    pub held: Vec<Message>,
+    pub held_snapshots: Vec<Message>,
     pub applied: LogIndex,
     pub reads: Vec<(u64, LogIndex)>,
     pub commands: Vec<Bytes>,
@@ -40,12 +41,13 @@ pub struct TestMember {
     pub rejects_membership: bool,
 }
 
+/// A set of members connected by an in-memory network.
 #[derive(Default)]
 pub struct TestCluster {
     pub members: BTreeMap<MemberId, TestMember>,
     pub in_flight: VecDeque<(MemberId, MemberId, Vec<u8>)>,
     /// The links (from, to) that drop all messages.
-    pub cut: BTreeSet<(MemberId, MemberId)>,
+    pub blocked_links: BTreeSet<(MemberId, MemberId)>,
     /// A log of all delivered messages and events, for scenario tests.
     pub trace: Vec<String>,
     agreed: BTreeMap<LogIndex, (Term, EntryKind, Bytes)>,
@@ -54,12 +56,12 @@ pub struct TestCluster {
 
 impl TestCluster {
     pub fn bootstrap(voters: &[u64]) -> Self {
-        let mut network = Self::default();
+        let mut cluster = Self::default();
         let membership = members(voters, &[]);
         for voter in voters {
-            network.start(Config::new(id(*voter), 1), RestoredState::bootstrap(membership.clone()));
+            cluster.start(Config::new(id(*voter), 1), RestoredState::bootstrap(membership.clone()));
         }
-        network
+        cluster
     }
 
     pub fn start(&mut self, config: Config, disk: RestoredState) {
@@ -71,7 +73,7 @@ impl TestCluster {
             unsynced: VecDeque::new(),
             stalled: false,
             hold_snapshots: false,
-            held: Vec::new(),
+            held_snapshots: Vec::new(),
             reads: Vec::new(),
             commands: Vec::new(),
             snapshot_requests: BTreeSet::new(),
@@ -105,13 +107,13 @@ impl TestCluster {
 
     pub fn isolate(&mut self, number: u64) {
         for other in self.members.keys() {
-            self.cut.insert((id(number), *other));
-            self.cut.insert((*other, id(number)));
+            self.blocked_links.insert((id(number), *other));
+            self.blocked_links.insert((*other, id(number)));
         }
     }
 
     pub fn heal(&mut self) {
-        self.cut.clear();
+        self.blocked_links.clear();
     }
 
     pub fn leader(&self) -> Option<u64> {
@@ -126,7 +128,7 @@ impl TestCluster {
     /// Makes member `number` campaign, and runs until the cluster is idle.
     pub fn elect(&mut self, number: u64) {
         assert!(self.consensus(number).campaign(), "member {number} must be able to campaign");
-        self.run();
+        self.run_until_idle();
         assert_eq!(self.member(number).consensus.status().role, Role::Leader);
     }
 
@@ -139,15 +141,15 @@ impl TestCluster {
         for member in self.members.values_mut() {
             member.consensus.tick();
         }
-        self.run();
+        self.run_until_idle();
     }
 
-    pub fn ticks(&mut self, count: usize) {
+    pub fn run_ticks(&mut self, count: usize) {
         (0..count).for_each(|_| self.tick_all());
     }
 
     /// Handles readies and delivers messages until the cluster is idle.
-    pub fn run(&mut self) {
+    pub fn run_until_idle(&mut self) {
         for _ in 0..10_000 {
             let ids: Vec<MemberId> = self.members.keys().copied().collect();
             let mut made_progress = false;
@@ -205,13 +207,13 @@ impl TestCluster {
             let change = MembershipEntry::decode(&entry.data).unwrap().change;
             let accepted_change = (!member.rejects_membership).then_some(&change);
             let result = member.consensus.apply_membership(entry.index, accepted_change);
-            self.trace.push(format!("{member_id} judges {change:?}: {result:?}"));
+            self.trace.push(format!("{member_id} applies {change:?}: {result:?}"));
         }
         if entry.kind == EntryKind::Command {
             member.commands.push(entry.data.clone());
         }
         member.applied = entry.index;
-        member.consensus.applied(entry.index);
+        member.consensus.report_applied(entry.index);
     }
 
     fn send(&mut self, messages: &[Message]) {
@@ -233,7 +235,7 @@ impl TestCluster {
             made_progress = true;
             let member = self.members.get_mut(&member_id).unwrap();
             member.write(&ready);
-            member.consensus.persisted(ready.number);
+            member.consensus.report_persisted(ready.number);
             self.send(&ready.persisted_messages);
         }
         made_progress
@@ -243,16 +245,17 @@ impl TestCluster {
     pub fn deliver_one(&mut self) -> bool {
         let Some((from, to, bytes)) = self.in_flight.pop_front() else { return false };
         let message = Message::decode(&bytes).expect("messages from a real member can be decoded");
-        let Some(member) = self.members.get_mut(&to).filter(|_| !self.cut.contains(&(from, to))) else {
+        let Some(member) = self.members.get_mut(&to).filter(|_| !self.blocked_links.contains(&(from, to)))
+        else {
             return true;
         };
         self.trace.push(format!("{message:?}"));
         if member.hold_snapshots && message.snapshot_point().is_some() {
-            member.held.push(message);
+            member.held_snapshots.push(message);
             return true;
         }
         if let Err(error) = member.consensus.step(message) {
-            self.trace.push(format!("{to} refuses: {error}"));
+            self.trace.push(format!("{to} rejects: {error}"));
         }
         true
     }

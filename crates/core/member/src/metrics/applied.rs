@@ -92,7 +92,7 @@ impl ApplyMetrics {
 
 impl Metrics {
     /// Records one iteration of the apply stage, whose commands took `duration` in total.
-    pub(crate) fn applied(&self, counters: &ApplyCounters, duration: Duration) {
+    pub(crate) fn record_apply(&self, counters: &ApplyCounters, duration: Duration) {
         let applied = &self.applied;
         let per_command = duration / u32::try_from(counters.commands.len()).unwrap_or(u32::MAX).max(1);
         for group in counters.commands.chunk_by(|a, b| a == b) {
@@ -117,7 +117,7 @@ impl Metrics {
 
     /// Records a completed slice of compaction cleanup. After the last slice, `total` is the duration of all
     /// slices.
-    pub(crate) fn compacted(&self, changes: u64, duration: Duration, total: Option<Duration>) {
+    pub(crate) fn record_compaction(&self, changes: u64, duration: Duration, total: Option<Duration>) {
         const MILLIS_PER_SECOND: f64 = 1000.0;
         let applied = &self.applied;
         applied.compacted.inc_by(changes);

@@ -155,12 +155,12 @@ impl Metrics {
         self.backup_sent_at.set(now.as_secs().cast_signed());
     }
 
-    pub(crate) fn store_synced(&self, duration: Duration) {
+    pub(crate) fn record_store_sync(&self, duration: Duration) {
         self.store_sync_seconds.observe(duration.as_secs_f64());
     }
 
     /// Records that a log batch is durable. `bytes` is the total size of the records written since startup.
-    pub(crate) fn log_written(&self, duration: Duration, bytes: u64) {
+    pub(crate) fn record_log_write(&self, duration: Duration, bytes: u64) {
         self.wal_fsync_seconds.observe(duration.as_secs_f64());
         self.wal_write_seconds.observe(duration.as_secs_f64());
         self.wal_written_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));

@@ -10,14 +10,14 @@ use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, IDLE_INTERVAL, Thr
 
 /// The time after which an inline iteration starts no new work, because its thread also has sockets to serve.
 const INLINE_TIME_MAX: Duration = Duration::from_micros(500);
-/// The interval between checks whether the store has free space again.
+/// The interval between checks whether the memtables have free capacity again.
 const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The apply stage and the state kept between its iterations.
+/// The apply stage and the state that persists between its iterations.
 pub struct ApplyLoop {
     stage: ApplyStage,
     inputs: Vec<ApplyInput>,
-    slow: SlowApplyDetector,
+    slow_detector: SlowApplyDetector,
     /// The time spent since a command last finished, so that a long command is charged for all its
     /// iterations.
     spent: Duration,
@@ -28,20 +28,20 @@ pub struct ApplyLoop {
 
 /// Runs the apply thread until the member stops. It applies whatever is not applied inline, and does
 /// scheduled work.
-pub fn run_apply(links: &Arc<ThreadContext>, stage: ApplyStage) {
-    let _close_guard = links.checkpoint.close_guard();
-    let slot = links.apply_runner.fill(ApplyLoop {
+pub fn run_apply(context: &Arc<ThreadContext>, stage: ApplyStage) {
+    let _close_guard = context.checkpoint.close_guard();
+    let slot = context.apply_runner.fill(ApplyLoop {
         stage,
         inputs: Vec::new(),
-        slow: SlowApplyDetector::new(links.slow_apply),
+        slow_detector: SlowApplyDetector::new(context.slow_apply_threshold),
         spent: Duration::ZERO,
         compaction: Duration::ZERO,
         wakes_at: Instant::now(),
     });
-    while let Some(timeout) = slot.run(|apply_loop| apply_loop.run_once(links))
-        && !links.is_stopping()
+    while let Some(timeout) = slot.run(|apply_loop| apply_loop.run_once(context))
+        && !context.is_stopping()
     {
-        links.apply.wait(timeout);
+        context.apply.wait(timeout);
     }
 }
 
@@ -54,39 +54,39 @@ impl ThreadContext {
 
 impl ApplyLoop {
     /// Runs one iteration on the stage's own thread and returns how long the thread may sleep.
-    fn run_once(&mut self, links: &ThreadContext) -> Duration {
-        self.take_inputs(links);
-        self.work(links, ApplyStage::work);
+    fn run_once(&mut self, context: &ThreadContext) -> Duration {
+        self.take_inputs(context);
+        self.work(context, ApplyStage::work);
         if !self.stage.has_work() && self.stage.has_background_work() {
             let started = Instant::now();
-            let removed = self.stage.background();
+            let removed = self.stage.run_background_work();
             self.compaction += started.elapsed();
             let total = (!self.stage.has_background_work()).then(|| std::mem::take(&mut self.compaction));
-            links.shared.metrics.compacted(removed, started.elapsed(), total);
+            context.shared.metrics.record_compaction(removed, started.elapsed(), total);
         }
-        let timeout = self.sleep_duration(links);
+        let timeout = self.sleep_duration(context);
         self.wakes_at = Instant::now() + timeout;
         timeout
     }
 
     /// Runs one iteration inline. Returns false if the stage's own thread is needed before it would wake by
     /// itself.
-    fn run_once_inline(&mut self, links: &ThreadContext) -> bool {
+    fn run_once_inline(&mut self, context: &ThreadContext) -> bool {
         let started = Instant::now();
-        self.take_inputs(links);
+        self.take_inputs(context);
         while self.stage.has_brief_work() && started.elapsed() < INLINE_TIME_MAX {
-            self.work(links, ApplyStage::work_briefly);
+            self.work(context, ApplyStage::work_briefly);
         }
-        let needed_at = Instant::now() + self.sleep_duration(links);
+        let needed_at = Instant::now() + self.sleep_duration(context);
         !self.stage.has_work() && self.wakes_at <= needed_at + BACKGROUND_STEP_PAUSE
     }
 
-    fn take_inputs(&mut self, links: &ThreadContext) {
-        links.apply.take(&mut self.inputs, Duration::ZERO);
+    fn take_inputs(&mut self, context: &ThreadContext) {
+        context.apply.take(&mut self.inputs, Duration::ZERO);
         self.inputs.drain(..).for_each(|input| self.stage.step(input));
     }
 
-    fn sleep_duration(&self, links: &ThreadContext) -> Duration {
+    fn sleep_duration(&self, context: &ThreadContext) -> Duration {
         if self.stage.has_work() {
             Duration::ZERO
         } else if self.stage.has_background_work() {
@@ -94,30 +94,30 @@ impl ApplyLoop {
         } else if self.stage.lacks_memtable_capacity() {
             FREE_SPACE_POLL_INTERVAL
         } else {
-            let until = |at| links.clock.until(at).clamp(BACKGROUND_STEP_PAUSE, BACKGROUND_PAUSE);
-            self.stage.next_work().map_or(IDLE_INTERVAL, until)
+            let until = |at| context.clock.until(at).clamp(BACKGROUND_STEP_PAUSE, BACKGROUND_PAUSE);
+            self.stage.next_work_at().map_or(IDLE_INTERVAL, until)
         }
     }
 
-    fn work(&mut self, links: &ThreadContext, work: fn(&mut ApplyStage, CurrentTime) -> Vec<StageOutput>) {
-        let Self { stage, slow, spent, .. } = self;
+    fn work(&mut self, context: &ThreadContext, work: fn(&mut ApplyStage, CurrentTime) -> Vec<StageOutput>) {
+        let Self { stage, slow_detector, spent, .. } = self;
         let (started, before) = (Instant::now(), stage.applied_index());
         let was_idle = !stage.has_work();
-        let outputs = work(stage, links.clock.now());
+        let outputs = work(stage, context.clock.now());
         let ended = Instant::now();
-        if slow
+        if slow_detector
             .record_iteration((started, ended), (before, stage.applied_index()), stage.is_applying())
             .is_some()
         {
-            links.shared.metrics.applies_slow.inc();
+            context.shared.metrics.applies_slow.inc();
         }
         if !was_idle {
             *spent += ended - started;
         }
-        links.shared.metrics.applied(stage.counters(), *spent);
+        context.shared.metrics.record_apply(stage.counters(), *spent);
         if was_idle || !stage.counters().commands.is_empty() {
             *spent = Duration::ZERO;
         }
-        links.route_outputs(outputs);
+        context.route_outputs(outputs);
     }
 }

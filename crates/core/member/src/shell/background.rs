@@ -21,7 +21,7 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A pacer that limits background writes to a steady rate.
 pub struct RateLimitedPacer {
-    links: Arc<ThreadContext>,
+    context: Arc<ThreadContext>,
     /// Decides when to lift the limit. With `None`, the limit always applies.
     pressure: Option<MemtablePressure>,
 }
@@ -31,19 +31,20 @@ pub struct RateLimitedPacer {
 const BUFFERED_SLOWDOWN: u64 = 5;
 
 impl RateLimitedPacer {
-    pub fn new(links: &Arc<ThreadContext>, pressure: Option<MemtablePressure>) -> Self {
-        Self { links: links.clone(), pressure }
+    pub fn new(context: &Arc<ThreadContext>, pressure: Option<MemtablePressure>) -> Self {
+        Self { context: context.clone(), pressure }
     }
 
     fn is_urgent(&mut self) -> bool {
         let Some(pressure) = &mut self.pressure else { return false };
-        pressure.is_urgent(self.links.shared.store.memtable_free_bytes(), self.links.clock.now().monotonic)
+        pressure
+            .is_urgent(self.context.shared.store.memtable_free_bytes(), self.context.clock.now().monotonic)
     }
 }
 
 impl WritePacer for RateLimitedPacer {
     fn on_write(&mut self, bytes: usize, direct: bool) {
-        let rate = self.links.background_bytes_per_second / if direct { 1 } else { BUFFERED_SLOWDOWN };
+        let rate = self.context.background_bytes_per_second / if direct { 1 } else { BUFFERED_SLOWDOWN };
         if rate > 0 && !self.is_urgent() {
             std::thread::sleep(Duration::from_secs_f64(bytes as f64 / rate as f64));
         }
@@ -78,11 +79,11 @@ struct UrgentWriter {
 }
 
 impl UrgentWriter {
-    fn start(links: &Arc<ThreadContext>) -> std::io::Result<Self> {
+    fn start(context: &Arc<ThreadContext>) -> std::io::Result<Self> {
         let (jobs, job_receiver) = mpsc::sync_channel::<CheckpointJob>(0);
         let (done, results) = mpsc::sync_channel(1);
-        let thread = super::threads::spawn("quorate-urgent", links, move |links| {
-            let mut pacer = RateLimitedPacer::new(links, Some(links.pressure));
+        let thread = super::threads::spawn("quorate-urgent", context, move |context| {
+            let mut pacer = RateLimitedPacer::new(context, Some(context.pressure));
             while let Ok((mut stage, memtable)) = job_receiver.recv() {
                 let outputs = write(&mut stage, memtable, &mut pacer);
                 if done.send((stage, outputs)).is_err() {
@@ -129,17 +130,19 @@ fn write(
 }
 
 /// Writes checkpoints until the apply stage ends.
-pub fn run_checkpoints(links: &Arc<ThreadContext>, mut stage: CheckpointStage) {
-    let urgent = match UrgentWriter::start(links) {
+pub fn run_checkpoints(context: &Arc<ThreadContext>, mut stage: CheckpointStage) {
+    let urgent = match UrgentWriter::start(context) {
         Ok(urgent) => urgent,
-        Err(error) => return links.fail(format!("cannot start the thread for urgent checkpoints: {error}")),
+        Err(error) => {
+            return context.fail(format!("cannot start the thread for urgent checkpoints: {error}"));
+        }
     };
     lower_thread_priority();
-    let mut pacer = RateLimitedPacer::new(links, Some(links.pressure));
+    let mut pacer = RateLimitedPacer::new(context, Some(context.pressure));
     let (mut memtables, mut has_more_work) = (Vec::new(), false);
     let mut applied = None;
     loop {
-        let index = links.shared.visible.borrow().index;
+        let index = context.shared.visible.borrow().index;
         let is_idle = applied.replace(index) == Some(index);
         let timeout = if stage.is_stuck() {
             SPACE_RETRY_PAUSE
@@ -150,7 +153,7 @@ pub fn run_checkpoints(links: &Arc<ThreadContext>, mut stage: CheckpointStage) {
         } else {
             BACKGROUND_PAUSE
         };
-        if !links.checkpoint.take(&mut memtables, timeout) {
+        if !context.checkpoint.take(&mut memtables, timeout) {
             return;
         }
         // There is at most one, because the next memtable is frozen only after this one is durable.
@@ -166,24 +169,24 @@ pub fn run_checkpoints(links: &Arc<ThreadContext>, mut stage: CheckpointStage) {
             } else {
                 write(&mut stage, memtable, &mut pacer)
             };
-            report_outputs(links, &outputs, started, was_stuck);
-            links.route_outputs(outputs);
+            report_outputs(context, &outputs, started, was_stuck);
+            context.route_outputs(outputs);
         }
         // Do background work between back-to-back checkpoints too, or the space that they make obsolete would
         // never be reclaimed.
         if !writes || !stage.is_stuck() && (!pacer.is_urgent() || stage.is_behind()) {
             let mut outputs = Vec::new();
-            has_more_work = stage.background(&mut pacer, &mut outputs);
-            links.route_outputs(outputs);
+            has_more_work = stage.run_background_work(&mut pacer, &mut outputs);
+            context.route_outputs(outputs);
         }
     }
 }
 
-fn report_outputs(links: &ThreadContext, outputs: &[StageOutput], started: Instant, was_stuck: bool) {
+fn report_outputs(context: &ThreadContext, outputs: &[StageOutput], started: Instant, was_stuck: bool) {
     for output in outputs {
         match output {
             StageOutput::ToStage(StageInput::Log(LogInput::Checkpointed { .. })) => {
-                links.shared.metrics.checkpoint_seconds.observe(started.elapsed().as_secs_f64());
+                context.shared.metrics.checkpoint_seconds.observe(started.elapsed().as_secs_f64());
             }
             StageOutput::ToStage(StageInput::Log(LogInput::StoreNoSpace(true))) if !was_stuck => {
                 tracing::warn!(

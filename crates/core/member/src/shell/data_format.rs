@@ -28,7 +28,7 @@ pub fn check_data_format(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), 
     Ok(())
 }
 
-/// [`RealDisk::new`] would create a missing directory.
+/// Opens `dir` only if it exists, because [`RealDisk::new`] would create it.
 fn existing_disk(dir: &Path) -> Option<RealDisk> {
     if dir.is_dir() { RealDisk::new(dir).ok() } else { None }
 }

@@ -43,7 +43,7 @@ impl<S> StageSlot<S> {
         StageSlotGuard(self)
     }
 
-    /// Runs iterations while `inbox` has urgent inputs, unless another thread holds the stage. `turn`
+    /// Runs iterations while `inbox` has urgent inputs, unless another thread holds the stage. `iteration`
     /// consumes the available inputs and returns false if the stage's own thread must take over.
     pub fn run_inline<T>(&self, inbox: &Inbox<T>, mut iteration: impl FnMut(&mut S) -> bool) {
         for _ in 0..INLINE_ITERATIONS_MAX {
@@ -103,17 +103,18 @@ pub struct LogQueue {
     pub inbox: Inbox<LogInput>,
     /// Set while the member runs. It is borrowed and never cloned, so that the thread that stops the member
     /// is the one that drops it.
-    links: RwLock<Option<Arc<ThreadContext>>>,
+    context: RwLock<Option<Arc<ThreadContext>>>,
 }
 
 impl LogQueue {
     pub fn new() -> std::io::Result<Self> {
-        Ok(Self { inbox: Inbox::with_timer(INBOX_MAX)?, links: RwLock::default() })
+        Ok(Self { inbox: Inbox::with_timer(INBOX_MAX)?, context: RwLock::default() })
     }
 
-    /// Sets the links to the stages. With `None`, returns once no task is running a stage.
-    pub(super) fn set_links(&self, links: Option<Arc<ThreadContext>>) {
-        *self.links.write().unwrap_or_else(PoisonError::into_inner) = links;
+    /// Sets the context through which tasks run the stages. With `None`, returns once no task is running a
+    /// stage.
+    pub(super) fn set_context(&self, context: Option<Arc<ThreadContext>>) {
+        *self.context.write().unwrap_or_else(PoisonError::into_inner) = context;
     }
 
     /// Queues an input, or returns it if the queue is full. A thread with inline execution runs the log loop
@@ -135,10 +136,10 @@ impl LogQueue {
 
     fn run(&self) {
         INLINE_MODE.set(InlineMode::Idle);
-        match self.links.read().unwrap_or_else(PoisonError::into_inner).as_deref() {
-            Some(links) => links.catch_panic("a stage", || {
-                links.run_log_loop_inline();
-                links.apply_inline();
+        match self.context.read().unwrap_or_else(PoisonError::into_inner).as_deref() {
+            Some(context) => context.catch_panic("a stage", || {
+                context.run_log_loop_inline();
+                context.apply_inline();
             }),
             None => self.inbox.wake(),
         }

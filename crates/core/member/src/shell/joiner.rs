@@ -27,7 +27,7 @@ const ADD_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that a member with existing data waits at startup for a peer's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs `asking` on a new thread with its own runtime, because the caller may already be inside a runtime.
+/// Runs `future` on a new thread with its own runtime, because the caller may already be inside a runtime.
 fn block_on_new_thread<T: Send>(future: impl Future<Output = T> + Send) -> Result<T, StartError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(StartError::io("joining"))?;
@@ -87,20 +87,20 @@ async fn try_peers(
     }
 }
 
-/// Returns true if a peer promptly reports that member `me` was removed from its cluster.
+/// Returns true if a peer promptly reports that the member `identity` was removed from its cluster.
 pub fn peers_report_removal(
     config: &Config,
     join: &JoinConfig,
-    me: MemberIdentity,
+    identity: MemberIdentity,
 ) -> Result<bool, StartError> {
     let own_urls = &config.advertise_peer_urls;
     block_on_new_thread(async {
         for url in join.peers.iter().filter(|url| !own_urls.contains(url)) {
             let pending = transport::fetch_members(url, config.peer_tls.connector.as_deref());
             if let Ok(Some((cluster, members))) = tokio::time::timeout(RESPONSE_TIMEOUT, pending).await
-                && cluster == me.cluster
+                && cluster == identity.cluster
             {
-                return members.was_removed(me.member);
+                return members.was_removed(identity.member);
             }
         }
         false
@@ -151,14 +151,14 @@ async fn poll_for_identity(config: &Config, incarnation: Incarnation) -> Result<
             }
             if let Some(MemberListReport { cluster, members, .. }) = select_trusted_report(&reports, own_urls)
             {
-                let me =
+                let local_member =
                     members.iter().find(|member| member.peer_urls.iter().any(|url| own_urls.contains(url)));
-                match me {
-                    Some(me) if me.incarnation != Incarnation::ZERO => {
-                        return Err(StartError::Wiped { member: me.id });
+                match local_member {
+                    Some(local_member) if local_member.incarnation != Incarnation::ZERO => {
+                        return Err(StartError::Wiped { member: local_member.id });
                     }
-                    Some(me) => {
-                        let (cluster, member, members) = (*cluster, me.id, members.clone());
+                    Some(local_member) => {
+                        let (cluster, member, members) = (*cluster, local_member.id, members.clone());
                         return Ok(MembershipOffer { cluster, member, incarnation, members });
                     }
                     None if Instant::now() >= added_until => {

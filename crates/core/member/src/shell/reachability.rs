@@ -31,13 +31,13 @@ impl Reachability {
         Self { peer, logged: Mutex::new(LoggedState::Unknown) }
     }
 
-    pub fn connected(&self) {
+    pub fn record_connected(&self) {
         if self.transition_to(LoggedState::Connected) {
             tracing::info!(peer = %self.peer.id, name = self.peer.name, "connected to a peer");
         }
     }
 
-    pub fn lost(&self) {
+    pub fn record_lost(&self) {
         if self.transition_to(LoggedState::Lost) {
             tracing::info!(peer = %self.peer.id, name = self.peer.name, "lost the connection to a peer");
         }
@@ -48,17 +48,17 @@ impl Reachability {
         matches!(*locked(&self.logged), LoggedState::Connected | LoggedState::Lost)
     }
 
-    /// Records a failed connection attempt. A peer that is merely down (`absent`) is logged only if it was
+    /// Records a failed connection attempt. A peer that is merely down (`is_down`) is logged only if it was
     /// not connected before.
-    pub fn failed(&self, error: &str, absent: bool) {
-        if absent && self.was_connected() {
+    pub fn record_failure(&self, error: &str, is_down: bool) {
+        if is_down && self.was_connected() {
             return;
         }
         if !self.transition_to(LoggedState::Failed(error.to_owned())) {
             return;
         }
         let Member { id, name, peer_urls, .. } = &self.peer;
-        if absent {
+        if is_down {
             tracing::info!(peer = %id, name, urls = peer_urls.join(","), error, "cannot connect to a peer yet");
         } else {
             tracing::warn!(peer = %id, name, urls = peer_urls.join(","), error, "cannot connect to a peer");

@@ -121,7 +121,7 @@ impl ThreadContext {
                 self.transport.set_provisional_peers(provisional_peers)
             }
             Effect::JoinResponse { request_id, response: reply } => self.transport.respond(request_id, reply),
-            Effect::SendOffer { urls, offer } => self.transport.invite(urls, offer),
+            Effect::SendOffer { urls, offer } => self.transport.send_offer(urls, offer),
             Effect::Event(event) => {
                 if let Some(observer) = &self.observer {
                     observer.notify(event);
@@ -136,8 +136,8 @@ impl ThreadContext {
             Effect::Removed => {
                 let _ = self.stopped.send(Some(StopReason::Removed));
             }
-            Effect::LostLog(detector) => {
-                if let Err(error) = detector.persist(self.disk.as_ref()) {
+            Effect::LostLog(lost_log) => {
+                if let Err(error) = lost_log.persist(self.disk.as_ref()) {
                     tracing::error!(%error, "cannot persist that this member must no longer vote; do not restart it");
                 }
             }
@@ -189,8 +189,8 @@ impl ThreadContext {
         let _ = self.shared.repair_outcomes.send((location, outcome));
     }
 
-    /// Moves this member to the other cluster. The move takes effect when it is durable, and only then is the
-    /// offer answered.
+    /// Merges this member into the other cluster. The merge takes effect when its record is durable, and only
+    /// then does this member respond to the offer.
     fn accept_merge_offer(&self, request_id: u64, offer: &MembershipOffer) {
         let persisted = record_merge(self.disk.as_ref(), offer);
         self.transport.respond(request_id, respond_to_offer(&persisted));
@@ -198,7 +198,7 @@ impl ThreadContext {
             Ok(()) => {
                 let _ = self.stopped.send(Some(StopReason::Merged));
             }
-            // The move may be durable despite the error. Only a restart can determine that.
+            // The record may be durable despite the error. Only a restart can determine that.
             Err(error) => self.fail(format!("cannot persist the move to cluster {}: {error}", offer.cluster)),
         }
     }

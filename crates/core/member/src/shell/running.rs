@@ -31,7 +31,7 @@ pub enum StopReason {
 /// A running member. Dropping it stops the member without transferring leadership.
 pub struct RunningMember {
     pub(super) handle: MemberHandle,
-    pub(super) links: Option<Arc<ThreadContext>>,
+    pub(super) context: Option<Arc<ThreadContext>>,
     pub(super) threads: Vec<JoinHandle<()>>,
     pub(super) peer_listen_addresses: Vec<ListenAddress>,
     pub(super) stopped: watch::Receiver<Option<StopReason>>,
@@ -70,18 +70,18 @@ impl RunningMember {
     /// disk I/O.
     pub fn resume(mut self) -> Result<Self, StartError> {
         self.shut_down();
-        let base = self.restart.take().expect("a running member holds its restart resources");
+        let resources = self.restart.take().expect("a running member holds its restart resources");
         drop(self);
-        super::start::start_with(base)
+        super::start::start_with(resources)
     }
 
     /// Stops the member. It transfers leadership if it is the leader and another member can take over, ends
     /// its threads and closes its files. This takes a bounded time, with or without a majority.
     pub fn stop(mut self) {
-        if let Some(links) = &self.links {
-            links.shared.log.inbox.force_push(LogInput::Stop);
+        if let Some(context) = &self.context {
+            context.shared.log.inbox.force_push(LogInput::Stop);
             let deadline = Instant::now() + self.stop_timeout;
-            let may_end = || links.may_stop.load(Ordering::Acquire) || self.stopped.borrow().is_some();
+            let may_end = || context.may_stop.load(Ordering::Acquire) || self.stopped.borrow().is_some();
             while !may_end() && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(5));
             }
@@ -90,17 +90,17 @@ impl RunningMember {
     }
 
     fn shut_down(&mut self) {
-        let Some(links) = self.links.take() else { return };
-        links.stopping.store(true, Ordering::Release);
-        links.shared.log.set_links(None);
-        links.shared.log.inbox.wake();
-        links.apply.wake();
-        links.shared.transfer.wake();
+        let Some(context) = self.context.take() else { return };
+        context.stopping.store(true, Ordering::Release);
+        context.shared.log.set_context(None);
+        context.shared.log.inbox.wake();
+        context.apply.wake();
+        context.shared.transfer.wake();
         for thread in self.threads.drain(..) {
             // A panic has already been reported by the thread itself.
             let _ = thread.join();
         }
-        let mut status = links.shared.status.write().unwrap_or_else(PoisonError::into_inner);
+        let mut status = context.shared.status.write().unwrap_or_else(PoisonError::into_inner);
         status.failed.get_or_insert_with(|| "the member stopped".to_owned());
     }
 }

@@ -24,10 +24,10 @@ impl InitialMembers {
     pub(super) fn bootstrap_spec(self) -> BootstrapSpec {
         let Self { cluster, me, mut members } = self;
         let incarnation = Incarnation(random_u64());
-        if let [only] = &mut members[..] {
+        if let [sole_member] = &mut members[..] {
             // Only a single initial member records its incarnation. Several do not know each other's, and all
             // must start with the same list.
-            only.incarnation = incarnation;
+            sole_member.incarnation = incarnation;
         }
         let identity = MemberIdentity { cluster, member: me, incarnation };
         BootstrapSpec::NewCluster { identity, members: MemberList::from_initial_members(members) }
@@ -90,7 +90,7 @@ mod tests {
     use quorate_replica::opening::open;
     use quorate_replica::pipeline::CurrentTime;
 
-    /// Returns `count` puts, large enough to need several checkpoints. With `refused`, the model rejects
+    /// Returns `count` puts, large enough to need several checkpoints. With `rejected`, the model rejects
     /// them.
     fn commands(
         count: u32,

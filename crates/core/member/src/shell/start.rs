@@ -90,7 +90,7 @@ pub enum StartError {
          those members have; start this member without the flag. To replace their data with this \
          member's, stop them first"
     )]
-    MajorityRuns,
+    MajorityRunning,
 }
 
 impl StartError {
@@ -155,7 +155,7 @@ pub fn start_with(resources: StartResources) -> Result<RunningMember, StartError
     log_tail_recovery(&stages);
     let registry =
         PeerRegistry::open(disk.clone()).map_err(StartError::io("cannot open the peer registry"))?;
-    run(resources, stages, registry, feeds, clock, metrics)
+    spawn_threads(resources, stages, registry, feeds, clock, metrics)
 }
 
 /// Returns whether a member with this configuration has existing data or a pending join. If not, its next
@@ -199,8 +199,8 @@ fn read_identity_and_members(
 }
 
 fn was_removed(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<bool, StartError> {
-    let (me, members) = read_identity_and_members(config, disks)?;
-    Ok(members.was_removed(me.member) || joiner::peers_report_removal(config, join, me)?)
+    let (identity, members) = read_identity_and_members(config, disks)?;
+    Ok(members.was_removed(identity.member) || joiner::peers_report_removal(config, join, identity)?)
 }
 
 /// Guards against a force-new-cluster flag that was given to the wrong member or left in place. It cannot
@@ -209,10 +209,10 @@ fn check_majority_is_lost(config: &Config, disks: &Disks) -> Result<(), StartErr
     if !holds_data(config, disks)? {
         return Err(StartError::NothingToForce);
     }
-    let (me, members) = read_identity_and_members(config, disks)?;
+    let (identity, members) = read_identity_and_members(config, disks)?;
     let responses = joiner::fetch_member_lists(config, &members)?;
-    let is_majority_running = is_expected_by_a_majority(&responses, me, &config.advertise_peer_urls);
-    if is_majority_running { Err(StartError::MajorityRuns) } else { Ok(()) }
+    let is_majority_running = is_expected_by_a_majority(&responses, identity, &config.advertise_peer_urls);
+    if is_majority_running { Err(StartError::MajorityRunning) } else { Ok(()) }
 }
 
 /// The disks for the log and for all other data, which may be the same, and the lock on the data directory.
@@ -438,7 +438,7 @@ fn check_owner(config: &Config, stages: &ReplicaStages) -> Result<(), StartError
     })
 }
 
-fn run(
+fn spawn_threads(
     mut resources: StartResources,
     stages: ReplicaStages,
     registry: PeerRegistry,
@@ -485,12 +485,12 @@ fn run(
         join_policy: config.join_policy,
         connector: config.peer_tls.connector.clone(),
         active_admissions: AtomicUsize::new(0),
-        peer_tokens: transport.passes(),
+        peer_tokens: transport.peer_tokens(),
         data_disk: config.data_dir.is_some().then(|| resources.disks.data.clone()),
     });
     transport.serve_join_requests(MemberHandle { shared: shared.clone() });
     let (stopped_sender, stopped) = watch::channel(None);
-    let links = Arc::new(ThreadContext {
+    let context = Arc::new(ThreadContext {
         shared: shared.clone(),
         clock,
         writer: Inbox::new(usize::MAX),
@@ -503,7 +503,7 @@ fn run(
         may_stop: AtomicBool::new(false),
         stopped: stopped_sender,
         background_bytes_per_second: config.background_bytes_per_second,
-        slow_apply: config.slow_apply_threshold,
+        slow_apply_threshold: config.slow_apply_threshold,
         pressure: MemtablePressure::new(config.store.memtable_bytes_max, memtable_free_bytes_min(config)),
         disk: resources.disks.data.clone(),
         observer: config.observer.clone(),
@@ -511,7 +511,7 @@ fn run(
     let ReplicaStages { log_loop, log_writer, apply, checkpoint, transfer, .. } = stages;
     let mut running = RunningMember {
         handle: MemberHandle { shared },
-        links: Some(links.clone()),
+        context: Some(context.clone()),
         threads: Vec::new(),
         peer_listen_addresses: peer_addresses,
         stopped,
@@ -520,16 +520,28 @@ fn run(
     };
     let failed = || StartError::io("cannot start a member thread");
     running.threads.extend([
-        threads::spawn("quorate-wal", &links, move |l| threads::run_writer(l, log_writer))
-            .map_err(failed())?,
-        threads::spawn("quorate-store", &links, move |l| background::run_checkpoints(l, checkpoint))
-            .map_err(failed())?,
-        threads::spawn("quorate-xfer", &links, move |l| threads::run_transfers(l, transfer))
-            .map_err(failed())?,
-        threads::spawn("quorate-apply", &links, move |l| apply_loop::run_apply(l, apply)).map_err(failed())?,
-        threads::spawn("quorate-log", &links, move |l| threads::run_log(l, log_loop)).map_err(failed())?,
+        threads::spawn("quorate-wal", &context, move |thread_context| {
+            threads::run_writer(thread_context, log_writer)
+        })
+        .map_err(failed())?,
+        threads::spawn("quorate-store", &context, move |thread_context| {
+            background::run_checkpoints(thread_context, checkpoint)
+        })
+        .map_err(failed())?,
+        threads::spawn("quorate-xfer", &context, move |thread_context| {
+            threads::run_transfers(thread_context, transfer)
+        })
+        .map_err(failed())?,
+        threads::spawn("quorate-apply", &context, move |thread_context| {
+            apply_loop::run_apply(thread_context, apply)
+        })
+        .map_err(failed())?,
+        threads::spawn("quorate-log", &context, move |thread_context| {
+            threads::run_log(thread_context, log_loop)
+        })
+        .map_err(failed())?,
     ]);
-    links.shared.log.set_links(Some(links.clone()));
+    context.shared.log.set_context(Some(context.clone()));
     // Apply force-new-cluster only once. If this member later restarts in another cluster, it must not remove
     // that cluster's members.
     resources.config.force_new_cluster = false;

@@ -27,7 +27,7 @@ pub const SPACE_RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The idle time after which the log writer appends a marker to the log.
 const IDLE_MARK_DELAY: Duration = Duration::from_millis(500);
 /// The shorter idle time that applies if nothing else protects the last batch against loss.
-const EXPOSED_MARK_DELAY: Duration = Duration::from_millis(20);
+const UNPROTECTED_MARK_DELAY: Duration = Duration::from_millis(20);
 /// The interval between checks for background work when there was none.
 pub const BACKGROUND_PAUSE: Duration = Duration::from_millis(500);
 /// The pause between steps of background work, which keeps it from occupying a whole core.
@@ -54,7 +54,7 @@ pub struct ThreadContext {
     pub stopped: tokio::sync::watch::Sender<Option<super::StopReason>>,
     pub background_bytes_per_second: u64,
     /// The threshold above which a slow apply is logged.
-    pub slow_apply: Option<Duration>,
+    pub slow_apply_threshold: Option<Duration>,
     /// Tells the checkpoint writer when it must speed up.
     pub pressure: MemtablePressure,
     pub disk: Arc<dyn Disk>,
@@ -162,7 +162,7 @@ impl LogLoopRunner {
 
 /// Runs the log loop's iterations that no other thread runs inline, until the member stops.
 pub fn run_log(context: &Arc<ThreadContext>, stage: LogLoop) {
-    let _closes = context.writer.close_guard();
+    let _close_guard = context.writer.close_guard();
     let slot = context.log_runner.fill(LogLoopRunner { stage, inputs: Vec::new(), due: Monotonic::ZERO });
     while !context.is_stopping() && slot.run(|runner| runner.run_once(context)).is_some() {
         // Never apply inline here, because this thread is responsible for heartbeats.
@@ -183,7 +183,7 @@ pub fn run_writer(context: &Arc<ThreadContext>, mut writer: LogWriter) {
         let timeout = if writer.is_stuck() {
             SPACE_RETRY_PAUSE
         } else if writer.has_unprotected_batch() {
-            EXPOSED_MARK_DELAY
+            UNPROTECTED_MARK_DELAY
         } else if writer.is_idle() {
             IDLE_INTERVAL
         } else {
@@ -195,12 +195,12 @@ pub fn run_writer(context: &Arc<ThreadContext>, mut writer: LogWriter) {
             if !is_open {
                 return writer.finish();
             }
-            reports.extend(if writer.is_stuck() { writer.retry() } else { writer.idle() });
+            reports.extend(if writer.is_stuck() { writer.retry() } else { writer.run_idle_work() });
         }
         for batch in batches.drain(..) {
             let started = Instant::now();
             reports.push(writer.step(batch));
-            context.shared.metrics.log_written(started.elapsed(), writer.end_bytes() - start_bytes);
+            context.shared.metrics.record_log_write(started.elapsed(), writer.end_bytes() - start_bytes);
         }
         for report in reports.into_iter().chain(writer.poll_space_change()) {
             context.shared.log.inbox.force_push_without_wake(report);
@@ -222,7 +222,7 @@ pub fn run_transfers(context: &Arc<ThreadContext>, mut stage: TransferStage) {
     lower_thread_priority();
     let mut pace = RateLimitedPacer::new(context, None);
     let mut inputs = Vec::new();
-    let mut watch = SnapshotTracker::default();
+    let mut snapshot_tracker = SnapshotTracker::default();
     while !context.is_stopping() {
         context
             .shared
@@ -230,11 +230,11 @@ pub fn run_transfers(context: &Arc<ThreadContext>, mut stage: TransferStage) {
             .take(&mut inputs, if stage.is_idle() { IDLE_INTERVAL } else { TRANSFER_TICK });
         let mut outputs = stage.tick(context.clock.now());
         for input in inputs.drain(..) {
-            watch.observe_input(&input);
+            snapshot_tracker.observe_input(&input);
             outputs.extend(stage.step(input, context.clock.now(), &mut pace));
         }
-        outputs.iter().for_each(|output| watch.observe_output(output));
-        watch.end_iteration(&stage, &context.shared.metrics);
+        outputs.iter().for_each(|output| snapshot_tracker.observe_output(output));
+        snapshot_tracker.end_iteration(&stage, &context.shared.metrics);
         context.route_outputs(outputs);
     }
 }

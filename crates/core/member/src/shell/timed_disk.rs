@@ -33,7 +33,7 @@ struct TimedFile {
 fn timed(metrics: &Metrics, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let started = Instant::now();
     let result = work();
-    metrics.store_synced(started.elapsed());
+    metrics.record_store_sync(started.elapsed());
     result
 }
 

@@ -26,7 +26,7 @@ fn start_single(memory: &MemoryDisk) -> RunningMember {
     let mut config = on_memory_disk(memory, config("a", &[("a", 0)], None));
     config.advertise_peer_urls.clear();
     config.initial_cluster.clear();
-    start(config).expect("started")
+    start(config).expect("the member starts")
 }
 
 async fn propose(handle: &MemberHandle, command: &Command) -> Result<(), RequestError> {
@@ -116,7 +116,7 @@ fn one_full_member_does_not_block_writes_and_catches_up_later() {
     let disks = ports.map(|_| MemoryDisk::new());
     disks[0].set_capacity(DISK_BYTES);
     let start = |index: usize| {
-        start(on_memory_disk(&disks[index], config(ports[index].0, &ports, None))).expect("started")
+        start(on_memory_disk(&disks[index], config(ports[index].0, &ports, None))).expect("the member starts")
     };
     let members = [0, 1, 2].map(start);
     run(async {

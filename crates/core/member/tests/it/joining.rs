@@ -83,13 +83,13 @@ async fn resume_after_merge(member: RunningMember) -> RunningMember {
 fn joining_members_become_voters_and_receive_all_data() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let (a, b, c) = (free_port(), free_port(), free_port());
-    let first = start(bootstrap_config("a", a, Some(dir.path()))).expect("started");
+    let first = start(bootstrap_config("a", a, Some(dir.path()))).expect("the member starts");
     run(async {
         write_first_key(&first.handle()).await;
-        let second = start(join_config("b", b, a, Some(dir.path()))).expect("admitted");
+        let second = start(join_config("b", b, a, Some(dir.path()))).expect("the member is admitted");
         wait_for_voters(&first.handle(), &["a", "b"]).await;
         // A follower forwards the join request to its leader.
-        let third = start(join_config("c", c, b, Some(dir.path()))).expect("admitted");
+        let third = start(join_config("c", c, b, Some(dir.path()))).expect("the member is admitted");
         wait_for_voters(&first.handle(), &["a", "b", "c"]).await;
         write_with_retry(&third.handle(), "k", "v").await;
         assert_eq!(read(&second.handle(), "first").await.as_deref(), Some("v"));
@@ -110,12 +110,15 @@ fn joining_members_become_voters_and_receive_all_data() {
 fn empty_single_member_cluster_is_merged_and_keeps_its_ports() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let (a, b) = (free_port(), free_port());
-    let host = start(bootstrap_config("n1", a, Some(dir.path()))).expect("started");
-    let node = start(bootstrap_config("n2", b, Some(dir.path()))).expect("started");
+    let host = start(bootstrap_config("n1", a, Some(dir.path()))).expect("the member starts");
+    let node = start(bootstrap_config("n2", b, Some(dir.path()))).expect("the member starts");
     run(async {
         write_first_key(&host.handle()).await;
         node.handle().read_index().await.expect("the node leads its own cluster");
-        node.handle().publish("n2", &["http://127.0.0.1:1".to_owned()]).await.expect("published");
+        node.handle()
+            .publish("n2", &["http://127.0.0.1:1".to_owned()])
+            .await
+            .expect("the node can publish its URLs");
         let incarnation = node.handle().identity().incarnation;
         let admitted = host.handle().merge("n2", &url(b), true).await.expect("the merge succeeds");
         assert_eq!(admitted.members.len(), 2);
@@ -141,15 +144,15 @@ fn empty_single_member_cluster_is_merged_and_keeps_its_ports() {
 #[test]
 fn member_with_data_or_past_peers_is_not_merged() {
     let (a, b, c) = (free_port(), free_port(), free_port());
-    let host = start(bootstrap_config("n1", a, None)).expect("started");
-    let with_members = start(bootstrap_config("n2", b, None)).expect("started");
-    let third = start(join_config("n3", c, b, None)).expect("admitted");
+    let host = start(bootstrap_config("n1", a, None)).expect("the member starts");
+    let with_members = start(bootstrap_config("n2", b, None)).expect("the member starts");
+    let third = start(join_config("n3", c, b, None)).expect("the member is admitted");
     run(async {
         write_first_key(&host.handle()).await;
         wait_for_voters(&with_members.handle(), &["n2", "n3"]).await;
         let result = host.handle().merge("n2", &url(b), true).await;
         assert_eq!(result, Err(JoinRejection::Merge(MergeRejection::HadOtherMembers).into()));
-        let alone = start(bootstrap_config("n4", free_port(), None)).expect("started");
+        let alone = start(bootstrap_config("n4", free_port(), None)).expect("the member starts");
         let peer_url = url(alone.peer_addrs()[0].port());
         write_first_key(&alone.handle()).await;
         let error = host.handle().merge("n4", &peer_url, true).await.expect_err("the node has a key");
@@ -164,8 +167,8 @@ fn member_with_data_or_past_peers_is_not_merged() {
 #[test]
 fn invalid_merges_are_rejected_with_a_reason() {
     let (a, b) = (free_port(), free_port());
-    let host = start(bootstrap_config("n1", a, None)).expect("started");
-    let node = start(bootstrap_config("n2", b, None)).expect("started");
+    let host = start(bootstrap_config("n1", a, None)).expect("the member starts");
+    let node = start(bootstrap_config("n2", b, None)).expect("the member starts");
     run(async {
         write_first_key(&host.handle()).await;
         let handle = host.handle();
@@ -195,11 +198,11 @@ fn wiped_node_replaces_the_inactive_member_with_its_name() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let (a, b) = (free_port(), free_port());
     let others = [start(bootstrap_config("n1", a, None)), start(join_config("n3", free_port(), a, None))];
-    let [first, third] = others.map(|member| member.expect("started"));
+    let [first, third] = others.map(|member| member.expect("the member starts"));
     run(async {
         let handle = first.handle();
         wait_for_voters(&handle, &["n1", "n3"]).await;
-        let second = start(join_config("n2", b, a, Some(dir.path()))).expect("admitted");
+        let second = start(join_config("n2", b, a, Some(dir.path()))).expect("the member is admitted");
         wait_for_voters(&handle, &["n1", "n2", "n3"]).await;
         let old = second.handle().identity();
         // A second node with the same name is rejected, whether or not the existing member is running.
@@ -214,7 +217,7 @@ fn wiped_node_replaces_the_inactive_member_with_its_name() {
         assert_duplicate_is_rejected();
         second.stop();
         assert_duplicate_is_rejected();
-        std::fs::remove_dir_all(dir.path().join("n2")).expect("wiped");
+        std::fs::remove_dir_all(dir.path().join("n2")).expect("the data directory can be deleted");
         let second = start(join_config("n2", b, a, Some(dir.path()))).expect("the member is admitted again");
         let new = second.handle().identity();
         assert!(new.member != old.member && new.incarnation != old.incarnation);
@@ -223,7 +226,7 @@ fn wiped_node_replaces_the_inactive_member_with_its_name() {
         write_with_retry(&second.handle(), "k", "v").await;
         // A node that bootstrapped its own cluster in an empty directory can also replace the member.
         second.stop();
-        let bootstrapped = start(bootstrap_config("n2", b, None)).expect("started");
+        let bootstrapped = start(bootstrap_config("n2", b, None)).expect("the member starts");
         let admitted = handle.merge("n2", &url(b), true).await.expect("the merge succeeds");
         assert_ne!(admitted.member, new.member);
         let bootstrapped = resume_after_merge(bootstrapped).await;
@@ -238,13 +241,13 @@ fn wiped_node_replaces_the_inactive_member_with_its_name() {
 fn removed_member_rejoins_with_a_new_id_if_configured() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let (a, b) = (free_port(), free_port());
-    let first = start(bootstrap_config("n1", a, None)).expect("started");
+    let first = start(bootstrap_config("n1", a, None)).expect("the member starts");
     run(async {
         write_first_key(&first.handle()).await;
-        let second = start(join_config("n2", b, a, Some(dir.path()))).expect("admitted");
+        let second = start(join_config("n2", b, a, Some(dir.path()))).expect("the member is admitted");
         wait_for_voters(&first.handle(), &["n1", "n2"]).await;
         let before = second.handle().identity();
-        first.handle().remove_named("n2").await.expect("removed");
+        first.handle().remove_named("n2").await.expect("the member can be removed");
         let mut stopped = second.stopped();
         let reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some)).await;
         assert_eq!(
@@ -279,9 +282,9 @@ fn admission(id: u64, joiner: &RunningMember, name: &str) -> MembershipRequest {
 
 #[test]
 fn leader_completes_or_rolls_back_an_interrupted_admission() {
-    let host = start(bootstrap_config("n1", free_port(), None)).expect("started");
-    let willing = start(bootstrap_config("n2", free_port(), None)).expect("started");
-    let unwilling = start(bootstrap_config("n3", free_port(), None)).expect("started");
+    let host = start(bootstrap_config("n1", free_port(), None)).expect("the member starts");
+    let willing = start(bootstrap_config("n2", free_port(), None)).expect("the member starts");
+    let unwilling = start(bootstrap_config("n3", free_port(), None)).expect("the member starts");
     run(async {
         let handle = host.handle();
         write_first_key(&handle).await;
@@ -305,7 +308,7 @@ fn join_without_reachable_peers_does_not_bootstrap() {
     config.join.as_mut().expect("the configuration has join settings").timeout = Duration::ZERO;
     assert!(matches!(start(config).err(), Some(StartError::NoPeers { .. })));
     // The failed join leaves no state behind, so the member can bootstrap its own cluster.
-    let member = start(bootstrap_config("n2", free_port(), Some(dir.path()))).expect("started");
+    let member = start(bootstrap_config("n2", free_port(), Some(dir.path()))).expect("the member starts");
     run(async { write_first_key(&member.handle()).await });
     member.stop();
 }

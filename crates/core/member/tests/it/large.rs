@@ -58,7 +58,7 @@ fn large_commands_interleave_with_small_ones_and_survive_restart() {
     let start_member = |name: &str| {
         let mut config = config(name, &ports, Some(dir.path()));
         config.request_bytes_max = REQUEST_BYTES_MAX;
-        start(config).expect("started")
+        start(config).expect("the member starts")
     };
     let members = ports.map(|(name, _)| start_member(name));
     let large = value(2 * ENTRY_BYTES_MAX);

@@ -70,7 +70,7 @@ async fn read(handle: &MemberHandle, key: &str) -> Option<String> {
     let reply = keys::range(handle.store(), &query).expect("the revision can be read");
     let kv = reply.kvs.first()?;
     let value = keys::load_value(handle.store(), &kv.value).expect("the value can be read");
-    Some(String::from_utf8(value.to_vec()).expect("text"))
+    Some(String::from_utf8(value.to_vec()).expect("the value is valid UTF-8"))
 }
 
 fn run<T>(work: impl Future<Output = T>) -> T {
@@ -83,7 +83,8 @@ fn run<T>(work: impl Future<Output = T>) -> T {
 
 fn start_three(dir: Option<&Path>) -> (Vec<(&'static str, u16)>, Vec<RunningMember>) {
     let ports = vec![("a", free_port()), ("b", free_port()), ("c", free_port())];
-    let members = ports.iter().map(|(name, _)| start(config(name, &ports, dir)).expect("started")).collect();
+    let members =
+        ports.iter().map(|(name, _)| start(config(name, &ports, dir)).expect("the member starts")).collect();
     (ports, members)
 }
 
@@ -93,7 +94,7 @@ fn single_in_memory_member_writes_and_reads() {
     let mut single = config("a", &ports, None);
     single.advertise_peer_urls.clear();
     single.initial_cluster.clear();
-    let member = start(single).expect("started");
+    let member = start(single).expect("the member starts");
     run(async {
         assert_eq!(write_with_retry(&member.handle(), "k", "v").await, 2);
         assert_eq!(read(&member.handle(), "k").await.as_deref(), Some("v"));
@@ -105,10 +106,10 @@ fn single_in_memory_member_writes_and_reads() {
 fn shutdown_fails_pending_requests_when_there_is_no_leader() {
     // The other two members are never started.
     let ports = [("a", free_port()), ("b", free_port()), ("c", free_port())];
-    let member = start(config("a", &ports, None)).expect("started");
+    let member = start(config("a", &ports, None)).expect("the member starts");
     run(async {
         let handle = member.handle();
-        let mut last = handle.shutdown_drain();
+        let mut drain = handle.shutdown_drain();
         let requests = async {
             let (write, read) = tokio::join!(write(&handle, "k", "v"), handle.read_index());
             for error in [write.expect_err("there is no quorum"), read.expect_err("there is no quorum")] {
@@ -117,7 +118,7 @@ fn shutdown_fails_pending_requests_when_there_is_no_leader() {
         };
         let polling = async {
             loop {
-                last.poll();
+                drain.poll();
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -133,7 +134,7 @@ fn shutdown_fails_pending_requests_when_there_is_no_leader() {
 fn abandoned_request_that_times_out_counts_as_failed() {
     // The other two members are never started.
     let ports = [("a", free_port()), ("b", free_port()), ("c", free_port())];
-    let member = start(config("a", &ports, None)).expect("started");
+    let member = start(config("a", &ports, None)).expect("the member starts");
     run(async {
         let handle = member.handle();
         let result = tokio::time::timeout(Duration::from_millis(50), write(&handle, "k", "v")).await;
@@ -168,7 +169,7 @@ fn every_member_accepts_writes_and_reads_acknowledged_ones() {
 fn restarted_member_recovers_its_state_from_the_log() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let ports = [("a", free_port())];
-    let member = start(config("a", &ports, Some(dir.path()))).expect("started");
+    let member = start(config("a", &ports, Some(dir.path()))).expect("the member starts");
     run(async {
         for i in 0..100 {
             write_with_retry(&member.handle(), &format!("k{i}"), "v").await;
@@ -213,7 +214,7 @@ fn lagging_member_catches_up_by_snapshot() {
         let mut config = config(name, &ports, Some(dir.path()));
         config.checkpoint_entries = 200;
         config.log_retained_bytes = 0;
-        start(config).expect("started")
+        start(config).expect("the member starts")
     };
     let (a, b, c) = (start_member("a"), start_member("b"), start_member("c"));
     run(async {
@@ -255,11 +256,11 @@ fn renewed_lease_survives_and_expired_lease_deletes_its_keys() {
         write_with_retry(&members[0].handle(), "first", "v").await;
         for (index, lease) in [(0, 7), (1, 8)] {
             let handle = members[index].handle();
-            handle.propose::<Keys>(grant(lease)).await.expect("granted");
+            handle.propose::<Keys>(grant(lease)).await.expect("the lease is granted");
         }
         let handle = members[2].handle();
-        handle.propose::<Keys>(put("kept", 7)).await.expect("put");
-        handle.propose::<Keys>(put("ends", 8)).await.expect("put");
+        handle.propose::<Keys>(put("kept", 7)).await.expect("the put succeeds");
+        handle.propose::<Keys>(put("ends", 8)).await.expect("the put succeeds");
         let deadline = Instant::now() + TIMEOUT;
         while read(&members[1].handle(), "ends").await.is_some() {
             assert!(Instant::now() < deadline, "the lease never expired");

@@ -56,7 +56,7 @@ fn added_member_config(name: &str, port: u16, others: &[(&str, u16)]) -> Config 
 }
 
 /// Writes continuously until `stop` is set, and counts the acknowledged writes in `acknowledged`.
-async fn load(handles: Vec<MemberHandle>, stop: Arc<AtomicBool>, acknowledged: Arc<AtomicU64>) {
+async fn write_continuously(handles: Vec<MemberHandle>, stop: Arc<AtomicBool>, acknowledged: Arc<AtomicU64>) {
     while !stop.load(Ordering::Acquire) {
         let next = acknowledged.load(Ordering::Acquire);
         for handle in &handles {
@@ -71,13 +71,17 @@ async fn load(handles: Vec<MemberHandle>, stop: Arc<AtomicBool>, acknowledged: A
 #[test]
 fn one_member_becomes_five_and_one_again_under_load() {
     let first_port = free_port();
-    let first = start(bootstrap_config("m0", first_port, None)).expect("started");
+    let first = start(bootstrap_config("m0", first_port, None)).expect("the member starts");
     let mut members: Vec<(u64, RunningMember)> = Vec::new();
     let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     run(async {
         let handle = first.handle();
         write_with_retry(&handle, "first", "v").await;
-        let loading = tokio::spawn(load(vec![handle.clone()], Arc::clone(&stop), Arc::clone(&acknowledged)));
+        let loading = tokio::spawn(write_continuously(
+            vec![handle.clone()],
+            Arc::clone(&stop),
+            Arc::clone(&acknowledged),
+        ));
         let mut ports = vec![("m0", first_port)];
         for (id, name) in [(1, "m1"), (2, "m2"), (3, "m3"), (4, "m4")] {
             let port = free_port();
@@ -85,7 +89,7 @@ fn one_member_becomes_five_and_one_again_under_load() {
             let config = added_member_config(name, port, &ports);
             let member =
                 tokio::task::spawn_blocking(|| start(config)).await.expect("the task does not panic");
-            members.push((id, member.expect("started")));
+            members.push((id, member.expect("the member starts")));
             ports.push((name, port));
             change_with_retry(&handle, MembershipRequest::Promote { id: quorate_ids::MemberId(id) }).await;
         }
@@ -102,7 +106,7 @@ fn one_member_becomes_five_and_one_again_under_load() {
                     .expect("the member reports why it stopped"),
                 Some(StopReason::Removed)
             );
-            tokio::task::spawn_blocking(|| member.stop()).await.expect("stopped");
+            tokio::task::spawn_blocking(|| member.stop()).await.expect("the member stops without a panic");
         }
         assert_eq!(handle.members().len(), 1);
         stop.store(true, Ordering::Release);
@@ -145,7 +149,7 @@ fn leader_is_removed_and_replaced() {
         write_with_retry(&members[1].handle(), "after", "v").await;
         let port = free_port();
         change_with_retry(&members[0].handle(), add(77, port, false)).await;
-        let new = start(added_member_config("d", port, &rest)).expect("started");
+        let new = start(added_member_config("d", port, &rest)).expect("the member starts");
         write_with_retry(&new.handle(), "of the new one", "v").await;
         assert_eq!(read(&new.handle(), "k").await.as_deref(), Some("v"));
         new.stop();
@@ -174,7 +178,7 @@ fn member_removed_while_offline_stops_after_restart() {
     let id = offline.handle().identity().member;
     offline.stop();
     run(async { change_with_retry(&members[0].handle(), MembershipRequest::Remove { id }).await });
-    let restarted = start(crate::config("c", &ports, Some(dir.path()))).expect("started");
+    let restarted = start(crate::config("c", &ports, Some(dir.path()))).expect("the member starts");
     run(wait_until_removed(&restarted));
     restarted.stop();
     // Remove one of the two remaining members too. Only the leader can notify it.
@@ -192,7 +196,7 @@ fn member_removed_while_offline_stops_after_restart() {
 
 /// Sends a hello frame with the identity `identity` and returns the member's response.
 fn hello(port: u16, version: u16, identity: MemberIdentity, to: MemberIdentity) -> Frame {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("connected");
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the peer port accepts connections");
     let hello = Frame::Hello(Hello {
         version,
         cluster: identity.cluster,
@@ -201,8 +205,8 @@ fn hello(port: u16, version: u16, identity: MemberIdentity, to: MemberIdentity) 
         priority: Priority::Control,
         to: to.member,
     });
-    let pass = Frame::Pass(quorate_replica::peering::PeerToken(1));
-    stream.write_all(&[hello.encode(), pass.encode()].concat()).expect("written");
+    let pass = Frame::Token(quorate_replica::peering::PeerToken(1));
+    stream.write_all(&[hello.encode(), pass.encode()].concat()).expect("the frames can be sent");
     let mut response = Vec::new();
     let mut byte = [0];
     while Frame::len_of(&response).expect("the frame header is valid") != Some(response.len()) {
@@ -263,7 +267,7 @@ fn a_wiped_member_serves_again_once_it_was_removed_and_added() {
         let id = stopped_member.handle().identity().member;
         stopped_member.stop();
         // The member was in memory, so it restarts empty under its old ID.
-        let wiped = start(crate::config("c", &ports, None)).expect("started");
+        let wiped = start(crate::config("c", &ports, None)).expect("the member starts");
         assert_eq!(wiped.handle().identity().member, id);
         let error = write(&wiped.handle(), "k", "forgotten")
             .await
@@ -272,7 +276,7 @@ fn a_wiped_member_serves_again_once_it_was_removed_and_added() {
         drop(wiped);
         change_with_retry(&members[0].handle(), MembershipRequest::Remove { id }).await;
         change_with_retry(&members[0].handle(), add(77, ports[2].1, false)).await;
-        let restarted = start(added_member_config("c", ports[2].1, &ports[..2])).expect("started");
+        let restarted = start(added_member_config("c", ports[2].1, &ports[..2])).expect("the member starts");
         write_with_retry(&restarted.handle(), "after", "v").await;
         assert_eq!(read(&restarted.handle(), "k").await.as_deref(), Some("v"));
         restarted.stop();
@@ -284,7 +288,7 @@ fn a_wiped_member_serves_again_once_it_was_removed_and_added() {
 fn data_directory_is_exclusive_and_discarded_only_on_request() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let port = free_port();
-    let member = start(bootstrap_config("a", port, Some(dir.path()))).expect("started");
+    let member = start(bootstrap_config("a", port, Some(dir.path()))).expect("the member starts");
     let mut second = bootstrap_config("a", 0, Some(dir.path()));
     second.advertise_peer_urls.clear();
     assert!(matches!(start(second).err(), Some(StartError::InUse)));
@@ -293,7 +297,7 @@ fn data_directory_is_exclusive_and_discarded_only_on_request() {
     member.stop();
     let mut again = bootstrap_config("a", port, Some(dir.path()));
     again.discard_data = true;
-    let member = start(again).expect("started");
+    let member = start(again).expect("the member starts");
     assert_ne!(member.handle().identity().incarnation, before.incarnation);
     run(async {
         write_with_retry(&member.handle(), "new", "v").await;
@@ -303,7 +307,7 @@ fn data_directory_is_exclusive_and_discarded_only_on_request() {
     // Discarding the data of a directory that does not exist is not an error.
     let mut fresh = bootstrap_config("b", free_port(), Some(dir.path()));
     fresh.discard_data = true;
-    start(fresh).expect("started").stop();
+    start(fresh).expect("the member starts").stop();
 }
 
 #[test]
@@ -320,15 +324,18 @@ fn member_without_quorum_can_be_stopped() {
         let request =
             tokio::spawn(async move { handle.propose::<quorate_models::keys::Keys>(put("k", "lost")).await });
         let stopping = tokio::task::spawn_blocking(|| last.stop());
-        tokio::time::timeout(TIMEOUT, stopping).await.expect("the member stops in time").expect("stopped");
-        assert!(request.await.expect("answered").is_err());
+        tokio::time::timeout(TIMEOUT, stopping)
+            .await
+            .expect("the member stops in time")
+            .expect("the member stops without a panic");
+        assert!(request.await.expect("the request task does not panic").is_err());
     });
 }
 
 #[test]
 fn invalid_membership_changes_are_rejected_with_a_reason() {
     let port = free_port();
-    let member = start(bootstrap_config("a", port, None)).expect("started");
+    let member = start(bootstrap_config("a", port, None)).expect("the member starts");
     run(async {
         let handle = member.handle();
         write_with_retry(&handle, "k", "v").await;
@@ -365,11 +372,11 @@ fn learner_is_promoted_automatically_if_configured() {
     let (a, b) = (free_port(), free_port());
     let mut config = bootstrap_config("a", a, None);
     config.promote_learners = true;
-    let first = start(config).expect("started");
+    let first = start(config).expect("the member starts");
     run(async {
         write_with_retry(&first.handle(), "k", "v").await;
         change_with_retry(&first.handle(), add(5, b, true)).await;
-        let learner = start(added_member_config("b", b, &[("a", a)])).expect("started");
+        let learner = start(added_member_config("b", b, &[("a", a)])).expect("the member starts");
         crate::joining::wait_for_members(&first.handle(), "the learner is promoted", |members| {
             members.iter().any(|member| member.id.0 == 5 && !member.is_learner)
         })
@@ -401,7 +408,7 @@ fn log_records_the_incarnation_of_every_contacted_member() {
         wait_for_incarnations(&members.iter().collect::<Vec<_>>()).await;
         let port = free_port();
         change_with_retry(&members[0].handle(), add(77, port, true)).await;
-        let new = start(added_member_config("d", port, &ports)).expect("started");
+        let new = start(added_member_config("d", port, &ports)).expect("the member starts");
         wait_for_incarnations(&members.iter().chain([&new]).collect::<Vec<_>>()).await;
         let known = members[0].handle().members();
         let listed = known.iter().find(|member| member.id == new.handle().identity().member);
@@ -424,7 +431,7 @@ fn restarted_member_accepts_a_leader_that_joined_while_it_was_down() {
         quorate_member::Config { strict_membership, ..crate::config(name, &ports, Some(dir.path())) }
     };
     let mut members: Vec<RunningMember> =
-        ["a", "b", "c"].map(|name| start(config(name)).expect("started")).into();
+        ["a", "b", "c"].map(|name| start(config(name)).expect("the member starts")).into();
     run(async {
         write_with_retry(&members[0].handle(), "k", "v").await;
         wait_for_incarnations(&members.iter().collect::<Vec<_>>()).await;
@@ -434,7 +441,7 @@ fn restarted_member_accepts_a_leader_that_joined_while_it_was_down() {
         members.pop().expect("the cluster has three members").stop();
         let port = free_port();
         change_with_retry(&members[0].handle(), add(77, port, true)).await;
-        let new = start(added_member_config("d", port, &ports[..2])).expect("started");
+        let new = start(added_member_config("d", port, &ports[..2])).expect("the member starts");
         change_with_retry(&members[0].handle(), MembershipRequest::Promote { id: quorate_ids::MemberId(77) })
             .await;
         write_with_retry(&new.handle(), "meanwhile", "v").await;
@@ -445,7 +452,7 @@ fn restarted_member_accepts_a_leader_that_joined_while_it_was_down() {
                 let _ = member.handle().transfer_leadership(quorate_ids::MemberId(77)).await;
             }
         }
-        let restarted = start(config("c")).expect("started");
+        let restarted = start(config("c")).expect("the member starts");
         assert_eq!(read(&restarted.handle(), "meanwhile").await.as_deref(), Some("v"));
         assert!(restarted.handle().members().iter().any(|member| member.id == quorate_ids::MemberId(77)));
         restarted.stop();
@@ -466,9 +473,10 @@ fn added_member_recovers_from_an_interrupted_first_start() {
         config.data_dir = Some(dir.path().to_owned());
         // A file blocks the creation of the store directory, so the start fails after the log has been
         // created.
-        std::fs::write(dir.path().join("store-0000000000000001"), b"in the way").expect("written");
+        std::fs::write(dir.path().join("store-0000000000000001"), b"in the way")
+            .expect("the file can be written");
         assert!(start(config.clone()).is_err());
-        std::fs::remove_file(dir.path().join("store-0000000000000001")).expect("removed");
+        std::fs::remove_file(dir.path().join("store-0000000000000001")).expect("the file can be removed");
         let new = start(config).expect("the second start succeeds");
         assert_eq!(read(&new.handle(), "k").await.as_deref(), Some("v"));
         new.stop();

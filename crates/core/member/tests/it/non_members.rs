@@ -35,9 +35,9 @@ fn closed_cluster_rejects_join_requests_and_merges() {
     let (a, b) = (free_port(), free_port());
     let closed =
         |name, port| Config { join_policy: JoinPolicy::AddedOnly, ..bootstrap_config(name, port, None) };
-    let host = start(closed("a", a)).expect("started");
-    let other = start(bootstrap_config("c", free_port(), None)).expect("started");
-    let fresh = start(closed("b", b)).expect("started");
+    let host = start(closed("a", a)).expect("the member starts");
+    let other = start(bootstrap_config("c", free_port(), None)).expect("the member starts");
+    let fresh = start(closed("b", b)).expect("the member starts");
     run(async {
         write_with_retry(&host.handle(), "k", "v").await;
         write_with_retry(&other.handle(), "k", "v").await;
@@ -54,26 +54,28 @@ fn closed_cluster_rejects_join_requests_and_merges() {
 }
 
 async fn set_keys_auth(handle: &MemberHandle, enabled: bool) {
-    let at = users_state(&handle.store().read()).revision;
+    let auth_revision = users_state(&handle.store().read()).revision;
     let secret = Bytes::from_static(b"secret");
     let change = if enabled { UsersChange::Enable { secret } } else { UsersChange::Disable };
-    let command = keys::encode(&keys::Command::ChangeUsers { auth_revision: at, change });
-    let reply = handle.propose::<quorate_models::keys::Keys>(command).await.expect("done").reply;
+    let command = keys::encode(&keys::Command::ChangeUsers { auth_revision, change });
+    let reply =
+        handle.propose::<quorate_models::keys::Keys>(command).await.expect("the command is applied").reply;
     assert!(matches!(reply, keys::KeysResult::UsersChanged { .. }), "{reply:?}");
 }
 
 async fn set_tree_auth(handle: &MemberHandle, enabled: bool) {
-    let at = auth_state(&handle.store().read()).revision;
+    let auth_revision = auth_state(&handle.store().read()).revision;
     let change = if enabled { AuthChange::Enable { role: None } } else { AuthChange::Disable };
-    let command = tree::encode(&tree::Command::ChangeAuth { auth_revision: at, change });
-    let reply = handle.propose::<quorate_models::tree::Tree>(command).await.expect("done").reply;
+    let command = tree::encode(&tree::Command::ChangeAuth { auth_revision, change });
+    let reply =
+        handle.propose::<quorate_models::tree::Tree>(command).await.expect("the command is applied").reply;
     assert!(matches!(reply, tree::TreeResult::AuthChanged { .. }), "{reply:?}");
 }
 
 #[test]
 fn open_cluster_rejects_joins_while_any_api_requires_authentication() {
     let a = free_port();
-    let host = start(bootstrap_config("a", a, None)).expect("started");
+    let host = start(bootstrap_config("a", a, None)).expect("the member starts");
     run(async {
         write_with_retry(&host.handle(), "k", "v").await;
         set_keys_auth(&host.handle(), true).await;
@@ -88,7 +90,7 @@ fn open_cluster_rejects_joins_while_any_api_requires_authentication() {
 }
 
 fn connect(port: u16) -> TcpStream {
-    let stream = TcpStream::connect(("127.0.0.1", port)).expect("connected");
+    let stream = TcpStream::connect(("127.0.0.1", port)).expect("the peer port accepts connections");
     stream.set_read_timeout(Some(TIMEOUT)).expect("the timeout can be set");
     stream
 }
@@ -104,17 +106,19 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 #[test]
 fn unauthenticated_connections_are_limited_and_do_not_block_others() {
     let port = free_port();
-    let member = start(bootstrap_config("a", port, None)).expect("started");
+    let member = start(bootstrap_config("a", port, None)).expect("the member starts");
     run(async { write_with_retry(&member.handle(), "k", "v").await });
     // The member does not wait for a first frame whose header declares a large size.
     let long = u32::try_from(FRAME_BYTES_MAX - 4).expect("the length fits in a u32").to_le_bytes();
     let mut stream = connect(port);
-    stream.write_all(&[&long[..], &[0; 60]].concat()).expect("sent");
+    stream.write_all(&[&long[..], &[0; 60]].concat()).expect("the frame can be sent");
     assert!(is_closed(&mut stream), "the member keeps reading an oversized unauthenticated frame");
     // Open more idle connections than there are slots for unauthenticated ones.
     let mut silent: Vec<TcpStream> = (0..300).map(|_| connect(port)).collect();
     let mut requester = connect(port);
-    requester.write_all(&Frame::JoinRequest(JoinRequest::Identify.encode()).encode()).expect("sent");
+    requester
+        .write_all(&Frame::JoinRequest(JoinRequest::Identify.encode()).encode())
+        .expect("the frame can be sent");
     let mut response = Vec::new();
     requester.read_to_end(&mut response).expect("the response can be read");
     let Ok(Frame::JoinResponse(reply)) = Frame::decode(response.into()) else {

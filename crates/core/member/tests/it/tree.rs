@@ -48,7 +48,7 @@ async fn wait_for(handle: &MemberHandle, path: &str, from: TreeIndex) -> tree::T
 #[test]
 fn tree_and_keys_share_a_log_but_have_separate_indexes() {
     let ports = [("a", free_port())];
-    let member = start(config("a", &ports, None)).expect("started");
+    let member = start(config("a", &ports, None)).expect("the member starts");
     run(async {
         let handle = member.handle();
         for round in 1..=3 {
@@ -86,7 +86,7 @@ fn node_expires_on_every_member_and_produces_an_event() {
 fn a_restart_keeps_the_tree_its_index_and_its_history() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let ports = [("a", free_port())];
-    let start_member = || start(config("a", &ports, Some(dir.path()))).expect("started");
+    let start_member = || start(config("a", &ports, Some(dir.path()))).expect("the member starts");
     let member = start_member();
     run(async {
         write_node(&member.handle(), file("/dir/one", "1")).await;

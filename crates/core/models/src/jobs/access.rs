@@ -73,18 +73,18 @@ pub(super) fn identity_key(identity: Identity, colony: ObjectNumber) -> Vec<u8> 
 
 /// Returns the colony and its member with the identity `identity`. If `require_approved` is set, an executor
 /// must also be approved.
-pub fn member(
+pub fn check_member(
     tables: &Tables,
     name: &Name,
     identity: Identity,
     require_approved: bool,
 ) -> Result<(StoredObject<Colony>, ColonyMember), AccessDenied> {
     let colony = colony(tables, name)?;
-    let member = member_of(tables, &colony, identity, require_approved)?;
-    Ok((colony, member))
+    let colony_member = check_member_of(tables, &colony, identity, require_approved)?;
+    Ok((colony, colony_member))
 }
 
-pub(super) fn member_of(
+pub(super) fn check_member_of(
     tables: &Tables,
     colony: &StoredObject<Colony>,
     identity: Identity,

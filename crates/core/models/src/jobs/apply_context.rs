@@ -25,8 +25,8 @@ pub(super) const SLICE_OVERFLOW_COUNT: usize = SLICE_RECORDS_MAX + 1;
 #[derive(Debug)]
 pub(super) enum ActionStop {
     Rejected(JobsRejection),
-    /// The slice's budget is exhausted.
-    More,
+    /// The slice has removed as many records as it may. The command continues in another slice.
+    SliceExhausted,
     /// Nothing was changed. These bodies must be loaded first.
     NeedBodies(Vec<BodyLocation>),
 }
@@ -57,7 +57,7 @@ pub(super) struct ApplyContext<'a> {
     pub sender: Identity,
     pub meta: JobsMeta,
     /// The number of records that this slice may still remove.
-    budget: usize,
+    removals_left: usize,
 }
 
 impl<'a> ApplyContext<'a> {
@@ -69,16 +69,17 @@ impl<'a> ApplyContext<'a> {
         sender: Identity,
     ) -> Self {
         let meta = meta(tables).unwrap_or_default();
-        Self { tables, timestamps, cursor, events, sender, meta, budget: SLICE_RECORDS_MAX }
+        Self { tables, timestamps, cursor, events, sender, meta, removals_left: SLICE_RECORDS_MAX }
     }
 
+    /// Returns the wall clock time of the log entry, in nanoseconds.
     pub fn now(&self) -> u64 {
         self.timestamps.wall_time.0
     }
 
     /// Charges one removed record to the slice's budget, and ends the slice if the budget is exhausted.
     pub fn charge_record(&mut self) -> Result<(), ActionStop> {
-        self.budget = self.budget.checked_sub(1).ok_or(ActionStop::More)?;
+        self.removals_left = self.removals_left.checked_sub(1).ok_or(ActionStop::SliceExhausted)?;
         Ok(())
     }
 
@@ -88,9 +89,9 @@ impl<'a> ApplyContext<'a> {
         &mut self,
         remove: impl FnOnce(&mut Self) -> Result<(), ActionStop>,
     ) -> Result<(), ActionStop> {
-        let budget = std::mem::replace(&mut self.budget, usize::MAX);
+        let removals_left = std::mem::replace(&mut self.removals_left, usize::MAX);
         let removed = remove(self);
-        self.budget = budget.saturating_sub(usize::MAX - self.budget);
+        self.removals_left = removals_left.saturating_sub(usize::MAX - self.removals_left);
         removed
     }
 
@@ -103,7 +104,7 @@ impl<'a> ApplyContext<'a> {
 
     /// Returns the sender as a member of the colony.
     pub fn member_of(&self, colony: ObjectNumber) -> Result<ColonyMember, ActionStop> {
-        Ok(access::member_of(self.tables, &self.colony(colony)?, self.sender, true)?)
+        Ok(access::check_member_of(self.tables, &self.colony(colony)?, self.sender, true)?)
     }
 
     fn colony(&self, number: ObjectNumber) -> Result<StoredObject<Colony>, AccessDenied> {

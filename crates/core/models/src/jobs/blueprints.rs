@@ -27,7 +27,7 @@ fn authorize_blueprint_change(
     colony: &Name,
 ) -> Result<(StoredObject<Colony>, Initiator), AccessDenied> {
     let stored = access::colony(context.tables, colony)?;
-    let name = match access::member_of(context.tables, &stored, context.sender, true) {
+    let name = match access::check_member_of(context.tables, &stored, context.sender, true) {
         Ok(member) => member.name().clone(),
         Err(_) if stored.value.id == context.sender => stored.value.name.clone(),
         Err(denied) => return Err(denied),
@@ -142,24 +142,24 @@ pub(super) fn update_blueprint(context: &mut ApplyContext<'_>, new: &NewBlueprin
         updated: context.now(),
         ..new.blueprint.clone()
     };
-    let is_new = after.generation != before.value.generation;
-    if is_new {
+    let is_new_generation = after.generation != before.value.generation;
+    if is_new_generation {
         check_capacity_to_reconcile(context, colony.number, new)?;
     }
     objects::add(context.tables, before.number, &after, new.document.0.as_bytes());
-    if is_new {
+    if is_new_generation {
         start_reconciliation(context, colony.number, new, before.number, &initiator);
     }
     Ok(JobsResult::Stored(before.number))
 }
 
-pub(super) fn describe_blueprint(
+pub(super) fn replace_blueprint_document(
     context: &mut ApplyContext<'_>,
     colony: &Name,
     name: &Name,
     document: &JsonDocument,
 ) -> ActionResult {
-    let (colony, _) = access::member(context.tables, colony, context.sender, true)?;
+    let (colony, _) = access::check_member(context.tables, colony, context.sender, true)?;
     let blueprint = colonies::find_by_name::<Blueprint>(context.tables, colony.number, name)?;
     let key = blueprint.number.key();
     let row = context.tables.get(JOBS_OBJECTS, &key).expect("the blueprint was just looked up").row.to_vec();

@@ -99,8 +99,8 @@ pub(super) fn append_to_channel(
     };
     let key = [&prefix[..], &entry_count.to_be_bytes()].concat();
     rows::put_with_body(context.tables, JOBS_CHANNELS, &key, &rows::encode(&entry), payload);
-    let change = JobsEventKind::ChannelAppended { process: number };
-    context.events.push(JobsEvent { colony: process.colony, kind: change });
+    let event_kind = JobsEventKind::ChannelAppended { process: number };
+    context.events.push(JobsEvent { colony: process.colony, kind: event_kind });
     Ok(JobsResult::Done)
 }
 

@@ -59,8 +59,8 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
 
 fn has_valid_graph(object: &ImportedObject) -> bool {
     match object {
-        ImportedObject::Cron { workflow: starts, .. } | ImportedObject::Generator(_, starts) => {
-            is_valid_graph(&starts.jobs)
+        ImportedObject::Cron { workflow, .. } | ImportedObject::Generator(_, workflow) => {
+            is_valid_graph(&workflow.jobs)
         }
         // No size limit here: children added while the workflow ran may have made it larger than a new
         // workflow may be.
@@ -73,8 +73,8 @@ fn has_valid_graph(object: &ImportedObject) -> bool {
 }
 
 fn is_valid_graph(jobs: &[JobSpec]) -> bool {
-    let within = |parent: &u32| (*parent as usize) < jobs.len();
-    jobs.len() <= GRAPH_PROCESSES_MAX && jobs.iter().all(|job| job.parents.iter().all(within))
+    let is_in_range = |parent: &u32| (*parent as usize) < jobs.len();
+    jobs.len() <= GRAPH_PROCESSES_MAX && jobs.iter().all(|job| job.parents.iter().all(is_in_range))
 }
 
 #[cfg(test)]

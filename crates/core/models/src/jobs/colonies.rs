@@ -92,8 +92,12 @@ pub(super) fn remove_user(context: &mut ApplyContext<'_>, colony: &Name, name: &
     Ok(JobsResult::Done)
 }
 
-pub(super) fn change_member(context: &mut ApplyContext<'_>, colony: &Name, to: Identity) -> ActionResult {
-    let (colony, member) = access::member(context.tables, colony, context.sender, false)?;
+pub(super) fn change_member_identity(
+    context: &mut ApplyContext<'_>,
+    colony: &Name,
+    to: Identity,
+) -> ActionResult {
+    let (colony, member) = access::check_member(context.tables, colony, context.sender, false)?;
     if to != context.sender && is_member(context.tables, to, colony.number) {
         let kind =
             if matches!(member, ColonyMember::User(_)) { ObjectKind::User } else { ObjectKind::Executor };
@@ -139,7 +143,7 @@ pub(super) fn add_function(
     function: &Function,
     document: &JsonDocument,
 ) -> ActionResult {
-    let (colony, member) = access::member(context.tables, colony, context.sender, true)?;
+    let (colony, member) = access::check_member(context.tables, colony, context.sender, true)?;
     let executor = find_by_name::<Executor>(context.tables, colony.number, &function.executor)?;
     if !matches!(member, ColonyMember::Executor(member) if member.number == executor.number) {
         return Err(JobsRejection::NotOwner.into());

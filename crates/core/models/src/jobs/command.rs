@@ -179,6 +179,7 @@ pub enum JobsAction {
     },
     /// Applies a server's startup settings to the whole cluster.
     Configure(JobsSettings),
+    /// Changes the identity of the server owner.
     ChangeServer {
         to: Identity,
     },
@@ -190,6 +191,7 @@ pub enum JobsAction {
     RemoveColony {
         name: Name,
     },
+    /// Changes the identity of a colony's owner.
     ChangeColony {
         name: Name,
         to: Identity,
@@ -212,6 +214,7 @@ pub enum JobsAction {
         colony: Name,
         name: Name,
     },
+    /// Replaces the document in which an executor reports its capabilities and allocations.
     DescribeExecutor {
         colony: Name,
         name: Name,
@@ -316,6 +319,7 @@ pub enum JobsAction {
         cron: ObjectNumber,
     },
     AddGenerator(NewGenerator),
+    /// Adds an argument to a generator.
     Pack {
         generator: ObjectNumber,
         argument: String,
@@ -400,7 +404,7 @@ pub enum JobsAction {
     Import(ImportBatch),
 
     // ---- Space limits and nonces ----
-    /// The bytes of history that each colony may keep; 0: any.
+    /// Sets the maximum number of bytes of history that each colony may retain. 0 means unlimited.
     SetSpace {
         bytes_max: u64,
     },

@@ -39,7 +39,7 @@ pub(super) fn on_workflow_finished(context: &mut ApplyContext<'_>, cron: ObjectN
 }
 
 pub(super) fn add_cron(context: &mut ApplyContext<'_>, new: &NewCron) -> ActionResult {
-    let (colony, member) = access::member(context.tables, &new.colony, context.sender, true)?;
+    let (colony, member) = access::check_member(context.tables, &new.colony, context.sender, true)?;
     let creator_name = member.name().clone();
     Ok(JobsResult::Stored(create_cron(context, colony.number, new, creator_name)))
 }

@@ -14,9 +14,9 @@ use super::{
 pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command) -> ActionResult {
     let before = context.meta.clone();
     let outcome = match &command.action {
-        JobsAction::Bootstrap { salt } => found(context, *salt),
+        JobsAction::Bootstrap { salt } => bootstrap(context, *salt),
         _ if !context.meta.is_bootstrapped() => Err(JobsRejection::NoOwner.into()),
-        action => act(context, action),
+        action => execute_action(context, action),
     };
     if context.meta != before {
         context.tables.put(JOBS_META, b"", &rows::encode(&context.meta), None);
@@ -24,9 +24,9 @@ pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command) -> Acti
     outcome
 }
 
-fn act(context: &mut ApplyContext<'_>, action: &JobsAction) -> ActionResult {
+fn execute_action(context: &mut ApplyContext<'_>, action: &JobsAction) -> ActionResult {
     match action {
-        JobsAction::Bootstrap { .. } => unreachable!("definition commands are handled above"),
+        JobsAction::Bootstrap { .. } => unreachable!("`execute` handles bootstrap commands"),
         JobsAction::Configure(settings) => lifecycle::configure(context, *settings),
         JobsAction::ChangeServer { to } => {
             access::check_server_owner(context.tables, context.sender)?;
@@ -47,11 +47,11 @@ fn act(context: &mut ApplyContext<'_>, action: &JobsAction) -> ActionResult {
         }
         JobsAction::RemoveExecutor { colony, name } => executors::remove_executor(context, colony, name),
         JobsAction::DescribeExecutor { colony, name, document } => {
-            executors::describe_executor(context, colony, name, document)
+            executors::store_executor_report(context, colony, name, document)
         }
         JobsAction::AddUser { colony, user, document } => colonies::add_user(context, colony, user, document),
         JobsAction::RemoveUser { colony, name } => colonies::remove_user(context, colony, name),
-        JobsAction::ChangeMember { colony, to } => colonies::change_member(context, colony, *to),
+        JobsAction::ChangeMember { colony, to } => colonies::change_member_identity(context, colony, *to),
         JobsAction::AddLocation { colony, location, document } => {
             colonies::add_location(context, colony, location, document)
         }
@@ -100,7 +100,7 @@ fn act(context: &mut ApplyContext<'_>, action: &JobsAction) -> ActionResult {
         JobsAction::AddBlueprint(new) => blueprints::add_blueprint(context, new),
         JobsAction::UpdateBlueprint(new) => blueprints::update_blueprint(context, new),
         JobsAction::DescribeBlueprint { colony, name, document } => {
-            blueprints::describe_blueprint(context, colony, name, document)
+            blueprints::replace_blueprint_document(context, colony, name, document)
         }
         JobsAction::RemoveBlueprint { colony, name, job } => {
             blueprints::remove_blueprint(context, colony, name, job.as_ref())
@@ -112,12 +112,12 @@ fn act(context: &mut ApplyContext<'_>, action: &JobsAction) -> ActionResult {
         JobsAction::MarkWritten { through } => backlog::mark_written(context, *through),
         JobsAction::RenewLease => leases::renew_leases(context),
         JobsAction::Import(batch) => import::import(context, batch),
-        JobsAction::SetSpace { bytes_max } => space::set_space(context, *bytes_max),
+        JobsAction::SetSpace { bytes_max } => space::set_space_limit(context, *bytes_max),
         JobsAction::UseNonce(nonce) => nonces::use_nonce(context.tables, nonce),
     }
 }
 
-fn found(context: &mut ApplyContext<'_>, salt: Salt) -> ActionResult {
+fn bootstrap(context: &mut ApplyContext<'_>, salt: Salt) -> ActionResult {
     if context.meta.is_bootstrapped() {
         // The server ID may have been changed since. Servers started with the original ID are still accepted.
         let is_owner = [context.meta.initial_server, context.meta.server].contains(&context.sender);

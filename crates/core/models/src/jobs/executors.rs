@@ -1,4 +1,4 @@
-//! Registration, approval, removal and self-description of executors.
+//! Registration, approval and removal of executors, and the reports that they send about themselves.
 
 use quorate_store::Tables;
 
@@ -72,13 +72,13 @@ pub(super) fn remove_executor(context: &mut ApplyContext<'_>, colony: &Name, nam
 }
 
 /// Stores an executor's own report of its resources and their usage.
-pub(super) fn describe_executor(
+pub(super) fn store_executor_report(
     context: &mut ApplyContext<'_>,
     colony: &Name,
     name: &Name,
     document: &JsonDocument,
 ) -> ActionResult {
-    let (colony, member) = access::member(context.tables, colony, context.sender, false)?;
+    let (colony, member) = access::check_member(context.tables, colony, context.sender, false)?;
     let executor = colonies::find_by_name::<Executor>(context.tables, colony.number, name)?;
     if !matches!(member, ColonyMember::Executor(member) if member.number == executor.number) {
         return Err(JobsRejection::NotOwner.into());

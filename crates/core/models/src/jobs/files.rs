@@ -42,7 +42,7 @@ pub(super) fn add_file(
     file: &File,
     document: &JsonDocument,
 ) -> ActionResult {
-    let (colony, _) = access::member(context.tables, colony, context.sender, true)?;
+    let (colony, _) = access::check_member(context.tables, colony, context.sender, true)?;
     let file = File { colony: colony.number, added: context.now(), ..file.clone() };
     let number = numbering::next_number(context);
     objects::add(context.tables, number, &file, document.0.as_bytes());
@@ -64,7 +64,7 @@ pub(super) fn remove_files(
     label: &Name,
     name: &Name,
 ) -> ActionResult {
-    let (colony, _) = access::member(context.tables, colony, context.sender, true)?;
+    let (colony, _) = access::check_member(context.tables, colony, context.sender, true)?;
     let mut revisions = Vec::new();
     objects::list::<File>(context.tables, colony.number, &Name::keys(&[label, name]), |file| {
         revisions.push(file);
@@ -88,7 +88,7 @@ pub(super) fn add_snapshot(
     label: &Name,
     name: &Name,
 ) -> ActionResult {
-    let (colony, _) = access::member(context.tables, colony, context.sender, true)?;
+    let (colony, _) = access::check_member(context.tables, colony, context.sender, true)?;
     let snapshot =
         Snapshot { colony: colony.number, label: label.clone(), name: name.clone(), added: context.now() };
     if objects::find::<Snapshot>(context.tables, colony.number, &snapshot.key(ObjectNumber(0))).is_some() {
@@ -118,7 +118,7 @@ pub(super) fn remove_snapshot(context: &mut ApplyContext<'_>, number: ObjectNumb
 }
 
 pub(super) fn remove_snapshots(context: &mut ApplyContext<'_>, colony: &Name) -> ActionResult {
-    let (colony, _) = access::member(context.tables, colony, context.sender, true)?;
+    let (colony, _) = access::check_member(context.tables, colony, context.sender, true)?;
     for number in
         objects::first_numbers(context.tables, ObjectKind::Snapshot, colony.number, SLICE_OVERFLOW_COUNT)
     {

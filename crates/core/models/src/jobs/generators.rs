@@ -20,7 +20,7 @@ fn argument_key(generator: ObjectNumber, number: ObjectNumber) -> Vec<u8> {
 }
 
 pub(super) fn add_generator(context: &mut ApplyContext<'_>, new: &NewGenerator) -> ActionResult {
-    let (colony, member) = access::member(context.tables, &new.colony, context.sender, true)?;
+    let (colony, member) = access::check_member(context.tables, &new.colony, context.sender, true)?;
     let generator = Generator {
         colony: colony.number,
         name: new.name.clone(),
@@ -42,7 +42,7 @@ fn generator(tables: &Tables, number: ObjectNumber) -> Result<StoredObject<Gener
     objects::get(tables, number).ok_or_else(|| ActionStop::not_found(ObjectKind::Generator))
 }
 
-fn set_generator(tables: &mut Tables, before: &StoredObject<Generator>, after: Generator) {
+fn update_generator(tables: &mut Tables, before: &StoredObject<Generator>, after: Generator) {
     indexes::set_deadline(
         tables,
         DeadlineClock::Cluster,
@@ -60,8 +60,8 @@ pub(super) fn pack(context: &mut ApplyContext<'_>, number: ObjectNumber, argumen
     let generator = generator(context.tables, number)?;
     context.member_of(generator.value.colony)?;
     lifecycle::check_capacity(context, generator.value.colony, 1)?;
-    let is_enough = generator.value.packed + 1 >= generator.value.trigger;
-    let template = if is_enough { Some(load_packed(context, &generator)?) } else { None };
+    let reaches_trigger = generator.value.packed + 1 >= generator.value.trigger;
+    let template = if reaches_trigger { Some(load_packed(context, &generator)?) } else { None };
     let after = add_argument(context, &generator, argument);
     if let Some((template, mut arguments)) = template {
         arguments.push(argument.to_owned());
@@ -90,7 +90,7 @@ pub(super) fn add_argument(
         let secs = i32::try_from(after.timeout_secs).unwrap_or(i32::MAX);
         after.deadline = deadline(context.timestamps.cluster_time.0, secs);
     }
-    set_generator(context.tables, generator, after.clone());
+    update_generator(context.tables, generator, after.clone());
     after
 }
 
@@ -128,7 +128,7 @@ fn start_generator(
         deadline: 0,
         ..generator.value.clone()
     };
-    set_generator(context.tables, generator, after);
+    update_generator(context.tables, generator, after);
 }
 
 fn remove_packed(tables: &mut Tables, generator: ObjectNumber) {

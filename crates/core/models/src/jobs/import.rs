@@ -299,7 +299,7 @@ fn import_process(
     let ProcessTimes { submitted, started, ended } = imported.times;
     let now = context.timestamps.cluster_time.0;
     let origin = ProcessOrigin { input: &imported.input, ..*origin };
-    let number = lifecycle::create_as(context, colony, &imported.job, &initiator, &origin, |new| {
+    let number = lifecycle::create_with(context, colony, &imported.job, &initiator, &origin, |new| {
         let priority_time = priority_time(submitted, imported.job.priority);
         let waiting = Process { state, submitted, priority_time, retries: imported.retries, ..new };
         let executor = executor.map(|stored| stored.number);

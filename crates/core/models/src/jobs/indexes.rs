@@ -31,7 +31,7 @@ pub(super) fn list_prefix(kind: ListKind, colony: ObjectNumber, state: ProcessSt
     key
 }
 
-/// Returns the key of a list entry. `sort_key` is the sort key: a time in nanoseconds, or a priority time.
+/// Returns the key of a list entry. `sort_key` is a time in nanoseconds, or a priority time.
 fn list_key(
     kind: ListKind,
     colony: ObjectNumber,

@@ -47,14 +47,13 @@ pub(super) struct ProcessOrigin<'a> {
 }
 
 pub(super) fn submit(context: &mut ApplyContext<'_>, colony: &Name, job: &JobSpec) -> ActionResult {
-    let (colony, member) = access::member(context.tables, colony, context.sender, true)?;
+    let (colony, member) = access::check_member(context.tables, colony, context.sender, true)?;
     check_capacity(context, colony.number, 1)?;
     let initiator = Initiator { id: context.sender, name: member.name().clone() };
     Ok(JobsResult::Stored(create(context, colony.number, job, &initiator, &ProcessOrigin::default())))
 }
 
-/// Rejects the command if `additional` additional processes would exceed the colony's limit of open
-/// processes.
+/// Rejects the command if `additional` more processes would exceed the colony's limit of open processes.
 pub(super) fn check_capacity(
     context: &ApplyContext<'_>,
     colony: ObjectNumber,
@@ -76,11 +75,11 @@ pub(super) fn create(
     initiator: &Initiator,
     origin: &ProcessOrigin<'_>,
 ) -> ObjectNumber {
-    create_as(context, colony, job, initiator, origin, |new| new)
+    create_with(context, colony, job, initiator, origin, |new| new)
 }
 
-/// Creates a process. `adjust` can adjust the new row before it is stored.
-pub(super) fn create_as(
+/// Creates a process. `adjust` can modify the new row before it is stored.
+pub(super) fn create_with(
     context: &mut ApplyContext<'_>,
     colony: ObjectNumber,
     job: &JobSpec,
@@ -128,7 +127,7 @@ pub(super) fn assign(
     attempt: AssignAttempt,
     offer: Resources,
 ) -> ActionResult {
-    let (colony, member) = access::member(context.tables, colony, context.sender, true)?;
+    let (colony, member) = access::check_member(context.tables, colony, context.sender, true)?;
     let ColonyMember::Executor(executor) = member else { return Err(JobsRejection::NotAnExecutor.into()) };
     if let Some(process) = attempts::assigned_by(context.tables, &executor, attempt)
         && !planted!(AssignTwice)
@@ -207,7 +206,10 @@ pub(super) fn unassign(
 }
 
 /// Returns the process if the sender runs or ran it.
-fn own_process(context: &ApplyContext<'_>, number: ObjectNumber) -> Result<Process, ActionStop> {
+fn process_assigned_to_sender(
+    context: &ApplyContext<'_>,
+    number: ObjectNumber,
+) -> Result<Process, ActionStop> {
     let (process, member) = context.process_and_member(number)?;
     let Some(executor) = process.executor else { return Err(JobsRejection::NotAssigned.into()) };
     match member {
@@ -221,7 +223,7 @@ pub(super) fn running_process(
     context: &ApplyContext<'_>,
     number: ObjectNumber,
 ) -> Result<Process, ActionStop> {
-    let process = own_process(context, number)?;
+    let process = process_assigned_to_sender(context, number)?;
     if process.state == ProcessState::Running { Ok(process) } else { Err(JobsRejection::NotRunning.into()) }
 }
 
@@ -245,7 +247,7 @@ pub(super) fn close(
     number: ObjectNumber,
     outcome: &ProcessOutcome,
 ) -> ActionResult {
-    let before = own_process(context, number)?;
+    let before = process_assigned_to_sender(context, number)?;
     match (before.state, outcome) {
         (ProcessState::Running, _) => {}
         // A retry by an executor that did not receive the response.
@@ -265,14 +267,14 @@ fn finish(context: &mut ApplyContext<'_>, number: ObjectNumber, before: &Process
     };
     put_outcome(context.tables, number, outcome);
     record_call(context, before, state);
-    end(context, number, before, state);
+    set_final_state(context, number, before, state);
     if before.graph.is_some() {
         workflows::advance_graph(context, number, before, state);
     }
 }
 
 /// Moves a process to the given final state.
-pub(super) fn end(
+pub(super) fn set_final_state(
     context: &mut ApplyContext<'_>,
     number: ObjectNumber,
     before: &Process,
@@ -312,7 +314,7 @@ pub(super) fn cancel(context: &mut ApplyContext<'_>, number: ObjectNumber) -> Ac
     if before.state.is_closed() {
         return Err(JobsRejection::Closed(before.state).into());
     }
-    end(context, number, &before, ProcessState::Cancelled);
+    set_final_state(context, number, &before, ProcessState::Cancelled);
     Ok(JobsResult::Done)
 }
 

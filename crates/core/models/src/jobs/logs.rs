@@ -50,6 +50,7 @@ pub struct LogQuery {
     pub latest: bool,
 }
 
+/// The process or colony whose log messages are read.
 #[derive(Clone, Copy, Debug)]
 pub enum LogSource {
     Process(ObjectNumber),
@@ -64,7 +65,7 @@ fn prefix(index_kind: u8, number: ObjectNumber) -> Vec<u8> {
     [&[index_kind][..], &number.key()].concat()
 }
 
-/// Returns the key of a log row. `place` is the Raft log index of the command that added the message.
+/// Returns the key of a log row. `sequence` is the Raft log index of the command that added the message.
 fn key(index_kind: u8, number: ObjectNumber, time_ns: u64, sequence: u64) -> Vec<u8> {
     [&prefix(index_kind, number)[..], &time_ns.to_be_bytes(), &sequence.to_be_bytes()].concat()
 }
@@ -153,7 +154,7 @@ pub(super) fn add_executor_log(
     executor: &Name,
     message: &str,
 ) -> ActionResult {
-    let (colony, member) = access::member(context.tables, colony, context.sender, true)?;
+    let (colony, member) = access::check_member(context.tables, colony, context.sender, true)?;
     let ColonyMember::Executor(member) = member else { return Err(JobsRejection::NotAnExecutor.into()) };
     let named = colonies::find_by_name::<Executor>(context.tables, colony.number, executor)?;
     if named.number != member.number {
@@ -162,12 +163,12 @@ pub(super) fn add_executor_log(
     log_now(context, colony.number, None, member.number, message)
 }
 
-/// Removes a colony's oldest log messages: those older than `limit`, and those in excess of the maximum
+/// Removes a colony's oldest log messages: those older than `cutoff_ns`, and those in excess of the maximum
 /// count.
 pub(super) fn sweep_logs(
     context: &mut ApplyContext<'_>,
     colony: ObjectNumber,
-    limit: u64,
+    cutoff_ns: u64,
 ) -> Result<(), ActionStop> {
     let logs_max = u64::from(policy(context.tables).logs_max);
     if logs_max == 0 {
@@ -178,7 +179,7 @@ pub(super) fn sweep_logs(
         context.tables.count(JOBS_LOGS, &colony_prefix, rows::prefix_end(&colony_prefix).as_deref());
     remove_oldest_logs(context, colony, |_, time_ns| {
         count -= 1;
-        time_ns < unwritten && (time_ns < limit || count >= logs_max)
+        time_ns < unwritten && (time_ns < cutoff_ns || count >= logs_max)
     })
 }
 

@@ -60,7 +60,7 @@ pub mod tables;
 mod timer;
 mod workflows;
 
-pub use access::{AccessDenied, ColonyMember, check_colony_owner, check_server_owner, member};
+pub use access::{AccessDenied, ColonyMember, check_colony_owner, check_member, check_server_owner};
 pub use aliases::{id_of, number_by_alias};
 pub use attributes::{attribute_id, process_of_attribute};
 pub use backlog::{BacklogEntry, HistoryItem, backlog, last_position, written_position};

@@ -109,7 +109,7 @@ impl Model for Jobs {
         let step = match outcome {
             Ok(result) => ApplyStep::Done(result),
             Err(ActionStop::Rejected(rejection)) => ApplyStep::Done(JobsResult::Rejected(rejection)),
-            Err(ActionStop::More) => ApplyStep::More,
+            Err(ActionStop::SliceExhausted) => ApplyStep::More,
             Err(ActionStop::NeedBodies(bodies)) => return ApplyStep::NeedBodies(bodies),
         };
         self.refresh_deadlines(tables);

@@ -8,6 +8,7 @@ use super::objects::{NamedObject, ObjectKind};
 use super::rows::{self, Name};
 use super::schedule::Schedule;
 
+/// A group of executors and users that share processes. It is the unit of access control.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Colony {
     pub name: Name,
@@ -26,6 +27,7 @@ pub enum ExecutorState {
     Unregistered,
 }
 
+/// A worker that requests processes from its colony and runs them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Executor {
     pub colony: ObjectNumber,
@@ -236,7 +238,7 @@ mod tests {
             running: u32::MAX,
         };
         // The longest time zone name has 32 characters.
-        let timezone = Name::try_from("t".repeat(64)).expect("short");
+        let timezone = Name::try_from("t".repeat(64)).expect("the name is within the length limit");
         let schedule = Schedule { interval_secs: u32::MAX, random: true, expression: name(), timezone };
         let cron = Cron {
             colony,

@@ -78,8 +78,8 @@ pub fn outcome(tables: &Tables, number: ObjectNumber) -> Option<BodyLocation> {
     tables.get(JOBS_OUTCOMES, &number.key())?.body
 }
 
-pub(super) fn edges(tables: &Tables, from: ObjectNumber, role: EdgeKind) -> Vec<ObjectNumber> {
-    let prefix = edge_prefix(from, role);
+pub(super) fn edges(tables: &Tables, from: ObjectNumber, kind: EdgeKind) -> Vec<ObjectNumber> {
+    let prefix = edge_prefix(from, kind);
     let mut to = Vec::new();
     tables.scan(JOBS_EDGES, &prefix, rows::prefix_end(&prefix).as_deref(), &mut |_, entry| {
         to.push(ObjectNumber::from_key(entry.row));
@@ -168,7 +168,7 @@ fn scan(
         from.extend_from_slice(&sortable_bytes(i64::try_from(filter.since).unwrap_or(i64::MAX)));
     }
     let end = rows::prefix_end(&prefix);
-    let mut each = |key: &[u8], entry: quorate_store::RowRef<'_>| {
+    let mut visit_row = |key: &[u8], entry: quorate_store::RowRef<'_>| {
         let is_match = filter.tag_of.is_none_or(|tag| tag(&rows::decode(entry.row)) == filter.tag);
         if is_match {
             visit(ObjectNumber::from_key(&key[key.len() - 8..]))
@@ -177,9 +177,9 @@ fn scan(
         }
     };
     if newest_first {
-        tables.scan_reverse(JOBS_LISTS, &from, end.as_deref(), &mut each);
+        tables.scan_reverse(JOBS_LISTS, &from, end.as_deref(), &mut visit_row);
     } else {
-        tables.scan(JOBS_LISTS, &from, end.as_deref(), &mut each);
+        tables.scan(JOBS_LISTS, &from, end.as_deref(), &mut visit_row);
     }
 }
 

@@ -83,7 +83,7 @@ fn delete_attachments(
 
 pub(super) fn delete_graph(context: &mut ApplyContext<'_>, number: ObjectNumber) -> Result<(), ActionStop> {
     let members = edges(context.tables, number, EdgeKind::Member);
-    let each =
+    let for_each_member =
         |context: &mut ApplyContext<'_>,
          delete: fn(&mut ApplyContext<'_>, ObjectNumber, &Process) -> Result<(), ActionStop>| {
             members.iter().try_for_each(|&member| {
@@ -92,11 +92,11 @@ pub(super) fn delete_graph(context: &mut ApplyContext<'_>, number: ObjectNumber)
             })
         };
     context.charge_record()?;
-    each(context, delete_attachments)?;
+    for_each_member(context, delete_attachments)?;
     // This must be atomic: a workflow that lost some of its processes would change state, and the next slice
     // would not find it in its list.
     context.atomically(|context| {
-        each(context, delete_process)?;
+        for_each_member(context, delete_process)?;
         remove_with_prefix(context, JOBS_EDGES, &number.key())
     })?;
     if let Some(graph) = get_graph(context.tables, number) {
@@ -224,7 +224,7 @@ pub(super) fn remove_colony(context: &mut ApplyContext<'_>, name: &Name) -> Acti
 }
 
 fn delete_object(context: &mut ApplyContext<'_>, kind: ObjectKind, number: ObjectNumber) {
-    fn drop_plain<O: objects::NamedObject>(context: &mut ApplyContext<'_>, number: ObjectNumber) {
+    fn remove_object<O: objects::NamedObject>(context: &mut ApplyContext<'_>, number: ObjectNumber) {
         if let Some(stored) = objects::get::<O>(context.tables, number) {
             objects::remove(context.tables, &stored);
         }
@@ -237,7 +237,7 @@ fn delete_object(context: &mut ApplyContext<'_>, kind: ObjectKind, number: Objec
                 let identity = access::identity_key(executor.value.id, executor.value.colony);
                 context.tables.remove(JOBS_IDENTITIES, &identity);
             }
-            drop_plain::<Executor>(context, number);
+            remove_object::<Executor>(context, number);
         }
         ObjectKind::User => {
             if let Some(user) = objects::get::<User>(context.tables, number) {
@@ -245,7 +245,7 @@ fn delete_object(context: &mut ApplyContext<'_>, kind: ObjectKind, number: Objec
                     .tables
                     .remove(JOBS_IDENTITIES, &access::identity_key(user.value.id, user.value.colony));
             }
-            drop_plain::<User>(context, number);
+            remove_object::<User>(context, number);
         }
         ObjectKind::Cron => {
             if let Some(cron) = objects::get::<Cron>(context.tables, number) {
@@ -257,13 +257,13 @@ fn delete_object(context: &mut ApplyContext<'_>, kind: ObjectKind, number: Objec
                 generators::drop_generator(context.tables, &generator);
             }
         }
-        ObjectKind::Location => drop_plain::<Location>(context, number),
-        ObjectKind::Function => drop_plain::<Function>(context, number),
-        ObjectKind::File => drop_plain::<File>(context, number),
-        ObjectKind::Snapshot => drop_plain::<Snapshot>(context, number),
-        ObjectKind::BlueprintDefinition => drop_plain::<BlueprintDefinition>(context, number),
-        ObjectKind::Blueprint => drop_plain::<Blueprint>(context, number),
-        ObjectKind::BlueprintChange => drop_plain::<BlueprintChange>(context, number),
+        ObjectKind::Location => remove_object::<Location>(context, number),
+        ObjectKind::Function => remove_object::<Function>(context, number),
+        ObjectKind::File => remove_object::<File>(context, number),
+        ObjectKind::Snapshot => remove_object::<Snapshot>(context, number),
+        ObjectKind::BlueprintDefinition => remove_object::<BlueprintDefinition>(context, number),
+        ObjectKind::Blueprint => remove_object::<Blueprint>(context, number),
+        ObjectKind::BlueprintChange => remove_object::<BlueprintChange>(context, number),
     }
 }
 
@@ -302,11 +302,11 @@ fn sweep_colonies(context: &mut ApplyContext<'_>) -> Result<(), ActionStop> {
 }
 
 fn sweep_executors(context: &mut ApplyContext<'_>, colony: ObjectNumber) -> Result<(), ActionStop> {
-    let Some(limit) = lifecycle::stale_before(context) else { return Ok(()) };
+    let Some(cutoff_ns) = lifecycle::stale_before(context) else { return Ok(()) };
     let mut stale = Vec::new();
     objects::list::<Executor>(context.tables, colony, b"", |executor| {
         let is_idle = executor.value.state == ExecutorState::Approved && executor.value.running == 0;
-        if is_idle && (1..limit).contains(&executor.value.last_seen) {
+        if is_idle && (1..cutoff_ns).contains(&executor.value.last_seen) {
             stale.push(executor);
         }
         ControlFlow::Continue(())
@@ -322,8 +322,8 @@ fn sweep_executors(context: &mut ApplyContext<'_>, colony: ObjectNumber) -> Resu
 fn sweep_closed(context: &mut ApplyContext<'_>, colony: ObjectNumber) -> Result<(), ActionStop> {
     let JobsSettings { retention_secs, closed_max, .. } = context.meta.settings;
     let retention = u64::from(retention_secs) * NANOS_PER_SECOND;
-    let limit = if retention == 0 { 0 } else { context.now().saturating_sub(retention) };
-    logs::sweep_logs(context, colony, limit)?;
+    let cutoff_ns = if retention == 0 { 0 } else { context.now().saturating_sub(retention) };
+    logs::sweep_logs(context, colony, cutoff_ns)?;
     let unwritten = backlog::unwritten_since(context.tables);
     for state in ProcessState::ALL.into_iter().filter(|state| state.is_closed()) {
         for_each_listed(context, (ListKind::Process, colony, state), |context, number| {
@@ -333,12 +333,12 @@ fn sweep_closed(context: &mut ApplyContext<'_>, colony: ObjectNumber) -> Result<
             };
             let is_surplus =
                 closed_max > 0 && count_processes(context.tables, colony, state) > u64::from(closed_max);
-            if process.ended >= unwritten || (process.ended >= limit && !is_surplus) {
+            if process.ended >= unwritten || (process.ended >= cutoff_ns && !is_surplus) {
                 return Ok(ControlFlow::Break(()));
             }
             let is_removable = |graph: &ObjectNumber| {
                 let graph = get_graph(context.tables, *graph).expect("the workflow of a process exists");
-                graph.is_finished() && graph.ended < unwritten && (is_surplus || graph.ended < limit)
+                graph.is_finished() && graph.ended < unwritten && (is_surplus || graph.ended < cutoff_ns)
             };
             match process.graph {
                 None => delete_process(context, number, &process)?,

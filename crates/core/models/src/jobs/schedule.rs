@@ -121,13 +121,14 @@ mod tests {
 
     fn next(expression: &str, timezone: &str, after: &str) -> Result<String, ScheduleError> {
         let schedule = Schedule {
-            expression: expression.try_into().expect("short"),
-            timezone: timezone.try_into().expect("short"),
+            expression: expression.try_into().expect("the expression is within the length limit"),
+            timezone: timezone.try_into().expect("the time zone name is within the length limit"),
             ..Schedule::default()
         };
         let after: Timestamp = after.parse().expect("the timestamp is valid");
-        let next =
-            schedule.next_after(WallTime(u64::try_from(after.as_nanosecond()).expect("after 1970")))?;
+        let next = schedule.next_after(WallTime(
+            u64::try_from(after.as_nanosecond()).expect("the timestamp is after 1970"),
+        ))?;
         Ok(Timestamp::from_nanosecond(i128::from(next.0)).expect("the timestamp is valid").to_string())
     }
 
@@ -180,7 +181,8 @@ mod tests {
         let every = |random| Schedule { interval_secs: 10, random, ..Schedule::default() };
         assert_eq!(every(false).next_after(WallTime(5)), Ok(WallTime(10 * NANOS_PER_SECOND + 5)));
         for from in 0..100 {
-            let next = every(true).next_after(WallTime(from)).expect("always");
+            let next =
+                every(true).next_after(WallTime(from)).expect("an interval schedule always has a next run");
             assert!((NANOS_PER_SECOND..=10 * NANOS_PER_SECOND).contains(&(next.0 - from)));
         }
     }

@@ -53,7 +53,7 @@ fn meter(tables: &Tables) -> SpaceMeter {
     tables.get(JOBS_SPACE, b"").map(|entry| rows::decode(entry.row)).unwrap_or_default()
 }
 
-/// The bytes of history that each colony may keep. 0 means no limit.
+/// Returns the maximum number of bytes of history that each colony may retain. 0 means no limit.
 #[must_use]
 pub fn space_max(tables: &Tables) -> u64 {
     meter(tables).bytes_max
@@ -84,7 +84,7 @@ fn first_key(tables: &Tables, table: TableId, from: &[u8]) -> Option<Vec<u8>> {
     first
 }
 
-pub(super) fn set_space(context: &mut ApplyContext<'_>, bytes_max: u64) -> ActionResult {
+pub(super) fn set_space_limit(context: &mut ApplyContext<'_>, bytes_max: u64) -> ActionResult {
     let was_enabled = policy::needs_sweeps(context);
     if bytes_max == 0 {
         for key in rows::keys_with_prefix(context.tables, JOBS_SPACE, b"", usize::MAX) {
@@ -146,7 +146,7 @@ pub(super) fn account_log(tables: &mut Tables, key: &[u8], change: SpaceChange) 
 }
 
 /// Counts the data that existed before the limit was set.
-fn catch_up(context: &mut ApplyContext<'_>) -> Result<(), ActionStop> {
+fn count_existing_history(context: &mut ApplyContext<'_>) -> Result<(), ActionStop> {
     let successor = |key: &[u8]| [key, &[0]].concat();
     while let Some(key) = first_key(context.tables, JOBS_PROCESSES, &meter(context.tables).processes_before) {
         context.charge_record()?;
@@ -173,7 +173,7 @@ pub(super) fn sweep_space(context: &mut ApplyContext<'_>, colony: ObjectNumber) 
         return Ok(());
     }
     if logs_before != END {
-        catch_up(context)?;
+        count_existing_history(context)?;
     }
     removing.map_or(Ok(()), |number| delete_process_or_graph(context, number))?;
     let fits = |context: &ApplyContext<'_>| space_used(context.tables, colony) <= bytes_max;

@@ -102,7 +102,8 @@ impl LeaderState<Jobs> for JobsTimer {
 
     fn next_due_command(&mut self, jobs: &Jobs, term: Term, now: Monotonic, wall: WallTime) -> Option<Bytes> {
         self.last_clocks = Some((now, wall));
-        let deadline = jobs.next_deadline().filter(|deadline| self.clock.is_due(deadline.at, now));
+        let deadline =
+            jobs.next_deadline().filter(|deadline| self.clock.start_expiry_if_due(deadline.at, now));
         let action = match deadline {
             Some(NextDeadline { kind: DeadlineKind::Generator, number, .. }) => {
                 Some(JobsAction::FlushGenerator { generator: number, term: term.0 })

@@ -46,7 +46,7 @@ pub(super) struct WorkflowInput<'a> {
 }
 
 pub(super) fn submit_graph(context: &mut ApplyContext<'_>, colony: &Name, jobs: &[JobSpec]) -> ActionResult {
-    let (colony, member) = access::member(context.tables, colony, context.sender, true)?;
+    let (colony, member) = access::check_member(context.tables, colony, context.sender, true)?;
     lifecycle::check_capacity(context, colony.number, jobs.len())?;
     let initiator = Initiator { id: context.sender, name: member.name().clone() };
     Ok(JobsResult::Stored(start_graph(context, colony.number, jobs, &initiator, &WorkflowInput::default())))
@@ -175,7 +175,7 @@ fn end_members(
 ) {
     for number in edges(context.tables, graph, EdgeKind::Member) {
         if let Some(before) = get_process(context.tables, number).filter(&filter) {
-            lifecycle::end(context, number, &before, state);
+            lifecycle::set_final_state(context, number, &before, state);
         }
     }
 }

@@ -23,7 +23,8 @@ use super::ops::LeafOp;
 use super::query::RangeResume;
 use super::result::{KeyEvent, KeyValue, KeysError, KeysResult, OpResult};
 use super::rows::{
-    Rev, compacted_revision, current_revision, importing, set_compacted_revision, set_current_revision,
+    Rev, compacted_revision, current_revision, last_imported_change, set_compacted_revision,
+    set_current_revision,
 };
 use super::txn::{TxnBlocked, choose_path, flatten, nest_results};
 use super::watch::{REVISION_EVENTS_BYTES_MAX, RevisionEvents, event_bytes};
@@ -92,7 +93,7 @@ pub(super) struct CommandProgress {
     pub path: Vec<bool>,
 }
 
-const POSITION_VERSION: u8 = 1;
+const CURSOR_FORMAT_VERSION: u8 = 1;
 
 impl CommandProgress {
     pub(super) fn has_changes(&self) -> bool {
@@ -113,7 +114,7 @@ impl CommandProgress {
 
     fn encode(&self, out: &mut Vec<u8>) {
         out.clear();
-        out.push(POSITION_VERSION);
+        out.push(CURSOR_FORMAT_VERSION);
         put_varints(out, [self.next.main, u64::from(self.next.sub), self.op_index as u64, self.deleted]);
         put_varint(out, self.path.len() as u64);
         for bits in self.path.chunks(8) {
@@ -124,7 +125,7 @@ impl CommandProgress {
 
     fn decode(state: &[u8]) -> Option<Self> {
         let mut reader = ByteReader::new(state);
-        if reader.u8()? != POSITION_VERSION {
+        if reader.u8()? != CURSOR_FORMAT_VERSION {
             return None;
         }
         let next = Rev { main: reader.varint()?, sub: u32::try_from(reader.varint()?).ok()? };
@@ -147,7 +148,7 @@ impl Keys {
             revision: current_revision(tables),
             compacted: compacted_revision(tables),
             compaction: CompactionProgress::open(tables),
-            importing: importing(tables),
+            importing: last_imported_change(tables),
             scratch: Vec::new(),
             output: CommandOutput::default(),
             auth_check: AuthCheck::from_state(&users_state(tables)),
@@ -174,8 +175,8 @@ impl Keys {
         std::mem::take(&mut self.events)
     }
 
-    /// Applies a command, or one slice of it. The caller must have called [`Tables::begin`] once for the
-    /// command.
+    /// Applies a command, or one slice of it. The caller must have called [`Tables::begin_command`] once for
+    /// the command.
     pub fn apply(
         &mut self,
         tables: &mut Tables,
@@ -186,16 +187,16 @@ impl Keys {
         if let Some(step) = self.block_during_import(command) {
             return step;
         }
-        let mut position = self.resume(timestamps.index, cursor);
+        let mut progress = self.resume(timestamps.index, cursor);
         let command = command.without_auth();
         match command {
-            Command::Put(put) => self.run_ops(tables, command, &[LeafOp::Put(put)], cursor, position),
+            Command::Put(put) => self.run_ops(tables, command, &[LeafOp::Put(put)], cursor, progress),
             Command::DeleteRange(delete) => {
-                self.run_ops(tables, command, &[LeafOp::Delete(delete)], cursor, position)
+                self.run_ops(tables, command, &[LeafOp::Delete(delete)], cursor, progress)
             }
             Command::Txn(txn) => {
                 if cursor.is_at_start()
-                    && let Err(blocked) = choose_path(tables, txn, &cursor.loaded, &mut position.path)
+                    && let Err(blocked) = choose_path(tables, txn, &cursor.loaded, &mut progress.path)
                 {
                     return match blocked {
                         TxnBlocked::NeedBodies(bodies) => ApplyStep::NeedBodies(bodies),
@@ -203,12 +204,12 @@ impl Keys {
                     };
                 }
                 let mut leaves = Vec::new();
-                flatten(txn, &mut position.path.iter().copied(), &mut leaves);
-                self.run_ops(tables, command, &leaves, cursor, position)
+                flatten(txn, &mut progress.path.iter().copied(), &mut leaves);
+                self.run_ops(tables, command, &leaves, cursor, progress)
             }
-            Command::Move(_) => self.run_move(tables, command, cursor, position),
+            Command::Move(_) => self.run_move(tables, command, cursor, progress),
             Command::LeaseRevoke { .. } | Command::LeaseExpire { .. } => {
-                self.end_leases(tables, command, timestamps.term, position, cursor)
+                self.end_leases(tables, command, timestamps.term, progress, cursor)
             }
             _ if !cursor.is_at_start() => unreachable!("all other commands complete in one slice"),
             Command::ChangeUsers { change, .. } => ApplyStep::Done(self.change_users(tables, change)),
@@ -236,13 +237,13 @@ impl Keys {
             let next = Rev { main: self.revision.next().0, sub: 0 };
             return CommandProgress { next, op_index: 0, deleted: 0, path: Vec::new() };
         }
-        let position = CommandProgress::decode(&cursor.state).expect("the cursor was written by this model");
-        assert_eq!(position.next.main, self.revision.next().0, "the cursor must belong to the next revision");
+        let progress = CommandProgress::decode(&cursor.state).expect("the cursor was written by this model");
+        assert_eq!(progress.next.main, self.revision.next().0, "the cursor must belong to the next revision");
         if self.output.index != index {
             self.output =
                 CommandOutput { index, events_lost: true, result_lost: true, ..CommandOutput::default() };
         }
-        position
+        progress
     }
 
     pub(super) fn reject(&self, error: KeysError) -> ApplyStep<KeysResult> {
@@ -251,10 +252,10 @@ impl Keys {
 
     pub(super) fn end_slice(
         &self,
-        position: &CommandProgress,
+        progress: &CommandProgress,
         cursor: &mut ApplyCursor,
     ) -> ApplyStep<KeysResult> {
-        position.encode(&mut cursor.state);
+        progress.encode(&mut cursor.state);
         ApplyStep::More
     }
 
@@ -264,25 +265,25 @@ impl Keys {
         command: &Command,
         leaves: &[LeafOp<'_>],
         cursor: &mut ApplyCursor,
-        mut position: CommandProgress,
+        mut progress: CommandProgress,
     ) -> ApplyStep<KeysResult> {
         if cursor.is_at_start()
-            && let Err(error) = self.check(tables, leaves)
+            && let Err(error) = self.validate_ops(tables, leaves)
         {
             return self.reject(error);
         }
         let needed = self.collect_bodies(
             tables,
-            leaves.get(position.op_index..).unwrap_or_default(),
+            leaves.get(progress.op_index..).unwrap_or_default(),
             &mut cursor.loaded,
         );
         if !needed.is_empty() {
             return ApplyStep::NeedBodies(needed);
         }
-        if !self.run_slice(tables, leaves, &mut position, &cursor.loaded) {
-            return self.end_slice(&position, cursor);
+        if !self.run_slice(tables, leaves, &mut progress, &cursor.loaded) {
+            return self.end_slice(&progress, cursor);
         }
-        let revision = self.finish(tables, &position);
+        let revision = self.finish(tables, &progress);
         let mut results = std::mem::take(&mut self.output.results);
         // After a restart between slices, the earlier results are lost and no client is waiting for them.
         // Fill in placeholders.
@@ -293,7 +294,7 @@ impl Keys {
         let mut results = results.into_iter();
         ApplyStep::Done(match command {
             Command::Txn(txn) => {
-                KeysResult::Txn(nest_results(txn, &mut position.path.iter().copied(), &mut results, revision))
+                KeysResult::Txn(nest_results(txn, &mut progress.path.iter().copied(), &mut results, revision))
             }
             Command::Move(_) => moves::build_result(revision, results),
             _ => match results.next() {
@@ -305,11 +306,11 @@ impl Keys {
     }
 
     /// Completes a command and makes its changes visible.
-    pub(super) fn finish(&mut self, tables: &mut Tables, position: &CommandProgress) -> Revision {
-        if !position.has_changes() && !crate::mutants::planted!(BumpEmptyRevision) {
+    pub(super) fn finish(&mut self, tables: &mut Tables, progress: &CommandProgress) -> Revision {
+        if !progress.has_changes() && !crate::mutants::planted!(BumpEmptyRevision) {
             return self.revision;
         }
-        self.revision = Revision(position.next.main);
+        self.revision = Revision(progress.next.main);
         set_current_revision(tables, self.revision, &mut self.scratch);
         let events = std::mem::take(&mut self.output.events);
         let events = (!self.output.events_lost).then_some(events);
@@ -339,11 +340,11 @@ mod tests {
     fn progress_round_trips_through_the_cursor() {
         for bits in [0, 1, 7, 8, 9, 64] {
             let path = (0..bits).map(|index| index % 3 == 0).collect();
-            let position =
+            let progress =
                 CommandProgress { next: Rev { main: 1 << 40, sub: 77 }, op_index: 3, deleted: 1 << 33, path };
             let mut state = Vec::new();
-            position.encode(&mut state);
-            assert_eq!(CommandProgress::decode(&state), Some(position));
+            progress.encode(&mut state);
+            assert_eq!(CommandProgress::decode(&state), Some(progress));
         }
         assert_eq!(CommandProgress::decode(&[1, 2]), None);
     }

@@ -92,7 +92,9 @@ pub fn encode(command: &Command) -> Bytes {
             out.extend_from_slice(&[kind::ALARM, VERSION, u8::from(*activate), *alarm]);
             put_varint(&mut out, *member);
         }
-        Command::Authorized { authority, command } => return encode_for(Some(authority), command),
+        Command::Authorized { authorization, command } => {
+            return encode_authorized(Some(authorization), command);
+        }
         Command::ChangeUsers { auth_revision: at, change } => {
             out.extend_from_slice(&[kind::CHANGE_USERS, VERSION]);
             put_varint(&mut out, at.0);
@@ -123,12 +125,12 @@ fn encode_import(out: &mut Vec<u8>, import: &Import) {
     }
 }
 
-/// Encodes a command, wrapped in `authority` if one is given.
+/// Encodes a command, wrapped in `authorization` if one is given.
 #[must_use]
-pub fn encode_for(authority: Option<&Authorization>, command: &Command) -> Bytes {
-    let Some(authority) = authority else { return encode(command) };
+pub fn encode_authorized(authorization: Option<&Authorization>, command: &Command) -> Bytes {
+    let Some(authorization) = authorization else { return encode(command) };
     let mut out = vec![kind::AUTHORIZED, VERSION];
-    encoding::put_authority(&mut out, authority);
+    encoding::put_authorization(&mut out, authorization);
     out.extend_from_slice(&encode(command));
     out.into()
 }

@@ -46,10 +46,10 @@ pub enum Command {
     },
     /// A command issued on behalf of an authenticated user.
     Authorized {
-        authority: Authorization,
+        authorization: Authorization,
         command: Box<Command>,
     },
-    /// Changes users or roles, provided that the auth revision is still `at`.
+    /// Changes users or roles, provided that the auth revision is still `auth_revision`.
     ChangeUsers {
         auth_revision: AuthRevision,
         change: UsersChange,

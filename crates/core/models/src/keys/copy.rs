@@ -35,8 +35,8 @@ pub struct CopiedChange {
     pub lease: i64,
     pub key_len: u32,
     pub value_len: u32,
-    /// The record that contains the key and value, which [`super::value_of_body`] extracts. `None` for a
-    /// delete.
+    /// The record that contains the key and value, which [`super::split_key_and_value`] extracts. `None` for
+    /// a delete.
     pub body: Option<BodyLocation>,
 }
 
@@ -76,7 +76,7 @@ enum CopyPhase {
     Done,
 }
 
-/// An incremental scan that builds a [`Copy`].
+/// An incremental scan that builds a [`KeysCopy`].
 #[derive(Debug)]
 pub struct CopyScan {
     copy: KeysCopy,

@@ -59,11 +59,11 @@ pub fn history_slice(
     }
     let end = Rev { main: to.0 + 1, sub: 0 };
     let mut revisions: Vec<(u64, Vec<KeyEvent>)> = Vec::new();
-    let (mut visited, mut cut) = (0, None);
+    let (mut visited, mut first_unread) = (0, None);
     tables.scan(HISTORY, &resume.next.key(), Some(&end.key()), &mut |key, entry| {
         let rev = Rev::from_key(key);
         if visited >= budget {
-            cut = Some(rev);
+            first_unread = Some(rev);
             return ControlFlow::Break(());
         }
         visited += 1;
@@ -77,13 +77,13 @@ pub fn history_slice(
     });
     // If the last revision was cut off, defer it to the next slice, unless it is the only one.
     let mut complete = true;
-    resume.next = cut.unwrap_or(end);
-    if let Some(cut) = cut
-        && revisions.last().is_some_and(|(main, _)| *main == cut.main)
+    resume.next = first_unread.unwrap_or(end);
+    if let Some(first_unread) = first_unread
+        && revisions.last().is_some_and(|(main, _)| *main == first_unread.main)
     {
         if revisions.len() > 1 {
             revisions.pop();
-            resume.next = Rev { main: cut.main, sub: 0 };
+            resume.next = Rev { main: first_unread.main, sub: 0 };
         } else {
             complete = false;
         }

@@ -21,8 +21,8 @@ use super::leases;
 use super::ops::{check_lengths, take_tombstone};
 use super::result::{KeysError, KeysResult};
 use super::rows::{
-    HistoryRow, KeyRow, REVISION_FIRST, Rev, set_compacted_revision, set_current_revision, set_importing,
-    write_rev,
+    HistoryRow, KeyRow, REVISION_FIRST, Rev, set_compacted_revision, set_current_revision,
+    set_last_imported_change, write_rev,
 };
 use crate::ApplyStep;
 use crate::keys::tables::{GRAVEYARD, KEYS};
@@ -55,7 +55,7 @@ impl Keys {
         }
         let last = import.changes.last().map(ImportedChange::rev);
         let last = last.or(self.importing).unwrap_or(Rev { main: REVISION_FIRST.0, sub: 0 });
-        set_importing(tables, Some(last), &mut self.scratch);
+        set_last_imported_change(tables, Some(last), &mut self.scratch);
         self.importing = Some(last);
         KeysResult::Import { revision: self.revision }
     }
@@ -128,7 +128,7 @@ impl Keys {
         if revision.0 < last || revision.0 == u64::MAX || compacted > revision {
             return reject(KeysError::ImportOrder { revision, sub: 0 });
         }
-        set_importing(tables, None, &mut self.scratch);
+        set_last_imported_change(tables, None, &mut self.scratch);
         self.importing = None;
         if revision > self.revision {
             self.revision = revision;

@@ -147,14 +147,14 @@ impl Keys {
         KeysResult::Alarm { revision: self.revision }
     }
 
-    /// Removes leases and deletes their keys, all in one revision. The operation index in `position` counts
+    /// Removes leases and deletes their keys, all in one revision. The operation index in `progress` counts
     /// the completed leases.
     pub(super) fn end_leases(
         &mut self,
         tables: &mut Tables,
         command: &Command,
         term: Term,
-        mut position: CommandProgress,
+        mut progress: CommandProgress,
         cursor: &mut ApplyCursor,
     ) -> ApplyStep<KeysResult> {
         let (ids, is_expiry) = match command {
@@ -171,17 +171,17 @@ impl Keys {
             _ => unreachable!("only lease revocations and expiries end leases"),
         };
         let mut budget = SLICE_RECORDS_MAX;
-        while let Some(id) = ids.get(position.op_index) {
-            if budget == 0 || !self.delete_attached(tables, *id, &mut position, &mut budget) {
-                return self.end_slice(&position, cursor);
+        while let Some(id) = ids.get(progress.op_index) {
+            if budget == 0 || !self.delete_attached(tables, *id, &mut progress, &mut budget) {
+                return self.end_slice(&progress, cursor);
             }
             budget -= 1;
             if tables.remove(LEASES, &lease_row_key(*id)) {
                 self.output.ended_leases.push(*id);
             }
-            position.op_index += 1;
+            progress.op_index += 1;
         }
-        let revision = self.finish(tables, &position);
+        let revision = self.finish(tables, &progress);
         let expired = std::mem::take(&mut self.output.ended_leases);
         ApplyStep::Done(if is_expiry {
             KeysResult::LeaseExpire { revision, expired }
@@ -196,7 +196,7 @@ impl Keys {
         &mut self,
         tables: &mut Tables,
         id: i64,
-        position: &mut CommandProgress,
+        progress: &mut CommandProgress,
         budget: &mut usize,
     ) -> bool {
         // Deleted keys are also removed from `LEASE_KEYS`, so each slice starts from the beginning.
@@ -205,7 +205,7 @@ impl Keys {
             let row = KeyRow::decode(entry.row);
             assert_eq!(row.lease, id, "an attached key's row must name its lease");
             let location = entry.body.expect("a version has a body");
-            self.delete_key(tables, key, &row, location, position);
+            self.delete_key(tables, key, &row, location, progress);
             *budget -= 1;
         }
         *budget > 0

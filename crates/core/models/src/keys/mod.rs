@@ -34,7 +34,7 @@ mod users;
 pub mod watch;
 
 pub use apply::Keys;
-pub use codec::{DecodeError, TXN_DEPTH_MAX, decode, encode, encode_for};
+pub use codec::{DecodeError, TXN_DEPTH_MAX, decode, encode, encode_authorized};
 pub use command::{
     Command, Compare, CompareOp, CompareTarget, DeleteRange, IMPORTED_PER_COMMAND_MAX, Import,
     ImportedChange, ImportedLease, ImportedPut, MovePrefix, Op, Put, RangeEnd, RangeQuery, SortOrder,
@@ -57,6 +57,7 @@ pub use result::{
     RangeResult, TxnResult, Value,
 };
 pub use rows::{
-    BodyShapeError, REVISION_FIRST, USER_KEY_BYTES_MAX, compacted_revision, current_revision, value_of_body,
+    BodyShapeError, REVISION_FIRST, USER_KEY_BYTES_MAX, compacted_revision, current_revision,
+    split_key_and_value,
 };
 pub use txn::NESTED_TXNS_MAX;

@@ -45,7 +45,7 @@ impl MovePrefix {
     }
 
     /// Returns the next keys to move, and whether more remain after them.
-    fn batch(&self, tables: &Tables) -> (MoveBatch, bool) {
+    fn next_batch(&self, tables: &Tables) -> (MoveBatch, bool) {
         let bounds = TableBounds::new(&self.from, &RangeEnd::for_prefix(&self.from));
         let (mut batch, mut bytes, mut more) = (MoveBatch::new(), 0, false);
         tables.scan(KEYS, &bounds.from, bounds.to.as_deref(), &mut |key, entry| {
@@ -63,7 +63,7 @@ impl MovePrefix {
 
     /// Returns the bodies that the next slice reads.
     pub(super) fn bodies(&self, tables: &Tables) -> impl Iterator<Item = BodyLocation> + use<> {
-        self.batch(tables).0.into_iter().map(|(_, _, location)| location)
+        self.next_batch(tables).0.into_iter().map(|(_, _, location)| location)
     }
 }
 
@@ -73,24 +73,24 @@ fn count(tables: &Tables, key: &Bytes, end: &RangeEnd) -> u64 {
 }
 
 impl Keys {
-    /// Starts a move, or continues it from `position`.
+    /// Starts a move, or continues it from `progress`.
     pub(super) fn run_move(
         &mut self,
         tables: &mut Tables,
         command: &Command,
         cursor: &mut ApplyCursor,
-        position: CommandProgress,
+        progress: CommandProgress,
     ) -> ApplyStep<KeysResult> {
-        let Command::Move(moving) = command else { unreachable!("run_move is called only for moves") };
-        let cleared = moving.ranges_to_clear();
+        let Command::Move(move_prefix) = command else { unreachable!("run_move is called only for moves") };
+        let cleared = move_prefix.ranges_to_clear();
         if cursor.is_at_start()
-            && let Some(error) = check_move(tables, moving, &cleared)
+            && let Some(error) = check_move(tables, move_prefix, &cleared)
         {
             return self.reject(error);
         }
         let deletes = cleared.iter().map(LeafOp::Delete);
-        let leaves: Vec<LeafOp<'_>> = deletes.chain([LeafOp::Move(moving)]).collect();
-        let step = self.run_ops(tables, command, &leaves, cursor, position);
+        let leaves: Vec<LeafOp<'_>> = deletes.chain([LeafOp::Move(move_prefix)]).collect();
+        let step = self.run_ops(tables, command, &leaves, cursor, progress);
         if matches!(step, ApplyStep::More) {
             // Each slice reads different bodies.
             cursor.loaded.clear();
@@ -102,29 +102,29 @@ impl Keys {
     pub(super) fn move_slice(
         &mut self,
         tables: &mut Tables,
-        moving: &MovePrefix,
-        position: &mut CommandProgress,
+        move_prefix: &MovePrefix,
+        progress: &mut CommandProgress,
         loaded: &LoadedBodies,
         budget: &mut usize,
     ) -> Option<OpResult> {
         // Moved keys no longer exist under `from`, so each slice starts from the beginning.
-        let (mut batch, mut more) = moving.batch(tables);
+        let (mut batch, mut more) = move_prefix.next_batch(tables);
         let keys_max = *budget / 2;
         more |= batch.len() > keys_max;
         batch.truncate(keys_max);
         for (key, row, location) in batch {
-            let moved = [&moving.to[..], &key[moving.from.len()..]].concat().into();
+            let moved = [&move_prefix.to[..], &key[move_prefix.from.len()..]].concat().into();
             let value =
                 value_in_memory(tables, location, loaded).expect("the body was loaded for this slice");
-            self.put(tables, &Put::new(moved, value, 0), position, loaded);
-            self.delete_key(tables, key, &row, location, position);
-            position.deleted += 1;
+            self.put(tables, &Put::new(moved, value, 0), progress, loaded);
+            self.delete_key(tables, key, &row, location, progress);
+            progress.deleted += 1;
         }
         if more {
             *budget = 0;
             return None;
         }
-        let (revision, deleted) = (position.revision(), position.deleted);
+        let (revision, deleted) = (progress.revision(), progress.deleted);
         Some(OpResult::DeleteRange(DeleteResult { revision, deleted, previous: Vec::new() }))
     }
 }
@@ -145,8 +145,8 @@ pub(super) fn build_result(
     KeysResult::Move { revision, moved, replaced: counts.iter().sum() }
 }
 
-fn check_move(tables: &Tables, moving: &MovePrefix, cleared: &[DeleteRange]) -> Option<KeysError> {
-    let MovePrefix { from, to, replace, count: expected } = moving;
+fn check_move(tables: &Tables, move_prefix: &MovePrefix, cleared: &[DeleteRange]) -> Option<KeysError> {
+    let MovePrefix { from, to, replace, count: expected } = move_prefix;
     if to.starts_with(from) || to.len() > from.len() {
         return Some(KeysError::MoveIntoItself);
     }

@@ -20,8 +20,8 @@ use super::result::{
     DeleteResult, EventKind, KeyEvent, KeyMeta, KeyValue, KeysError, OpResult, PutResult, RangeResult, Value,
 };
 use super::rows::{
-    HistoryRow, KEY_IN_ROW_BYTES_MAX, KeyRow, Rev, USER_KEY_BYTES_MAX, long_key, read_rev, value_of_body,
-    write_rev,
+    HistoryRow, KEY_IN_ROW_BYTES_MAX, KeyRow, Rev, USER_KEY_BYTES_MAX, long_key, read_rev,
+    split_key_and_value, write_rev,
 };
 use crate::keys::tables::{GRAVEYARD, HISTORY, HISTORY_KEYS, KEYS};
 use crate::{SLICE_RECORDS_MAX, scans};
@@ -39,6 +39,7 @@ pub(super) enum LeafOp<'a> {
     Range(&'a RangeQuery),
     Put(&'a Put),
     Delete(&'a DeleteRange),
+    /// The renaming of all keys under a prefix.
     Move(&'a MovePrefix),
 }
 
@@ -62,7 +63,7 @@ pub(super) type LoadedBodies = BTreeMap<BodyLocation, Bytes>;
 
 impl Keys {
     /// Validates the operations against the state of the tables before any of them runs.
-    pub(super) fn check(&self, tables: &Tables, leaves: &[LeafOp<'_>]) -> Result<(), KeysError> {
+    pub(super) fn validate_ops(&self, tables: &Tables, leaves: &[LeafOp<'_>]) -> Result<(), KeysError> {
         for leaf in leaves {
             match leaf {
                 LeafOp::Put(put) => self.check_put(tables, put)?,
@@ -122,8 +123,10 @@ impl Keys {
                         }
                     }
                 }
-                LeafOp::Move(moving) => {
-                    moving.bodies(tables).for_each(|at| load_or_request(tables, at, loaded, &mut needed));
+                LeafOp::Move(move_prefix) => {
+                    move_prefix
+                        .bodies(tables)
+                        .for_each(|at| load_or_request(tables, at, loaded, &mut needed));
                 }
                 LeafOp::Put(_) | LeafOp::Range(_) | LeafOp::Delete(_) => {}
             }
@@ -138,33 +141,35 @@ impl Keys {
         if query.revision == Revision::ZERO { newest } else { query.revision }
     }
 
-    /// Runs operations starting at `position`. Returns false if the slice's budget is exhausted; the next
-    /// slice continues from `position`.
+    /// Runs operations starting at `progress`. Returns false if the slice's budget is exhausted; the next
+    /// slice continues from `progress`.
     pub(super) fn run_slice(
         &mut self,
         tables: &mut Tables,
         leaves: &[LeafOp<'_>],
-        position: &mut CommandProgress,
+        progress: &mut CommandProgress,
         loaded: &LoadedBodies,
     ) -> bool {
         let mut budget = SLICE_RECORDS_MAX;
-        while let Some(leaf) = leaves.get(position.op_index) {
+        while let Some(leaf) = leaves.get(progress.op_index) {
             if budget == 0 {
                 return false;
             }
             let result = match leaf {
                 LeafOp::Put(put) => {
                     budget -= 1;
-                    Some(OpResult::Put(self.put(tables, put, position, loaded)))
+                    Some(OpResult::Put(self.put(tables, put, progress, loaded)))
                 }
-                LeafOp::Delete(delete) => self.delete_slice(tables, delete, position, &mut budget),
-                LeafOp::Move(moving) => self.move_slice(tables, moving, position, loaded, &mut budget),
-                LeafOp::Range(query) => self.range_in_command(tables, query, position, loaded, &mut budget),
+                LeafOp::Delete(delete) => self.delete_slice(tables, delete, progress, &mut budget),
+                LeafOp::Move(move_prefix) => {
+                    self.move_slice(tables, move_prefix, progress, loaded, &mut budget)
+                }
+                LeafOp::Range(query) => self.range_in_command(tables, query, progress, loaded, &mut budget),
             };
             let Some(result) = result else { return false };
             self.output.results.push(result);
-            position.op_index += 1;
-            position.deleted = 0;
+            progress.op_index += 1;
+            progress.deleted = 0;
         }
         true
     }
@@ -173,22 +178,22 @@ impl Keys {
         &mut self,
         tables: &Tables,
         query: &RangeQuery,
-        position: &CommandProgress,
+        progress: &CommandProgress,
         loaded: &LoadedBodies,
         budget: &mut usize,
     ) -> Option<OpResult> {
-        let revision = position.revision();
+        let revision = progress.revision();
         if self.output.result_lost {
             return Some(LeafOp::Range(query).empty_result(revision));
         }
         let at = self.range_revision(query, revision);
         let mut resume = std::mem::take(&mut self.output.range);
         let count_before = resume.kvs.len();
-        let progress = range_slice(tables, query, at, &mut resume, *budget).expect(
+        let scan_progress = range_slice(tables, query, at, &mut resume, *budget).expect(
             "the revision was validated when the command started, and no other command has run since",
         );
         *budget -= (resume.kvs.len() - count_before).min(*budget);
-        if progress == ScanProgress::More {
+        if scan_progress == ScanProgress::More {
             self.output.range = resume;
             // Counting visits rows without returning any, and must also use up the slice.
             *budget = 0;
@@ -205,13 +210,13 @@ impl Keys {
         &mut self,
         tables: &mut Tables,
         put: &Put,
-        position: &mut CommandProgress,
+        progress: &mut CommandProgress,
         loaded: &LoadedBodies,
     ) -> PutResult {
         let old = tables
             .get(KEYS, &put.key)
             .map(|entry| (KeyRow::decode(entry.row), entry.body.expect("a version has a body")));
-        let rev = position.take_rev();
+        let rev = progress.take_rev();
         let mut value = put.value.clone();
         if put.ignore_value {
             // `old` is `None` if an earlier operation of this command deleted the key. There is then no value
@@ -247,7 +252,7 @@ impl Keys {
         });
         let previous =
             old.filter(|_| put.prev_kv).map(|(old, location)| version(old, value_at(tables, location)));
-        PutResult { revision: position.revision(), previous }
+        PutResult { revision: progress.revision(), previous }
     }
 
     pub(super) fn write_version(
@@ -299,7 +304,7 @@ impl Keys {
         &mut self,
         tables: &mut Tables,
         delete: &DeleteRange,
-        position: &mut CommandProgress,
+        progress: &mut CommandProgress,
         budget: &mut usize,
     ) -> Option<OpResult> {
         let version = |key: Bytes, entry: RowRef<'_>| {
@@ -317,20 +322,20 @@ impl Keys {
         let has_more = to_delete.len() > *budget;
         to_delete.truncate(*budget);
         *budget -= to_delete.len();
-        position.deleted += to_delete.len() as u64;
+        progress.deleted += to_delete.len() as u64;
         for (key, row, location) in to_delete {
             if delete.prev_kv {
                 let kv = KeyValue { key: key.clone(), meta: row.meta(), value: Value::Stored(location) };
                 self.output.deleted.push(kv);
             }
-            self.delete_key(tables, key, &row, location, position);
+            self.delete_key(tables, key, &row, location, progress);
         }
         if has_more {
             *budget = 0;
             return None;
         }
         let previous = std::mem::take(&mut self.output.deleted);
-        let result = DeleteResult { revision: position.revision(), deleted: position.deleted, previous };
+        let result = DeleteResult { revision: progress.revision(), deleted: progress.deleted, previous };
         Some(OpResult::DeleteRange(result))
     }
 
@@ -341,9 +346,9 @@ impl Keys {
         key: Bytes,
         old: &KeyRow,
         location: BodyLocation,
-        position: &mut CommandProgress,
+        progress: &mut CommandProgress,
     ) {
-        let rev = position.take_rev();
+        let rev = progress.take_rev();
         self.ensure_history_row(tables, &key, old, location);
         // A tombstone needs no body, since its row contains everything.
         self.put_history(tables, rev, HistoryRow::for_delete(Some(old.rev), &key), &key, None);
@@ -389,7 +394,7 @@ pub(super) fn value_in_memory(
     location: BodyLocation,
     loaded: &LoadedBodies,
 ) -> Option<Bytes> {
-    value_of_body(&body_in_memory(tables, location, loaded)?).ok().map(|(_, value)| value)
+    split_key_and_value(&body_in_memory(tables, location, loaded)?).ok().map(|(_, value)| value)
 }
 
 pub(super) fn body_in_memory(
@@ -403,7 +408,7 @@ pub(super) fn body_in_memory(
     })
 }
 
-/// Adds a body to `loaded` if it is cached. Otherwise adds its location to `need`.
+/// Adds a body to `loaded` if it is cached. Otherwise adds its location to `needed`.
 pub(super) fn load_or_request(
     tables: &Tables,
     location: BodyLocation,

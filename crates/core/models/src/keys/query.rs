@@ -20,7 +20,7 @@ use quorate_store::{BodyLocation, ResidentBody, Store, Tables};
 use super::command::{RangeEnd, RangeQuery, SortOrder, SortTarget};
 use super::result::{EventKind, KeyMeta, KeyValue, KeysError, RangeResult, Value};
 use super::rows::{
-    HistoryRow, KeyRow, Rev, compacted_revision, current_revision, history_key, read_rev, value_of_body,
+    HistoryRow, KeyRow, Rev, compacted_revision, current_revision, history_key, read_rev, split_key_and_value,
 };
 use crate::keys::tables::{GRAVEYARD, HISTORY, KEYS};
 
@@ -110,8 +110,8 @@ pub(super) fn newest_change(tables: &Tables) -> Option<Rev> {
     newest
 }
 
-/// Returns whether the tables contain changes after `at`. If so, readers at `at` must look up earlier
-/// versions.
+/// Returns whether the tables contain changes after `revision`. If so, readers at `revision` must look up
+/// earlier versions.
 fn changed_since(tables: &Tables, revision: Revision) -> bool {
     newest_change(tables).is_some_and(|newest| newest.main > revision.0)
 }
@@ -191,7 +191,7 @@ pub fn newest_version(tables: &Tables, query: &RangeQuery) -> Option<RangeResult
     Some(RangeResult { revision, kvs: vec![kv], more: false, count: 1 })
 }
 
-/// Runs one slice of a range at revision `at`, which must have been visible and not compacted when the caller
+/// Runs one slice of a range at `revision`, which must have been visible and not compacted when the caller
 /// pinned it. [`finish_range`] applies sorting, filters and any limit that follows them.
 pub fn range_slice(
     tables: &Tables,
@@ -271,12 +271,12 @@ impl RangeSlice<'_> {
         self.query.scan_limit().is_some_and(|limit| resume.matched >= limit)
     }
 
-    fn stop_at_limit(&self, resume: &RangeResume) -> bool {
+    fn should_stop_at_limit(&self, resume: &RangeResume) -> bool {
         matches!(resume.phase, RangePhase::Walk) && self.limit_reached(resume)
     }
 
     /// Returns the unvisited part of the range.
-    fn rest<'b>(&'b self, next: Option<&'b [u8]>) -> (&'b [u8], Option<&'b [u8]>) {
+    fn unvisited_bounds<'b>(&'b self, next: Option<&'b [u8]>) -> (&'b [u8], Option<&'b [u8]>) {
         let (from, to) = (&*self.bounds.from, self.bounds.to.as_deref());
         match next {
             Some(next) if self.query.is_reverse() => (from, Some(next)),
@@ -291,7 +291,7 @@ impl RangeSlice<'_> {
         next: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], quorate_store::RowRef<'_>) -> ControlFlow<()>,
     ) {
-        let (from, to) = self.rest(next);
+        let (from, to) = self.unvisited_bounds(next);
         if self.query.is_reverse() {
             self.tables.scan_reverse(table, from, to, visit);
         } else {
@@ -313,7 +313,7 @@ impl RangeSlice<'_> {
             let row = KeyRow::decode(entry.row);
             self.emit(resume, key, row.meta(), entry.body);
             visited += 1;
-            if self.stop_at_limit(resume) {
+            if self.should_stop_at_limit(resume) {
                 return ControlFlow::Break(());
             }
             if visited == self.budget {
@@ -362,7 +362,7 @@ impl RangeSlice<'_> {
                     }
                 }
             }
-            if self.stop_at_limit(resume) {
+            if self.should_stop_at_limit(resume) {
                 return true;
             }
         }
@@ -477,7 +477,8 @@ pub(super) enum ChainLookup {
     Continue(Rev),
 }
 
-/// Follows a key's version chain from a change back to the version at `at`, using at most `links` links.
+/// Follows a key's version chain from a change back to the version at `revision`, using at most `links`
+/// links.
 pub(super) fn version_at(tables: &Tables, from: Rev, revision: Revision, links: &mut usize) -> ChainLookup {
     let mut rev = from;
     loop {
@@ -508,7 +509,7 @@ pub(super) fn version_at(tables: &Tables, from: Rev, revision: Revision, links: 
 pub(super) fn value_at(tables: &Tables, location: BodyLocation) -> Value {
     match tables.body(location) {
         ResidentBody::Ready(body) => {
-            value_of_body(&body).map_or(Value::Stored(location), |(_, value)| Value::Inline(value))
+            split_key_and_value(&body).map_or(Value::Stored(location), |(_, value)| Value::Inline(value))
         }
         ResidentBody::Cold => Value::Stored(location),
     }
@@ -602,7 +603,7 @@ pub fn load_value(store: &Store, value: &Value) -> Result<Bytes, KeysError> {
 
 /// Extracts the value from a version's body.
 pub fn value_in(body: &Bytes) -> Result<Bytes, KeysError> {
-    value_of_body(body).map(|(_, value)| value).map_err(unreadable_error)
+    split_key_and_value(body).map(|(_, value)| value).map_err(unreadable_error)
 }
 
 /// Returns the error for a body that cannot be read.

@@ -56,7 +56,7 @@ pub struct ReadTxn<'a> {
     /// The stack of transactions whose comparisons remain to be evaluated.
     pending_txns: Vec<&'a Txn>,
     /// The index of the current comparison in the transaction on top of the stack.
-    compare: usize,
+    compare_index: usize,
     path: Vec<bool>,
     /// The ranges of the chosen branches, once all comparisons are evaluated.
     ranges: Option<Vec<&'a RangeQuery>>,
@@ -84,7 +84,7 @@ impl<'a> ReadTxn<'a> {
             txn,
             revision: current_revision(tables),
             pending_txns: vec![txn],
-            compare: 0,
+            compare_index: 0,
             path: Vec::new(),
             ranges: None,
             results: Vec::new(),
@@ -112,13 +112,13 @@ impl<'a> ReadTxn<'a> {
     pub fn step(&mut self, tables: &Tables, budget: usize) -> Result<ReadStep, KeysError> {
         let mut point_compares = 0;
         while let Some(txn) = self.pending_txns.last().copied() {
-            let Some(compare) = txn.compare.get(self.compare) else {
+            let Some(compare_index) = txn.compare.get(self.compare_index) else {
                 self.take_branch(txn, true)?;
                 continue;
             };
-            match self.evaluate_compare(tables, compare, budget)? {
+            match self.evaluate_compare(tables, compare_index, budget)? {
                 CompareOutcome::Holds => {
-                    self.compare += 1;
+                    self.compare_index += 1;
                     self.reset_compare();
                 }
                 CompareOutcome::Fails => self.take_branch(txn, false)?,
@@ -126,7 +126,7 @@ impl<'a> ReadTxn<'a> {
             }
             // Each range comparison ends the slice. Single-key comparisons share one.
             point_compares += 1;
-            if compare.end != RangeEnd::Single || point_compares == budget {
+            if compare_index.end != RangeEnd::Single || point_compares == budget {
                 return Ok(ReadStep::More);
             }
         }
@@ -161,7 +161,7 @@ impl<'a> ReadTxn<'a> {
     /// Records a transaction's branch, and queues the transactions nested in that branch in order.
     fn take_branch(&mut self, txn: &'a Txn, succeeded: bool) -> Result<(), KeysError> {
         self.reset_compare();
-        self.compare = 0;
+        self.compare_index = 0;
         self.pending_txns.pop();
         self.path.push(succeeded);
         let nested = branch(txn, succeeded).iter().rev().filter_map(|op| match op {
@@ -178,11 +178,11 @@ impl<'a> ReadTxn<'a> {
     fn evaluate_compare(
         &mut self,
         tables: &Tables,
-        compare: &Compare,
+        compare_index: &Compare,
         budget: usize,
     ) -> Result<CompareOutcome, KeysError> {
-        let mut query = RangeQuery::new(compare.key.clone(), compare.end.clone());
-        query.keys_only = !matches!(compare.target, CompareTarget::Value(_));
+        let mut query = RangeQuery::new(compare_index.key.clone(), compare_index.end.clone());
+        query.keys_only = !matches!(compare_index.target, CompareTarget::Value(_));
         if self.queued.is_empty() && !self.walk_done {
             let progress = range_slice(tables, &query, self.revision, &mut self.resume, budget)?;
             self.walk_done = progress == ScanProgress::Done;
@@ -190,12 +190,12 @@ impl<'a> ReadTxn<'a> {
         }
         while let Some(kv) = self.queued.front() {
             self.compare_matched_any = true;
-            let holds = match &compare.target {
+            let holds = match &compare_index.target {
                 CompareTarget::Value(expected) => match self.value(&kv.value)? {
-                    Some(value) => satisfies(compare.op, value.cmp(expected)),
+                    Some(value) => satisfies(compare_index.op, value.cmp(expected)),
                     None => return Ok(CompareOutcome::Pending(ReadStep::NeedBodies(self.missing_bodies()))),
                 },
-                target => holds_for_number(compare.op, &kv.meta, target),
+                target => holds_for_number(compare_index.op, &kv.meta, target),
             };
             if !holds {
                 return Ok(CompareOutcome::Fails);
@@ -206,7 +206,7 @@ impl<'a> ReadTxn<'a> {
         if !self.walk_done {
             return Ok(CompareOutcome::Pending(ReadStep::More));
         }
-        let holds = self.compare_matched_any || holds_for_empty_range(compare);
+        let holds = self.compare_matched_any || holds_for_empty_range(compare_index);
         Ok(if holds { CompareOutcome::Holds } else { CompareOutcome::Fails })
     }
 

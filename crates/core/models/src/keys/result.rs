@@ -10,7 +10,8 @@ use crate::AuthRevision;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     Inline(Bytes),
-    /// The location of a record that contains the key and value. [`super::value_of_body`] extracts them.
+    /// The location of a record that contains the key and value. [`super::split_key_and_value`] extracts
+    /// them.
     Stored(BodyLocation),
     /// The value was not requested (`keys_only`).
     Absent,

@@ -283,11 +283,11 @@ pub(super) fn set_compacted_revision(tables: &mut Tables, revision: Revision, sc
 }
 
 /// Returns the last imported change, if an import is in progress.
-pub(super) fn importing(tables: &Tables) -> Option<Rev> {
+pub(super) fn last_imported_change(tables: &Tables) -> Option<Rev> {
     tables.get(KEYS_META, META_IMPORTING).map(|entry| read_rev(entry.row))
 }
 
-pub(super) fn set_importing(tables: &mut Tables, last: Option<Rev>, scratch: &mut Vec<u8>) {
+pub(super) fn set_last_imported_change(tables: &mut Tables, last: Option<Rev>, scratch: &mut Vec<u8>) {
     match last {
         Some(last) => {
             write_rev(last, scratch);
@@ -307,7 +307,7 @@ pub struct BodyShapeError {
 }
 
 /// Splits a record's body into key and value without copying.
-pub fn value_of_body(body: &Bytes) -> Result<(Bytes, Bytes), BodyShapeError> {
+pub fn split_key_and_value(body: &Bytes) -> Result<(Bytes, Bytes), BodyShapeError> {
     let mut reader = ByteReader::new(body);
     let error = BodyShapeError { len: body.len() };
     let key_len = reader.varint().and_then(|len| usize::try_from(len).ok()).ok_or(error)?;

@@ -12,7 +12,7 @@ use super::command::{Compare, CompareOp, CompareTarget, Op, Txn};
 use super::ops::{LeafOp, LoadedBodies, NEED_BODIES_MAX, body_in_memory};
 use super::query::TableBounds;
 use super::result::{KeyMeta, KeysError, OpResult, TxnResult};
-use super::rows::{KeyRow, value_of_body};
+use super::rows::{KeyRow, split_key_and_value};
 use crate::keys::tables::KEYS;
 
 /// The maximum number of nested transactions that one transaction may run. Its path must fit in a cursor.
@@ -88,7 +88,7 @@ fn compare_holds(
                     };
                 };
                 // The store's checksums rule out a malformed body.
-                let (_, value) = value_of_body(&body).expect("a version's body is well formed");
+                let (_, value) = split_key_and_value(&body).expect("a version's body is well formed");
                 satisfies(compare.op, value.cmp(expected))
             }
             target => holds_for_number(compare.op, &row.meta(), target),

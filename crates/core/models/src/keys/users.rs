@@ -10,7 +10,7 @@ use crate::accounts::{self, AuthCheck, AuthorizedAt, UsersChange};
 
 pub(super) fn authorized_at(command: &Command) -> AuthorizedAt {
     match command {
-        Command::Authorized { authority, .. } => AuthorizedAt::Revision(authority.revision),
+        Command::Authorized { authorization: authority, .. } => AuthorizedAt::Revision(authority.revision),
         Command::ChangeUsers { auth_revision: at, .. } => AuthorizedAt::Revision(*at),
         Command::LeaseExpire { .. } => AuthorizedAt::NotRequired,
         _ => AuthorizedAt::Unauthenticated,
@@ -20,7 +20,7 @@ pub(super) fn authorized_at(command: &Command) -> AuthorizedAt {
 impl Keys {
     pub(super) fn change_users(&mut self, tables: &mut Tables, change: &UsersChange) -> KeysResult {
         let revision = self.revision;
-        match accounts::change(tables, change) {
+        match accounts::apply_users_change(tables, change) {
             Some(state) => {
                 self.auth_check = AuthCheck::from_state(&state);
                 KeysResult::UsersChanged { revision, current: state.revision }

@@ -21,6 +21,7 @@ pub(super) mod kind {
     pub const EXPIRE: u8 = 4;
 }
 
+/// A step in staging a command that is too large for one log entry.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
     /// Reserves space for a command of `bytes` bytes. The index of this entry becomes the blob's ID.

@@ -334,6 +334,6 @@ impl LeaderState<Staged> for StagedLeaderState {
 
     /// The entry's timestamp decides what expires, so the command does not need to include its term.
     fn next_due_command(&mut self, staged: &Staged, _: Term, now: Monotonic, _: WallTime) -> Option<Bytes> {
-        self.clock.is_due(staged.next_deadline()?, now).then(|| encode(&Command::Expire))
+        self.clock.start_expiry_if_due(staged.next_deadline()?, now).then(|| encode(&Command::Expire))
     }
 }

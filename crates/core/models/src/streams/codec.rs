@@ -177,18 +177,18 @@ pub fn encode(command: &Command) -> Bytes {
             put_all(&mut out, &import.events, put_imported);
         }
         Command::Upload(upload) => out = encode_upload(upload),
-        Command::Authorized { authority, command } => return encode_for(authority, command),
+        Command::Authorized { authorization, command } => return encode_authorized(authorization, command),
     }
     out.into()
 }
 
-/// Encodes a command, wrapped in `authority`.
+/// Encodes a command, wrapped in `authorization`.
 #[must_use]
-pub fn encode_for(authority: &Authorization, command: &Command) -> Bytes {
+pub fn encode_authorized(authorization: &Authorization, command: &Command) -> Bytes {
     let command = encode(command);
     let mut out = Vec::with_capacity(command.len() + 64);
     out.extend_from_slice(&[AUTHORIZED, VERSION]);
-    encoding::put_authority(&mut out, authority);
+    encoding::put_authorization(&mut out, authorization);
     out.extend_from_slice(&command);
     out.into()
 }
@@ -346,7 +346,7 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
         }),
         (UPLOAD..=UPLOAD_EXPIRE, VERSION) => Command::Upload(upload(&mut input, kind)?),
         (AUTHORIZED, VERSION) => {
-            let authority = input.authority()?;
+            let authorization = input.authorization()?;
             let rest = input.rest();
             let what = "the inner command of an authorized command";
             // Check the kind before decoding. Otherwise wrappers could nest as deeply as the input length
@@ -355,7 +355,7 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
                 kind @ (AUTHORIZED | RECLAIM) => {
                     Err(DecodeError::InvalidValue { what, value: u64::from(kind) })
                 }
-                _ => Ok(Command::Authorized { authority, command: Box::new(decode(&rest)?) }),
+                _ => Ok(Command::Authorized { authorization, command: Box::new(decode(&rest)?) }),
             };
         }
         _ => return Err(DecodeError::Unknown { kind, version }),
@@ -391,8 +391,8 @@ mod tests {
         let tombstone = Command::Tombstone { stream: name("a"), expected: ExpectedState::Any, event };
         let renew = Command::Subscription(SubscriptionCommand::Renew { session: [9; 16] });
         let reclaim = Command::Reclaim { term: Term(300), from: name("a") };
-        let authority = Authorization { revision: crate::AuthRevision(300), user: Some("u".to_owned()) };
-        let authorized = Command::Authorized { authority, command: Box::new(tombstone.clone()) };
+        let authorization = Authorization { revision: crate::AuthRevision(300), user: Some("u".to_owned()) };
+        let authorized = Command::Authorized { authorization, command: Box::new(tombstone.clone()) };
         for command in [Command::Append(append), tombstone, renew, reclaim, authorized] {
             let bytes = encode(&command);
             assert_eq!(decode(&bytes), Ok(command));

@@ -13,12 +13,13 @@ pub const NAME_BYTES_MAX: usize = 1024;
 /// The maximum number of events in one append, across all of its streams.
 pub const EVENTS_PER_APPEND_MAX: usize = 10_000;
 
-/// The maximum length of the bookmark of an [`Import`].
+/// The maximum length of the bookmark of a [`StreamsImport`].
 pub const BOOKMARK_BYTES_MAX: usize = 512;
 
 /// A UUID chosen by the client.
 pub type EventId = [u8; 16];
 
+/// A command of the streams model, as stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     Append(AppendCommand),
@@ -40,7 +41,7 @@ pub enum Command {
     Upload(UploadCommand),
     /// A command issued on behalf of an authenticated user.
     Authorized {
-        authority: Authorization,
+        authorization: Authorization,
         command: Box<Command>,
     },
 }
@@ -87,9 +88,9 @@ pub struct ImportedEvent {
     /// Wall clock time in nanoseconds since the Unix epoch.
     pub created: u64,
     pub event: NewEvent,
-    /// See [`Write`].
+    /// See [`StreamWrite::virtual_streams_if_new`].
     pub virtual_streams_if_new: Vec<Bytes>,
-    /// See [`Write`].
+    /// See [`StreamWrite::metadata_for`].
     pub metadata_for: Option<LimitsUpdate>,
 }
 

@@ -12,6 +12,7 @@ use super::{Command, Streams, StreamsResult, UploadCommand, encode};
 use crate::expiry_clock::ExpiryClock;
 use crate::{LeaderState, NoQuery};
 
+/// The leader's timers for subscription deadlines, idle uploads and space reclamation.
 #[derive(Debug, Default)]
 pub struct StreamsLeaderState {
     subscriptions: ExpiryClock,
@@ -25,7 +26,7 @@ impl LeaderState<Streams> for StreamsLeaderState {
 
     fn on_log_applied(&mut self, store: &Store, time: ClusterTime, now: Monotonic) {
         if !self.subscriptions.has_started() && store.read().len(STREAMS) > 0 {
-            self.sweep.wake(now);
+            self.sweep.request_sweep(now);
         }
         self.subscriptions.on_entry_applied(time, now);
         self.uploads.on_entry_applied(time, now);
@@ -68,10 +69,10 @@ impl LeaderState<Streams> for StreamsLeaderState {
         now: Monotonic,
         _: WallTime,
     ) -> Option<Bytes> {
-        if streams.deadlines.first().is_some_and(|first| self.subscriptions.is_due(first, now)) {
+        if streams.deadlines.first().is_some_and(|first| self.subscriptions.start_expiry_if_due(first, now)) {
             return Some(encode(&Command::Subscription(SubscriptionCommand::Expire { term: term.0 })));
         }
-        if streams.uploads.next_deadline().is_some_and(|first| self.uploads.is_due(first, now)) {
+        if streams.uploads.next_deadline().is_some_and(|first| self.uploads.start_expiry_if_due(first, now)) {
             return Some(encode(&Command::Upload(UploadCommand::Expire)));
         }
         self.sweep.next_due_command(term, now).map(|command| encode(&command))

@@ -32,7 +32,7 @@ mod uploads;
 
 pub use append::check_expected_state;
 pub use append::import::{IMPORT_TIMEOUT_NANOS, ImportProgress, import_progress};
-pub use codec::{DecodeError, decode, encode, encode_for};
+pub use codec::{DecodeError, decode, encode, encode_authorized};
 pub use command::{
     AppendCommand, AppendPart, AppendRejection, BOOKMARK_BYTES_MAX, Command, EVENTS_PER_APPEND_MAX, EventId,
     ExpectedState, ImportedEvent, LimitsUpdate, NAME_BYTES_MAX, NewEvent, StreamCheck, StreamLimits,

@@ -83,7 +83,9 @@ impl Model for Streams {
     /// Commands that a member proposes on its own behalf carry no auth revision.
     fn authorized_at(command: &Command) -> AuthorizedAt {
         match command {
-            Command::Authorized { authority, .. } => AuthorizedAt::Revision(authority.revision),
+            Command::Authorized { authorization: authority, .. } => {
+                AuthorizedAt::Revision(authority.revision)
+            }
             _ => AuthorizedAt::NotRequired,
         }
     }

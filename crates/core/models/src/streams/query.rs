@@ -22,7 +22,7 @@ pub struct StoredEvent {
     pub revision: u64,
     pub row: EventRow,
     pub body: BodyLocation,
-    /// The chunks that continue the body, if the event was [uploaded](super::Upload).
+    /// The chunks that continue the body, if the event was [uploaded](super::UploadCommand).
     pub chunks: Vec<BodyLocation>,
 }
 

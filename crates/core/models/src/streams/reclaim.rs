@@ -79,14 +79,14 @@ impl ReclaimSearch {
         while let Some((stream, row)) = self.limited.front() {
             self.expires |= row.limits.expires_events();
             let from = reclaimed_before(tables, stream);
-            let until = hidden_until(tables, row, from, EVENTS_PER_COMMAND - self.events, timestamps)?;
-            if until > from {
+            let end_revision = hidden_until(tables, row, from, EVENTS_PER_COMMAND - self.events, timestamps)?;
+            if end_revision > from {
                 self.ranges.push(ReclaimRange {
                     stream: stream.clone(),
                     row: row.clone(),
-                    revisions: from..until,
+                    revisions: from..end_revision,
                 });
-                self.events += until - from;
+                self.events += end_revision - from;
             }
             if self.events == EVENTS_PER_COMMAND {
                 self.next = Some(stream.clone());
@@ -133,20 +133,20 @@ fn hidden_until(
 ) -> Result<u64, MissingLeaf> {
     let end = row.count.min(from + events_max);
     let hidden = if row.is_tombstoned { row.count } else { row.visible().start };
-    let mut until = (hidden + u64::from(planted!(ReclaimTooMuch))).clamp(from, end.max(from));
+    let mut end_revision = (hidden + u64::from(planted!(ReclaimTooMuch))).clamp(from, end.max(from));
     let age = row.limits.max_age_secs.saturating_mul(NANOS_PER_SECOND);
-    while age > 0 && until < end {
-        let Some((_, event)) = find_by_revision(tables, row, until)? else { break };
+    while age > 0 && end_revision < end {
+        let Some((_, event)) = find_by_revision(tables, row, end_revision)? else { break };
         if event.created.saturating_add(age) >= timestamps.wall_time.0 {
             break;
         }
-        until += 1;
+        end_revision += 1;
     }
-    Ok(until)
+    Ok(end_revision)
 }
 
 fn reclaim_events(tables: &mut Tables, range: ReclaimRange, events: Vec<StoredEvent>) {
-    let ReclaimRange { stream, mut row, revisions: Range { end: until, .. } } = range;
+    let ReclaimRange { stream, mut row, revisions: Range { end: end_revision, .. } } = range;
     for StoredEvent { position, row: mut event, body, .. } in events {
         let key = position.to_be_bytes();
         if let Some(uploaded) = event.uploaded.take() {
@@ -160,9 +160,9 @@ fn reclaim_events(tables: &mut Tables, range: ReclaimRange, events: Vec<StoredEv
         tables.put(EVENTS, &key, &encode_row(&event), name);
         tables.retire(body);
     }
-    tables.put(STREAMS_FREED, &stream, &encode_row(&until), None);
-    if !row.is_tombstoned && row.limits.truncate_before < until {
-        row.limits.truncate_before = until;
+    tables.put(STREAMS_FREED, &stream, &encode_row(&end_revision), None);
+    if !row.is_tombstoned && row.limits.truncate_before < end_revision {
+        row.limits.truncate_before = end_revision;
         tables.put(STREAMS, &stream, &encode_row(&row), None);
     }
 }
@@ -198,7 +198,7 @@ const SWEEP_TRIGGER_BYTES: u64 = 32 << 20;
 
 impl ReclaimSweep {
     /// Schedules a sweep because the set of readable events has changed.
-    pub fn wake(&mut self, now: Monotonic) {
+    pub fn request_sweep(&mut self, now: Monotonic) {
         if self.is_running {
             self.needs_rerun = true;
             return;
@@ -233,7 +233,7 @@ impl ReclaimSweep {
                 let changes_limits = append.writes.iter().any(|write| write.metadata_for.is_some());
                 if changes_limits || self.events >= SWEEP_TRIGGER_EVENTS || self.bytes >= SWEEP_TRIGGER_BYTES
                 {
-                    self.wake(now);
+                    self.request_sweep(now);
                 }
             }
             (Command::Upload(UploadCommand::Chunks { chunks, .. }), _)
@@ -241,7 +241,9 @@ impl ReclaimSweep {
             {
                 self.bytes += chunks.iter().map(|chunk| chunk.bytes.len() as u64).sum::<u64>();
             }
-            (Command::Tombstone { .. } | Command::Import(_), StreamsResult::Done { .. }) => self.wake(now),
+            (Command::Tombstone { .. } | Command::Import(_), StreamsResult::Done { .. }) => {
+                self.request_sweep(now)
+            }
             (Command::Reclaim { term, .. }, StreamsResult::Reclaimed { next, expires, .. })
                 if *term == leader_term =>
             {
@@ -298,11 +300,11 @@ mod tests {
     #[test]
     fn expiring_stream_in_any_batch_schedules_another_sweep() {
         let mut sweep = ReclaimSweep::default();
-        sweep.wake(Monotonic(0));
+        sweep.request_sweep(Monotonic(0));
         let ended = run(&mut sweep, &[reclaimed(Some("b"), true), reclaimed(None, false)]);
         assert_eq!(sweep.next_deadline(), Some(ended.plus(EXPIRY_PAUSE_NANOS)));
         // A deletion in the meantime does not wait for the long pause.
-        sweep.wake(ended);
+        sweep.request_sweep(ended);
         assert_eq!(sweep.next_deadline(), Some(ended.plus(BEGIN_PAUSE_NANOS)));
         run(&mut sweep, &[reclaimed(None, false)]);
         assert_eq!(sweep.next_deadline(), None);
@@ -311,7 +313,7 @@ mod tests {
     #[test]
     fn few_large_events_trigger_a_sweep_like_many_small_ones() {
         let mut sweep = ReclaimSweep::default();
-        sweep.wake(Monotonic(0));
+        sweep.request_sweep(Monotonic(0));
         let (now, upload) = (run(&mut sweep, &[reclaimed(None, true)]), quorate_ids::LogIndex(1));
         let chunks = vec![crate::streams::EventChunk {
             event: 0,
@@ -335,9 +337,9 @@ mod tests {
     #[test]
     fn change_during_a_sweep_schedules_another() {
         let mut sweep = ReclaimSweep::default();
-        sweep.wake(Monotonic(0));
+        sweep.request_sweep(Monotonic(0));
         let now = run(&mut sweep, &[reclaimed(Some("b"), false)]);
-        sweep.wake(now);
+        sweep.request_sweep(now);
         // A late command from the previous leader has no effect.
         let late = Command::Reclaim { term: Term(0), from: Bytes::new() };
         sweep.on_command_applied(&late, &reclaimed(None, false), Term(1), now);

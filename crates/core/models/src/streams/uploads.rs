@@ -28,6 +28,7 @@ use crate::staged::{BLOBS_MAX, COMMAND_BYTES_MAX, IDLE_TIMEOUT_NANOS, STAGED_BYT
 /// The maximum number of chunks in one command, however small they are, because each needs a row.
 const CHUNKS_PER_COMMAND_MAX: usize = 256;
 
+/// A step in uploading the content of a large append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UploadCommand {
     /// Begins an upload and reserves space for records of this total size.
@@ -65,6 +66,7 @@ pub struct EventChunk {
     pub bytes: Bytes,
 }
 
+/// The result of an upload command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UploadResult {
     Begun(LogIndex),

@@ -70,7 +70,7 @@ enum TreeProgress {
     Importing,
 }
 
-const POSITION_VERSION: u8 = 1;
+const CURSOR_FORMAT_VERSION: u8 = 1;
 
 impl TreeProgress {
     fn encode(self, cursor: &mut ApplyCursor) {
@@ -82,7 +82,7 @@ impl TreeProgress {
             Self::Window => (3, 0),
             Self::Importing => (4, 0),
         };
-        out.extend_from_slice(&[POSITION_VERSION, kind]);
+        out.extend_from_slice(&[CURSOR_FORMAT_VERSION, kind]);
         put_varint(out, number);
     }
 
@@ -90,10 +90,10 @@ impl TreeProgress {
         let mut reader = ByteReader::new(state);
         let (version, kind, number) = (reader.u8()?, reader.u8()?, reader.varint()?);
         match (version, kind) {
-            (POSITION_VERSION, 1) => Some(Self::Changed(number)),
-            (POSITION_VERSION, 2) => Some(Self::Expired(number)),
-            (POSITION_VERSION, 3) => Some(Self::Window),
-            (POSITION_VERSION, 4) => Some(Self::Importing),
+            (CURSOR_FORMAT_VERSION, 1) => Some(Self::Changed(number)),
+            (CURSOR_FORMAT_VERSION, 2) => Some(Self::Expired(number)),
+            (CURSOR_FORMAT_VERSION, 3) => Some(Self::Window),
+            (CURSOR_FORMAT_VERSION, 4) => Some(Self::Importing),
             _ => None,
         }
     }
@@ -163,8 +163,8 @@ impl Tree {
         std::mem::take(&mut self.events)
     }
 
-    /// Applies a command, or one slice of it. The caller must have called [`Tables::begin`] once for the
-    /// command.
+    /// Applies a command, or one slice of it. The caller must have called [`Tables::begin_command`] once for
+    /// the command.
     pub fn apply(
         &mut self,
         tables: &mut Tables,
@@ -172,21 +172,21 @@ impl Tree {
         timestamps: &EntryTimestamps,
         cursor: &mut ApplyCursor,
     ) -> ApplyStep<TreeResult> {
-        let position = (!cursor.state.is_empty())
+        let progress = (!cursor.state.is_empty())
             .then(|| TreeProgress::decode(&cursor.state).expect("the cursor was written by this model"));
-        if position.is_none()
-            && let Command::Authorized { authority, .. } = command
+        if progress.is_none()
+            && let Command::Authorized { authorization: authority, .. } = command
             && let Some(rejection) = self.check_auth_revision(tables, authority.revision)
         {
             return ApplyStep::Done(rejection);
         }
-        let step = match (command.without_auth(), position) {
+        let step = match (command.without_auth(), progress) {
             (_, Some(TreeProgress::Changed(index))) => {
                 let event = self.pending_event(tables, timestamps.index, index);
                 self.finish_change(tables, event, cursor)
             }
-            (Command::Expire { term, nodes_max }, position) => {
-                let expired = if let Some(TreeProgress::Expired(nodes)) = position { nodes } else { 0 };
+            (Command::Expire { term, nodes_max }, progress) => {
+                let expired = if let Some(TreeProgress::Expired(nodes)) = progress { nodes } else { 0 };
                 let is_due = *term == timestamps.term && self.state.importing.is_none();
                 let nodes_max = if is_due { u64::from(*nodes_max) } else { 0 };
                 self.expire(tables, timestamps, nodes_max, expired, cursor)
@@ -195,18 +195,18 @@ impl Tree {
             (Command::Begin { index }, _) => ApplyStep::Done(self.begin(tables, *index)),
             (Command::Import { nodes }, _) => ApplyStep::Done(self.import(tables, nodes, timestamps)),
             (Command::EndImport { index }, _) => self.end_import(tables, *index, cursor),
-            (Command::ChangeAuth { auth_revision: location, change }, _) => {
-                ApplyStep::Done(self.change_auth(tables, *location, change))
+            (Command::ChangeAuth { auth_revision, change }, _) => {
+                ApplyStep::Done(self.change_auth(tables, *auth_revision, change))
             }
-            (command, _) => match self.change(tables, command, timestamps, cursor) {
+            (command, _) => match self.apply_change(tables, command, timestamps, cursor) {
                 Ok(event) => {
-                    self.count(tables, command, true);
+                    self.record_statistics(tables, command, true);
                     self.current_event = Some((timestamps.index, event.clone()));
                     self.finish_change(tables, event, cursor)
                 }
                 Err(TreeBlocked::NeedBody(location)) => return ApplyStep::NeedBodies(vec![location]),
                 Err(TreeBlocked::Rejected(error)) => {
-                    self.count(tables, command, false);
+                    self.record_statistics(tables, command, false);
                     ApplyStep::Done(self.reject(error))
                 }
             },
@@ -218,7 +218,7 @@ impl Tree {
         step
     }
 
-    fn count(&mut self, tables: &mut Tables, command: &Command, success: bool) {
+    fn record_statistics(&mut self, tables: &mut Tables, command: &Command, success: bool) {
         if let Some((successes, failures)) = counters(command, &mut self.statistics) {
             *if success { successes } else { failures } += 1;
             write_statistics(tables, &self.statistics, &mut self.scratch);
@@ -260,7 +260,7 @@ impl Tree {
         done
     }
 
-    fn change(
+    fn apply_change(
         &mut self,
         tables: &mut Tables,
         command: &Command,
@@ -284,12 +284,12 @@ impl Tree {
                 self.write(tables, TreeAction::CompareAndSwap, write, Some(conditions), timestamps, cursor)
             }
             Command::Delete { path, dir, recursive } => {
-                let node = deletable(tables, path, *dir || *recursive, *recursive)?;
+                let node = find_deletable(tables, path, *dir || *recursive, *recursive)?;
                 Ok(self.remove(tables, TreeAction::Delete, path, &node, timestamps))
             }
             Command::CompareAndDelete { path, conditions } => {
-                let node = deletable(tables, path, false, false)?;
-                compare(tables, &node, conditions, cursor)?;
+                let node = find_deletable(tables, path, false, false)?;
+                check_conditions(tables, &node, conditions, cursor)?;
                 Ok(self.remove(tables, TreeAction::CompareAndDelete, path, &node, timestamps))
             }
             Command::Expire { .. }
@@ -342,7 +342,7 @@ impl Tree {
             _ => {}
         }
         if let (Some(old), Some(conditions)) = (&old, conditions) {
-            compare(tables, old, conditions, cursor)?;
+            check_conditions(tables, old, conditions, cursor)?;
         }
         let value = match &old {
             Some(old) if write.refresh && old.row.dir.is_none() => current_value(tables, old, cursor)?,
@@ -458,7 +458,7 @@ impl Tree {
         if self.state.index != 0 {
             return self.reject(TreeImportError::Changed);
         }
-        if let Err(error) = import::check(tables, nodes) {
+        if let Err(error) = import::validate_nodes(tables, nodes) {
             return self.reject(error);
         }
         self.state.importing = self.state.importing.max(Some(0));
@@ -536,7 +536,7 @@ impl Tree {
 
 /// Returns the node at `path` if it may be deleted. A directory requires `dir`, and a non-empty one also
 /// requires `recursive`.
-fn deletable(tables: &Tables, path: &Path, dir: bool, recursive: bool) -> Result<StoredNode, TreeError> {
+fn find_deletable(tables: &Tables, path: &Path, dir: bool, recursive: bool) -> Result<StoredNode, TreeError> {
     if path.is_root() {
         return Err(TreeError::RootReadOnly);
     }
@@ -594,7 +594,7 @@ fn current_value(tables: &Tables, file: &StoredNode, cursor: &ApplyCursor) -> Re
     }
 }
 
-fn compare(
+fn check_conditions(
     tables: &Tables,
     file: &StoredNode,
     conditions: &Conditions,
@@ -622,15 +622,15 @@ mod tests {
 
     #[test]
     fn progress_round_trips_through_the_cursor() {
-        for position in [
+        for progress in [
             TreeProgress::Changed(1 << 40),
             TreeProgress::Expired(7),
             TreeProgress::Window,
             TreeProgress::Importing,
         ] {
             let mut cursor = ApplyCursor::default();
-            position.encode(&mut cursor);
-            assert_eq!(TreeProgress::decode(&cursor.state), Some(position));
+            progress.encode(&mut cursor);
+            assert_eq!(TreeProgress::decode(&cursor.state), Some(progress));
         }
         assert_eq!(TreeProgress::decode(&[1, 9, 0]), None);
         assert_eq!(TreeProgress::decode(&[2, 1, 0]), None);

@@ -14,7 +14,7 @@ use quorate_codec::{ByteReader, put_varints};
 use quorate_store::Tables;
 
 use crate::auth_records::{
-    self, count_after_insert, record_key, remove_with_prefix, suffixes_with_prefix, text,
+    self, count_after_insert, decode_text, record_key, remove_with_prefix, suffixes_with_prefix,
 };
 pub use crate::auth_records::{
     AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AUTH_RECORDS_MAX, AuthRevision,
@@ -81,7 +81,7 @@ const HAS_WRITE: u8 = 2;
 
 /// Returns the items of a list. Each is stored in a key that starts with its index.
 fn list(tables: &Tables, prefix: &[u8]) -> Vec<String> {
-    suffixes_with_prefix(tables, TREE_AUTH, prefix).iter().map(|rest| text(&rest[4..])).collect()
+    suffixes_with_prefix(tables, TREE_AUTH, prefix).iter().map(|rest| decode_text(&rest[4..])).collect()
 }
 
 fn put_list(tables: &mut Tables, prefix: &[u8], items: &[String]) {
@@ -119,7 +119,7 @@ pub fn user(tables: &Tables, name: &str) -> Option<User> {
     let entry = auth_records::record(tables, TREE_AUTH, USER, name)?;
     let (flags, password) = entry.row.split_first().expect("a TREE_AUTH row starts with a flags byte");
     let has_roles = flags & HAS_ROLES != 0;
-    let password = text(password);
+    let password = decode_text(password);
     let roles = has_roles.then(|| list(tables, &record_key(USER_ROLE, name)));
     Some(User { name: name.to_owned(), password, roles })
 }

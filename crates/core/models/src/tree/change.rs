@@ -134,7 +134,7 @@ impl TreeChange<'_> {
         self.drop_deadline(&node.key, &node.row);
         self.supersede(node);
         if let Some(dir) = node.row.dir {
-            orphan(self.tables, dir, name);
+            mark_orphaned(self.tables, dir, name);
         }
         self.tables.remove(TREE, &node.key);
     }
@@ -171,7 +171,7 @@ impl TreeChange<'_> {
 }
 
 /// Removes a detached directory's parent link and queues its contents for removal.
-fn orphan(tables: &mut Tables, dir: DirId, name: &[u8]) {
+fn mark_orphaned(tables: &mut Tables, dir: DirId, name: &[u8]) {
     tables.remove(TREE_DIRS, &node_key(dir, name));
     if !is_empty_dir(tables, dir) {
         tables.put(TREE_ORPHANS, &dir.key(), &[], None);
@@ -204,7 +204,7 @@ fn drop_orphan(tables: &mut Tables, scratch: &mut Vec<u8>, child: &StoredNode) {
         tables.remove(TREE_DEADLINES, &deadline_key(lifetime.deadline, &child.key));
     }
     if let Some(dir) = child.row.dir {
-        orphan(tables, dir, &child.key[8..]);
+        mark_orphaned(tables, dir, &child.key[8..]);
     }
     if let Some(body) = child.body {
         let creator_index = child.row.modified.to_be_bytes();
@@ -252,8 +252,9 @@ fn remove_event(tables: &mut Tables, index: u64) {
         }
     }
     let creator_index = index.to_be_bytes();
-    let Some(own_value) = tables.get(TREE_VALUES, &creator_index) else { return };
-    let (state, body) = (ValueState::decode(own_value.row), own_value.body.expect("a value has a body"));
+    let Some(created_value) = tables.get(TREE_VALUES, &creator_index) else { return };
+    let (state, body) =
+        (ValueState::decode(created_value.row), created_value.body.expect("a value has a body"));
     match state {
         ValueState::Superseded(_) => {}
         ValueState::Current => {

@@ -101,8 +101,8 @@ pub fn encode(command: &Command) -> Bytes {
             nodes.iter().for_each(|node| encode_node(out, node));
         }
         Command::EndImport { index } => put_varint(put_tag(out, [kind::END_IMPORT, VERSION]), index.0),
-        Command::Authorized { authority, command } => {
-            encoding::put_authority(put_tag(out, [kind::AUTHORIZED, VERSION]), authority);
+        Command::Authorized { authorization, command } => {
+            encoding::put_authorization(put_tag(out, [kind::AUTHORIZED, VERSION]), authorization);
             out.extend_from_slice(&encode(command));
         }
         Command::ChangeAuth { auth_revision, change } => {
@@ -309,7 +309,7 @@ impl TreeReader<'_> {
 
     /// Decodes an authorization, followed by the command that it wraps, which must change a node.
     fn authorized(&mut self) -> Result<Command, DecodeError> {
-        let authority = self.authority()?;
+        let authorization = self.authorization()?;
         let rest = self.rest();
         let what = "the inner command of an authorized command";
         let kind = *rest.first().ok_or(DecodeError::Truncated { what })?;
@@ -321,7 +321,7 @@ impl TreeReader<'_> {
         if !command.is_change() {
             return Err(DecodeError::InvalidValue { what, value: u64::from(kind) });
         }
-        Ok(Command::Authorized { authority, command: Box::new(command) })
+        Ok(Command::Authorized { authorization, command: Box::new(command) })
     }
 
     fn auth_change(&mut self) -> Result<AuthChange, DecodeError> {

@@ -54,7 +54,7 @@ pub enum Command {
     /// A change to a node on behalf of an authenticated user, authorized at a given auth revision. If users
     /// or roles have changed since, it is rejected and its proposer must authorize it again. The inner
     /// command must satisfy [`Command::is_change`].
-    Authorized { authority: Authorization, command: Box<Command> },
+    Authorized { authorization: Authorization, command: Box<Command> },
     /// Changes users, roles or the authentication switch, provided that the auth revision is still
     /// `auth_revision`. It does not advance the tree's index.
     ChangeAuth { auth_revision: AuthRevision, change: AuthChange },

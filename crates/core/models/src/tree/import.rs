@@ -24,7 +24,7 @@ use crate::tree::tables::TREE_VALUES;
 use crate::{EntryTimestamps, scans};
 
 /// Checks that these nodes can be added to those already imported.
-pub(super) fn check(tables: &Tables, nodes: &[ImportedNode]) -> Result<(), TreeImportError> {
+pub(super) fn validate_nodes(tables: &Tables, nodes: &[ImportedNode]) -> Result<(), TreeImportError> {
     // The paths in this command, and whether each is a directory.
     let mut in_batch: BTreeMap<&Path, bool> = BTreeMap::new();
     let mut used_indexes = BTreeSet::new();
@@ -73,7 +73,7 @@ fn lifetime(expiration: WallTime, timestamps: &EntryTimestamps) -> NodeExpiry {
 }
 
 impl TreeChange<'_> {
-    /// Writes a node that [`check`] has accepted.
+    /// Writes a node that [`validate_nodes`] has accepted.
     pub(super) fn import(&mut self, node: &ImportedNode, timestamps: &EntryTimestamps) {
         let parent = node.path.parent().expect("the root is never imported");
         let parent = find(self.tables, &parent)

@@ -110,7 +110,7 @@ impl LeaderState<Tree> for ExpiryClock {
     }
 
     fn next_due_command(&mut self, tree: &Tree, term: Term, now: Monotonic, _: WallTime) -> Option<Bytes> {
-        let is_due = self.is_due(tree.next_deadline()?, now);
+        let is_due = self.start_expiry_if_due(tree.next_deadline()?, now);
         is_due.then(|| encode(&Command::Expire { term, nodes_max: EXPIRED_PER_COMMAND_MAX }))
     }
 }

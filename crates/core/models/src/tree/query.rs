@@ -73,9 +73,11 @@ pub fn get(store: &Store, query: &GetQuery) -> Result<GetResult, TreeError> {
     Err(TreeError::ChangedTooFast)
 }
 
+/// The outcome of one slice of a walk.
 enum WalkProgress {
     More,
     Done,
+    /// The walk cannot catch up with the changes made since its last slice, and must start over.
     Behind,
 }
 
@@ -102,14 +104,14 @@ struct WalkFrame {
     after: Option<Vec<u8>>,
 }
 
+/// The reason why the visit of one directory stopped.
 enum VisitOutcome {
+    /// Every remaining node of the directory was visited.
     All,
     /// The slice's budget is exhausted.
     OutOfBudget,
-    Descend {
-        rest: WalkFrame,
-        frame: WalkFrame,
-    },
+    /// A subdirectory (`frame`) must be visited before the rest of this directory (`rest`).
+    Descend { rest: WalkFrame, frame: WalkFrame },
 }
 
 fn node_bytes(node: &Node) -> usize {
@@ -189,8 +191,8 @@ impl<'a> TreeWalk<'a> {
         let (root, path) = (&self.query.path, &event.node.path);
         if path == root || root.is_below(path) {
             // A directory's TTL update changes nothing else. Any other event may have replaced the node.
-            let renewed = event.action == TreeAction::Update && event.node.dir;
-            if path == root && renewed {
+            let is_ttl_update = event.action == TreeAction::Update && event.node.dir;
+            if path == root && is_ttl_update {
                 let node = self.node.as_mut().expect("the walk has started");
                 node.expiration = event.node.expiration;
                 return true;

@@ -10,7 +10,7 @@ use quorate_models::keys::tables::{KEYS, KEYS_META, LEASE_KEYS};
 use quorate_models::keys::{
     self, Command, CopyScan, EventKind, HistoryResume, Import, ImportedChange, ImportedLease, ImportedPut,
     KeysCopy, KeysError, KeysResult, RangeEnd, RangeQuery, ScanProgress, history_slice, load_value,
-    value_of_body,
+    split_key_and_value,
 };
 
 use crate::machine::{KeysMachine, at_revision, bytes, put};
@@ -29,7 +29,7 @@ fn imports(machine: &KeysMachine, copy: &KeysCopy, changes_per_command: usize) -
         let Some(body) = change.body else {
             return ImportedChange { revision, sub, key: copy.deleted[&(revision, sub)].clone(), put: None };
         };
-        let (key, value) = value_of_body(&machine.store.load(body).expect("the body is readable"))
+        let (key, value) = split_key_and_value(&machine.store.load(body).expect("the body is readable"))
             .expect("the body is well formed");
         assert_eq!((key.len(), value.len()), (change.key_len as usize, change.value_len as usize));
         let put = ImportedPut {
@@ -69,7 +69,7 @@ fn observe(
     let count = machine.range(&at_revision(counting, revision.0)).count;
     let mut resume = HistoryResume::from(revision);
     let past = history_slice(&machine.store.read(), &mut resume, machine.keys.revision(), usize::MAX);
-    let past = past.expect("readable");
+    let past = past.expect("the history is readable");
     let events = past.iter().flat_map(|events| events.events());
     let events = events.map(|event| to_observed(event.kind, &event.kv)).collect();
     (range.kvs.iter().map(|kv| to_observed(EventKind::Put, kv)).collect(), count, events)

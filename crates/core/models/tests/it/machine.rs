@@ -52,13 +52,13 @@ impl KeysMachine {
     /// Moves the live records out of mostly dead segments, and deletes those segments.
     pub fn rewrite(&mut self) {
         for _ in 0..20 {
-            match self.store.rewrite_step(8 << 10).expect("rewriting") {
+            match self.store.rewrite_step(8 << 10).expect("the rewrite step succeeds") {
                 RewriteStep::Idle => break,
                 RewriteStep::Corrupt { .. } => panic!("unexpected corruption"),
                 RewriteStep::Full | RewriteStep::More | RewriteStep::Vacated { .. } => self.checkpoint(),
             }
         }
-        self.store.collect_garbage().expect("collected");
+        self.store.collect_garbage().expect("garbage collection succeeds");
     }
 
     fn with_store(store: Store) -> Self {
@@ -90,7 +90,7 @@ impl KeysMachine {
             wall_time: WallTime(0),
         };
         let mut cursor = ApplyCursor::default();
-        self.store.write().begin(timestamps.index);
+        self.store.write().begin_command(timestamps.index);
         self.slices = 0;
         // The same auth revision check that the apply stage performs for all models.
         let auth_check = AuthCheck::from_state(&users_state(&self.store.read()));

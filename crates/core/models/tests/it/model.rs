@@ -241,11 +241,12 @@ fn change(store: &Store, event: &KeyEvent) -> KeyChange {
 /// Reads a range in very small slices, to exercise resumption.
 fn range_in_slices(store: &Store, query: &RangeQuery, at: Revision, budget: usize) -> RangeResult {
     let mut resume = RangeResume::default();
-    while range_slice(&store.read(), query, at, &mut resume, budget).expect("readable") == ScanProgress::More
-    {
-    }
+    while range_slice(&store.read(), query, at, &mut resume, budget).expect("the revision is readable")
+        == ScanProgress::More
+    {}
     let current = keys::current_revision(&store.read());
-    finish_range(query, resume, current, &mut |value| load_value(store, value)).expect("values")
+    finish_range(query, resume, current, &mut |value| load_value(store, value))
+        .expect("the values can be loaded")
 }
 
 /// Runs a read-only transaction outside the log, calling `between` between its slices.
@@ -290,7 +291,7 @@ fn check_history(machine: &KeysMachine, reference: &ReferenceKeys, budget: usize
     let mut changes: Vec<(u64, KeyChange)> = Vec::new();
     while resume.revision().0 <= reference.revision() {
         let slice = history_slice(&machine.store.read(), &mut resume, Revision(u64::MAX - 1), budget)
-            .expect("readable");
+            .expect("the history is readable");
         for part in slice {
             let part_changes =
                 part.events().iter().map(|event| (part.revision.0, change(&machine.store, event)));
@@ -316,7 +317,7 @@ fn check_everything(machine: &KeysMachine, reference: &ReferenceKeys) {
         let result = machine.range(&query);
         assert_eq!(
             range_outcome(&machine.store, &result),
-            reference.range(&query).expect("readable"),
+            reference.range(&query).expect("the revision is readable"),
             "at {revision}"
         );
     }
@@ -345,7 +346,7 @@ pub fn check(actions: Vec<TestAction>) {
             TestAction::Read(query, back) => {
                 let at = Revision(reference.revision().saturating_sub(back).max(1).max(reference.compacted));
                 let query = RangeQuery { revision: at, ..query };
-                let expected = reference.range(&query).expect("readable");
+                let expected = reference.range(&query).expect("the revision is readable");
                 for budget in [1, 2, 1000] {
                     let result = range_in_slices(&machine.store, &query, at, budget);
                     assert_eq!(

@@ -146,7 +146,7 @@ fn apply_with_restarts(machine: &mut KeysMachine, command: &Command) -> KeysResu
         cluster_time: ClusterTime(0),
         wall_time: WallTime(0),
     };
-    machine.store.write().begin(timestamps.index);
+    machine.store.write().begin_command(timestamps.index);
     let mut state = Vec::new();
     loop {
         let mut cursor = ApplyCursor { state, ..ApplyCursor::default() };
@@ -229,7 +229,8 @@ fn history(store: &Store, from: Revision) -> Vec<keys::KeyEvent> {
     let mut resume = HistoryResume::from(from);
     let mut events = Vec::new();
     loop {
-        let slice = history_slice(&store.read(), &mut resume, Revision(u64::MAX - 1), 1000).expect("history");
+        let slice = history_slice(&store.read(), &mut resume, Revision(u64::MAX - 1), 1000)
+            .expect("the history is readable");
         if slice.is_empty() {
             return events;
         }
@@ -282,8 +283,8 @@ fn pinned_read_ignores_writes_between_slices() {
         let mut resume = RangeResume::default();
         let mut round = 0;
         loop {
-            let progress =
-                range_slice(&machine.store.read(), &query, pinned, &mut resume, 7).expect("readable");
+            let progress = range_slice(&machine.store.read(), &query, pinned, &mut resume, 7)
+                .expect("the pinned revision is readable");
             if progress == ScanProgress::Done {
                 break;
             }
@@ -331,7 +332,7 @@ fn read_only_transaction_ignores_writes_between_slices() {
     let (mut round, mut needed) = (0, 0);
     let mut reading = ReadTxn::start(&machine.store.read(), &txn);
     let result = loop {
-        let step = reading.step(&machine.store.read(), 7).expect("readable");
+        let step = reading.step(&machine.store.read(), 7).expect("the pinned revision is readable");
         match step {
             ReadStep::Done(result) => break result,
             ReadStep::More => {}
@@ -393,7 +394,8 @@ fn long_version_chain_is_followed_in_slices() {
     }
     let mut resume = RangeResume::default();
     let mut slices = 1;
-    while range_slice(&machine.store.read(), &all(), pinned, &mut resume, 10).expect("readable")
+    while range_slice(&machine.store.read(), &all(), pinned, &mut resume, 10)
+        .expect("the pinned revision is readable")
         == ScanProgress::More
     {
         slices += 1;

@@ -29,7 +29,7 @@ impl StagedMachine {
         let (index, cluster_time) = (LogIndex(self.index), ClusterTime(self.time));
         let timestamps = EntryTimestamps { index, cluster_time, ..EntryTimestamps::default() };
         let mut cursor = ApplyCursor::default();
-        self.store.write().begin(index);
+        self.store.write().begin_command(index);
         loop {
             let step = self.staged.apply(&mut self.store.write(), &command, &timestamps, &mut cursor);
             match step {
@@ -73,8 +73,12 @@ fn chunks_may_be_reordered_and_duplicated() {
         panic!("expected an assembled command")
     };
     assert_eq!((model, chunks.concat()), (ModelId::TREE, b"0123456789".to_vec()));
-    assert_eq!(machine.apply(&chunked.commit(first)), StagedResult::Lost, "once");
-    assert_eq!(machine.apply(&chunked.chunk(first, 0)), StagedResult::Lost, "too late");
+    assert_eq!(machine.apply(&chunked.commit(first)), StagedResult::Lost, "a blob commits only once");
+    assert_eq!(
+        machine.apply(&chunked.chunk(first, 0)),
+        StagedResult::Lost,
+        "the blob is gone after its commit"
+    );
     assert_eq!(
         machine.apply(&chunked.commit(other)),
         StagedResult::Lost,
@@ -129,7 +133,8 @@ fn abandoned_blob_expires_by_the_entry_timestamp() {
     leader.on_log_applied(&machine.store, ClusterTime(5), Monotonic(100));
     assert_eq!(leader.next_deadline(&machine.staged), Some(Monotonic(95 + IDLE_TIMEOUT_NANOS)));
     let now = Monotonic(95 + IDLE_TIMEOUT_NANOS);
-    let expire = leader.next_due_command(&machine.staged, Term(1), now, WallTime(0)).expect("due");
+    let expire =
+        leader.next_due_command(&machine.staged, Term(1), now, WallTime(0)).expect("an expiry is due");
     assert_eq!(
         leader.next_due_command(&machine.staged, Term(1), now, WallTime(0)),
         None,

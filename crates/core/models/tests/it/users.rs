@@ -29,8 +29,8 @@ fn put(value: &'static str) -> Command {
 }
 
 fn authorized(auth_revision: u64, command: Command) -> Command {
-    let authority = Authorization { revision: AuthRevision(auth_revision), user: Some("u".to_owned()) };
-    Command::Authorized { authority, command: Box::new(command) }
+    let authorization = Authorization { revision: AuthRevision(auth_revision), user: Some("u".to_owned()) };
+    Command::Authorized { authorization, command: Box::new(command) }
 }
 
 fn enable() -> UsersChange {

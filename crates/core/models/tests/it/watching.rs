@@ -51,7 +51,7 @@ impl WatchThread {
     }
 
     /// Delivers revisions from the feed, or skips ahead if they were evicted.
-    fn live(&mut self, feed: &KeysFeed) {
+    fn deliver_from_feed(&mut self, feed: &KeysFeed) {
         match feed.since(self.set.next_revision(), 3) {
             Ok(revisions) => {
                 for events in revisions {
@@ -64,7 +64,7 @@ impl WatchThread {
     }
 
     /// Reads one slice of history for unsynced watchers, and cancels those whose revision is compacted.
-    fn history(&mut self, machine: &KeysMachine, budget: usize) {
+    fn deliver_from_history(&mut self, machine: &KeysMachine, budget: usize) {
         let Some(from) = self.set.oldest_unsynced_position() else { return };
         let mut resume = from;
         let slice = history_slice(&machine.store.read(), &mut resume, Revision(u64::MAX - 1), budget);
@@ -140,15 +140,15 @@ fn check(actions: Vec<TestAction>, feed_bytes_max: usize) {
                 assert_eq!(complete, expected_events(&reference, &watcher, until));
             }
             TestAction::Unwatch(_) => {}
-            TestAction::Live => thread.live(&feed),
-            TestAction::History(budget) => thread.history(&machine, budget),
+            TestAction::Live => thread.deliver_from_feed(&feed),
+            TestAction::History(budget) => thread.deliver_from_history(&machine, budget),
         }
     }
     while thread.set.next_revision() < feed.next_revision() {
-        thread.live(&feed);
+        thread.deliver_from_feed(&feed);
     }
     while thread.set.oldest_unsynced_position().is_some() {
-        thread.history(&machine, 2);
+        thread.deliver_from_history(&machine, 2);
     }
     assert_eq!(thread.set.len(), thread.received.len());
     for (id, (watcher, received)) in &thread.received {
@@ -199,7 +199,7 @@ fn a_watch_from_the_compacted_revision_gets_it_and_one_from_below_is_cancelled()
     let at = thread.add(watcher(Bytes::new(), RangeEnd::Unbounded, 3));
     let below = thread.add(watcher(Bytes::new(), RangeEnd::Unbounded, 2));
     while thread.set.oldest_unsynced_position().is_some() {
-        thread.history(&machine, 10);
+        thread.deliver_from_history(&machine, 10);
     }
     assert!(!thread.received.contains_key(&below), "revision 2 is compacted");
     assert_eq!(thread.received[&at].1, [(3, EventKind::Delete, bytes("a")), (4, EventKind::Put, bytes("b"))]);
@@ -243,7 +243,7 @@ fn feed_respects_its_size_limit_and_reports_evictions() {
     machine.events.drain(..).for_each(|events| feed.push(events));
     let too_old = feed.since(Revision(2), 10).expect_err("revision 2 was evicted");
     assert!(too_old.oldest > Revision(60), "{too_old}");
-    let buffered = feed.since(too_old.oldest, 1000).expect("held");
+    let buffered = feed.since(too_old.oldest, 1000).expect("the oldest revision is still buffered");
     assert_eq!(buffered.last().map(|events| events.revision), Some(Revision(101)));
     assert!(feed.since(Revision(102), 10).expect("a future revision is not an error").is_empty());
 }
@@ -260,16 +260,16 @@ fn a_revision_too_large_for_memory_reaches_watchers_through_history() {
     machine.put("after", "value");
     assert!(machine.events[0].events.is_none(), "20,000 events exceed the in-memory limit for one revision");
     machine.events.drain(..).for_each(|events| feed.push(events));
-    thread.live(&feed);
+    thread.deliver_from_feed(&feed);
     assert!(!thread.set.is_synced(id));
     let mut late = None;
     while thread.set.oldest_unsynced_position().is_some() {
-        thread.history(&machine, 1000);
+        thread.deliver_from_history(&machine, 1000);
         // This watcher joins while the large revision is being delivered in parts, and must still receive all
         // of it.
         late.get_or_insert_with(|| thread.add(watcher(Bytes::new(), RangeEnd::Unbounded, 2)));
     }
-    for id in [id, late.expect("added")] {
+    for id in [id, late.expect("the late watcher was added")] {
         let received = &thread.received[&id].1;
         assert_eq!(received.len(), 20_001);
         assert!(received.is_sorted_by_key(|(revision, ..)| *revision));
@@ -288,7 +288,9 @@ fn previous_value_survives_record_moves_until_compacted() {
         machine.put(&format!("{number:02}"), "after");
     }
     let events: Vec<_> = machine.events.drain(..).flat_map(|events| events.events().to_vec()).collect();
-    let previous = |machine: &KeysMachine, event| load_previous(&machine.store, event).expect("readable");
+    let previous = |machine: &KeysMachine, event| {
+        load_previous(&machine.store, event).expect("the previous value is readable")
+    };
     let before = |kv: keys::KeyValue| kv.value == keys::Value::Inline(bytes(&"before".repeat(100)));
     assert!(events[..50].iter().all(|event| previous(&machine, event).is_none()));
     assert!(events[50..].iter().all(|event| previous(&machine, event).is_some_and(before)));

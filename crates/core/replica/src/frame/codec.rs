@@ -15,7 +15,7 @@ use crate::peering::PeerToken;
 
 const MAGIC: u32 = 0x5155_4f52; // "QUOR"
 const RAFT: u8 = 3;
-const PASS: u8 = 25;
+const TOKEN: u8 = 25;
 
 impl FieldDecoder<'_, FrameError> {
     fn point(&mut self) -> Result<SnapshotId, FrameError> {
@@ -116,10 +116,10 @@ impl Frame {
             Self::JoinRequest(query) => w.header(18).raw(query),
             Self::JoinResponse(result) => w.header(19).raw(result),
             Self::Transfer { term, to } => w.header(20).u64(term.0).u64(to.0),
-            Self::FeatureVersion(level) => w.header(21).u16(level.0),
+            Self::FeatureVersion(feature_version) => w.header(21).u16(feature_version.0),
             Self::DiskSpace(space) => w.header(22).u8(*space as u8),
             Self::NotNeededForQuorum { term } => w.header(23).u64(term.0),
-            Self::Pass(pass) => w.header(PASS).u128(pass.0),
+            Self::Token(token) => w.header(TOKEN).u128(token.0),
         }
     }
 
@@ -230,7 +230,7 @@ impl Frame {
             21 => Self::FeatureVersion(FeatureVersion(r.u16()?)),
             22 => Self::DiskSpace(DiskSpace::from_byte(r.u8()?).ok_or(FrameError::Body(kind))?),
             23 => Self::NotNeededForQuorum { term: Term(r.u64()?) },
-            PASS => Self::Pass(PeerToken(r.u128()?)),
+            TOKEN => Self::Token(PeerToken(r.u128()?)),
             _ => return Err(FrameError::Kind(kind)),
         };
         r.finish(decoded)

@@ -66,7 +66,7 @@ fn samples() -> Vec<Frame> {
         Frame::FeatureVersion(FeatureVersion(2)),
         Frame::DiskSpace(DiskSpace::Full),
         Frame::NotNeededForQuorum { term: Term(3) },
-        Frame::Pass(PeerToken(1 << 100 | 7)),
+        Frame::Token(PeerToken(1 << 100 | 7)),
     ]
 }
 

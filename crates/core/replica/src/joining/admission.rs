@@ -32,7 +32,7 @@ const NAME_HOLDER_WAIT_TIMEOUTS: u64 = 3;
 #[derive(Debug)]
 pub enum AdmissionAction {
     /// Wait until the local member list reflects all acknowledged changes, as for a linearizable read.
-    Confirm,
+    ReadBarrier,
     /// Propose this membership change, and wait until it is applied locally.
     Change(MembershipRequest),
     /// Send this request to the peer port at `url`.
@@ -46,7 +46,7 @@ pub enum AdmissionAction {
 /// The result of an action.
 #[derive(Debug)]
 pub enum AdmissionInput {
-    Confirmed(Result<(), RequestError>),
+    ReadBarrierPassed(Result<(), RequestError>),
     Changed(Result<(), RequestError>),
     /// The response, or the reason why there is none.
     Response(Result<JoinResponse, String>),
@@ -72,6 +72,7 @@ pub struct AdmissionTimeouts {
     pub election_timeout_nanos: u64,
 }
 
+/// The step that an admission has reached.
 enum AdmissionPhase {
     /// Waiting for the member at the URL to identify itself. It must have this name.
     Identifying { name: String, auto_promote: bool },
@@ -148,22 +149,23 @@ impl Admission {
             (AdmissionPhase::Identifying { .. }, AdmissionInput::Response(response)) => {
                 self.on_identity(response, view)
             }
-            (AdmissionPhase::AlreadyInCluster { name, incarnation }, AdmissionInput::Confirmed(outcome)) => {
-                AdmissionAction::Done(match (outcome, find_member_id(view.members, name, *incarnation)) {
-                    (Err(error), _) => Err(error.into()),
-                    (Ok(()), Some(member)) => Ok(admitted(member, view)),
-                    (Ok(()), None) => Err(JoinRejection::Merge(MergeRejection::NotServing).into()),
-                })
-            }
-            (AdmissionPhase::Admitting, AdmissionInput::Confirmed(outcome)) => {
-                self.on_confirmed(outcome, view)
+            (
+                AdmissionPhase::AlreadyInCluster { name, incarnation },
+                AdmissionInput::ReadBarrierPassed(outcome),
+            ) => AdmissionAction::Done(match (outcome, find_member_id(view.members, name, *incarnation)) {
+                (Err(error), _) => Err(error.into()),
+                (Ok(()), Some(member)) => Ok(admitted(member, view)),
+                (Ok(()), None) => Err(JoinRejection::Merge(MergeRejection::NotServing).into()),
+            }),
+            (AdmissionPhase::Admitting, AdmissionInput::ReadBarrierPassed(outcome)) => {
+                self.on_read_barrier(outcome, view)
             }
             (AdmissionPhase::Admitting, AdmissionInput::Changed(Err(error))) => self.on_error(error, view),
             (AdmissionPhase::Admitting, AdmissionInput::Changed(Ok(()))) => match self.admitted_as(view) {
-                Some(member) => self.offer(member, view),
-                None => AdmissionAction::Confirm,
+                Some(member) => self.finish_or_offer(member, view),
+                None => AdmissionAction::ReadBarrier,
             },
-            (AdmissionPhase::Admitting, AdmissionInput::Paused) => AdmissionAction::Confirm,
+            (AdmissionPhase::Admitting, AdmissionInput::Paused) => AdmissionAction::ReadBarrier,
             (AdmissionPhase::Offering { .. }, AdmissionInput::Paused) => self.send_offer(),
             (AdmissionPhase::Offering { .. }, AdmissionInput::Response(response)) => {
                 self.on_offer_response(response, view)
@@ -198,7 +200,7 @@ impl Admission {
         }
         if description.cluster == view.identity.cluster {
             self.phase = AdmissionPhase::AlreadyInCluster { name, incarnation: description.incarnation };
-            return AdmissionAction::Confirm;
+            return AdmissionAction::ReadBarrier;
         }
         if let Some(rejection) = description.merge_rejection {
             return AdmissionAction::Done(Err(JoinRejection::Merge(rejection).into()));
@@ -234,7 +236,7 @@ impl Admission {
         self.joining_member = Some((joining_member, request));
         self.started_at = view.now.monotonic;
         self.phase = AdmissionPhase::Admitting;
-        AdmissionAction::Confirm
+        AdmissionAction::ReadBarrier
     }
 
     fn admitted_as(&self, view: HostView<'_>) -> Option<MemberId> {
@@ -244,7 +246,7 @@ impl Admission {
 
     /// Proposes one change once the local list is up to date, unless the list already contains the joining
     /// member. The change either admits the member or removes the one that it replaces.
-    fn on_confirmed(&mut self, outcome: Result<(), RequestError>, view: HostView<'_>) -> AdmissionAction {
+    fn on_read_barrier(&mut self, outcome: Result<(), RequestError>, view: HostView<'_>) -> AdmissionAction {
         if let Err(error) = outcome {
             return self.on_error(error, view);
         }
@@ -254,14 +256,14 @@ impl Admission {
             ));
         }
         match (self.admitted_as(view), &self.joining_member) {
-            (Some(member), _) => self.offer(member, view),
+            (Some(member), _) => self.finish_or_offer(member, view),
             (None, Some((_, request))) => AdmissionAction::Change(request.clone()),
             (None, None) => unreachable!("the joining member is known in this phase"),
         }
     }
 
-    fn on_error(&mut self, rejection: RequestError, view: HostView<'_>) -> AdmissionAction {
-        let until = match &rejection {
+    fn on_error(&mut self, error: RequestError, view: HostView<'_>) -> AdmissionAction {
+        let until = match &error {
             RequestError::Rejected { reason: MembershipRejection::NameHolderIsAlive } => {
                 let since = *self.holder_alive_since.get_or_insert(view.now.monotonic);
                 since.plus(NAME_HOLDER_WAIT_TIMEOUTS * self.timeouts.election_timeout_nanos)
@@ -277,14 +279,14 @@ impl Admission {
         if view.now.monotonic < until {
             return AdmissionAction::Pause { nanos: RETRY_NANOS };
         }
-        AdmissionAction::Done(Err(match rejection {
+        AdmissionAction::Done(Err(match error {
             RequestError::Rejected { reason } => JoinRejection::Cluster(reason).into(),
             other => other.into(),
         }))
     }
 
     /// Completes the admission. A member that runs its own cluster is first sent an offer.
-    fn offer(&mut self, member: MemberId, view: HostView<'_>) -> AdmissionAction {
+    fn finish_or_offer(&mut self, member: MemberId, view: HostView<'_>) -> AdmissionAction {
         let admitted = admitted(member, view);
         if self.url.is_none() {
             return AdmissionAction::Done(Ok(admitted));
@@ -391,11 +393,11 @@ mod tests {
         let timeouts =
             AdmissionTimeouts { request_timeout_nanos: 10 * TIMEOUT, election_timeout_nanos: TIMEOUT };
         let (mut admission, action) = Admission::for_request(&joining_member, timeouts, view(0));
-        assert!(matches!(action, AdmissionAction::Confirm), "{action:?}");
+        assert!(matches!(action, AdmissionAction::ReadBarrier), "{action:?}");
         // The cluster had no leader for this many election timeouts.
         let elected = 4;
         let mut retries_at = |elapsed_timeouts| {
-            let action = admission.step(AdmissionInput::Confirmed(Ok(())), view(elapsed_timeouts));
+            let action = admission.step(AdmissionInput::ReadBarrierPassed(Ok(())), view(elapsed_timeouts));
             assert!(matches!(action, AdmissionAction::Change(_)), "{action:?}");
             let rejection = RequestError::Rejected { reason: MembershipRejection::NameHolderIsAlive };
             match admission.step(AdmissionInput::Changed(Err(rejection)), view(elapsed_timeouts)) {

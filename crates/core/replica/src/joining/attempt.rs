@@ -43,8 +43,8 @@ impl JoinAttempt {
     /// Starts asking each of `peers` in turn, except the member's own URLs, until `deadline`.
     #[must_use]
     pub fn begin(joining_member: JoiningMember, peers: &[String], deadline: Monotonic) -> (Self, JoinAction) {
-        let own = &joining_member.peer_urls;
-        let peers: Vec<String> = peers.iter().filter(|url| !own.contains(url)).cloned().collect();
+        let own_urls = &joining_member.peer_urls;
+        let peers: Vec<String> = peers.iter().filter(|url| !own_urls.contains(url)).cloned().collect();
         let last_error = "the peer list contains only this member".to_owned();
         let this = Self { joining_member, peers, peer_index: 0, deadline, last_error };
         let action = if this.peers.is_empty() { this.give_up() } else { this.send_request() };

@@ -73,8 +73,8 @@ impl JoinRequest {
             }
             Self::Merge(offer) => write_header(3).raw(&offer.encode()).finish(),
             Self::Members => write_header(4).finish(),
-            Self::VerifyToken { by, token } => write_header(5).u64(by.0).u128(token.0).finish(),
-            Self::Status { by, token } => write_header(6).u64(by.0).u128(token.0).finish(),
+            Self::VerifyToken { requester: by, token } => write_header(5).u64(by.0).u128(token.0).finish(),
+            Self::Status { requester: by, token } => write_header(6).u64(by.0).u128(token.0).finish(),
         }
     }
 
@@ -91,8 +91,8 @@ impl JoinRequest {
             }),
             3 => return MembershipOffer::decode(&r.rest()).map(Self::Merge),
             4 => Self::Members,
-            5 => Self::VerifyToken { by: r.id()?, token: PeerToken(r.u128()?) },
-            6 => Self::Status { by: r.id()?, token: PeerToken(r.u128()?) },
+            5 => Self::VerifyToken { requester: r.id()?, token: PeerToken(r.u128()?) },
+            6 => Self::Status { requester: r.id()?, token: PeerToken(r.u128()?) },
             _ => return Err(JoinDecodeError),
         };
         r.finish(request)
@@ -136,7 +136,7 @@ impl JoinResponse {
             Self::Merged => write_header(3).finish(),
             Self::Rejected(rejection) => write_rejection(&mut write_header(4), rejection).finish(),
             Self::RetryLater { reason } => write_header(5).bytes(reason).finish(),
-            Self::Members(MemberListReport { cluster, by, members }) => {
+            Self::Members(MemberListReport { cluster, reporter: by, members }) => {
                 write_header(6).u64(cluster.0).u64(by.0).bytes(members.encode()).finish()
             }
             Self::TokenVerified(is_verified) => write_header(7).flag(*is_verified).finish(),
@@ -169,7 +169,7 @@ impl JoinResponse {
             5 => Self::RetryLater { reason: r.string()? },
             6 => Self::Members(MemberListReport {
                 cluster: ClusterId(r.u64()?),
-                by: r.id()?,
+                reporter: r.id()?,
                 members: read_member_list(&mut r)?,
             }),
             7 => Self::TokenVerified(r.u8()? != 0),
@@ -206,7 +206,7 @@ mod tests {
             incarnation: Incarnation(7),
             members: members(),
         };
-        let verify_token = JoinRequest::VerifyToken { by: MemberId(3), token: PeerToken(1 << 90 | 5) };
+        let verify_token = JoinRequest::VerifyToken { requester: MemberId(3), token: PeerToken(1 << 90 | 5) };
         vec![
             JoinRequest::Identify,
             JoinRequest::Admit(joining_member),
@@ -233,7 +233,7 @@ mod tests {
             JoinResponse::Admitted { cluster: ClusterId(1), member: MemberId(2), members: members() },
             JoinResponse::Members(MemberListReport {
                 cluster: ClusterId(1),
-                by: MemberId(2),
+                reporter: MemberId(2),
                 members: members(),
             }),
             JoinResponse::Merged,

@@ -157,11 +157,11 @@ pub enum JoinRequest {
     Merge(MembershipOffer),
     /// Asks for the receiver's durable member list.
     Members,
-    /// Asks the receiver to confirm that a connection to member `by`, which claims the receiver's identity
+    /// Asks the receiver to confirm that a connection to `requester`, which claims the receiver's identity
     /// and presented this token, is really its own.
-    VerifyToken { by: MemberId, token: PeerToken },
-    /// Asks for the receiver's status on behalf of member `by`, which authenticates with its token.
-    Status { by: MemberId, token: PeerToken },
+    VerifyToken { requester: MemberId, token: PeerToken },
+    /// Asks for the receiver's status on behalf of `requester`, which authenticates with its token.
+    Status { requester: MemberId, token: PeerToken },
 }
 
 /// A membership that is offered to a running member.
@@ -227,7 +227,7 @@ impl From<Result<AdmittedMember, JoinError>> for JoinResponse {
 pub struct MemberListReport {
     pub cluster: ClusterId,
     /// The reporting member.
-    pub by: MemberId,
+    pub reporter: MemberId,
     pub members: MemberList,
 }
 
@@ -251,7 +251,7 @@ pub fn select_trusted_report<'a>(
     };
     let reported = others()
         .filter(|voter| {
-            reports.iter().any(|report| report.by == voter.id && report.cluster == newest.cluster)
+            reports.iter().any(|report| report.reporter == voter.id && report.cluster == newest.cluster)
         })
         .count();
     (reported > others().count() / 2).then_some(newest)
@@ -266,11 +266,14 @@ pub fn is_expected_by_a_majority(
     identity: MemberIdentity,
     peer_urls: &[String],
 ) -> bool {
-    let others =
-        || reports.iter().filter(|report| report.cluster == identity.cluster && report.by != identity.member);
+    let others = || {
+        reports
+            .iter()
+            .filter(|report| report.cluster == identity.cluster && report.reporter != identity.member)
+    };
     others().any(|MemberListReport { members, .. }| {
         let voters = || members.iter().filter(|member| !member.is_learner);
-        let running = voters().filter(|voter| others().any(|report| report.by == voter.id)).count();
+        let running = voters().filter(|voter| others().any(|report| report.reporter == voter.id)).count();
         let has_this_address = |own: &Member| own.peer_urls.iter().any(|url| peer_urls.contains(url));
         running > voters().count() / 2 && members.get(identity.member).is_some_and(has_this_address)
     })
@@ -287,7 +290,7 @@ mod tests {
     use crate::membership::MembershipRequest;
 
     fn report(by: u64, members: &MemberList) -> MemberListReport {
-        MemberListReport { cluster: ClusterId(1), by: MemberId(by), members: members.clone() }
+        MemberListReport { cluster: ClusterId(1), reporter: MemberId(by), members: members.clone() }
     }
 
     #[test]

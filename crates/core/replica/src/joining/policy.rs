@@ -16,7 +16,8 @@ pub enum JoinPolicy {
     /// Admits only members that were added through a membership change.
     #[default]
     AddedOnly,
-    /// Also admits members that a client names to this member, through `Handle::merge` in the member crate.
+    /// Also admits members that a client names to this member, through `MemberHandle::merge` in the member
+    /// crate.
     Named,
     /// Also admits members that request it on the peer port. In addition, this member abandons a cluster that
     /// holds only its bootstrap state when another cluster offers it a membership.

@@ -35,9 +35,9 @@ use crate::small_file;
 const FILE: &str = "survivor";
 
 /// Returns whether an earlier start with this same WAL began a recovery and was interrupted.
-pub(crate) fn is_pending(disk: &dyn Disk, log: MemberIdentity) -> io::Result<bool> {
+pub(crate) fn is_pending(disk: &dyn Disk, wal_identity: MemberIdentity) -> io::Result<bool> {
     match small_file::read(disk, FILE)? {
-        Some(recorded) if recorded == log.to_string().as_bytes() => Ok(true),
+        Some(recorded) if recorded == wal_identity.to_string().as_bytes() => Ok(true),
         // The record is stale: the WAL and store have been discarded since.
         Some(_) => small_file::remove(disk, FILE).map(|()| false),
         None => Ok(false),
@@ -45,11 +45,11 @@ pub(crate) fn is_pending(disk: &dyn Disk, log: MemberIdentity) -> io::Result<boo
 }
 
 /// Records that a recovery has begun. The record is durable when this returns.
-fn begin(disk: &dyn Disk, log: MemberIdentity) -> Result<(), OpenError> {
+fn begin(disk: &dyn Disk, wal_identity: MemberIdentity) -> Result<(), OpenError> {
     if planted!(ForgetForceNewCluster) {
         return Ok(());
     }
-    match small_file::replace(disk, FILE, log.to_string().as_bytes()) {
+    match small_file::replace(disk, FILE, wal_identity.to_string().as_bytes()) {
         // Continue on a full disk: the WAL has space for the entries, and only a running member can free
         // more.
         Err(error) if error.kind() == io::ErrorKind::StorageFull => {
@@ -120,7 +120,7 @@ fn commit_all(
         wal.append(&records.split_off(records.len() - 1))?;
     }
     wal.append(&records)?;
-    wal.mark()?;
+    wal.write_mark()?;
     Ok(())
 }
 

@@ -179,11 +179,11 @@ fn offer_to_ineligible_member_is_rejected_with_reason() {
         member_under_test.run_ticks(1);
         assert_eq!(member_under_test.rejection(), Some(MergeRejection::HasUserData));
     }
-    let mut of_three = TestMember::bootstrapped(3);
-    of_three.send_request(JoinRequest::Merge(offer()), false);
-    of_three.run_ticks(1);
-    assert_eq!(of_three.rejection(), Some(MergeRejection::HadOtherMembers));
-    assert!(!member_under_test.accepted_merge() && !of_three.accepted_merge());
+    let mut one_of_three_voters = TestMember::bootstrapped(3);
+    one_of_three_voters.send_request(JoinRequest::Merge(offer()), false);
+    one_of_three_voters.run_ticks(1);
+    assert_eq!(one_of_three_voters.rejection(), Some(MergeRejection::HadOtherMembers));
+    assert!(!member_under_test.accepted_merge() && !one_of_three_voters.accepted_merge());
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn merged_identity() -> MemberIdentity {
 fn disk_with_pending_merge() -> Arc<dyn Disk> {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
     drop(open_stages(&disk, Some(&bootstrap_spec(1))).expect("the bootstrap succeeds"));
-    record_merge(disk.as_ref(), &offer()).expect("noted");
+    record_merge(disk.as_ref(), &offer()).expect("the merge can be recorded");
     disk
 }
 
@@ -212,8 +212,8 @@ fn disk_with_pending_merge() -> Arc<dyn Disk> {
 fn crash_at_any_merge_step_leaves_member_of_other_cluster() {
     type Step = fn(&Arc<dyn Disk>, MemberIdentity);
     let steps: [Step; 4] = [
-        |disk, _| Wal::remove(disk.clone(), config().wal).expect("removed"),
-        |disk, _| Store::erase(disk.as_ref(), 1).expect("erased"),
+        |disk, _| Wal::remove(disk.clone(), config().wal).expect("the old WAL can be removed"),
+        |disk, _| Store::erase(disk.as_ref(), 1).expect("the old store can be erased"),
         |disk, new| drop(Wal::create(disk.clone(), config().wal, new, 1).expect("the WAL is created")),
         |disk, new| drop(Store::create(disk.clone(), config().store, new, 1).expect("the store is created")),
     ];
@@ -226,7 +226,7 @@ fn crash_at_any_merge_step_leaves_member_of_other_cluster() {
         let stages = open_stages(&disk, Some(&bootstrap_spec(1))).expect("the member starts");
         assert_eq!(stages.identity, merged_identity(), "after step {crash_after}");
         assert_eq!(stages.members.iter().count(), 2);
-        assert_eq!(pending_move(disk.as_ref()).expect("read"), None);
+        assert_eq!(pending_move(disk.as_ref()).expect("the merge record can be looked up"), None);
         drop(stages);
         let again = open_stages(&disk, Some(&bootstrap_spec(1))).expect("the member starts again");
         assert_eq!(again.identity, merged_identity());
@@ -240,7 +240,7 @@ fn unfinished_merge_record_is_ignored() {
     let file = disk
         .open("joining.new", OpenMode { create: true, ..OpenMode::default() })
         .expect("the file is created");
-    file.write_at(b"half", 0).expect("written");
+    file.write_at(b"half", 0).expect("the temporary file can be written");
     assert_eq!(open_stages(&disk, Some(&bootstrap_spec(1))).expect("the member starts").identity, identity());
 }
 
@@ -260,7 +260,10 @@ fn possibly_recorded_merge_is_not_rejected() {
 fn corrupt_merge_record_error_names_remedy() {
     let disk = disk_with_pending_merge();
     let file = disk.open("joining", OpenMode::default()).expect("the record exists");
-    file.write_at(&[0xff], 12).expect("written");
-    let error = open_stages(&disk, Some(&bootstrap_spec(1))).err().expect("refused").to_string();
+    file.write_at(&[0xff], 12).expect("the record can be overwritten");
+    let error = open_stages(&disk, Some(&bootstrap_spec(1)))
+        .err()
+        .expect("a corrupt merge record prevents the start")
+        .to_string();
     assert!(error.contains("--discard-data"), "{error}");
 }

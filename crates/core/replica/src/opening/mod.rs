@@ -125,7 +125,7 @@ pub struct OpenConfig {
 pub enum OpenError {
     #[error("cannot open the WAL: {0}")]
     Wal(#[from] quorate_wal::WalError),
-    #[error("cannot open the store: {0}{cure}", cure = recovery_advice(.0))]
+    #[error("cannot open the store: {0}{advice}", advice = recovery_advice(.0))]
     Store(#[from] quorate_store::OpenError),
     #[error("cannot write to the store: {0}")]
     StoreWrite(#[from] quorate_store::StoreError),
@@ -312,7 +312,7 @@ pub(crate) fn record_bootstrap(wal: &mut Wal, point: SnapshotId) -> Result<(), O
         let hard_state = quorate_wal::HardState { term, vote: MemberId::ZERO, commit: index };
         let restart = WalRecord::Restart { index, term, store_generation: FIRST_GENERATION };
         wal.append(&[restart, WalRecord::HardState(hard_state)])?;
-        wal.mark()?;
+        wal.write_mark()?;
     }
     Ok(())
 }

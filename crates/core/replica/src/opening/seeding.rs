@@ -88,6 +88,8 @@ pub fn seed_from(
     Ok(record_bootstrap(&mut wal.map_err(OpenError::from)?, point)?)
 }
 
+/// Applies the seed commands to a new data directory, running the apply and checkpoint stages on the caller's
+/// thread.
 struct Seeder {
     wal: quorate_wal::Wal,
     apply: ApplyStage,
@@ -155,7 +157,7 @@ impl Seeder {
             StageOutput::Effect(Effect::Respond { outcome: Err(error), .. }) => {
                 Err(SeedError::Failed { reason: error.to_string() })
             }
-            StageOutput::ToStage(StageInput::Checkpoint(input)) => self.write(input),
+            StageOutput::ToStage(StageInput::Checkpoint(input)) => self.run_checkpoint(input),
             StageOutput::ToStage(StageInput::Apply(input)) => {
                 self.apply.step(input);
                 Ok(())
@@ -169,11 +171,11 @@ impl Seeder {
         }
     }
 
-    fn write(&mut self, input: CheckpointInput) -> Result<(), SeedError> {
+    fn run_checkpoint(&mut self, input: CheckpointInput) -> Result<(), SeedError> {
         let mut outputs = Vec::new();
         self.checkpoint.step(input, &mut Unpaced, &mut outputs);
         while outputs.iter().all(|output| !is_failure(output))
-            && self.checkpoint.background(&mut Unpaced, &mut outputs)
+            && self.checkpoint.run_background_work(&mut Unpaced, &mut outputs)
         {}
         outputs.into_iter().try_for_each(|output| self.route_output(output))
     }

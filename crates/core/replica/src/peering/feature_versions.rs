@@ -72,7 +72,7 @@ impl FeatureVersions {
 
     /// Records the version that a member reported. Returns true if it changed and must be saved.
     #[must_use]
-    pub fn reported(&mut self, member: MemberId, version: FeatureVersion) -> bool {
+    pub fn record_reported(&mut self, member: MemberId, version: FeatureVersion) -> bool {
         self.unreported.remove(&member);
         self.blocking_members.remove(&member);
         self.reported_since_connect.insert(member);
@@ -115,7 +115,7 @@ impl FeatureVersions {
     }
 
     /// Records that a command requiring this feature version was committed.
-    pub fn logged(&mut self, version: FeatureVersion) {
+    pub fn record_logged(&mut self, version: FeatureVersion) {
         self.logged = self.logged.max(Some(version));
     }
 
@@ -216,8 +216,8 @@ mod tests {
     fn reported_version_survives_disconnect_and_restart() {
         let disk = MemoryDisk::new();
         let mut versions = FeatureVersions::new(load(&disk), FeatureVersion::BASE);
-        assert!(versions.reported(OTHERS[0], NEW) && versions.reported(OTHERS[1], NEW));
-        assert!(!versions.reported(OTHERS[1], NEW), "the version is unchanged");
+        assert!(versions.record_reported(OTHERS[0], NEW) && versions.record_reported(OTHERS[1], NEW));
+        assert!(!versions.record_reported(OTHERS[1], NEW), "the version is unchanged");
         versions.connection_lost(OTHERS[1]);
         assert_eq!(check_support(&versions), VersionSupport::Supported);
         save(&disk, versions.reported_versions()).expect("the disk is writable");
@@ -225,7 +225,7 @@ mod tests {
         assert_eq!(versions.reported_versions().len(), 2);
         assert_eq!(check_support(&versions), VersionSupport::Supported);
         assert!(
-            versions.reported(OTHERS[1], FeatureVersion::BASE),
+            versions.record_reported(OTHERS[1], FeatureVersion::BASE),
             "the member returned with an older version"
         );
         assert_eq!(check_support(&versions), VersionSupport::TooNewFor(OTHERS[1]));
@@ -234,11 +234,11 @@ mod tests {
     #[test]
     fn unseen_member_does_not_block_but_connected_member_is_awaited() {
         let mut versions = FeatureVersions::new(ReportedVersions::new(), FeatureVersion::BASE);
-        assert!(versions.reported(OTHERS[0], NEW));
+        assert!(versions.record_reported(OTHERS[0], NEW));
         assert_eq!(check_support(&versions), VersionSupport::Supported);
         versions.record_contact(OTHERS[1]);
         assert_eq!(check_support(&versions), VersionSupport::NotYetReported);
-        assert!(versions.reported(OTHERS[1], FeatureVersion::BASE));
+        assert!(versions.record_reported(OTHERS[1], FeatureVersion::BASE));
         assert_eq!(check_support(&versions), VersionSupport::TooNewFor(OTHERS[1]));
         assert!(versions.retain_members(|member| member == OTHERS[0]), "the other member was removed");
         assert_eq!(check_support(&versions), VersionSupport::Supported);
@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn stalled_member_is_not_assumed_to_be_older() {
         let mut versions = FeatureVersions::new(ReportedVersions::new(), FeatureVersion::BASE);
-        assert!(versions.reported(OTHERS[0], NEW) && versions.reported(OTHERS[1], NEW));
+        assert!(versions.record_reported(OTHERS[0], NEW) && versions.record_reported(OTHERS[1], NEW));
         versions.connection_lost(OTHERS[1]);
         versions.record_contact(OTHERS[1]);
         assert_eq!(check_support(&versions), VersionSupport::Supported);
@@ -256,9 +256,9 @@ mod tests {
     #[test]
     fn logged_version_stays_allowed_when_a_member_is_older() {
         let mut versions = FeatureVersions::new(ReportedVersions::new(), FeatureVersion::BASE);
-        assert!(versions.reported(OTHERS[0], FeatureVersion::BASE));
+        assert!(versions.record_reported(OTHERS[0], FeatureVersion::BASE));
         assert_eq!(check_support(&versions), VersionSupport::TooNewFor(OTHERS[0]));
-        versions.logged(NEW);
+        versions.record_logged(NEW);
         assert_eq!(check_support(&versions), VersionSupport::Supported);
         assert_eq!(
             FeatureVersions::new(ReportedVersions::new(), NEW).check_support(NEW, OTHERS.into_iter()),

@@ -36,9 +36,9 @@ impl BootstrapCheck {
         Self { awaited, deadline, held: BufferedMessages::default() }
     }
 
-    /// Records that `by` admitted this member, so it has not recorded a different data directory for it.
-    pub fn on_admitted_by(&mut self, by: MemberId) {
-        self.awaited.remove(&by);
+    /// Records that `peer` admitted this member, so it has not recorded a different data directory for it.
+    pub fn on_admitted_by(&mut self, peer: MemberId) {
+        self.awaited.remove(&peer);
     }
 
     pub fn hold(&mut self, from: MemberId, message: &Bytes) {
@@ -57,12 +57,18 @@ impl BootstrapCheck {
     }
 }
 
-/// Returns whether `by`, whose member list is `reported`, has recorded this member with a different data
-/// directory and can be trusted on that. `known` is the incarnation with which this member first saw `by`.
+/// Returns whether the peer `reporter_id`, whose member list is `reported`, has recorded this member with a
+/// different data directory and can be trusted on that. `known` is the incarnation with which this member
+/// first saw that peer.
 #[must_use]
-pub fn is_wiped(identity: MemberIdentity, by: MemberId, reported: &MemberList, known: Incarnation) -> bool {
+pub fn is_wiped(
+    identity: MemberIdentity,
+    reporter_id: MemberId,
+    reported: &MemberList,
+    known: Incarnation,
+) -> bool {
     let in_list = |id| reported.get(id).map_or(Incarnation::ZERO, |member| member.incarnation);
-    let (first, reporter) = (in_list(identity.member), in_list(by));
+    let (first, reporter) = (in_list(identity.member), in_list(reporter_id));
     let is_trusted = known == Incarnation::ZERO || known == reporter;
     is_trusted && first != Incarnation::ZERO && first != identity.incarnation
 }

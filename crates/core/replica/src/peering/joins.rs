@@ -77,7 +77,7 @@ pub struct JoinTracker {
 }
 
 impl JoinTracker {
-    pub fn heard_from(&mut self, from: MemberId, now: Monotonic) {
+    pub fn record_contact(&mut self, from: MemberId, now: Monotonic) {
         self.heard_from.insert(from, now);
     }
 
@@ -197,7 +197,7 @@ mod tests {
         joins.set_leader_since(Some(Monotonic(1000)));
         assert!(joins.is_responsive(MemberId(2), Monotonic(1099), 100));
         assert!(!joins.is_responsive(MemberId(2), Monotonic(1100), 100));
-        joins.heard_from(MemberId(2), Monotonic(1090));
+        joins.record_contact(MemberId(2), Monotonic(1090));
         assert!(joins.is_responsive(MemberId(2), Monotonic(1150), 100));
     }
 
@@ -210,7 +210,7 @@ mod tests {
         assert_eq!(joins.next_action(&joining_member, Monotonic(2 + INVITE_AFTER_NANOS)), JoinAction::Invite);
         assert_eq!(joins.next_action(&joining_member, Monotonic(3 + INVITE_AFTER_NANOS)), JoinAction::Wait);
         assert_eq!(joins.next_action(&joining_member, Monotonic(2 + JOIN_NANOS_MAX)), JoinAction::Remove);
-        joins.heard_from(MemberId(5), Monotonic(4));
+        joins.record_contact(MemberId(5), Monotonic(4));
         assert_eq!(joins.next_action(&joining_member, Monotonic(2 + JOIN_NANOS_MAX)), JoinAction::Wait);
     }
 }

@@ -85,7 +85,7 @@ impl LeavingMember {
 
     /// Records the durable member list reported by `reporter`. The report counts only if the list shows that
     /// `local_id` was removed.
-    pub fn reported(&mut self, local_id: MemberId, reporter: MemberId, list: &MemberList) {
+    pub fn record_report(&mut self, local_id: MemberId, reporter: MemberId, list: &MemberList) {
         if !list.was_removed(local_id) {
             return;
         }
@@ -128,9 +128,9 @@ mod tests {
         let mut leaving = LeavingMember::new(list_after_removal([1, 2]));
         assert_eq!(leaving.members_to_ask(Monotonic(0), 10).len(), 1);
         assert!(leaving.members_to_ask(Monotonic(9), 10).is_empty());
-        leaving.reported(LOCAL_ID, MemberId(2), &list([1, 2]));
+        leaving.record_report(LOCAL_ID, MemberId(2), &list([1, 2]));
         assert!(!leaving.is_confirmed_by_majority(), "the other voter has not recorded the removal yet");
-        leaving.reported(LOCAL_ID, MemberId(2), &list_after_removal([1, 2]));
+        leaving.record_report(LOCAL_ID, MemberId(2), &list_after_removal([1, 2]));
         assert!(leaving.is_confirmed_by_majority());
     }
 
@@ -160,7 +160,7 @@ mod tests {
         let mut leaving = LeavingMember::new(list_after_removal([1, 2, 3]));
         let mut later = list_after_removal([1, 2, 3]);
         later.apply(&MembershipRequest::Remove { id: MemberId(3) }).expect("the member exists");
-        leaving.reported(LOCAL_ID, MemberId(2), &later);
+        leaving.record_report(LOCAL_ID, MemberId(2), &later);
         assert!(leaving.is_confirmed_by_majority());
     }
 }

@@ -92,7 +92,7 @@ impl MembershipState {
     pub fn member_list_report(&self) -> MemberListReport {
         MemberListReport {
             cluster: self.identity.cluster,
-            by: self.identity.member,
+            reporter: self.identity.member,
             members: self.durable_members.with_incarnations(|id| self.incarnation(id)),
         }
     }
@@ -106,11 +106,14 @@ impl MembershipState {
     }
 
     /// Returns whether a trustworthy peer has recorded this member with a different data directory.
-    pub fn is_wiped_according_to(&self, by: MemberId, reported: &MemberList) -> bool {
-        let listed = self.members.get(by).map_or(Incarnation::ZERO, |member| member.incarnation);
-        let known =
-            if listed == Incarnation::ZERO { self.seen_incarnations.get(&by).copied() } else { Some(listed) };
-        is_wiped(self.identity, by, reported, known.unwrap_or_default())
+    pub fn is_wiped_according_to(&self, reporter: MemberId, reported: &MemberList) -> bool {
+        let listed = self.members.get(reporter).map_or(Incarnation::ZERO, |member| member.incarnation);
+        let known = if listed == Incarnation::ZERO {
+            self.seen_incarnations.get(&reporter).copied()
+        } else {
+            Some(listed)
+        };
+        is_wiped(self.identity, reporter, reported, known.unwrap_or_default())
     }
 
     /// Records that a peer returned with a different data directory. Returns true if too few voters with

@@ -141,11 +141,11 @@ mod tests {
     fn wiped_peer_is_rejected_after_restart() {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
         let registry = PeerRegistry::open(disk.clone()).expect("an empty registry opens");
-        assert!(registry.admit(MemberId(1), Incarnation(10)).expect("noted"));
-        assert!(registry.admit(MemberId(2), Incarnation(20)).expect("noted"));
+        assert!(registry.admit(MemberId(1), Incarnation(10)).expect("the first incarnation can be recorded"));
+        assert!(registry.admit(MemberId(2), Incarnation(20)).expect("the first incarnation can be recorded"));
         let registry = PeerRegistry::open(disk).expect("the registry opens");
-        assert!(registry.admit(MemberId(1), Incarnation(10)).expect("known"));
-        assert!(!registry.admit(MemberId(1), Incarnation(11)).expect("known"));
+        assert!(registry.admit(MemberId(1), Incarnation(10)).expect("checking a known peer needs no I/O"));
+        assert!(!registry.admit(MemberId(1), Incarnation(11)).expect("checking a known peer needs no I/O"));
     }
 
     #[test]
@@ -154,10 +154,12 @@ mod tests {
         let registry = PeerRegistry::open(disk.clone()).expect("an empty registry opens");
         let seen = Member { id: MemberId(2), incarnation: Incarnation(20), ..Member::default() };
         let unseen = Member { id: MemberId(3), ..Member::default() };
-        registry.record_member_list(&MemberList::from_initial_members([seen, unseen])).expect("noted");
+        registry
+            .record_member_list(&MemberList::from_initial_members([seen, unseen]))
+            .expect("the member list can be recorded");
         let registry = PeerRegistry::open(disk).expect("the registry opens");
-        assert!(!registry.admit(MemberId(2), Incarnation(21)).expect("known"));
-        assert!(registry.admit(MemberId(2), Incarnation(20)).expect("known"));
+        assert!(!registry.admit(MemberId(2), Incarnation(21)).expect("checking a known peer needs no I/O"));
+        assert!(registry.admit(MemberId(2), Incarnation(20)).expect("checking a known peer needs no I/O"));
         assert_eq!(registry.known(MemberId(3)), None);
     }
 

@@ -22,6 +22,7 @@ use crate::membership::{Member, MemberList};
 /// The limit on unknown peers awaiting confirmation, and separately on provisional peers.
 const UNKNOWN_PEERS_MAX: usize = 16;
 
+/// A peer that tried to connect and that no known member has confirmed yet.
 struct UnknownPeer {
     incarnation: Incarnation,
     last_attempt_at: Monotonic,

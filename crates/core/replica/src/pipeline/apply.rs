@@ -73,7 +73,7 @@ pub struct CheckpointThresholds {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ApplyConfig {
     pub identity: MemberIdentity,
-    /// The ID of this process start; see [`RequestOrigin`].
+    /// Identifies this run of the process, and changes with every restart; see [`RequestOrigin`].
     pub start: u64,
     pub checkpoint: CheckpointThresholds,
     /// The command kinds that this binary supports.
@@ -271,7 +271,7 @@ impl ApplyStage {
 
     /// Runs one slice of the models' background work, which deletes compacted history. Returns the number of
     /// key versions deleted.
-    pub fn background(&mut self) -> u64 {
+    pub fn run_background_work(&mut self) -> u64 {
         if self.failed {
             return 0;
         }
@@ -285,7 +285,7 @@ impl ApplyStage {
 
     /// Returns the time at which the stage needs to run even without input.
     #[must_use]
-    pub fn next_work(&self) -> Option<Monotonic> {
+    pub fn next_work_at(&self) -> Option<Monotonic> {
         if self.failed {
             return None;
         }
@@ -312,7 +312,7 @@ impl ApplyStage {
         self.run_iteration(now, WorkBudget::Brief)
     }
 
-    fn run_iteration(&mut self, now: CurrentTime, effort: WorkBudget) -> Vec<StageOutput> {
+    fn run_iteration(&mut self, now: CurrentTime, budget: WorkBudget) -> Vec<StageOutput> {
         let mut out = Vec::new();
         self.counters.clear();
         self.now = self.now.max(now.monotonic);
@@ -323,7 +323,7 @@ impl ApplyStage {
         if self.entries.is_empty() && self.running.is_none() {
             match self.queue.pop_front() {
                 Some(ApplyInput::Entries(entries)) => self.entries.extend(entries),
-                Some(ApplyInput::Reads { seqs, index }) => self.read(seqs, index, &mut out),
+                Some(ApplyInput::Reads { seqs, index }) => self.serve_or_queue_reads(seqs, index, &mut out),
                 Some(ApplyInput::Queries { queries, index, term }) => {
                     let is_leader = self.leading.as_ref().is_some_and(|leading| leading.term == term);
                     if is_leader {
@@ -331,7 +331,7 @@ impl ApplyStage {
                         self.serve_queries(&mut out);
                     }
                 }
-                Some(ApplyInput::Lead { term }) => self.lead(term),
+                Some(ApplyInput::Lead { term }) => self.become_leader(term),
                 Some(ApplyInput::Follow) => {
                     if !planted!(KeepLeaseClock) {
                         self.leading = None;
@@ -347,13 +347,13 @@ impl ApplyStage {
             }
         }
         let applies = self.running.is_some() || !self.entries.is_empty();
-        if !applies && effort == WorkBudget::Brief {
+        if !applies && budget == WorkBudget::Brief {
             return out;
         }
-        if applies && let Err(reason) = self.apply_some(effort, &mut out) {
+        if applies && let Err(reason) = self.apply_entries(budget, &mut out) {
             self.fail(reason, &mut out);
         }
-        self.expire(&mut out);
+        self.request_due_expiries(&mut out);
         self.start_checkpoint_if_due(&mut out);
         self.report_memtable_pressure(&mut out);
         self.assert_invariants();
@@ -396,7 +396,7 @@ impl ApplyStage {
 
     // ---- leader-only work ----
 
-    fn lead(&mut self, term: Term) {
+    fn become_leader(&mut self, term: Term) {
         if planted!(KeepLeaseClock)
             && let Some(leading) = &mut self.leading
         {
@@ -432,7 +432,7 @@ impl ApplyStage {
         out.extend(route_query_results(self.config.identity, self.config.start, responses));
     }
 
-    fn expire(&mut self, out: &mut Vec<StageOutput>) {
+    fn request_due_expiries(&mut self, out: &mut Vec<StageOutput>) {
         let Some(LeaderTerm { term, model_leaders, .. }) = &mut self.leading else { return };
         while let Some((model, command)) =
             model_leaders.next_due_command(&self.models, *term, self.now, self.wall)
@@ -441,7 +441,7 @@ impl ApplyStage {
         }
     }
 
-    fn read(&mut self, seqs: Vec<u64>, index: LogIndex, out: &mut Vec<StageOutput>) {
+    fn serve_or_queue_reads(&mut self, seqs: Vec<u64>, index: LogIndex, out: &mut Vec<StageOutput>) {
         if index <= self.applied || planted!(ReadBeforeApply) {
             out.extend(read_responses(seqs, self.applied));
         } else {
@@ -458,7 +458,7 @@ impl ApplyStage {
 
     // ---- applying ----
 
-    fn apply_some(&mut self, effort: WorkBudget, out: &mut Vec<StageOutput>) -> Result<(), String> {
+    fn apply_entries(&mut self, budget: WorkBudget, out: &mut Vec<StageOutput>) -> Result<(), String> {
         let before = self.applied;
         let pin = Arc::new(self.store.pin());
         let mut responses = Vec::new();
@@ -470,9 +470,9 @@ impl ApplyStage {
                 if self.running.is_none() {
                     let Some(committed) = self.entries.pop_front() else { break };
                     self.running = Some(RunningEntry::start(committed)?);
-                    tables.begin(self.applied.next());
+                    tables.begin_command(self.applied.next());
                 }
-                if effort == WorkBudget::Brief && self.running.as_ref().is_some_and(RunningEntry::is_staged) {
+                if budget == WorkBudget::Brief && self.running.as_ref().is_some_and(RunningEntry::is_staged) {
                     break;
                 }
                 match self.advance(&mut tables)? {
@@ -503,8 +503,8 @@ impl ApplyStage {
         }
         // In a brief iteration nothing is loaded. The command has changed nothing, and requests the bodies
         // again later.
-        if effort == WorkBudget::Unlimited {
-            self.load(&needed, out)?;
+        if budget == WorkBudget::Unlimited {
+            self.load_bodies(&needed, out)?;
         }
         if let Some(staged_command) = staged_command {
             // The staged command may be large, so decode it without holding the lock.
@@ -600,7 +600,7 @@ impl ApplyStage {
 
     /// Loads the bodies that the running command requested. Corrupt ones are first repaired from a peer. The
     /// command then requests them again, because a repair changes their location.
-    fn load(&mut self, needed: &[BodyLocation], out: &mut Vec<StageOutput>) -> Result<(), String> {
+    fn load_bodies(&mut self, needed: &[BodyLocation], out: &mut Vec<StageOutput>) -> Result<(), String> {
         let mut corrupt = BTreeSet::new();
         for &at in needed {
             let running = self.running.as_mut().expect("a command is running");
@@ -717,13 +717,13 @@ impl ApplyStage {
         self.checkpoint_in_flight = false;
         out.push(Effect::Visible(self.visible()).into());
         let timestamps = (self.snapshot_meta.cluster_time, self.snapshot_meta.wall_time);
-        let filled = non_empty_tables(&self.store.read());
+        let non_empty = non_empty_tables(&self.store.read());
         out.push(
             LogInput::Installed {
                 point,
                 members: self.snapshot_meta.members.clone(),
                 timestamps,
-                non_empty_tables: filled,
+                non_empty_tables: non_empty,
             }
             .into(),
         );
@@ -764,11 +764,11 @@ fn route_query_results(
     start: u64,
     responses: Vec<(RequestOrigin, QueryResult)>,
 ) -> impl Iterator<Item = StageOutput> {
-    let mut own = Vec::new();
+    let mut local = Vec::new();
     let mut others: BTreeMap<(MemberId, u64), Vec<_>> = BTreeMap::new();
     for (RequestOrigin { member, start: origin_start, seq }, result) in responses {
         if member == identity.member && origin_start == start {
-            own.push(Effect::RespondQuery { seq, outcome: Ok(result) }.into());
+            local.push(Effect::RespondQuery { seq, outcome: Ok(result) }.into());
         } else {
             others.entry((member, origin_start)).or_default().push((seq, result));
         }
@@ -777,7 +777,7 @@ fn route_query_results(
         let frame = Frame::QueryResults { start, results: responses }.encode();
         StageOutput::Effect(Effect::Send { to, priority: Priority::Control, frame })
     });
-    own.into_iter().chain(sent)
+    local.into_iter().chain(sent)
 }
 
 /// Extends the running hash of all applied commands. Equal logs have equal hashes.

@@ -216,7 +216,7 @@ fn rejected_repair_is_retried_and_lost_record_stops_member() {
     let a = fixture.corrupt("a");
     assert_eq!(repair_requests(&fixture.apply(vec![entry(4, &compare_both())])), [a]);
     fixture.stages.apply.step(ApplyInput::Repaired(a, RepairOutcome::Busy));
-    let next_retry = fixture.stages.apply.next_work().expect("a retry is scheduled");
+    let next_retry = fixture.stages.apply.next_work_at().expect("a retry is scheduled");
     assert!(next_retry > Monotonic(0));
     assert_eq!(repair_requests(&fixture.stages.apply.work(at(next_retry.0))), [a]);
     fixture.stages.apply.step(ApplyInput::Repaired(a, RepairOutcome::Lost));

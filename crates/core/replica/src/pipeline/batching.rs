@@ -1,26 +1,38 @@
-//! Delays requests and messages briefly so that they can be batched. The fixed cost of a batch is several
-//! times that of a request in it (see `docs/decisions/0035-batching.md`).
+//! Delays client requests and Raft messages briefly to reduce the number of disk writes and network messages
+//! (see `docs/decisions/0035-batching.md`).
+//!
+//! - [`RequestBatcher`] collects requests into larger batches, because the fixed cost of a batch is several
+//!   times the cost of one request in it.
+//! - [`MessageDelayer`] holds back two kinds of leader messages that usually turn out to be unnecessary:
+//!   commit notices and some heartbeats of read rounds.
+//!
+//! A *commit notice* is an append without entries, which only carries a new commit index. The next append
+//! with entries makes it redundant. A *read round* is the heartbeat exchange of Raft's ReadIndex protocol, in
+//! which the leader confirms with a quorum that it is still the leader before it serves linearizable reads.
 //!
 //! Invariants:
 //!
-//! - This module does nothing to a request or message that a network could not do: it only delays or drops.
-//! - A message waits for at most `linger_nanos`, and a request for at most three times that. With 0, nothing
-//!   waits.
-//! - A single client does not wait, and neither does a message that a client of its receiver is waiting for.
+//! - Requests and messages are only delayed or dropped. Raft already tolerates both from the network, so this
+//!   module cannot affect safety.
+//! - A message is delayed by at most `linger_nanos`, and a request by at most three times that. A value of 0
+//!   disables all delays.
+//! - Requests are not delayed if there is only one client. A commit notice is not delayed if a client of the
+//!   receiving follower is waiting for that commit.
 
 use std::collections::BTreeMap;
 
 use quorate_consensus::{Message, MessageKind};
 use quorate_ids::{LogIndex, MemberId, Monotonic};
 
-/// The limit on the backoff penalty. If writes depend on commit notices, one in this many is delayed.
+/// The upper limit of `FollowerDelays::penalty`. If every write waits for the previous commit notice, so that
+/// delaying never helps, only one notice in this many is delayed.
 const PENALTY_MAX: u32 = 1024;
 
-/// A batch with this many requests does not wait for more, because its fixed cost is already small in
-/// comparison.
+/// The number of waiting requests at which a batch stops waiting for more clients, because its fixed cost per
+/// request is already small.
 const BATCH_REQUESTS_MAX: usize = 32;
-/// A batch of this many bytes does not wait at all.
-const BATCH_BYTES: usize = 64 * 1024;
+/// The total size of waiting requests at which they are sent without any delay.
+const BATCH_BYTES_MAX: usize = 64 * 1024;
 
 /// Decides when to propose or forward the next batch of requests. Requests wait while the previous batch is
 /// in flight, as in Nagle's algorithm (RFC 896). They then wait briefly for the clients that just received
@@ -30,8 +42,8 @@ pub(crate) struct RequestBatcher {
     linger_nanos: u64,
     /// The send time and request count of the batch in flight.
     in_flight: Option<(Monotonic, usize)>,
-    /// Whether a batch has completed quickly. With distant peers or slow disks, waiting would cost more time
-    /// than it saves.
+    /// Whether any batch has completed within half of `linger_nanos`. Requests are delayed only if so: with
+    /// distant peers or slow disks, waiting would cost more time than it saves.
     is_low_latency: bool,
     /// The number of requests that arrived since the batch was sent. `waiting_bytes` is their size.
     waiting: usize,
@@ -94,7 +106,7 @@ impl RequestBatcher {
             (None, Some((expected, until))) if self.waiting < expected => until,
             (None, _) => return None,
         };
-        (self.is_low_latency && now < until && (1..BATCH_BYTES).contains(&self.waiting_bytes))
+        (self.is_low_latency && now < until && (1..BATCH_BYTES_MAX).contains(&self.waiting_bytes))
             .then_some(until)
     }
 }
@@ -111,7 +123,8 @@ struct DelayedMessage {
 struct FollowerDelays {
     /// A delayed empty append, which only announces a commit.
     commit_notice: Option<DelayedMessage>,
-    /// A delayed heartbeat of a read round that other followers are expected to confirm.
+    /// A delayed heartbeat of a read round. It is sent only if the other followers do not complete the quorum
+    /// in time.
     hedged_heartbeat: Option<DelayedMessage>,
     /// The commit index that this follower is waiting to learn.
     awaited_commit: Option<LogIndex>,
@@ -121,12 +134,15 @@ struct FollowerDelays {
     /// commit index instead.
     streak: u32,
     /// The number of notices to send immediately, because a delayed one timed out. The next write may have
-    /// been waiting for that notice, as a lock's next holder does. The count starts at `penalty`, which grows
-    /// with each such timeout and shrinks with each notice that was saved.
+    /// been waiting for that notice, as a lock's next holder does.
     immediate_notices: u32,
+    /// The value to which `immediate_notices` is set after a timeout. It grows with each timeout, and shrinks
+    /// with each delayed notice that an append made redundant.
     penalty: u32,
-    /// Whether the last read round completed without this follower.
-    is_spare: bool,
+    /// Whether the last read round reached its quorum without this follower. If so, its heartbeat for the
+    /// next round is delayed.
+    was_outside_read_quorum: bool,
+    /// Whether this follower has responded since its heartbeat for the latest read round was produced.
     has_responded: bool,
 }
 
@@ -134,6 +150,7 @@ struct FollowerDelays {
 #[derive(Debug, Default)]
 pub(crate) struct MessageDelayer {
     linger_nanos: u64,
+    /// The `FollowerDelays::streak` from which a follower's commit notices are delayed.
     streak_min: u32,
     followers: BTreeMap<MemberId, FollowerDelays>,
 }
@@ -149,7 +166,7 @@ impl MessageDelayer {
     }
 
     /// Holds `message`, or returns it to be sent immediately. `for_read` is true if heartbeats belong to a
-    /// read round rather than to a tick.
+    /// read round rather than to the periodic heartbeat timer.
     pub fn hold_or_pass(&mut self, message: Message, for_read: bool, now: Monotonic) -> Option<Message> {
         let until = now.plus(self.linger_nanos);
         match message.kind() {
@@ -178,7 +195,7 @@ impl MessageDelayer {
             MessageKind::Heartbeat if for_read => {
                 let follower = self.followers.entry(message.to()).or_default();
                 follower.has_responded = false;
-                if follower.is_spare {
+                if follower.was_outside_read_quorum {
                     // A response to the later heartbeat also confirms the earlier round.
                     let until = follower.hedged_heartbeat.take().map_or(until, |earlier| earlier.until);
                     follower.hedged_heartbeat = Some(DelayedMessage { message, until });
@@ -197,29 +214,31 @@ impl MessageDelayer {
         Some(message)
     }
 
-    /// Records that `by` responded to a heartbeat during a read round. `was_last` is true if no round remains
-    /// pending.
-    pub fn on_heartbeat_response(&mut self, by: MemberId, was_last: bool) {
-        self.followers.entry(by).or_default().has_responded = true;
-        if was_last {
+    /// Records that `from` responded to a heartbeat during a read round. `all_rounds_complete` is true if no
+    /// round remains pending.
+    pub fn on_heartbeat_response(&mut self, from: MemberId, all_rounds_complete: bool) {
+        self.followers.entry(from).or_default().has_responded = true;
+        if all_rounds_complete {
             for follower in self.followers.values_mut() {
-                (follower.is_spare, follower.hedged_heartbeat) = (!follower.has_responded, None);
+                (follower.was_outside_read_quorum, follower.hedged_heartbeat) =
+                    (!follower.has_responded, None);
             }
         }
     }
 
-    /// Returns the held messages whose delay has elapsed at `now`.
-    pub fn due(&mut self, now: Monotonic) -> Vec<Message> {
-        let mut due = Vec::new();
+    /// Removes and returns the held messages whose delay has elapsed at `now`.
+    pub fn take_due(&mut self, now: Monotonic) -> Vec<Message> {
+        let mut messages = Vec::new();
         for follower in self.followers.values_mut() {
             if let Some(commit_notice) = follower.commit_notice.take_if(|held| held.until <= now) {
                 follower.penalty = (2 * follower.penalty + 16).min(PENALTY_MAX);
                 follower.immediate_notices = follower.penalty;
-                due.push(commit_notice.message);
+                messages.push(commit_notice.message);
             }
-            due.extend(follower.hedged_heartbeat.take_if(|held| held.until <= now).map(|held| held.message));
+            messages
+                .extend(follower.hedged_heartbeat.take_if(|held| held.until <= now).map(|held| held.message));
         }
-        due
+        messages
     }
 
     pub fn next_due(&self) -> Option<Monotonic> {
@@ -233,7 +252,7 @@ impl MessageDelayer {
 
     /// Resets all state after a change of role or membership, and returns the held messages.
     pub fn reset(&mut self) -> Vec<Message> {
-        let held = self.due(Monotonic(u64::MAX));
+        let held = self.take_due(Monotonic(u64::MAX));
         self.followers.clear();
         held
     }

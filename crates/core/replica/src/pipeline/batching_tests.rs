@@ -235,9 +235,9 @@ fn idle_leader_sends_fewer_heartbeats_without_slower_failover() {
         cluster.frames
     };
     let before = term(&cluster);
-    let awake = frames_in(&mut cluster, 18);
+    let active_frames = frames_in(&mut cluster, 18);
     frames_in(&mut cluster, 300);
-    assert!(2 * frames_in(&mut cluster, 18) < awake);
+    assert!(2 * frames_in(&mut cluster, 18) < active_frames);
     assert_eq!(term(&cluster), before);
     cluster.dead = Some(leader);
     frames_in(&mut cluster, 2 * config().log_loop.election_timeout_nanos / TICK_NANOS);

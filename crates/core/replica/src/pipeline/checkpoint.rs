@@ -27,7 +27,8 @@ const REWRITE_BYTES_PER_STEP: usize = 256 * 1024;
 /// The maximum number of consecutive rewrite steps while the segments are mostly dead. Together they read
 /// twice the maximum memtable size, so that more space is reclaimed than the next checkpoint adds.
 const REWRITE_STEPS_TO_CATCH_UP: usize = 128;
-/// The number of fold steps in one step of background work. Each leaf takes two.
+/// The number of fold steps in one step of background work. Folding writes the changed rows of a paged table
+/// into its leaves, and each leaf takes two steps.
 const FOLD_STEPS: usize = 128;
 
 /// A checkpoint to write.
@@ -41,6 +42,7 @@ pub struct CheckpointInput {
 /// The stage that writes checkpoints.
 pub struct CheckpointStage {
     store: Store,
+    /// The checkpoint that ran out of disk space and is waiting to be retried.
     stuck: Option<CheckpointInput>,
     corrupt_records: Vec<BodyLocation>,
     reserve: Arc<DiskReserve>,
@@ -89,7 +91,7 @@ impl CheckpointStage {
 
     /// Frees space for a checkpoint, first by aborting a merge in progress and then by releasing a chunk of
     /// the reserve.
-    fn free_space(&mut self) -> bool {
+    fn try_free_space(&mut self) -> bool {
         if self.store.abandon_merge() {
             self.merge_blocked = true;
             return true;
@@ -108,7 +110,7 @@ impl CheckpointStage {
         let store = self.store.clone();
         let is_no_space = |error: &StoreError| matches!(error, StoreError::NoSpace { .. });
         let written =
-            retry_with_space(|| store.checkpoint(&input.frozen, pace), is_no_space, || self.free_space());
+            retry_with_space(|| store.checkpoint(&input.frozen, pace), is_no_space, || self.try_free_space());
         self.merge_blocked &= written.is_err();
         self.refresh_space();
         match written {
@@ -168,7 +170,7 @@ impl CheckpointStage {
 
     /// Performs a bounded amount of background work: merging runs, folding paged tables, rewriting segments,
     /// rebuilding a corrupt index and deleting files. Returns true if more remains.
-    pub fn background(&mut self, pace: &mut dyn WritePacer, out: &mut Vec<StageOutput>) -> bool {
+    pub fn run_background_work(&mut self, pace: &mut dyn WritePacer, out: &mut Vec<StageOutput>) -> bool {
         let more = self.maintain_files(pace).unwrap_or_else(|error| {
             out.push(failure_output("background work on the store", &error));
             false

@@ -11,7 +11,7 @@ const CHUNKS: u64 = 3;
 /// Returns a checkpoint that contains one body of `body_bytes`.
 fn checkpoint_of(store: &Store, body_bytes: usize) -> CheckpointInput {
     let mut tables = store.write();
-    tables.begin(LogIndex(1));
+    tables.begin_command(LogIndex(1));
     let body =
         tables.append(RecordOwners { first: (TableId(0x10), b"key"), second: None }, &[&vec![7; body_bytes]]);
     tables.put(TableId(0x10), b"key", b"row", Some(body));
@@ -79,7 +79,7 @@ fn constantly_overwritten_values_use_twice_their_size_plus_constant() {
             let key = if checkpoint < 2 { checkpoint * PUTS_PER_CHECKPOINT + n } else { (draw >> 33) % KEYS };
             let (table, key) = (TableId(0x10), key.to_be_bytes());
             index += 1;
-            tables.begin(LogIndex(index));
+            tables.begin_command(LogIndex(index));
             let old = tables.get(table, &key).and_then(|entry| entry.body);
             let at =
                 tables.append(RecordOwners { first: (table, &key), second: None }, &[&vec![7; BODY_BYTES]]);
@@ -90,7 +90,7 @@ fn constantly_overwritten_values_use_twice_their_size_plus_constant() {
         drop(tables);
         stage.step(input, &mut Unpaced, &mut outputs);
         assert!(is_durable(&outputs), "{outputs:?}");
-        stage.background(&mut Unpaced, &mut outputs);
+        stage.run_background_work(&mut Unpaced, &mut outputs);
         let files = disk.list("store-0000000000000001").expect("the directory can be listed");
         let segments = files.iter().filter(|file| file.path.contains("/segment-"));
         peak_bytes = peak_bytes.max(segments.map(|file| file.len).sum::<u64>());
@@ -106,7 +106,7 @@ fn run_count_stays_bounded_without_background_work() {
     let mut stage = CheckpointStage::new(store.clone(), reserve.clone(), reserve);
     for index in 1..=60 {
         let mut tables = store.write();
-        tables.begin(LogIndex(index));
+        tables.begin_command(LogIndex(index));
         for key in index * ROWS..(index + 1) * ROWS {
             tables.put(TableId(0x10), &key.to_be_bytes(), b"", None);
         }
@@ -115,9 +115,9 @@ fn run_count_stays_bounded_without_background_work() {
         stage.step(input, &mut Unpaced, &mut outputs);
         assert!(is_durable(&outputs), "{outputs:?}");
         assert!(
-            store.runs() <= 2 * StoreConfig::default().runs_max,
+            store.run_count() <= 2 * StoreConfig::default().runs_max,
             "{} runs after {index} checkpoints",
-            store.runs()
+            store.run_count()
         );
     }
 }

@@ -36,7 +36,7 @@ impl TimestampAllocator {
 
     /// Starts leading `term`, unless that has already happened. Cluster time continues from the highest
     /// timestamp in the log, which `last` returns from the last entry that has one.
-    pub fn lead(
+    pub fn begin_term(
         &mut self,
         term: Term,
         now: CurrentTime,
@@ -72,7 +72,7 @@ mod tests {
     fn new_leader_continues_from_highest_timestamp_with_own_clock() {
         let mut allocator = TimestampAllocator::new(ClusterTime(100), WallTime(5));
         allocator.committed(ClusterTime(120), WallTime(7));
-        allocator.lead(Term(1), at(1_000, 9), || Some((ClusterTime(150), WallTime(9))));
+        allocator.begin_term(Term(1), at(1_000, 9), || Some((ClusterTime(150), WallTime(9))));
         assert_eq!(allocator.allocate(at(1_030, 12)), (ClusterTime(180), WallTime(12)));
     }
 
@@ -81,18 +81,18 @@ mod tests {
     #[test]
     fn partitioned_leader_does_not_resume_overwritten_time() {
         let mut allocator = TimestampAllocator::new(ClusterTime(100), WallTime(5));
-        allocator.lead(Term(1), at(0, 9), || None);
+        allocator.begin_term(Term(1), at(0, 9), || None);
         assert_eq!(allocator.allocate(at(900, 9)).0, ClusterTime(1_000));
         // That entry was overwritten by one from another leader.
         allocator.committed(ClusterTime(150), WallTime(9));
-        allocator.lead(Term(3), at(2_000, 9), || Some((ClusterTime(160), WallTime(9))));
+        allocator.begin_term(Term(3), at(2_000, 9), || Some((ClusterTime(160), WallTime(9))));
         assert_eq!(allocator.allocate(at(2_010, 9)).0, ClusterTime(170));
     }
 
     #[test]
     fn backward_wall_clock_jump_does_not_affect_timestamps() {
         let mut allocator = TimestampAllocator::new(ClusterTime(0), WallTime(0));
-        allocator.lead(Term(1), at(0, 50), || None);
+        allocator.begin_term(Term(1), at(0, 50), || None);
         assert_eq!(allocator.allocate(at(1, 50)), (ClusterTime(1), WallTime(50)));
         assert_eq!(allocator.allocate(at(2, 10)), (ClusterTime(2), WallTime(50)));
     }

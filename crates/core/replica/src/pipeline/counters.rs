@@ -55,9 +55,9 @@ impl ApplyCounters {
         let before = self.operations();
         match (command, reply) {
             _ if !succeeded => {}
-            (Command::Put(put), _) => self.put(&put.key, &put.value),
+            (Command::Put(put), _) => self.count_put(&put.key, &put.value),
             (Command::DeleteRange(_), _) => self.deletes += 1,
-            (Command::Txn(txn), KeysResult::Txn(reply)) => self.txn(txn, reply),
+            (Command::Txn(txn), KeysResult::Txn(reply)) => self.count_txn(txn, reply),
             (_, KeysResult::LeaseGrant { ttl_seconds, .. }) => self.granted_seconds.push(*ttl_seconds),
             (_, KeysResult::LeaseRevoke { .. }) => self.leases_revoked += 1,
             (_, KeysResult::LeaseExpire { expired, .. }) => self.leases_expired += expired.len() as u64,
@@ -70,20 +70,22 @@ impl ApplyCounters {
         self.puts + self.deletes + self.ranges
     }
 
-    fn put(&mut self, key: &[u8], value: &[u8]) {
+    fn count_put(&mut self, key: &[u8], value: &[u8]) {
         self.puts += 1;
         self.put_bytes += (key.len() + value.len()) as u64;
     }
 
     /// Counts the operations of the branch that was executed.
-    fn txn(&mut self, txn: &Txn, reply: &TxnResult) {
+    fn count_txn(&mut self, txn: &Txn, reply: &TxnResult) {
         let branch = if reply.succeeded { &txn.success } else { &txn.failure };
         for (op, reply) in branch.iter().zip(&reply.responses) {
             match (op, reply) {
-                (Op::Put(put), _) => self.put(&put.key, &put.value),
+                (Op::Put(put), _) => self.count_put(&put.key, &put.value),
                 (Op::DeleteRange(_), _) => self.deletes += 1,
                 (Op::Range(_), _) => self.ranges += 1,
-                (Op::Txn(nested), quorate_models::keys::OpResult::Txn(reply)) => self.txn(nested, reply),
+                (Op::Txn(nested), quorate_models::keys::OpResult::Txn(reply)) => {
+                    self.count_txn(nested, reply)
+                }
                 (Op::Txn(_), _) => {}
             }
         }

@@ -88,7 +88,7 @@ impl InstallingMember {
         self.receive(APPEND, 5, &[&head, &data[..]].concat());
     }
 
-    fn installed(&mut self) {
+    fn finish_install(&mut self) {
         let late = Member { id: MemberId(77), is_learner: true, ..Member::default() };
         let members = MemberList::from_initial_members(self.stages.members.iter().cloned().chain([late]));
         let timestamps = (ClusterTime(HOUR), WallTime(HOUR));
@@ -103,7 +103,7 @@ fn entries_committed_during_install_use_snapshot_member_list() {
         MembershipRequest::Publish { id: MemberId(77), name: "late".to_owned(), client_urls: Vec::new() };
     member.commit(MemberId(2), ModelId::MEMBER, publish.encode());
     assert!(member.committed.is_empty(), "{:?}", member.committed);
-    member.installed();
+    member.finish_install();
     let decision = member.committed[0].decision.as_ref().expect("the membership request has a decision");
     assert_eq!(decision.outcome, Ok(()));
     assert_eq!(decision.members.get(MemberId(77)).map(|late| late.name.as_str()), Some("late"));
@@ -115,7 +115,7 @@ fn request_committed_during_install_is_not_forwarded_again() {
     member.step(LogInput::Propose { seq: 1, model: ModelId::KEYS, command: put() });
     member.commit(MemberId(1), ModelId::KEYS, put());
     member.receive(APPEND, 6, &[11, 5, 12, 1, 0, 6, 0]);
-    member.installed();
+    member.finish_install();
     assert_eq!((member.committed.len(), member.forwarded), (2, 1));
 }
 
@@ -126,7 +126,7 @@ fn leader_elected_during_install_continues_from_snapshot_time() {
     member.receive(VOTE_RESPONSE, 6, &[0, 0, 0]);
     assert!(member.stages.log_loop.status().is_leader);
     member.step(LogInput::Propose { seq: 1, model: ModelId::KEYS, command: put() });
-    member.installed();
+    member.finish_install();
     let timestamps: Vec<_> =
         member.written.iter().map(|entry| (entry.cluster_time.0, entry.wall_time.0)).collect();
     assert_eq!(timestamps, [(HOUR, HOUR)]);

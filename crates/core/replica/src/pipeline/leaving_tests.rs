@@ -112,10 +112,10 @@ impl TwoMembers {
                 }
             }
             StageOutput::Effect(Effect::JoinResponse {
-                response: JoinResponse::Members(MemberListReport { by, members, .. }),
+                response: JoinResponse::Members(MemberListReport { reporter: by, members, .. }),
                 ..
             }) => {
-                self.members[other].log_loop.step(LogInput::MembersReported { by, members }, now);
+                self.members[other].log_loop.step(LogInput::MembersReported { reporter: by, members }, now);
             }
             StageOutput::Effect(Effect::Removed) => self.exited[member_index] = true,
             StageOutput::Effect(Effect::Respond { seq, outcome: Err(error) }) => {

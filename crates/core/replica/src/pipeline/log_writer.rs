@@ -26,10 +26,13 @@ const SPARE_RETRY_BATCHES: u32 = 64;
 /// The stage that writes and syncs the log.
 pub struct LogWriter {
     wal: Wal,
+    /// The batch that ran out of disk space and is waiting to be retried.
     stuck: Option<LogBatch>,
     /// The last term and vote written.
     vote: Option<(Term, Option<MemberId>)>,
-    marked: bool,
+    /// Whether a mark follows the last batch. A mark is a later WAL record that proves that the batch was
+    /// synced.
+    is_last_batch_marked: bool,
     reserve: Arc<DiskReserve>,
     /// The number of batches since preparing the next segment failed, or `None` if it has not.
     batches_without_spare: Option<u32>,
@@ -43,7 +46,7 @@ impl LogWriter {
             wal,
             stuck: None,
             vote: None,
-            marked: true,
+            is_last_batch_marked: true,
             reserve,
             batches_without_spare: None,
             reported_space: DiskSpace::Enough,
@@ -90,13 +93,15 @@ impl LogWriter {
     /// marked.
     #[must_use]
     pub fn has_unprotected_batch(&self) -> bool {
-        !self.marked && self.wal.tail_copy_range().is_none()
+        !self.is_last_batch_marked && self.wal.tail_copy_range().is_none()
     }
 
-    /// Returns whether [`Self::idle`] has nothing to do.
+    /// Returns whether [`Self::run_idle_work`] has nothing to do.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.marked && self.batches_without_spare.is_none() && self.reported_space == DiskSpace::Enough
+        self.is_last_batch_marked
+            && self.batches_without_spare.is_none()
+            && self.reported_space == DiskSpace::Enough
     }
 
     /// Exposes [`Wal::tail_copy_range`] to the simulator.
@@ -107,7 +112,7 @@ impl LogWriter {
 
     /// Writes a final mark before the log is closed, to record how far it was synced.
     pub fn finish(&mut self) {
-        if !self.marked
+        if !self.is_last_batch_marked
             && self.stuck.is_none()
             && let Some(LogInput::Failed { reason }) = self.mark()
         {
@@ -116,12 +121,12 @@ impl LogWriter {
     }
 
     /// Performs idle-time work, and writes a mark to prove that the last batch was synced.
-    pub fn idle(&mut self) -> Option<LogInput> {
+    pub fn run_idle_work(&mut self) -> Option<LogInput> {
         if self.batches_without_spare.is_some() && self.stuck.is_none() {
-            self.prepare();
+            self.prepare_spare();
         }
         self.release_extra_spares();
-        if self.marked || self.stuck.is_some() {
+        if self.is_last_batch_marked || self.stuck.is_some() {
             return None;
         }
         self.mark()
@@ -129,8 +134,8 @@ impl LogWriter {
 
     fn mark(&mut self) -> Option<LogInput> {
         assert!(self.stuck.is_none(), "nothing may enter the log before a batch that is waiting for space");
-        self.marked = true;
-        match self.wal.mark() {
+        self.is_last_batch_marked = true;
+        match self.wal.write_mark() {
             Ok(_) | Err(WalError::NoSpace { .. }) => None,
             Err(error) => Some(LogInput::Failed { reason: error.to_string() }),
         }
@@ -147,7 +152,7 @@ impl LogWriter {
         match retry_with_space(|| append(&mut self.wal, &batch), is_no_space, || self.reserve.release_chunk())
         {
             Ok(()) => {
-                self.marked = false;
+                self.is_last_batch_marked = false;
                 self.maintain_spare();
                 let failed = if self.record_vote_change(&batch) { self.mark() } else { None };
                 failed.unwrap_or(LogInput::Written { number: batch.number })
@@ -164,7 +169,7 @@ impl LogWriter {
     fn maintain_spare(&mut self) {
         match &mut self.batches_without_spare {
             Some(batches) if !self.wal.has_spare() && *batches < SPARE_RETRY_BATCHES => *batches += 1,
-            _ => self.prepare(),
+            _ => self.prepare_spare(),
         }
     }
 
@@ -178,9 +183,9 @@ impl LogWriter {
         }
     }
 
-    fn prepare(&mut self) {
+    fn prepare_spare(&mut self) {
         let prepared = retry_with_space(
-            || self.wal.prepare_spare_in_step(),
+            || self.wal.prepare_spare_incrementally(),
             is_no_space,
             || self.reserve.release_chunk(),
         );

@@ -114,7 +114,7 @@ pub enum LogInput {
     /// A connection to a peer was established.
     Reachable { peer: MemberId },
     /// A peer rejected this member's handshake.
-    RejectedByPeer { by: MemberId },
+    RejectedByPeer { peer: MemberId },
     /// A peer was rejected because it returned with a different data directory
     /// ([`Wiped`](crate::peering::handshake::HandshakeRejection::Wiped)).
     PeerWasWiped { member: MemberId },
@@ -154,8 +154,8 @@ pub enum LogInput {
         /// The tables that are not empty, which indicate the command kinds that the log has contained.
         non_empty_tables: Vec<TableId>,
     },
-    /// A join request arrived on the peer port. It is never `JoinRequest::Admit`. `is_admitting` is
-    /// true if this member is currently admitting another one.
+    /// A join request arrived on the peer port. It is never `JoinRequest::Admit`. `is_admitting` is true if
+    /// this member is currently admitting another one.
     JoinRequest { request_id: u64, request: joining::JoinRequest, is_admitting: bool },
     /// A peer completed a handshake with this incarnation, in this run or an earlier one.
     PeerSeen { member: MemberId, incarnation: Incarnation },
@@ -163,7 +163,7 @@ pub enum LogInput {
     /// ([`Unknown`](crate::peering::handshake::HandshakeRejection::Unknown)).
     UnknownPeer { member: MemberId, incarnation: Incarnation },
     /// A peer reported its member list.
-    MembersReported { by: MemberId, members: MemberList },
+    MembersReported { reporter: MemberId, members: MemberList },
     /// An admitted member rejected its membership offer.
     OfferRejected { member: MemberId },
     /// A stage failed permanently.

@@ -20,7 +20,7 @@ pub struct SnapshotOffers {
 
 impl SnapshotOffers {
     /// Records that `member` requested part of the snapshot.
-    pub fn last_activity(&mut self, member: MemberId, now: Monotonic) {
+    pub fn record_activity(&mut self, member: MemberId, now: Monotonic) {
         if let Some(last) = self.last_activity.get_mut(&member) {
             *last = now;
         }
@@ -53,7 +53,7 @@ mod tests {
         let at = |seconds: u64| Monotonic(seconds * 1_000_000_000);
         for second in 0..=5 {
             assert!(offers.take_timed_out([fetching, silent].into_iter(), at(second)).is_empty());
-            offers.last_activity(fetching, at(second));
+            offers.record_activity(fetching, at(second));
         }
         assert_eq!(offers.take_timed_out([fetching, silent].into_iter(), at(6)), [silent]);
         assert!(

@@ -29,6 +29,7 @@ impl ProposalRequest {
     }
 }
 
+/// A request, with its arrival time and the term in which it is outstanding, if any.
 #[derive(Debug)]
 struct PendingProposal {
     request: ProposalRequest,
@@ -170,10 +171,10 @@ impl PendingProposals {
         std::mem::take(&mut self.pending).into_keys().collect()
     }
 
-    /// Abandons the requests that arrived before `limit`. Returns each sequence number, with true if the
+    /// Abandons the requests that arrived before `cutoff`. Returns each sequence number, with true if the
     /// request was not outstanding at any leader.
-    pub fn expire(&mut self, limit: Monotonic) -> Vec<(u64, bool)> {
-        let old = self.pending.iter().take_while(|(_, pending)| pending.since < limit);
+    pub fn expire(&mut self, cutoff: Monotonic) -> Vec<(u64, bool)> {
+        let old = self.pending.iter().take_while(|(_, pending)| pending.since < cutoff);
         let old: Vec<(u64, bool)> =
             old.map(|(seq, pending)| (*seq, pending.sent_in_term.is_none())).collect();
         for (seq, _) in &old {

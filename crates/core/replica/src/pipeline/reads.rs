@@ -1,11 +1,13 @@
-//! Batches linearizable reads. At most one quorum round is in flight, and all reads that arrive in the
-//! meantime share the next one.
+//! Batches linearizable reads into read rounds. A read round is one run of Raft's ReadIndex protocol, in
+//! which the leader confirms its leadership with a quorum. At most one round is in flight, and all reads that
+//! arrive in the meantime share the next one.
 //!
 //! Invariants: a read is completed only by a round that started after the read arrived. A round's token is
 //! never reused, even across restarts of the member.
 
 use quorate_ids::Monotonic;
 
+/// A ReadIndex request in flight, and the reads that it will complete.
 #[derive(Debug)]
 struct ReadRound<T> {
     token: u64,
@@ -54,7 +56,7 @@ impl<T> ReadIndexBatcher<T> {
     }
 
     /// Starts a round for all waiting reads, and returns its token.
-    pub fn begin(&mut self, now: Monotonic) -> u64 {
+    pub fn begin_round(&mut self, now: Monotonic) -> u64 {
         assert!(self.needs_round());
         self.rounds += 1;
         let token = mix(self.start ^ mix(self.rounds));
@@ -100,12 +102,12 @@ mod tests {
     fn reads_that_come_during_a_round_share_the_next() {
         let mut reads = ReadIndexBatcher::new(1, 8);
         assert!(reads.accept(1));
-        let first = reads.begin(Monotonic(0));
+        let first = reads.begin_round(Monotonic(0));
         assert!(reads.accept(2));
         assert!(reads.accept(3));
         assert!(!reads.needs_round());
         assert_eq!(reads.complete_round(first), vec![1]);
-        let second = reads.begin(Monotonic(1));
+        let second = reads.begin_round(Monotonic(1));
         assert_eq!(reads.complete_round(first), Vec::<u64>::new());
         assert_eq!(reads.complete_round(second), vec![2, 3]);
     }
@@ -118,7 +120,7 @@ mod tests {
             assert!(reads.count() <= 16, "{}", reads.count());
             reads.abandon_round(Some(Monotonic(round)));
             if reads.needs_round() {
-                reads.begin(Monotonic(round));
+                reads.begin_round(Monotonic(round));
             }
         }
     }
@@ -127,11 +129,11 @@ mod tests {
     fn timed_out_round_is_retried_with_new_token() {
         let mut reads = ReadIndexBatcher::new(1, 8);
         assert!(reads.accept(1));
-        let first = reads.begin(Monotonic(0));
+        let first = reads.begin_round(Monotonic(0));
         reads.abandon_round(Some(Monotonic(0)));
         assert!(!reads.needs_round(), "the round has not timed out yet");
         reads.abandon_round(Some(Monotonic(1)));
-        let second = reads.begin(Monotonic(2));
+        let second = reads.begin_round(Monotonic(2));
         assert_ne!(first, second);
         assert_eq!(reads.complete_round(first), Vec::<u64>::new());
         assert_eq!(reads.complete_round(second), vec![1]);

@@ -89,7 +89,7 @@ struct RepairJob {
 #[derive(Default)]
 pub struct RecordRepairer {
     jobs: BTreeMap<u32, RepairJob>,
-    last_job: u32,
+    last_job_id: u32,
     /// The peers to ask, or `None` before the first member list is known.
     peers: Option<Vec<MemberId>>,
 }
@@ -116,7 +116,7 @@ impl RecordRepairer {
         }
         let header = store.identify_by_header(at);
         let state = if header.is_some() { RepairState::Waiting(now) } else { RepairState::OwnersUnknown };
-        self.last_job = self.last_job.wrapping_add(1);
+        self.last_job_id = self.last_job_id.wrapping_add(1);
         let job = RepairJob {
             at,
             unreadable: header.unwrap_or_default(),
@@ -128,14 +128,14 @@ impl RecordRepairer {
             had_timeout: false,
             first_request_at: None,
         };
-        self.jobs.insert(self.last_job, job);
-        self.advance_job(self.last_job, store, now, &mut progress);
+        self.jobs.insert(self.last_job_id, job);
+        self.advance_job(self.last_job_id, store, now, &mut progress);
         progress
     }
 
     /// Advances a job if its next round is due or its request has timed out.
-    fn advance_job(&mut self, number: u32, store: &Store, now: Monotonic, progress: &mut RepairProgress) {
-        let (Some(peers), Some(job)) = (&self.peers, self.jobs.get_mut(&number)) else { return };
+    fn advance_job(&mut self, job_id: u32, store: &Store, now: Monotonic, progress: &mut RepairProgress) {
+        let (Some(peers), Some(job)) = (&self.peers, self.jobs.get_mut(&job_id)) else { return };
         let outcome = match job.state {
             RepairState::Waiting(until) if until <= now => job.begin_round(peers, store, now),
             RepairState::Requested(peer, since) if now.since(since) > response_timeout_nanos(job.at) => {
@@ -144,19 +144,19 @@ impl RecordRepairer {
             }
             RepairState::OwnersUnknown | RepairState::Waiting(_) | RepairState::Requested(..) => return,
         };
-        if let Some(outcome) = outcome.or_else(|| job.send_next_request(number, now, progress)) {
-            self.finish_job(number, outcome, store, progress);
+        if let Some(outcome) = outcome.or_else(|| job.send_next_request(job_id, now, progress)) {
+            self.finish_job(job_id, outcome, store, progress);
         }
     }
 
     fn finish_job(
         &mut self,
-        number: u32,
+        job_id: u32,
         outcome: RepairOutcome,
         store: &Store,
         progress: &mut RepairProgress,
     ) {
-        let Some(RepairJob { at, .. }) = self.jobs.remove(&number) else { return };
+        let Some(RepairJob { at, .. }) = self.jobs.remove(&job_id) else { return };
         // A record that no peer has may no longer be needed locally either.
         let needed = || store.identify_by_rows(&[at]).iter().any(|unreadable| !unreadable.owners.is_empty());
         let outcome = if outcome == RepairOutcome::Lost && !needed() { RepairOutcome::Done } else { outcome };
@@ -178,8 +178,8 @@ impl RecordRepairer {
         now: Monotonic,
     ) -> RepairProgress {
         let mut progress = RepairProgress::default();
-        let (number, request_number) = ((request >> 32) as u32, request as u32);
-        let Some(job) = self.jobs.get_mut(&number).filter(|job| job.request_number == request_number) else {
+        let (job_id, request_number) = ((request >> 32) as u32, request as u32);
+        let Some(job) = self.jobs.get_mut(&job_id).filter(|job| job.request_number == request_number) else {
             return progress;
         };
         if !matches!(job.state, RepairState::Requested(peer, _) if peer == from) {
@@ -195,8 +195,8 @@ impl RecordRepairer {
                 }
             }
         }
-        if let Some(outcome) = outcome.or_else(|| job.send_next_request(number, now, &mut progress)) {
-            self.finish_job(number, outcome, store, &mut progress);
+        if let Some(outcome) = outcome.or_else(|| job.send_next_request(job_id, now, &mut progress)) {
+            self.finish_job(job_id, outcome, store, &mut progress);
         }
         progress
     }
@@ -211,15 +211,15 @@ impl RecordRepairer {
             .map(|(n, _)| *n)
             .collect();
         if !unknown.is_empty() {
-            let locations: Vec<BodyLocation> = unknown.iter().map(|number| self.jobs[number].at).collect();
-            for (number, unreadable) in unknown.iter().zip(store.identify_by_rows(&locations)) {
-                let job = self.jobs.get_mut(number).expect("the job was just listed");
+            let locations: Vec<BodyLocation> = unknown.iter().map(|job_id| self.jobs[job_id].at).collect();
+            for (job_id, unreadable) in unknown.iter().zip(store.identify_by_rows(&locations)) {
+                let job = self.jobs.get_mut(job_id).expect("the job was just listed");
                 (job.unreadable, job.state) = (unreadable, RepairState::Waiting(now));
             }
         }
         let all: Vec<u32> = self.jobs.keys().copied().collect();
-        for number in all {
-            self.advance_job(number, store, now, &mut progress);
+        for job_id in all {
+            self.advance_job(job_id, store, now, &mut progress);
         }
         progress
     }
@@ -256,7 +256,7 @@ impl RepairJob {
     /// Sends the next request. At the end of a round, returns an outcome if the record is lost.
     fn send_next_request(
         &mut self,
-        number: u32,
+        job_id: u32,
         now: Monotonic,
         progress: &mut RepairProgress,
     ) -> Option<RepairOutcome> {
@@ -273,7 +273,7 @@ impl RepairJob {
         let (table, key) = &self.unreadable.owners[owner];
         let stamp = self.unreadable.stamp.unwrap_or_default();
         let frame = Frame::RecordRequest {
-            request: u64::from(number) << 32 | u64::from(self.request_number),
+            request: u64::from(job_id) << 32 | u64::from(self.request_number),
             table: table.0,
             key: Bytes::copy_from_slice(key),
             index: stamp.index,
@@ -285,7 +285,14 @@ impl RepairJob {
 }
 
 /// Builds the response to a peer's request for a record.
-pub fn respond(store: &Store, request: u64, table: u8, key: &[u8], index: LogIndex, ordinal: u32) -> Frame {
+pub fn record_response(
+    store: &Store,
+    request: u64,
+    table: u8,
+    key: &[u8],
+    index: LogIndex,
+    ordinal: u32,
+) -> Frame {
     let stamp = (index > LogIndex::ZERO).then_some(RecordStamp { index, ordinal });
     let record = match store.fetch_record(TableId(table), key, stamp) {
         Ok(record) => record.map(|record| encode_record(&record)),

@@ -40,7 +40,7 @@ impl VersionedStore {
 
     fn put(&self, version: u64) {
         let mut tables = self.store.write();
-        tables.begin(LogIndex(version));
+        tables.begin_command(LogIndex(version));
         let history = version.to_be_bytes();
         let owners = RecordOwners { first: (KEYS, b"key"), second: Some((HISTORY, &history)) };
         let at = tables.append(owners, &[&body(version)]);
@@ -123,7 +123,7 @@ fn response_from(peer: &Store, request_frame: Frame) -> Option<Frame> {
     let Frame::RecordRequest { request, table, key, index, ordinal } = request_frame else {
         panic!("expected a record request")
     };
-    Some(respond(peer, request, table, &key, index, ordinal))
+    Some(record_response(peer, request, table, &key, index, ordinal))
 }
 
 #[test]

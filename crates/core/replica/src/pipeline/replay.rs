@@ -49,14 +49,14 @@ impl ReplayTracker {
     }
 
     /// Records that the log was overwritten from index `first` on.
-    pub(crate) fn replaced_from(&mut self, first: LogIndex) {
+    pub(crate) fn on_log_overwritten(&mut self, first: LogIndex) {
         assert!(first > LogIndex::ZERO, "entry indexes start at 1");
         self.served_max = self.served_max.min(LogIndex(first.0 - 1));
     }
 
     /// Records that a snapshot replaced the log. If it covers less than the log held, the two were in
     /// conflict.
-    pub(crate) fn replaced_by(&mut self, point: LogIndex) {
+    pub(crate) fn on_snapshot_installed(&mut self, point: LogIndex) {
         self.served_max = self.served_max.min(point);
     }
 
@@ -99,12 +99,12 @@ mod tests {
     #[test]
     fn replay_does_not_wait_for_overwritten_entries() {
         let mut replay = started();
-        replay.replaced_from(LogIndex(15));
-        replay.replaced_from(LogIndex(18));
+        replay.on_log_overwritten(LogIndex(15));
+        replay.on_log_overwritten(LogIndex(18));
         assert!(!replay.is_done(LogIndex(13), true, Monotonic(1)));
         assert!(replay.is_done(LogIndex(14), true, Monotonic(1)));
         let mut replay = started();
-        replay.replaced_by(LogIndex(12));
+        replay.on_snapshot_installed(LogIndex(12));
         assert!(replay.is_done(LogIndex(12), true, Monotonic(1)));
     }
 

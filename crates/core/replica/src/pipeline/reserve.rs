@@ -43,11 +43,13 @@ pub struct DiskReserve {
     space: AtomicU8,
 }
 
+/// The reserve file and its sizes.
 #[derive(Default)]
 struct ReserveState {
     file: Option<Arc<dyn File>>,
     /// The size of the reserve when nothing has been released, or 0 if there is no reserve.
     full_bytes: u64,
+    /// The space that the file currently holds.
     held_bytes: u64,
     /// The size to which the reserve may grow.
     full_bytes_max: u64,
@@ -308,7 +310,7 @@ mod tests {
             Self { files: MemoryDisk::new(), capacity: Arc::new(Mutex::new(capacity)) }
         }
 
-        fn set(&self, capacity: u64) {
+        fn set_capacity(&self, capacity: u64) {
             *self.capacity.lock().expect("the lock is not poisoned") = capacity;
         }
 
@@ -382,7 +384,7 @@ mod tests {
         let disk = SmallDisk::new(1 << 20);
         let reserve = disk.reserve(FULL, CHUNK);
         assert_eq!((reserve.space(), disk.len()), (DiskSpace::Enough, Some(HEADER_BYTES + FULL)));
-        disk.set(HEADER_BYTES + FULL);
+        disk.set_capacity(HEADER_BYTES + FULL);
         assert!(reserve.release_chunk_except_last());
         assert_eq!((reserve.space(), disk.len()), (DiskSpace::Full, Some(HEADER_BYTES + 4 * CHUNK)));
         (0..3).for_each(|_| assert!(reserve.release_chunk_except_last()));
@@ -391,10 +393,10 @@ mod tests {
         assert_eq!((reserve.space(), reserve.available_bytes()), (DiskSpace::Critical, FULL));
         reserve.refresh();
         assert_eq!(reserve.space(), DiskSpace::Critical, "no space would remain free beyond the reserve");
-        disk.set(HEADER_BYTES + FULL + FULL / 4);
+        disk.set_capacity(HEADER_BYTES + FULL + FULL / 4);
         reserve.refresh();
         assert_eq!((reserve.space(), disk.len()), (DiskSpace::Low, Some(HEADER_BYTES + FULL)));
-        disk.set(1 << 20);
+        disk.set_capacity(1 << 20);
         reserve.refresh();
         assert_eq!(reserve.space(), DiskSpace::Enough);
     }
@@ -419,14 +421,14 @@ mod tests {
     fn full_disk_state_survives_restart() {
         let disk = SmallDisk::new(1 << 20);
         let reserve = disk.reserve(FULL, CHUNK);
-        disk.set(HEADER_BYTES + FULL);
+        disk.set_capacity(HEADER_BYTES + FULL);
         assert!(reserve.release_chunk());
-        disk.set(HEADER_BYTES + 4 * CHUNK);
+        disk.set_capacity(HEADER_BYTES + 4 * CHUNK);
         drop(reserve);
         let reserve = disk.reserve(FULL, CHUNK);
         assert_eq!((reserve.space(), disk.len()), (DiskSpace::Full, Some(HEADER_BYTES + 4 * CHUNK)));
         assert!(reserve.release_chunk());
-        disk.set(1 << 20);
+        disk.set_capacity(1 << 20);
         assert_eq!(disk.reserve(FULL, CHUNK).space(), DiskSpace::Enough);
     }
 
@@ -435,7 +437,7 @@ mod tests {
         let disk = SmallDisk::new(HEADER_BYTES + FULL);
         assert_eq!(disk.reserve(FULL, CHUNK).space(), DiskSpace::Low);
         assert_eq!(disk.len(), Some(HEADER_BYTES + FULL / 2));
-        disk.set(1 << 20);
+        disk.set_capacity(1 << 20);
         assert_eq!(disk.reserve(FULL, CHUNK).space(), DiskSpace::Enough);
         assert_eq!(disk.len(), Some(HEADER_BYTES + FULL), "the reserve grows with the disk");
 
@@ -453,7 +455,7 @@ mod tests {
         file.write_at(&[7; 9000], 0).expect("the write succeeds");
         assert_eq!(disk.reserve(FULL, CHUNK).space(), DiskSpace::Enough);
         assert_eq!(disk.len(), Some(HEADER_BYTES + FULL));
-        let known = disk.open(FILE, OpenMode::default()).expect("the file exists");
-        assert_eq!(read_header(known.as_ref(), HEADER_BYTES), Some(FULL));
+        let rewritten = disk.open(FILE, OpenMode::default()).expect("the file exists");
+        assert_eq!(read_header(rewritten.as_ref(), HEADER_BYTES), Some(FULL));
     }
 }

@@ -16,6 +16,7 @@ use crate::membership::MemberList;
 pub struct SnapshotMeta {
     pub cluster_time: ClusterTime,
     pub wall_time: WallTime,
+    /// The chained hash of all commands applied so far.
     pub chain: u64,
     pub membership: Membership,
     pub members: MemberList,
@@ -63,7 +64,8 @@ mod tests {
             cluster_time: ClusterTime(1),
             wall_time: WallTime(2),
             chain: 3,
-            membership: Membership::new([MemberId(4), MemberId(5)], [MemberId(6)]).expect("disjoint"),
+            membership: Membership::new([MemberId(4), MemberId(5)], [MemberId(6)])
+                .expect("the voters and learners are disjoint"),
             members: MemberList::default(),
         };
         let bytes = meta.encode();

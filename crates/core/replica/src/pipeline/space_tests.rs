@@ -81,7 +81,7 @@ fn member_without_space_for_snapshot_counts_as_full_until_caught_up() {
 }
 
 /// Returns the index up to which the leader releases its log after its next checkpoint.
-fn released(cluster: &mut TwoMembers, leader: usize) -> Option<LogIndex> {
+fn release_index_after_checkpoint(cluster: &mut TwoMembers, leader: usize) -> Option<LogIndex> {
     propose(cluster, leader, 9, delete());
     (0..5).for_each(|_| cluster.tick());
     let status = cluster.members[leader].log_loop.status();
@@ -104,7 +104,7 @@ fn leader_retains_no_log_for_member_that_rejects_entries() {
     });
     let leader = cluster.leader().expect("a leader was elected");
     (0..20).for_each(|_| cluster.tick());
-    let released_through = released(&mut cluster, leader);
+    let released_through = release_index_after_checkpoint(&mut cluster, leader);
     assert!(
         released_through.is_none_or(|through| through <= LogIndex(1)),
         "a small log is retained: {released_through:?}"
@@ -115,7 +115,7 @@ fn leader_retains_no_log_for_member_that_rejects_entries() {
     });
     let leader = cluster.leader().expect("a leader was elected");
     set_space(&mut cluster, 1 - leader, DiskSpace::Critical);
-    let released_through = released(&mut cluster, leader);
+    let released_through = release_index_after_checkpoint(&mut cluster, leader);
     assert_eq!(
         released_through,
         Some(LogIndex(cluster.committed(leader))),

@@ -83,7 +83,7 @@ struct SendOutcomes {
 }
 
 impl SendOutcomes {
-    fn succeed(&mut self, nanos: u64) {
+    fn record_success(&mut self, nanos: u64) {
         let latency_sample = nanos as f64 / 1e6;
         self.success += 1;
         let distance = latency_sample - self.average;
@@ -107,11 +107,13 @@ impl SendOutcomes {
     }
 }
 
+/// An append that was sent and has not been acknowledged yet.
 struct OutstandingAppend {
     span: AppendSpan,
-    sent: Monotonic,
+    sent_at: Monotonic,
 }
 
+/// The outstanding messages and the outcomes for one follower.
 #[derive(Default)]
 struct FollowerTraffic {
     outstanding: VecDeque<OutstandingAppend>,
@@ -121,36 +123,36 @@ struct FollowerTraffic {
 }
 
 impl FollowerTraffic {
-    fn sent(&mut self, span: AppendSpan, now: Monotonic) {
+    fn on_append_sent(&mut self, span: AppendSpan, now: Monotonic) {
         // Resending from an earlier index means that the appends after it did not arrive.
         while self.outstanding.back().is_some_and(|earlier| earlier.span.through > span.after) {
             self.outstanding.pop_back();
-            self.fail(1);
+            self.record_failures(1);
         }
         if self.outstanding.len() == OUTSTANDING_MAX {
             self.outstanding.pop_front();
-            self.fail(1);
+            self.record_failures(1);
         }
-        self.outstanding.push_back(OutstandingAppend { span, sent: now });
+        self.outstanding.push_back(OutstandingAppend { span, sent_at: now });
     }
 
-    fn acknowledged(&mut self, through: LogIndex, now: Monotonic) {
+    fn on_acknowledged(&mut self, through: LogIndex, now: Monotonic) {
         while let Some(append) = self.outstanding.front().filter(|append| append.span.through <= through) {
-            let latency_sample = now.since(append.sent);
-            self.appends.succeed(latency_sample);
-            self.with_heartbeats.succeed(latency_sample);
+            let latency_sample = now.since(append.sent_at);
+            self.appends.record_success(latency_sample);
+            self.with_heartbeats.record_success(latency_sample);
             self.outstanding.pop_front();
         }
     }
 
-    fn rejected(&mut self, after: LogIndex) {
+    fn on_rejected(&mut self, after: LogIndex) {
         if let Some(position) = self.outstanding.iter().position(|append| append.span.after == after) {
             self.outstanding.remove(position);
-            self.fail(1);
+            self.record_failures(1);
         }
     }
 
-    fn heartbeat(&mut self, now: Monotonic) {
+    fn on_heartbeat_sent(&mut self, now: Monotonic) {
         // The previous heartbeat got no response within an entire interval.
         if self.heartbeat_sent.replace(now).is_some() {
             self.with_heartbeats.fail += 1;
@@ -158,21 +160,21 @@ impl FollowerTraffic {
     }
 
     fn on_heartbeat_response(&mut self, now: Monotonic) {
-        if let Some(sent) = self.heartbeat_sent.take() {
-            self.with_heartbeats.succeed(now.since(sent));
+        if let Some(sent_at) = self.heartbeat_sent.take() {
+            self.with_heartbeats.record_success(now.since(sent_at));
         }
     }
 
     fn on_connection_lost(&mut self) {
         let count = self.outstanding.len() as u64;
         self.outstanding.clear();
-        self.fail(count);
+        self.record_failures(count);
         if self.heartbeat_sent.take().is_some() {
             self.with_heartbeats.fail += 1;
         }
     }
 
-    fn fail(&mut self, count: u64) {
+    fn record_failures(&mut self, count: u64) {
         self.appends.fail += count;
         self.with_heartbeats.fail += count;
     }
@@ -192,11 +194,11 @@ impl TrafficTracker {
         if let Some(span) = message.append_span() {
             self.sent.count(false, bytes, now);
             if span.through > span.after {
-                self.followers.entry(message.to()).or_default().sent(span, now);
+                self.followers.entry(message.to()).or_default().on_append_sent(span, now);
             }
         } else if message.kind() == MessageKind::Heartbeat {
             self.sent.count(true, bytes, now);
-            self.followers.entry(message.to()).or_default().heartbeat(now);
+            self.followers.entry(message.to()).or_default().on_heartbeat_sent(now);
         }
     }
 
@@ -209,9 +211,9 @@ impl TrafficTracker {
                 let follower = self.followers.get_mut(&message.from());
                 match (follower, message.append_result()) {
                     (Some(follower), Some(AppendResult::Accepted { through })) => {
-                        follower.acknowledged(through, now)
+                        follower.on_acknowledged(through, now)
                     }
-                    (Some(follower), Some(AppendResult::Rejected { after })) => follower.rejected(after),
+                    (Some(follower), Some(AppendResult::Rejected { after })) => follower.on_rejected(after),
                     _ => {}
                 }
             }
@@ -286,12 +288,12 @@ mod tests {
     #[test]
     fn a_follower_is_measured_from_sending_to_acknowledging() {
         let mut follower = FollowerTraffic::default();
-        follower.sent(span(10, 12), at(100));
-        follower.sent(span(12, 13), at(101));
-        follower.sent(span(13, 13), at(102));
-        follower.acknowledged(LogIndex(12), at(104));
+        follower.on_append_sent(span(10, 12), at(100));
+        follower.on_append_sent(span(12, 13), at(101));
+        follower.on_append_sent(span(13, 13), at(102));
+        follower.on_acknowledged(LogIndex(12), at(104));
         assert_eq!((follower.appends.success, follower.appends.current), (1, 4.0));
-        follower.acknowledged(LogIndex(13), at(111));
+        follower.on_acknowledged(LogIndex(13), at(111));
         let stats = follower.appends.to_statistics();
         assert_eq!((stats.success, stats.fail), (3, 0));
         let latency = stats.latency.expect("three appends were acknowledged");
@@ -305,16 +307,16 @@ mod tests {
     #[test]
     fn rejected_lost_or_resent_append_fails_once() {
         let mut follower = FollowerTraffic::default();
-        follower.sent(span(10, 12), at(1));
-        follower.sent(span(12, 14), at(1));
-        follower.rejected(LogIndex(12));
+        follower.on_append_sent(span(10, 12), at(1));
+        follower.on_append_sent(span(12, 14), at(1));
+        follower.on_rejected(LogIndex(12));
         assert_eq!(follower.appends.fail, 1, "the append after index 12 was rejected");
-        follower.sent(span(10, 14), at(2));
+        follower.on_append_sent(span(10, 14), at(2));
         assert_eq!(follower.appends.fail, 2, "the append after index 10 was sent again");
         follower.on_connection_lost();
         follower.on_connection_lost();
-        follower.rejected(LogIndex(10));
-        follower.acknowledged(LogIndex(14), at(9));
+        follower.on_rejected(LogIndex(10));
+        follower.on_acknowledged(LogIndex(14), at(9));
         assert_eq!((follower.appends.success, follower.appends.fail), (0, 3));
         assert!(follower.appends.to_statistics().latency.is_none());
     }
@@ -323,8 +325,8 @@ mod tests {
     fn a_silent_follower_takes_a_bounded_amount_of_memory() {
         let mut follower = FollowerTraffic::default();
         for index in 0..10_000 {
-            follower.sent(span(index, index + 1), at(index));
-            follower.heartbeat(at(index));
+            follower.on_append_sent(span(index, index + 1), at(index));
+            follower.on_heartbeat_sent(at(index));
         }
         assert_eq!(follower.outstanding.len(), OUTSTANDING_MAX);
         assert_eq!(follower.appends.fail, 10_000 - OUTSTANDING_MAX as u64);
@@ -333,11 +335,11 @@ mod tests {
     #[test]
     fn heartbeats_are_counted_separately() {
         let mut follower = FollowerTraffic::default();
-        follower.heartbeat(at(1));
+        follower.on_heartbeat_sent(at(1));
         follower.on_heartbeat_response(at(3));
         follower.on_heartbeat_response(at(4));
-        follower.heartbeat(at(5));
-        follower.heartbeat(at(6));
+        follower.on_heartbeat_sent(at(5));
+        follower.on_heartbeat_sent(at(6));
         let (appends, all) = (follower.appends.to_statistics(), follower.with_heartbeats.to_statistics());
         assert_eq!((appends.success, appends.fail, appends.latency), (0, 0, None));
         assert_eq!((all.success, all.fail, all.latency.map(|latency| latency.maximum_ms)), (1, 1, Some(2.0)));

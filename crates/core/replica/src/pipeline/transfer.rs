@@ -136,9 +136,9 @@ impl TransferStage {
     ) -> Self {
         // Readers may still have pinned an older generation when the last snapshot was installed, and the
         // member may have stopped before deleting it.
-        let may_exist = |before: &u64| {
-            before + 1 == generation
-                || !disk.list(&generation_dir(*before)).is_ok_and(|files| files.is_empty())
+        let may_exist = |earlier: &u64| {
+            earlier + 1 == generation
+                || !disk.list(&generation_dir(*earlier)).is_ok_and(|files| files.is_empty())
         };
         let first = generation.saturating_sub(GENERATIONS_CHECKED_MAX).max(1);
         let obsolete = (first..generation).filter(may_exist).collect();
@@ -181,7 +181,7 @@ impl TransferStage {
     ) -> Vec<StageOutput> {
         let now = now.monotonic;
         match input {
-            TransferInput::Fetch { from, point } => self.fetch(from, point, now),
+            TransferInput::Fetch { from, point } => self.begin_fetch(from, point, now),
             TransferInput::Close { to, point, .. } => {
                 if self.sending.get(&to).is_some_and(|sending| sending.point == point) {
                     self.sending.remove(&to);
@@ -201,7 +201,7 @@ impl TransferStage {
                 self.obsolete.push(self.generation);
                 self.generation = generation;
             }
-            TransferInput::Frame { from, frame } => self.frame(from, frame, now, pace),
+            TransferInput::Frame { from, frame } => self.receive_frame(from, frame, now, pace),
         }
         std::mem::take(&mut self.out)
     }
@@ -301,20 +301,20 @@ impl TransferStage {
         self.out.push(Effect::Send { to, priority: Priority::Bulk, frame: frame.encode() }.into());
     }
 
-    fn frame(&mut self, from: MemberId, frame: Frame, now: Monotonic, pace: &mut dyn WritePacer) {
+    fn receive_frame(&mut self, from: MemberId, frame: Frame, now: Monotonic, pace: &mut dyn WritePacer) {
         match frame {
-            Frame::SnapshotOpen { point } => self.open(from, point, now),
+            Frame::SnapshotOpen { point } => self.send_manifest(from, point, now),
             Frame::ChunkRequest { point, file, offset, len } => {
-                self.serve(from, point, file, (offset, len), now)
+                self.send_chunk(from, point, file, (offset, len), now)
             }
             Frame::SnapshotManifest { point, manifest } if self.is_fetching(from, point) => {
-                self.begin(&manifest, now)
+                self.receive_manifest(&manifest, now)
             }
             Frame::Chunk { point, file, offset, bytes } if self.is_fetching(from, point) => {
                 self.receive_chunk(&file, offset, bytes, now, pace);
             }
             Frame::RecordRequest { request, table, key, index, ordinal } => {
-                let response = repair::respond(&self.store, request, table, &key, index, ordinal);
+                let response = repair::record_response(&self.store, request, table, &key, index, ordinal);
                 self.send(from, response);
             }
             Frame::Record { request, record } => {
@@ -330,7 +330,7 @@ impl TransferStage {
 
     // ---- sending ----
 
-    fn open(&mut self, to: MemberId, point: SnapshotId, now: Monotonic) {
+    fn send_manifest(&mut self, to: MemberId, point: SnapshotId, now: Monotonic) {
         let is_current = self.sending.get(&to).is_some_and(|sending| sending.point == point);
         if !is_current {
             let export = self.store.export();
@@ -347,7 +347,7 @@ impl TransferStage {
         self.send(to, Frame::SnapshotManifest { point, manifest });
     }
 
-    fn serve(
+    fn send_chunk(
         &mut self,
         to: MemberId,
         point: SnapshotId,
@@ -386,7 +386,7 @@ impl TransferStage {
         self.fetching.as_ref().is_some_and(|fetching| fetching.from == from && fetching.point == point)
     }
 
-    fn fetch(&mut self, from: MemberId, point: SnapshotId, now: Monotonic) {
+    fn begin_fetch(&mut self, from: MemberId, point: SnapshotId, now: Monotonic) {
         self.space_wait = None;
         self.partial = PartialSnapshot::Unchecked;
         self.fetching = Some(SnapshotFetch {
@@ -400,7 +400,7 @@ impl TransferStage {
         self.send(from, Frame::SnapshotOpen { point });
     }
 
-    fn begin(&mut self, manifest: &[u8], now: Monotonic) {
+    fn receive_manifest(&mut self, manifest: &[u8], now: Monotonic) {
         let generation = self.generation + 1;
         if self.fetching.as_ref().is_none_or(|fetching| fetching.incoming.is_some()) {
             return;
@@ -421,7 +421,7 @@ impl TransferStage {
                 fetching.incoming = Some(incoming);
                 fetching.last_progress = now;
                 if complete {
-                    self.finish(now);
+                    self.finish_fetch(now);
                 } else {
                     self.request_chunks(now);
                 }
@@ -509,7 +509,7 @@ impl TransferStage {
         fetching.last_progress = now;
         fetching.in_flight = fetching.in_flight.saturating_sub(1);
         if incoming.missing().1.is_empty() {
-            self.finish(now);
+            self.finish_fetch(now);
         } else if fetching.in_flight == 0 {
             self.request_chunks(now);
         }
@@ -522,7 +522,7 @@ impl TransferStage {
         self.wait_for_space(bytes, true, now);
     }
 
-    fn finish(&mut self, now: Monotonic) {
+    fn finish_fetch(&mut self, now: Monotonic) {
         let Some(SnapshotFetch { from, point, incoming: Some(incoming), .. }) = &mut self.fetching else {
             return self.abandon_fetch();
         };

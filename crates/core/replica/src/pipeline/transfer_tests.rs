@@ -26,7 +26,7 @@ fn stage(id: MemberId, disk: &MemoryDisk, body_bytes: usize) -> TransferStage {
         Store::create(shared.clone(), StoreConfig::default(), identity, 1).expect("the store is created");
     let frozen = {
         let mut tables = store.write();
-        tables.begin(POINT.index);
+        tables.begin_command(POINT.index);
         let body =
             tables.append(RecordOwners { first: (KEYS, b"key"), second: None }, &[&vec![7; body_bytes]]);
         tables.put(KEYS, b"key", b"row", Some(body));
@@ -125,8 +125,9 @@ fn oversized_snapshot_is_not_started_and_is_retried_later() {
 }
 
 fn create_leftover(disk: &MemoryDisk, path: &str) {
-    let file = disk.open(path, OpenMode { create: true, ..OpenMode::default() }).expect("opened");
-    file.write_at(b"left", 0).expect("written");
+    let file =
+        disk.open(path, OpenMode { create: true, ..OpenMode::default() }).expect("the file can be created");
+    file.write_at(b"left", 0).expect("the file can be written");
 }
 
 #[test]
@@ -138,12 +139,12 @@ fn abandoned_partial_snapshot_is_eventually_deleted() {
     receiver.tick(at(SECOND));
     receiver.tick(at(30 * SECOND));
     assert_eq!(
-        disk.list("store-0000000000000002").expect("listed").len(),
+        disk.list("store-0000000000000002").expect("the directory can be listed").len(),
         1,
         "the partial snapshot is retained for the next attempt"
     );
     receiver.tick(at(60 * SECOND));
-    assert_eq!(disk.list("store-0000000000000002").expect("listed"), Vec::new());
+    assert_eq!(disk.list("store-0000000000000002").expect("the directory can be listed"), Vec::new());
 }
 
 #[test]
@@ -159,7 +160,7 @@ fn startup_deletes_all_earlier_generations() {
     receiver.tick(at(SECOND));
     for before in 1..5 {
         let dir = generation_dir(before);
-        assert_eq!(disk.list(&dir).expect("listed"), Vec::new(), "{dir}");
+        assert_eq!(disk.list(&dir).expect("the directory can be listed"), Vec::new(), "{dir}");
     }
 }
 
@@ -204,7 +205,11 @@ fn failed_deletion_of_old_generation_is_retried() {
     let mut receiver = TransferStage::new(failing_disk.clone(), store, identity, 2, reserve);
     failing_disk.fail_next.store(true, Ordering::Relaxed);
     receiver.tick(at(SECOND));
-    assert_ne!(disk.list(&generation_dir(1)).expect("listed"), Vec::new(), "the first deletion failed");
+    assert_ne!(
+        disk.list(&generation_dir(1)).expect("the directory can be listed"),
+        Vec::new(),
+        "the first deletion failed"
+    );
     receiver.tick(at(60 * SECOND));
-    assert_eq!(disk.list(&generation_dir(1)).expect("listed"), Vec::new());
+    assert_eq!(disk.list(&generation_dir(1)).expect("the directory can be listed"), Vec::new());
 }

@@ -39,7 +39,7 @@ impl IndexBuilder {
         self.update_staged_bytes(&new);
         let staged = self.staging.len();
         if self.staged_bytes > PAGE_BYTES {
-            self.write(staged - 1);
+            self.write_page(staged - 1);
             let separator = separator(&self.last_key, key);
             self.level.push((separator, NodeChild::Page(0), 0));
             self.staging.clear();
@@ -73,7 +73,7 @@ impl IndexBuilder {
     }
 
     /// Writes the first `count` staged entries to a new page, which becomes the last one in `level`.
-    fn write(&mut self, count: usize) {
+    fn write_page(&mut self, count: usize) {
         let handle = self.leaves.pages.add();
         self.staging.write(0..count, self.leaves.pages.get_mut(handle), &self.leaves.longs);
         let (_, child, keys) =
@@ -88,7 +88,7 @@ impl IndexBuilder {
         if self.len == 0 {
             return OrderedIndex::new();
         }
-        self.write(self.staging.len());
+        self.write_page(self.staging.len());
         let mut level = self.level;
         while level.len() > FANOUT {
             level = build_parent_level(level);
@@ -124,6 +124,6 @@ fn build_node(level: TreeLevel) -> (Box<[u8]>, Box<InnerNode>, u64) {
         node.append(separator, child, count);
     }
     node.refresh_heads();
-    let count = node.total();
+    let count = node.key_count();
     (before, Box::new(node), count)
 }

@@ -11,7 +11,7 @@ use super::staging::StagingBuffer;
 
 /// A full page moves entries only to a neighbor that uses at most this many bytes. A higher value would move
 /// entries too often; a lower one would leave pages emptier.
-const SHARE_BYTES_MAX: usize = PAGE_BYTES * 3 / 4;
+const REDISTRIBUTE_BYTES_MAX: usize = PAGE_BYTES * 3 / 4;
 /// A page that uses fewer bytes than this tries to merge with a neighbor.
 const MERGE_BYTES_MIN: usize = PAGE_BYTES * 9 / 16;
 /// Two pages merge only if they use at most this many bytes together, so that the next insert does not split
@@ -96,7 +96,7 @@ impl LeafPages {
             self.staging.clear();
             self.gather_with(handle, to, new);
             if self.staging.fits(0..self.staging.len(), &self.longs) {
-                return self.write(node, at, 0..self.staging.len());
+                return self.write_page(node, at, 0..self.staging.len());
             }
         }
         if first || last {
@@ -108,8 +108,8 @@ impl LeafPages {
             let split_at = self.staging.split_position(&self.longs);
             let right = self.pages.add();
             node.insert_after(at, self.staging.separator(split_at, &self.longs), NodeChild::Page(right), 0);
-            self.write(node, at, 0..split_at);
-            self.write(node, at + 1, split_at..self.staging.len());
+            self.write_page(node, at, 0..split_at);
+            self.write_page(node, at + 1, split_at..self.staging.len());
         }
     }
 
@@ -152,7 +152,7 @@ impl LeafPages {
         let left = at.checked_sub(1).map(|left| (live_bytes(left), left));
         let right = Some(at + 1).filter(|right| *right < node.len()).map(|right| (live_bytes(right), right));
         let Some((_, neighbor)) =
-            left.into_iter().chain(right).min().filter(|(live, _)| *live <= SHARE_BYTES_MAX)
+            left.into_iter().chain(right).min().filter(|(live, _)| *live <= REDISTRIBUTE_BYTES_MAX)
         else {
             return false;
         };
@@ -171,8 +171,8 @@ impl LeafPages {
             return false;
         }
         let left = at.min(neighbor);
-        self.write(node, left, 0..split_at);
-        self.write(node, left + 1, split_at..end);
+        self.write_page(node, left, 0..split_at);
+        self.write_page(node, left + 1, split_at..end);
         node.set_separator(left, self.staging.separator(split_at, &self.longs));
         true
     }
@@ -186,7 +186,7 @@ impl LeafPages {
     }
 
     /// Rewrites page `at` of `node` with the staged entries in `range`.
-    fn write(&mut self, node: &mut InnerNode, at: usize, range: std::ops::Range<usize>) {
+    fn write_page(&mut self, node: &mut InnerNode, at: usize, range: std::ops::Range<usize>) {
         node.counts[at] = range.len() as u64;
         self.staging.write(range, self.pages.get_mut(page_of(node, at)), &self.longs);
     }
@@ -232,7 +232,7 @@ impl LeafPages {
             }
             let end = self.staging.len();
             if self.staging.fits(0..end, &self.longs) {
-                self.write(node, left, 0..end);
+                self.write_page(node, left, 0..end);
                 let freed = page_of(node, left + 1);
                 node.remove(left + 1);
                 return Some(freed);

@@ -31,7 +31,7 @@ use leaves::LeafPages;
 use node::InnerNode;
 use tree::TreeScan;
 
-/// The error for a key pushed to a [`IndexBuilder`] that is not greater than the previous key.
+/// The error for a key pushed to an [`IndexBuilder`] that is not greater than the previous key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "key {position} of a sorted run is not greater than the previous key; the run is corrupt or unsorted"

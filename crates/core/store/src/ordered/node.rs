@@ -17,11 +17,13 @@ pub(super) const MERGE_CHILDREN_MIN: usize = FANOUT / 4;
 /// Two nodes merge only if they have at most this many children together.
 pub(super) const MERGED_CHILDREN_MAX: usize = FANOUT * 3 / 4;
 
+/// A child of an inner node: the handle of a leaf page, or another inner node.
 pub(super) enum NodeChild {
     Page(u32),
     Node(Box<InnerNode>),
 }
 
+/// An inner node of the B+ tree. The module documentation lists its invariants.
 pub(super) struct InnerNode {
     prefix: Box<[u8]>,
     heads: [u64; FANOUT - 1],
@@ -58,7 +60,7 @@ impl InnerNode {
     }
 
     /// Returns the number of keys in this subtree.
-    pub(super) fn total(&self) -> u64 {
+    pub(super) fn key_count(&self) -> u64 {
         self.counts[..self.len()].iter().sum()
     }
 
@@ -188,7 +190,7 @@ impl InnerNode {
 
     /// Returns the memory used by this subtree, excluding pages.
     pub(super) fn memory_bytes(&self) -> usize {
-        let own = size_of::<Self>()
+        let node_bytes = size_of::<Self>()
             + self.separators.capacity() * size_of::<Box<[u8]>>()
             + self.children.capacity() * size_of::<NodeChild>()
             + self.prefix.len()
@@ -198,7 +200,7 @@ impl InnerNode {
             NodeChild::Page(_) => 0,
             NodeChild::Node(node) => node.memory_bytes(),
         });
-        own + separators + below.sum::<usize>()
+        node_bytes + separators + below.sum::<usize>()
     }
 
     /// Panics unless the separators, prefix and heads are consistent.

@@ -40,6 +40,7 @@ const LONG_MARK: u8 = 0xff;
 // maximum size, which page splitting relies on.
 const _: () = assert!(INLINE_BYTES_MAX < 0x3f00 && INLINE_BYTES_MAX * 4 < PAGE_BYTES - PREFIX_BYTES_MAX);
 
+/// A leaf page. The module documentation describes its layout.
 pub(super) struct Page([u8; PAGE_BYTES]);
 
 /// An entry to be written.

@@ -13,6 +13,7 @@ pub(super) struct StagingBuffer {
     items: Vec<StagedEntry>,
 }
 
+/// The position and lengths of one entry in a staging buffer.
 struct StagedEntry {
     start: usize,
     key_len: usize,

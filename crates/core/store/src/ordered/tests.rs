@@ -82,6 +82,7 @@ impl OrderedIndex {
     }
 }
 
+/// An operation that is applied to both the index and the model.
 #[derive(Clone, Debug)]
 enum Operation {
     Insert(Vec<u8>, Vec<u8>),
@@ -99,7 +100,7 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         6 => vec(awkward.clone(), 0..5),
         6 => (0u16..2000).prop_map(|n| format!("/registry/pods/default/pod-{n:04}").into_bytes()),
-        3 => (0u8..3, vec(any::<u8>(), 0..3)).prop_map(|(assert_send_sync, tail)| [vec![assert_send_sync; 300], tail].concat()),
+        3 => (0u8..3, vec(any::<u8>(), 0..3)).prop_map(|(byte, tail)| [vec![byte; 300], tail].concat()),
         2 => (prop_oneof![Just(0u8), Just(0xff)], 0usize..600).prop_map(|(byte, len)| vec![byte; len]),
         1 => (vec(any::<u8>(), 0..2), 0usize..3000).prop_map(|(head, len)| [head, vec![7; len]].concat()),
         1 => any::<u8>().prop_map(|tail| [vec![b'k'; 65_535], vec![tail]].concat()),
@@ -156,7 +157,7 @@ fn collect_reverse(index: &OrderedIndex, from: &[u8], to: Option<&[u8]>) -> Vec<
     seen
 }
 
-fn expect_reads(index: &OrderedIndex, model: &Model, from: &[u8], to: Option<&[u8]>) {
+fn assert_reads_match_model(index: &OrderedIndex, model: &Model, from: &[u8], to: Option<&[u8]>) {
     let mut expected: Vec<_> =
         range(model, from, to).map(|(key, row)| (key.to_vec(), row.to_vec())).collect();
     assert_eq!(index.count(from, to), expected.len());
@@ -199,7 +200,7 @@ fn run(steps: &[Operation]) {
                     remove(&mut index, &mut model, &key);
                 }
             }
-            Operation::Read(from, to) => expect_reads(&index, &model, from, to.as_deref()),
+            Operation::Read(from, to) => assert_reads_match_model(&index, &model, from, to.as_deref()),
             Operation::Rebuild => index = OrderedIndex::from_sorted(&model).expect("a BTreeMap is sorted"),
         }
         assert_eq!(index.len(), model.len());
@@ -208,7 +209,7 @@ fn run(steps: &[Operation]) {
         }
     }
     index.assert_invariants();
-    expect_reads(&index, &model, b"", None);
+    assert_reads_match_model(&index, &model, b"", None);
 }
 
 proptest! {
@@ -279,7 +280,8 @@ fn long_shared_prefix_uses_little_memory() {
 fn sequential_inserts_fill_pages_in_any_direction_and_position() {
     let key = |number: u64| format!("key-{number:012}").into_bytes();
     let full = bytes_per_key(
-        &OrderedIndex::from_sorted((0..40_000).map(|number| (key(number), ROW))).expect("sorted"),
+        &OrderedIndex::from_sorted((0..40_000).map(|number| (key(number), ROW)))
+            .expect("the keys are sorted"),
     );
     assert!(full < 25, "{full}");
     assert!(bytes_per_key(&build_index((0..40_000).map(key))) <= full + 1);
@@ -331,7 +333,8 @@ fn memory_of_long_entries_is_released() {
 #[test]
 fn counts_and_ranks_hold_over_several_levels() {
     let key = |number: u64| (number * 2).to_be_bytes();
-    let bulk = OrderedIndex::from_sorted((0..300_000).map(|number| (key(number), []))).expect("sorted");
+    let bulk =
+        OrderedIndex::from_sorted((0..300_000).map(|number| (key(number), []))).expect("the keys are sorted");
     bulk.assert_invariants();
     for number in (0..299_000).step_by(997) {
         assert_eq!(bulk.rank(&key(number)), number as usize);

@@ -21,7 +21,7 @@ pub(super) fn insert(
         let handle = leaves.pages.add();
         **root = InnerNode::with_child(NodeChild::Page(handle), 0);
     } else if root.is_full() {
-        let count = root.total();
+        let count = root.key_count();
         let below = std::mem::replace(root, Box::new(InnerNode::new()));
         **root = InnerNode::with_child(NodeChild::Node(below), count);
     }
@@ -56,8 +56,8 @@ fn split_if_full(node: &mut InnerNode, at: usize, key: &[u8]) -> bool {
     }
     let split_at = if below.child_of(key) == FANOUT - 1 { FANOUT * 3 / 4 } else { FANOUT / 2 };
     let (separator, right) = below.split_off(split_at);
-    node.counts[at] = below.total();
-    let count = right.total();
+    node.counts[at] = below.key_count();
+    let count = right.key_count();
     node.insert_after(at, separator, NodeChild::Node(Box::new(right)), count);
     true
 }
@@ -74,10 +74,10 @@ pub(super) fn remove(
     }
     let Some(freed) = remove_below(root, leaves, key, old) else { return false };
     while let [NodeChild::Node(_)] = &root.children[..] {
-        let Some(NodeChild::Node(only)) = root.children.pop() else {
+        let Some(NodeChild::Node(only_child)) = root.children.pop() else {
             unreachable!("the root has exactly one child node")
         };
-        *root = only;
+        *root = only_child;
     }
     if let Some(hole) = freed {
         fill_page_hole(root, leaves, hole);
@@ -167,7 +167,7 @@ pub(super) fn find(root: &InnerNode, key: &[u8]) -> Option<(u32, u64)> {
 /// Returns the page of the key at the zero-based `position`, and that key's position within the page.
 pub(super) fn find_nth(root: &InnerNode, mut position: u64) -> Option<(u32, u64)> {
     let mut node = root;
-    if position >= node.total() {
+    if position >= node.key_count() {
         return None;
     }
     loop {

@@ -142,7 +142,7 @@ impl Store {
         let Some((_, leaf_ref)) = leaf_ref else { return Ok(None) };
         // Copy the body, because a slice would retain the entire read buffer.
         let leaf = decode_leaf(Bytes::copy_from_slice(body), &leaf_ref, at)?;
-        tables.leaves().insert(internal, leaf.clone(), held);
+        tables.leaf_cache().insert(internal, leaf.clone(), held);
         Ok(Some((internal, leaf)))
     }
 
@@ -150,7 +150,7 @@ impl Store {
     pub(crate) fn read_leaf_uncached(&self, leaf_ref: &LeafRef) -> Result<Arc<Leaf>, BodyError> {
         let at = {
             let tables = self.read();
-            if let Some(leaf) = tables.leaves().peek(leaf_ref.at) {
+            if let Some(leaf) = tables.leaf_cache().peek(leaf_ref.at) {
                 return Ok(leaf);
             }
             tables.to_external(Some(leaf_ref.at)).expect("a location was passed")

@@ -18,6 +18,7 @@ const HELD_MAX: usize = 8192;
 /// since.
 const LOST_MAX: usize = 4096;
 
+/// A leaf in the cache, with its eviction state.
 struct CachedLeaf {
     leaf: Arc<Leaf>,
     /// Whether the leaf was read since it last reached the front of the eviction queue.
@@ -29,6 +30,7 @@ struct CachedLeaf {
     set_aside: bool,
 }
 
+/// The cache of leaves that all paged tables of a store share.
 #[derive(Default)]
 pub(crate) struct LeafCache {
     bytes_max: u64,
@@ -97,7 +99,7 @@ impl LeafCache {
     }
 
     /// Releases all held leaves, because the next command begins.
-    pub(crate) fn release(&mut self) {
+    pub(crate) fn release_held(&mut self) {
         if !self.held.is_empty() {
             std::mem::take(&mut self.held).into_iter().for_each(|at| self.release_leaf(at));
             self.evict();
@@ -169,14 +171,14 @@ mod tests {
             assert!(cache.bytes() <= leaf_bytes * 10);
             assert!(cache.queue.len() <= 2 * cache.slots.len() + 64);
         }
-        cache.release();
+        cache.release_held();
         (200..300).for_each(|n| cache.insert(at(n), leaf(), false));
         assert!(cache.peek(at(0)).is_none());
         // A command may exceed the budget while it runs.
         (300..400).for_each(|n| cache.insert(at(n), leaf(), true));
         assert!((300..400).all(|n| cache.peek(at(n)).is_some()));
         assert!(cache.queue.is_empty(), "held leaves are not scanned again on every insert");
-        cache.release();
+        cache.release_held();
         assert!(cache.bytes() <= leaf_bytes * 10);
     }
 }

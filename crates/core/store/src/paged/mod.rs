@@ -6,9 +6,9 @@
 //! rewriting, transfer and scrubbing need no special cases:
 //!
 //! - T itself holds the *pending* rows, which have been put but are not in a leaf yet.
-//! - T + [`DIRECTORY`] belongs to the store and has two kinds of keys. `0, first key` describes a leaf: its
-//!   record, its number of rows, the sum of their hashes and its last key. `1, key` marks the leaf's row for
-//!   `key` as *superseded*, that is, removed or overwritten, and stores that row's hash.
+//! - T + [`LEAF_DIRECTORY_BIT`] belongs to the store and has two kinds of keys. `0, first key` describes a
+//!   leaf: its record, its number of rows, the sum of their hashes and its last key. `1, key` marks the
+//!   leaf's row for `key` as *superseded*, that is, removed or overwritten, and stores that row's hash.
 //!
 //! Folding ([`fold`]) writes pending rows into leaves in the background. It changes no row, count or hash of
 //! the table.
@@ -48,9 +48,9 @@ use sums::PrefixSums;
 /// The maximum size of a key in a paged table.
 pub const PAGED_KEY_BYTES_MAX: usize = 512;
 /// The bit that marks a table ID as a leaf directory, which belongs to the store.
-pub(crate) const DIRECTORY: u8 = 0x80;
-const LEAF: u8 = 0;
-const SUPERSEDED: u8 = 1;
+pub(crate) const LEAF_DIRECTORY_BIT: u8 = 0x80;
+const LEAF_KEY_PREFIX: u8 = 0;
+const SUPERSEDED_KEY_PREFIX: u8 = 1;
 /// The approximate memory used by a superseded marker, excluding its key.
 const SUPERSEDED_BYTES: u64 = 32;
 /// The segment number of a body whose location was lost with a corrupt leaf. Such a body must be fetched from
@@ -68,7 +68,7 @@ pub(crate) type LoadedLeaves = BTreeMap<BodyLocation, Arc<Leaf>>;
 #[derive(Default)]
 pub(crate) struct PagedTable {
     sums: PrefixSums,
-    superseded: u64,
+    superseded_count: u64,
     /// The sum of the hashes of all rows in leaves that are not superseded.
     leaf_rows_hash: u128,
     /// The approximate size of the pending rows and superseded markers.
@@ -79,15 +79,15 @@ pub(crate) struct PagedTable {
 }
 
 pub(crate) fn directory_of(table: TableId) -> TableId {
-    TableId(table.0 | DIRECTORY)
+    TableId(table.0 | LEAF_DIRECTORY_BIT)
 }
 
 pub(crate) fn leaf_key(first: &[u8]) -> Vec<u8> {
-    [&[LEAF], first].concat()
+    [&[LEAF_KEY_PREFIX], first].concat()
 }
 
 fn superseded_key(key: &[u8]) -> Vec<u8> {
-    [&[SUPERSEDED], key].concat()
+    [&[SUPERSEDED_KEY_PREFIX], key].concat()
 }
 
 /// The directory's description of a leaf.
@@ -114,7 +114,7 @@ impl LeafRef {
     }
 
     fn decode(key: &[u8], at: Option<BodyLocation>, row: &[u8]) -> Option<Self> {
-        let first = key.strip_prefix(&[LEAF])?;
+        let first = key.strip_prefix(&[LEAF_KEY_PREFIX])?;
         let mut fields = ByteReader::new(row);
         let (rows, hash, shared) = (fields.u32()?, fields.u128()?, fields.varint_u32()? as usize);
         let last = [first.get(..shared)?, fields.rest()].concat();
@@ -148,21 +148,23 @@ impl Tables {
         !self.paged.is_empty() && self.paged.contains_key(&table)
     }
 
-    pub(crate) fn leaves(&self) -> MutexGuard<'_, LeafCache> {
+    pub(crate) fn leaf_cache(&self) -> MutexGuard<'_, LeafCache> {
         self.leaves.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Resets the per-command state when the next command begins.
-    pub(crate) fn begin_paged(&mut self) {
-        self.leaves().release();
+    pub(crate) fn reset_paged_command_state(&mut self) {
+        self.leaf_cache().release_held();
         self.paged.values_mut().filter(|paged| !paged.absent.is_empty()).for_each(|p| p.absent.clear());
     }
 
     /// Returns the paged table and the leaf that a directory row describes, or `None` for any other kind of
     /// row.
     pub(crate) fn leaf_ref_for_row(&self, table: TableId, key: &[u8]) -> Option<(TableId, LeafRef)> {
-        let base = TableId(table.0 & !DIRECTORY);
-        let first = key.strip_prefix(&[LEAF]).filter(|_| table.0 & DIRECTORY != 0 && self.is_paged(base))?;
+        let base = TableId(table.0 & !LEAF_DIRECTORY_BIT);
+        let first = key
+            .strip_prefix(&[LEAF_KEY_PREFIX])
+            .filter(|_| table.0 & LEAF_DIRECTORY_BIT != 0 && self.is_paged(base))?;
         self.leaf_containing(base, first)
             .filter(|leaf_ref| leaf_ref.first == first)
             .map(|leaf_ref| (base, leaf_ref))
@@ -172,7 +174,7 @@ impl Tables {
     pub(crate) fn paged_len(&self, table: TableId) -> u64 {
         let paged = &self.paged[&table];
         let pending = self.rows.get(&table).map_or(0, crate::rows::TableRows::len);
-        (paged.sums.total() + pending).saturating_sub(paged.superseded)
+        (paged.sums.total() + pending).saturating_sub(paged.superseded_count)
     }
 
     /// Returns the sum of the hashes of a paged table's rows that are in leaves and not superseded.
@@ -251,7 +253,7 @@ impl Tables {
     }
 
     fn is_superseded(&self, table: TableId, key: &[u8]) -> bool {
-        self.paged[&table].superseded > 0
+        self.paged[&table].superseded_count > 0
             && self
                 .rows
                 .get(&directory_of(table))
@@ -293,12 +295,12 @@ impl Tables {
         let bytes = key.len() as u64 + SUPERSEDED_BYTES;
         let paged = self.paged.get_mut(&table).expect("the table is paged");
         if let Some(before) = before {
-            paged.superseded -= 1;
+            paged.superseded_count -= 1;
             paged.leaf_rows_hash = paged.leaf_rows_hash.wrapping_add(before);
             paged.pending_bytes -= bytes;
         }
         if let Some(hash) = hash {
-            paged.superseded += 1;
+            paged.superseded_count += 1;
             paged.leaf_rows_hash = paged.leaf_rows_hash.wrapping_sub(hash);
             paged.pending_bytes += bytes;
         }
@@ -307,7 +309,7 @@ impl Tables {
     /// Returns the position among the leaves at which a leaf that starts with `first` is, or would be
     /// inserted.
     fn leaf_position(&self, table: TableId, first: &[u8]) -> usize {
-        let before = |rows: &crate::rows::TableRows| rows.count(&[LEAF], Some(&leaf_key(first)));
+        let before = |rows: &crate::rows::TableRows| rows.count(&[LEAF_KEY_PREFIX], Some(&leaf_key(first)));
         self.rows.get(&directory_of(table)).map_or(0, before) as usize
     }
 
@@ -329,7 +331,7 @@ impl Tables {
                 "an old leaf must be in the directory"
             );
             self.retire_internal(leaf_ref.at);
-            cached = self.leaves().remove(leaf_ref.at).or(cached);
+            cached = self.leaf_cache().remove(leaf_ref.at).or(cached);
         }
         for leaf in new {
             let first = leaf.key(0);
@@ -346,9 +348,9 @@ impl Tables {
             let paged = self.paged.get_mut(&table).expect("the table is paged");
             paged.add_leaf(position, leaf.rows() as u32, leaf.hash());
             if let Some(old) = cached.as_ref().filter(|_| crate::mutants::planted!(ReadOldLeaf)) {
-                self.leaves().insert(at, old.clone(), false);
+                self.leaf_cache().insert(at, old.clone(), false);
             } else if cached.is_some() || old.is_empty() {
-                self.leaves().insert(at, leaf.clone(), false);
+                self.leaf_cache().insert(at, leaf.clone(), false);
             }
         }
     }
@@ -391,9 +393,9 @@ impl PagedTable {
                     true
                 }
                 Some(_) => false,
-                None => match (key.strip_prefix(&[SUPERSEDED]), superseded_hash(row)) {
+                None => match (key.strip_prefix(&[SUPERSEDED_KEY_PREFIX]), superseded_hash(row)) {
                     (Some(key), Some(hash)) if key.len() <= PAGED_KEY_BYTES_MAX => {
-                        self.superseded += 1;
+                        self.superseded_count += 1;
                         self.leaf_rows_hash = self.leaf_rows_hash.wrapping_sub(hash);
                         self.pending_bytes += key.len() as u64 + SUPERSEDED_BYTES;
                         true
@@ -404,7 +406,7 @@ impl PagedTable {
             is_valid &= row_is_valid;
             if row_is_valid { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
-        (is_valid && self.superseded <= self.sums.total()).then_some(())
+        (is_valid && self.superseded_count <= self.sums.total()).then_some(())
     }
 }
 

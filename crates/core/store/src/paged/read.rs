@@ -7,7 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::leaf::Leaf;
-use super::{LEAF, LOST_SEGMENT, LeafRef, LoadedLeaves, SUPERSEDED, directory_of, leaf_key, superseded_key};
+use super::{
+    LEAF_KEY_PREFIX, LOST_SEGMENT, LeafRef, LoadedLeaves, SUPERSEDED_KEY_PREFIX, directory_of, leaf_key,
+    superseded_key,
+};
 use crate::hash::row_hash;
 use crate::rows::{TableRows, decode_trusted_value};
 use crate::{BodyLocation, RowRef, TableId, Tables};
@@ -66,16 +69,16 @@ impl Tables {
         self.walk_with(table, range, reverse, &LoadedLeaves::new(), visit)
     }
 
-    fn pending(&self, table: TableId) -> Option<&TableRows> {
+    fn pending_rows(&self, table: TableId) -> Option<&TableRows> {
         self.rows.get(&table)
     }
 
     /// Returns the last leaf whose first key is less than `before`.
     pub(super) fn leaf_before(&self, table: TableId, before: Option<&[u8]>) -> Option<LeafRef> {
         let directory = self.rows.get(&directory_of(table))?;
-        let end = before.map_or_else(|| vec![LEAF + 1], leaf_key);
+        let end = before.map_or_else(|| vec![LEAF_KEY_PREFIX + 1], leaf_key);
         let mut found = None;
-        directory.scan_reverse(&[LEAF], Some(&end), &mut |key, body, row| {
+        directory.scan_reverse(&[LEAF_KEY_PREFIX], Some(&end), &mut |key, body, row| {
             found = Some(
                 LeafRef::decode(key, body, row)
                     .expect("directory rows are validated on open or written by this store"),
@@ -89,9 +92,9 @@ impl Tables {
     /// `None`.
     pub(super) fn leaf_after(&self, table: TableId, key: Option<&[u8]>) -> Option<LeafRef> {
         let directory = self.rows.get(&directory_of(table))?;
-        let start = key.map_or_else(|| vec![LEAF], |key| [&leaf_key(key)[..], &[0]].concat());
+        let start = key.map_or_else(|| vec![LEAF_KEY_PREFIX], |key| [&leaf_key(key)[..], &[0]].concat());
         let mut found = None;
-        directory.scan(&start, Some(&[LEAF + 1]), &mut |key, body, row| {
+        directory.scan(&start, Some(&[LEAF_KEY_PREFIX + 1]), &mut |key, body, row| {
             found = Some(
                 LeafRef::decode(key, body, row)
                     .expect("directory rows are validated on open or written by this store"),
@@ -106,11 +109,15 @@ impl Tables {
         self.leaf_before(table, Some(&[key, &[0]].concat()))
     }
 
-    pub(super) fn leaf(&self, leaf_ref: &LeafRef, loaded: &LoadedLeaves) -> Result<Arc<Leaf>, MissingLeaf> {
+    pub(super) fn loaded_or_cached_leaf(
+        &self,
+        leaf_ref: &LeafRef,
+        loaded: &LoadedLeaves,
+    ) -> Result<Arc<Leaf>, MissingLeaf> {
         if let Some(leaf) = loaded.get(&leaf_ref.at) {
             return Ok(leaf.clone());
         }
-        let cached = self.leaves().get(leaf_ref.at);
+        let cached = self.leaf_cache().get(leaf_ref.at);
         cached.ok_or_else(|| MissingLeaf(self.to_external(Some(leaf_ref.at)).expect("a location was passed")))
     }
 
@@ -129,7 +136,7 @@ impl Tables {
         else {
             return Ok(None);
         };
-        let leaf = self.leaf(&leaf_ref, loaded)?;
+        let leaf = self.loaded_or_cached_leaf(&leaf_ref, loaded)?;
         Ok(leaf.locate(key).ok().map(|at| {
             let (body, row) = decode_trusted_value(leaf.value(at));
             (body, Bytes::copy_from_slice(row))
@@ -145,7 +152,7 @@ impl Tables {
         body: Option<BodyLocation>,
     ) -> Option<BodyLocation> {
         if let Some(at) = body.filter(|at| at.segment == LOST_SEGMENT) {
-            self.leaves().record_lost_body(at, table, key);
+            self.leaf_cache().record_lost_body(at, table, key);
         }
         self.to_external(body)
     }
@@ -156,7 +163,7 @@ impl Tables {
         key: &[u8],
         loaded: &LoadedLeaves,
     ) -> Result<Option<OwnedRow>, MissingLeaf> {
-        let pending = self.pending(table).and_then(|rows| rows.get(key));
+        let pending = self.pending_rows(table).and_then(|rows| rows.get(key));
         if let Some((body, row)) = pending {
             let body = self.external_body_location(table, key, body);
             return Ok(Some(OwnedRow { row: Bytes::copy_from_slice(row), body }));
@@ -172,21 +179,22 @@ impl Tables {
     fn rank_with(&self, table: TableId, key: &[u8], loaded: &LoadedLeaves) -> Result<u64, MissingLeaf> {
         let mut leaf_rows = 0;
         if let Some(leaf_ref) = self.leaf_before(table, Some(key)) {
-            let position_in_list = self.leaf_position(table, &leaf_ref.first);
+            let index = self.leaf_position(table, &leaf_ref.first);
             let rows_in_leaf = if *key > *leaf_ref.last {
                 leaf_ref.rows as usize
             } else {
-                self.leaf(&leaf_ref, loaded)?.locate(key).unwrap_or_else(|at| at)
+                self.loaded_or_cached_leaf(&leaf_ref, loaded)?.locate(key).unwrap_or_else(|at| at)
             };
-            leaf_rows = self.paged[&table].sums.prefix_sum(position_in_list) + rows_in_leaf as u64;
+            leaf_rows = self.paged[&table].sums.prefix_sum(index) + rows_in_leaf as u64;
         }
         Ok(self.rank_from_leaf_rows(table, leaf_rows, key))
     }
 
     /// Returns the number of rows less than `key`, given that `leaf_rows` rows in leaves are.
     fn rank_from_leaf_rows(&self, table: TableId, leaf_rows: u64, key: &[u8]) -> u64 {
-        let pending = self.pending(table).map_or(0, |rows| rows.count(b"", Some(key)));
-        let count_markers = |rows: &TableRows| rows.count(&[SUPERSEDED], Some(&superseded_key(key)));
+        let pending = self.pending_rows(table).map_or(0, |rows| rows.count(b"", Some(key)));
+        let count_markers =
+            |rows: &TableRows| rows.count(&[SUPERSEDED_KEY_PREFIX], Some(&superseded_key(key)));
         let superseded = self.rows.get(&directory_of(table)).map_or(0, count_markers);
         (leaf_rows + pending).saturating_sub(superseded)
     }
@@ -217,8 +225,8 @@ impl Tables {
         if position >= self.len(table) {
             return Ok(None);
         }
-        let pending = |position_in_list: u64| {
-            let found = self.pending(table).and_then(|rows| rows.nth(position_in_list));
+        let pending = |index: u64| {
+            let found = self.pending_rows(table).and_then(|rows| rows.nth(index));
             let (key, body, row) = found.expect("the position is within the number of pending rows");
             let row = OwnedRow {
                 row: Bytes::copy_from_slice(row),
@@ -232,22 +240,20 @@ impl Tables {
         let sums = &self.paged[&table].sums;
         // Find the last leaf whose first row is at or before `position`.
         let directory = self.rows.get(&directory_of(table));
-        let leaf_ref_at = |position_in_list: usize| {
-            let found = directory
-                .and_then(|rows| rows.nth(position_in_list as u64))
-                .expect("every row count has a leaf");
+        let leaf_ref_at = |index: usize| {
+            let found =
+                directory.and_then(|rows| rows.nth(index as u64)).expect("every row count has a leaf");
             let (key, body, row) = found;
             LeafRef::decode(&key, body, row)
                 .expect("directory rows are validated on open or written by this store")
         };
-        let position_in_list = last_where(sums.len(), |at| {
+        let index = last_where(sums.len(), |at| {
             self.rank_from_leaf_rows(table, sums.prefix_sum(at), &leaf_ref_at(at).first) <= position
         });
-        let Some(position_in_list) = position_in_list else { return pending(position) };
-        let leaf = self.leaf(&leaf_ref_at(position_in_list), loaded)?;
-        let rank = |at: usize| {
-            self.rank_from_leaf_rows(table, sums.prefix_sum(position_in_list) + at as u64, &leaf.key(at))
-        };
+        let Some(index) = index else { return pending(position) };
+        let leaf = self.loaded_or_cached_leaf(&leaf_ref_at(index), loaded)?;
+        let rank =
+            |at: usize| self.rank_from_leaf_rows(table, sums.prefix_sum(index) + at as u64, &leaf.key(at));
         let at = last_where(leaf.rows(), |at| rank(at) <= position)
             .expect("the leaf's first row is at or before the position");
         let (key, distance) = (leaf.key(at), position - rank(at));
@@ -261,7 +267,7 @@ impl Tables {
             return Ok(Some((key, row)));
         }
         // Only pending rows lie between this row of the leaf and the next.
-        let before = self.pending(table).map_or(0, |rows| rows.count(b"", Some(&key)));
+        let before = self.pending_rows(table).map_or(0, |rows| rows.count(b"", Some(&key)));
         pending(before + distance - u64::from(is_live))
     }
 
@@ -322,14 +328,14 @@ impl Tables {
         let mut cursor =
             LeafCursor { tables: self, table, leaf: None, remaining: 0..0, reverse, superseded: Vec::new() };
         if let Some(leaf_ref) = leaf_ref.filter(|leaf_ref| *from <= *leaf_ref.last) {
-            let leaf = self.leaf(leaf_ref, loaded)?;
+            let leaf = self.loaded_or_cached_leaf(leaf_ref, loaded)?;
             let position_of = |key: &[u8]| leaf.locate(key).unwrap_or_else(|at| at);
             cursor.remaining = position_of(from)..to.map_or(leaf.rows(), position_of);
             cursor.superseded = self.superseded_in(table, from, to);
             cursor.leaf = Some(leaf);
         }
         let mut flow = ControlFlow::Continue(());
-        if let Some(rows) = self.pending(table) {
+        if let Some(rows) = self.pending_rows(table) {
             let mut visit_merged = |key: &[u8], body: Option<BodyLocation>, row: &[u8]| {
                 flow = cursor.visit_until(Some(key), visit);
                 if flow.is_continue() {
@@ -360,7 +366,7 @@ impl Tables {
     pub(super) fn superseded_in(&self, table: TableId, from: &[u8], to: Option<&[u8]>) -> Vec<Vec<u8>> {
         let mut keys = Vec::new();
         let Some(rows) = self.rows.get(&directory_of(table)) else { return keys };
-        let end = to.map_or_else(|| vec![SUPERSEDED + 1], superseded_key);
+        let end = to.map_or_else(|| vec![SUPERSEDED_KEY_PREFIX + 1], superseded_key);
         rows.scan(&superseded_key(from), Some(&end), &mut |key, _, _| {
             keys.push(key[1..].to_vec());
             ControlFlow::Continue(())

@@ -15,7 +15,7 @@ use quorate_codec::{ByteReader, put_varint};
 
 use super::fold::build_leaves;
 use super::leaf::LeafRow;
-use super::{DIRECTORY, LOST_SEGMENT, PAGED_KEY_BYTES_MAX, directory_of};
+use super::{LEAF_DIRECTORY_BIT, LOST_SEGMENT, PAGED_KEY_BYTES_MAX, directory_of};
 use crate::fields::put_bytes;
 use crate::hash::row_hash;
 use crate::record::FetchedRecord;
@@ -24,22 +24,23 @@ use crate::rows::encode_value;
 use crate::{BodyError, BodyLocation, ROW_BYTES_MAX, RecordStamp, Store, TableId, Tables};
 
 /// The key prefix of a request for a range of rows. No directory row uses it.
-const RANGE: u8 = 2;
+const RANGE_REQUEST_PREFIX: u8 = 2;
 /// The limit on the size of a response. A peer with more data in the range cannot have the same rows.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 fn encode_range_request(first: &[u8], last: &[u8]) -> Vec<u8> {
-    let mut key = vec![RANGE];
+    let mut key = vec![RANGE_REQUEST_PREFIX];
     put_bytes(&mut key, first);
     put_bytes(&mut key, last);
     key
 }
 
 fn decode_range_request(table: TableId, key: &[u8]) -> Option<(TableId, &[u8], &[u8])> {
-    let mut fields = ByteReader::new(key.strip_prefix(&[RANGE])?);
+    let mut fields = ByteReader::new(key.strip_prefix(&[RANGE_REQUEST_PREFIX])?);
     let (first, last) = (fields.bytes()?, fields.bytes()?);
-    let is_valid = table.0 & DIRECTORY != 0 && fields.rest().is_empty() && last.len() <= PAGED_KEY_BYTES_MAX;
-    is_valid.then_some((TableId(table.0 & !DIRECTORY), first, last))
+    let is_valid =
+        table.0 & LEAF_DIRECTORY_BIT != 0 && fields.rest().is_empty() && last.len() <= PAGED_KEY_BYTES_MAX;
+    is_valid.then_some((TableId(table.0 & !LEAF_DIRECTORY_BIT), first, last))
 }
 
 /// Returns whether `table` and `key` request a range of rows rather than a single record.

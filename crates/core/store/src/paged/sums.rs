@@ -6,11 +6,13 @@
 /// The maximum number of counts or child nodes in a node.
 const WIDTH_MAX: usize = 128;
 
+/// The contents of a node: counts at the lowest level, and child nodes above it.
 enum SumChildren {
     Counts(Vec<u32>),
     Nodes(Vec<SumNode>),
 }
 
+/// A subtree, with the number (`len`) and the sum (`total`) of the counts in it.
 struct SumNode {
     len: usize,
     total: u64,
@@ -176,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_are_those_of_a_plain_list_over_several_levels() {
+    fn prefix_sums_match_plain_list_over_several_levels() {
         let (mut sums, mut list, mut random) = (PrefixSums::default(), Vec::<u32>::new(), 7u64);
         let mut draw = |limit: usize| {
             random = random.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);

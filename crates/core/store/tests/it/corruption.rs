@@ -10,21 +10,21 @@ use quorate_store::{
 };
 
 use crate::support::{HISTORY, KEYS, StoreFixture, body, check, identity, rows_of, small_config};
-use crate::transfer::send;
+use crate::transfer::send_missing_files;
 
 fn uncached_config() -> StoreConfig {
     StoreConfig { body_cache_bytes: 0, ..small_config() }
 }
 
 fn filled_store(disk: &MemoryDisk) -> StoreFixture {
-    let mut subject = StoreFixture::create(Arc::new(disk.clone()), uncached_config());
+    let mut fixture = StoreFixture::create(Arc::new(disk.clone()), uncached_config());
     for n in 0..30u64 {
-        subject.put(KEYS, format!("key/{n:04}").as_bytes(), b"a row", &body(n, 100 + n as usize));
+        fixture.put(KEYS, format!("key/{n:04}").as_bytes(), b"a row", &body(n, 100 + n as usize));
         if n % 10 == 9 {
-            subject.checkpoint();
+            fixture.checkpoint();
         }
     }
-    subject
+    fixture
 }
 
 fn flip(disk: &MemoryDisk, path: &str, offset: u64) {
@@ -42,7 +42,7 @@ fn files(disk: &MemoryDisk, kind: &str) -> Vec<(String, u64)> {
 #[test]
 fn any_flipped_bit_of_the_manifest_is_repaired_from_its_copy() {
     let disk = MemoryDisk::new();
-    let subject = filled_store(&disk);
+    let fixture = filled_store(&disk);
     let (path, len) = files(&disk, "/manifest").remove(0);
     for offset in 0..len {
         flip(&disk, &path, offset);
@@ -53,8 +53,8 @@ fn any_flipped_bit_of_the_manifest_is_repaired_from_its_copy() {
         let (store, opened) = open();
         let repaired = opened.repaired.expect("the repair is reported");
         assert!(repaired.contains(&path), "{repaired}");
-        assert_eq!(opened.meta, subject.meta());
-        check(&store, &subject.expected);
+        assert_eq!(opened.meta, fixture.meta());
+        check(&store, &fixture.expected);
         assert_eq!(open().1.repaired, None, "the manifest was rewritten");
     }
 }
@@ -83,8 +83,8 @@ fn flipped_manifest_bit_fails_open_if_copy_is_corrupt_too() {
 #[test]
 fn flipped_run_bit_fails_open() {
     let disk = MemoryDisk::new();
-    let subject = filled_store(&disk);
-    let lengths: Vec<_> = subject.store.export().files();
+    let fixture = filled_store(&disk);
+    let lengths: Vec<_> = fixture.store.export().files();
     for (path, _) in files(&disk, "/run-") {
         let len =
             lengths.iter().find(|file| path.ends_with(&file.name)).expect("the export lists the run").len;
@@ -104,8 +104,8 @@ fn flipped_run_bit_fails_open() {
 #[test]
 fn a_flipped_bit_of_a_segment_is_never_served_nor_installed() {
     let disk = MemoryDisk::new();
-    let subject = filled_store(&disk);
-    let store = &subject.store;
+    let fixture = filled_store(&disk);
+    let store = &fixture.store;
     let rows = rows_of(store, KEYS);
     let (path, _) = files(&disk, "/segment-").remove(0);
     for offset in (0..17_000u64).step_by(7) {
@@ -114,7 +114,7 @@ fn a_flipped_bit_of_a_segment_is_never_served_nor_installed() {
         for (key, _, at) in &rows {
             let at = at.expect("the row has a body");
             match store.load(at) {
-                Ok(body) => assert_eq!(Some(body), subject.expected[&KEYS][key].1),
+                Ok(body) => assert_eq!(Some(body), fixture.expected[&KEYS][key].1),
                 Err(BodyError::Corrupt { segment, offset: start, .. }) => {
                     assert_eq!((segment, start), (at.segment, at.offset));
                     assert!(
@@ -134,12 +134,12 @@ fn a_flipped_bit_of_a_segment_is_never_served_nor_installed() {
             let mut incoming =
                 IncomingCheckpoint::begin(Arc::new(MemoryDisk::new()), identity(2), 0, &export.manifest())
                     .expect("the transfer starts");
-            let rejected = send(&export, &mut incoming).and_then(|()| incoming.finish());
+            let rejected = send_missing_files(&export, &mut incoming).and_then(|()| incoming.finish());
             assert!(rejected.is_err(), "a snapshot with corrupt byte {offset} was installed");
         }
         flip(&disk, &path, offset);
     }
-    subject.check();
+    fixture.check();
 }
 
 #[test]
@@ -165,25 +165,25 @@ fn missing_or_truncated_file_fails_open() {
 }
 
 /// Rewrites and checkpoints until all corrupt files have been replaced.
-fn replace_corrupt_files(subject: &mut StoreFixture) {
+fn replace_corrupt_files(fixture: &mut StoreFixture) {
     for _ in 0..50 {
         let index = loop {
-            match subject.store.reindex_step().expect("the reindex step succeeds") {
+            match fixture.store.reindex_step().expect("the reindex step succeeds") {
                 MergeStep::More => {}
                 end => break end,
             }
         };
         let segments = loop {
-            match subject.store.rewrite_step(1 << 20).expect("the rewrite step succeeds") {
+            match fixture.store.rewrite_step(1 << 20).expect("the rewrite step succeeds") {
                 RewriteStep::More | RewriteStep::Vacated { .. } => {}
                 end => break end,
             }
         };
         let done = index == MergeStep::Idle && segments == RewriteStep::Idle;
-        if done && !subject.store.needs_checkpoint() {
+        if done && !fixture.store.needs_checkpoint() {
             return;
         }
-        subject.checkpoint();
+        fixture.checkpoint();
     }
     panic!("the store never stops requesting checkpoints");
 }
@@ -192,35 +192,37 @@ fn replace_corrupt_files(subject: &mut StoreFixture) {
 fn unread_corrupt_file_is_detected_on_export_and_rewritten() {
     for kind in ["/segment-", "/run-"] {
         let disk = MemoryDisk::new();
-        let mut subject = filled_store(&disk);
+        let mut fixture = filled_store(&disk);
         // Corrupt the start of the file, which is read only on open or by a snapshot receiver.
         let files = files(&disk, kind);
         let (path, _) = files.last().expect("there is a file of this kind");
         let name = path.rsplit('/').next().expect("the path has a file name");
         flip(&disk, path, 2);
-        let export = subject.store.export();
+        let export = fixture.store.export();
         match export.verify(name) {
             Err(StoreError::Corrupt { path: reported_path, .. }) => assert_eq!(reported_path, *path),
             other => panic!("{path}: {other:?}"),
         }
-        assert!(subject.store.mark_for_rewrite(name));
+        assert!(fixture.store.mark_for_rewrite(name));
         drop(export);
-        replace_corrupt_files(&mut subject);
-        subject.store.collect_garbage().expect("obsolete files are deleted");
-        let export = subject.store.export();
+        replace_corrupt_files(&mut fixture);
+        fixture.store.collect_garbage().expect("obsolete files are deleted");
+        let export = fixture.store.export();
         assert!(export.files().iter().all(|file| file.name != name), "{name} still exists");
         let target = MemoryDisk::new();
         let mut incoming =
             IncomingCheckpoint::begin(Arc::new(target.clone()), identity(2), 0, &export.manifest())
                 .expect("the transfer starts");
-        send(&export, &mut incoming).and_then(|()| incoming.finish()).expect("the snapshot is valid");
+        send_missing_files(&export, &mut incoming)
+            .and_then(|()| incoming.finish())
+            .expect("the snapshot is valid");
         let (store, _) =
             Store::open(Arc::new(target), uncached_config(), identity(2), 0).expect("the store opens");
-        check(&store, &subject.expected);
-        subject.check();
+        check(&store, &fixture.expected);
+        fixture.check();
         let (store, _) =
             Store::open(Arc::new(disk), uncached_config(), identity(1), 0).expect("the store opens");
-        check(&store, &subject.expected);
+        check(&store, &fixture.expected);
     }
 }
 
@@ -231,24 +233,24 @@ fn corrupt_segment_is_rewritten_from_cached_records() {
     for offset_in_record in [60, 2] {
         let disk = MemoryDisk::new();
         let config = StoreConfig { body_cache_bytes: 1 << 20, ..small_config() };
-        let mut subject = StoreFixture::create(Arc::new(disk.clone()), config);
+        let mut fixture = StoreFixture::create(Arc::new(disk.clone()), config);
         for n in 0..5u64 {
-            subject.put(KEYS, format!("key/{n:04}").as_bytes(), b"a row", &body(n, 100));
+            fixture.put(KEYS, format!("key/{n:04}").as_bytes(), b"a row", &body(n, 100));
         }
-        subject.checkpoint();
+        fixture.checkpoint();
         let (path, _) = files(&disk, "/segment-").remove(0);
         let name = path.rsplit('/').next().expect("the path has a file name");
-        for (_, _, at) in rows_of(&subject.store, KEYS).iter().take(3) {
+        for (_, _, at) in rows_of(&fixture.store, KEYS).iter().take(3) {
             flip(&disk, &path, u64::from(at.expect("the row has a body").offset) + offset_in_record);
         }
-        assert!(subject.store.mark_for_rewrite(name));
-        replace_corrupt_files(&mut subject);
-        subject.store.collect_garbage().expect("obsolete files are deleted");
+        assert!(fixture.store.mark_for_rewrite(name));
+        replace_corrupt_files(&mut fixture);
+        fixture.store.collect_garbage().expect("obsolete files are deleted");
         assert!(files(&disk, "/segment-").iter().all(|(left, _)| *left != path), "{path} still exists");
-        subject.check();
+        fixture.check();
         let (store, _) =
             Store::open(Arc::new(disk), uncached_config(), identity(1), 0).expect("the store opens");
-        check(&store, &subject.expected);
+        check(&store, &fixture.expected);
     }
 }
 
@@ -256,50 +258,50 @@ fn corrupt_segment_is_rewritten_from_cached_records() {
 #[test]
 fn runs_about_to_be_dropped_are_not_merged() {
     let disk = MemoryDisk::new();
-    let mut subject = filled_store(&disk);
+    let mut fixture = filled_store(&disk);
     for n in 0..6 {
-        subject.put(KEYS, b"key", b"a row", &body(n, 100));
-        subject.checkpoint();
+        fixture.put(KEYS, b"key", b"a row", &body(n, 100));
+        fixture.checkpoint();
     }
-    subject.store.mark_index_for_rebuild();
-    while subject.store.reindex_step().expect("the reindex step succeeds") != MergeStep::Done {}
+    fixture.store.mark_index_for_rebuild();
+    while fixture.store.reindex_step().expect("the reindex step succeeds") != MergeStep::Done {}
     for _ in 0..2 {
         assert_eq!(
-            subject.store.merge_step(1, &mut Unpaced).expect("the merge step succeeds"),
+            fixture.store.merge_step(1, &mut Unpaced).expect("the merge step succeeds"),
             MergeStep::Idle
         );
-        subject.checkpoint();
-        while subject.store.merge_step(1000, &mut Unpaced).expect("the merge step succeeds")
+        fixture.checkpoint();
+        while fixture.store.merge_step(1000, &mut Unpaced).expect("the merge step succeeds")
             != MergeStep::Idle
         {}
     }
-    subject.check();
+    fixture.check();
 }
 
 #[test]
 fn index_is_rebuilt_while_rows_change() {
     let disk = MemoryDisk::new();
-    let mut subject = filled_store(&disk);
+    let mut fixture = filled_store(&disk);
     for n in 0..60_000u64 {
-        subject.put_row(HISTORY, format!("row/{n:06}").as_bytes(), b"first");
+        fixture.put_row(HISTORY, format!("row/{n:06}").as_bytes(), b"first");
     }
-    subject.checkpoint();
+    fixture.checkpoint();
     let (path, _) = files(&disk, "/run-").remove(0);
     flip(&disk, &path, 40);
-    subject.store.mark_index_for_rebuild();
+    fixture.store.mark_index_for_rebuild();
     let mut steps = 0u64;
-    while subject.store.reindex_step().expect("the reindex step succeeds") != MergeStep::Done {
+    while fixture.store.reindex_step().expect("the reindex step succeeds") != MergeStep::Done {
         steps += 1;
         for n in [steps, 9_000 - steps, 59_500 - steps] {
-            subject.put_row(HISTORY, format!("row/{n:06}").as_bytes(), b"second");
-            subject.remove(HISTORY, format!("row/{:06}", n + 300).as_bytes());
+            fixture.put_row(HISTORY, format!("row/{n:06}").as_bytes(), b"second");
+            fixture.remove(HISTORY, format!("row/{:06}", n + 300).as_bytes());
         }
-        subject.checkpoint();
+        fixture.checkpoint();
     }
     assert!(steps > 1, "the rebuild spans more than one memtable");
-    replace_corrupt_files(&mut subject);
-    subject.check();
+    replace_corrupt_files(&mut fixture);
+    fixture.check();
     let (store, _) = Store::open(Arc::new(disk), uncached_config(), identity(1), 0)
         .expect("the store opens without the corrupt run");
-    check(&store, &subject.expected);
+    check(&store, &fixture.expected);
 }

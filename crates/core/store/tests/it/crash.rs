@@ -23,24 +23,24 @@ type ExpectedTables = BTreeMap<TableId, ExpectedRows>;
 /// The expected contents of the store at each index at which a checkpoint was started.
 type StartedCheckpoints = BTreeMap<u64, ExpectedTables>;
 
-fn checkpoint(subject: &mut StoreFixture, started: &mut StartedCheckpoints) -> Result<(), StoreError> {
-    started.insert(subject.index, subject.expected.clone());
-    subject.try_checkpoint().map(|_| ())
+fn checkpoint(fixture: &mut StoreFixture, started: &mut StartedCheckpoints) -> Result<(), StoreError> {
+    started.insert(fixture.index, fixture.expected.clone());
+    fixture.try_checkpoint().map(|_| ())
 }
 
 /// Runs checkpoints, merges and rewrites until one of them fails.
-fn run_workload(subject: &mut StoreFixture, started: &mut StartedCheckpoints) -> Result<(), StoreError> {
+fn run_workload(fixture: &mut StoreFixture, started: &mut StartedCheckpoints) -> Result<(), StoreError> {
     for round in 0..2u64 {
         for n in 0..12 {
-            subject.put(KEYS, format!("k{:02}", n % 9).as_bytes(), b"row", &body(round * 50 + n, 600));
+            fixture.put(KEYS, format!("k{:02}", n % 9).as_bytes(), b"row", &body(round * 50 + n, 600));
         }
-        subject.remove(KEYS, b"k04");
-        checkpoint(subject, started)?;
-        while subject.store.merge_step(5, &mut Unpaced)? != MergeStep::Idle {}
-        while !matches!(subject.store.rewrite_step(4096)?, RewriteStep::Idle | RewriteStep::Full) {}
+        fixture.remove(KEYS, b"k04");
+        checkpoint(fixture, started)?;
+        while fixture.store.merge_step(5, &mut Unpaced)? != MergeStep::Idle {}
+        while !matches!(fixture.store.rewrite_step(4096)?, RewriteStep::Idle | RewriteStep::Full) {}
     }
-    checkpoint(subject, started)?;
-    subject.store.collect_garbage()
+    checkpoint(fixture, started)?;
+    fixture.store.collect_garbage()
 }
 
 #[test]
@@ -48,17 +48,17 @@ fn a_crash_at_any_operation_leaves_the_last_checkpoint_or_the_new_one() {
     let mut crash_after = 0;
     loop {
         let disk = FaultDisk::default();
-        let mut subject = StoreFixture::create(Arc::new(disk.clone()), config());
+        let mut fixture = StoreFixture::create(Arc::new(disk.clone()), config());
         let mut started = StartedCheckpoints::from([(0, ExpectedTables::new())]);
         for n in 0..30u64 {
-            subject.put(KEYS, format!("old{n:02}").as_bytes(), b"row", &body(n, 500));
+            fixture.put(KEYS, format!("old{n:02}").as_bytes(), b"row", &body(n, 500));
         }
-        checkpoint(&mut subject, &mut started).expect("no crash is scheduled yet");
-        (0..30u64).step_by(2).for_each(|n| subject.remove(KEYS, format!("old{n:02}").as_bytes()));
+        checkpoint(&mut fixture, &mut started).expect("no crash is scheduled yet");
+        (0..30u64).step_by(2).for_each(|n| fixture.remove(KEYS, format!("old{n:02}").as_bytes()));
         disk.crash_after(crash_after);
-        let result = run_workload(&mut subject, &mut started);
+        let result = run_workload(&mut fixture, &mut started);
         assert_eq!(result.is_err(), disk.has_crashed(), "after {crash_after} operations: {result:?}");
-        let durable = subject.store.durable_index().0;
+        let durable = fixture.store.durable_index().0;
         for seed in 1..=3u64 {
             let crashed_disk = disk.after_crash(seed * 7919 + crash_after);
             let context = format!("crash after {crash_after} operations, seed {seed}");
@@ -87,10 +87,10 @@ fn a_crash_at_any_operation_leaves_the_last_checkpoint_or_the_new_one() {
 fn state_opened_after_kill_survives_power_loss() {
     for crash_after in 0.. {
         let disk = FaultDisk::default();
-        let mut subject = StoreFixture::create(Arc::new(disk.clone()), config());
-        subject.put(KEYS, b"a", b"row", b"body");
+        let mut fixture = StoreFixture::create(Arc::new(disk.clone()), config());
+        fixture.put(KEYS, b"a", b"row", b"body");
         disk.crash_after(crash_after);
-        let result = subject.try_checkpoint();
+        let result = fixture.try_checkpoint();
         let killed = disk.after_kill();
         let (_, after_kill) =
             Store::open(Arc::new(killed.clone()), config(), identity(1), 0).expect("the store opens");
@@ -108,14 +108,14 @@ fn state_opened_after_kill_survives_power_loss() {
 #[test]
 fn nothing_more_is_written_after_a_failed_write() {
     let disk = FaultDisk::default();
-    let mut subject = StoreFixture::create(Arc::new(disk.clone()), config());
-    subject.put(KEYS, b"a", b"row", b"body");
+    let mut fixture = StoreFixture::create(Arc::new(disk.clone()), config());
+    fixture.put(KEYS, b"a", b"row", b"body");
     disk.crash_after(2);
-    let meta = subject.meta();
-    let frozen = subject.store.write().freeze(meta).expect("no memtable is frozen");
-    let first = subject.store.checkpoint(&frozen, &mut Unpaced);
+    let meta = fixture.meta();
+    let frozen = fixture.store.write().freeze(meta).expect("no memtable is frozen");
+    let first = fixture.store.checkpoint(&frozen, &mut Unpaced);
     assert!(matches!(first, Err(StoreError::Io { .. })), "{first:?}");
-    let second = subject.store.checkpoint(&frozen, &mut Unpaced);
+    let second = fixture.store.checkpoint(&frozen, &mut Unpaced);
     assert!(matches!(second, Err(StoreError::Stopped)), "{second:?}");
-    subject.check();
+    fixture.check();
 }

@@ -6,12 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_disk::{Disk, File, FileInfo, OpenMode};
 
+/// An unsynced change to the contents or length of a file.
 #[derive(Clone)]
 enum FileChange {
     Write { offset: usize, data: Vec<u8> },
     Len(usize),
 }
 
+/// The bytes of one file: what reads see, what survives a crash, and the unsynced changes in between.
 #[derive(Clone, Default)]
 struct Inode {
     current: Vec<u8>,
@@ -19,6 +21,7 @@ struct Inode {
     unsynced: Vec<FileChange>,
 }
 
+/// A directory change that is not durable until the directory is synced.
 #[derive(Clone)]
 enum NameChange {
     Create { path: String, inode: usize },
@@ -84,7 +87,7 @@ impl FaultDiskState {
         }
     }
 
-    fn grow(&self, inode: usize, len: usize) -> io::Result<()> {
+    fn check_free_space(&self, inode: usize, len: usize) -> io::Result<()> {
         let used: usize = self.names.values().map(|&n| self.inodes[n].current.len()).sum();
         let additional = len.saturating_sub(self.inodes[inode].current.len());
         if self.bytes_max.is_some_and(|max| (used + additional) as u64 > max) && additional > 0 {
@@ -93,12 +96,13 @@ impl FaultDiskState {
         Ok(())
     }
 
-    fn change(&mut self, inode: usize, change: FileChange) {
+    fn record_change(&mut self, inode: usize, change: FileChange) {
         apply(&mut self.inodes[inode].current, &change, usize::MAX);
         self.inodes[inode].unsynced.push(change);
     }
 }
 
+/// An in-memory disk with injectable faults. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct FaultDisk(Arc<Mutex<FaultDiskState>>);
 
@@ -253,9 +257,12 @@ impl File for FaultFile {
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         let mut state = self.disk.state();
         let result = state.count_operation();
-        state.grow(self.inode, offset as usize + data.len())?;
+        state.check_free_space(self.inode, offset as usize + data.len())?;
         if !self.disk.is_past_crash(&state) || result.is_ok() {
-            state.change(self.inode, FileChange::Write { offset: offset as usize, data: data.to_vec() });
+            state.record_change(
+                self.inode,
+                FileChange::Write { offset: offset as usize, data: data.to_vec() },
+            );
         }
         result
     }
@@ -277,9 +284,9 @@ impl File for FaultFile {
     fn preallocate(&self, len: u64) -> io::Result<()> {
         let mut state = self.disk.state();
         state.count_operation()?;
-        state.grow(self.inode, len as usize)?;
+        state.check_free_space(self.inode, len as usize)?;
         if (state.inodes[self.inode].current.len() as u64) < len {
-            state.change(self.inode, FileChange::Len(len as usize));
+            state.record_change(self.inode, FileChange::Len(len as usize));
         }
         Ok(())
     }
@@ -287,7 +294,7 @@ impl File for FaultFile {
     fn truncate(&self, len: u64) -> io::Result<()> {
         let mut state = self.disk.state();
         state.count_operation()?;
-        state.change(self.inode, FileChange::Len(len as usize));
+        state.record_change(self.inode, FileChange::Len(len as usize));
         Ok(())
     }
 

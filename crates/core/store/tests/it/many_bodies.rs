@@ -28,7 +28,7 @@ fn store_holds_200_mib_of_bodies_with_small_memtable_and_cache() {
         let [first, second] = body(n, &pattern);
         {
             let mut tables = store.write();
-            tables.begin(LogIndex(n + 1));
+            tables.begin_command(LogIndex(n + 1));
             let at = tables.append(RecordOwners { first: (KEYS, &key), second: None }, &[&first, &second]);
             tables.put(KEYS, &key, b"row", Some(at));
         }

@@ -13,7 +13,7 @@ use quorate_store::{
 use crate::fault_disk::FaultDisk;
 use crate::paged_support::{EVENTS, PagedFixture, check, config, walk_all_rows};
 use crate::support::{ExpectedRows, body, identity};
-use crate::transfer::send;
+use crate::transfer::send_missing_files;
 
 fn key(number: u64) -> Vec<u8> {
     // Keys vary in length, and some are prefixes of others.
@@ -22,6 +22,7 @@ fn key(number: u64) -> Vec<u8> {
     key
 }
 
+/// An operation that is applied to both the paged table and the expected rows.
 #[derive(Clone, Debug)]
 enum Operation {
     Put { from: u64, keys: u64, row: usize, body: Option<usize> },
@@ -56,7 +57,9 @@ fn transfer_to_generation(from: &Store, disk: &Arc<dyn Disk>, generation: u64) {
     let export = from.export();
     let mut incoming = IncomingCheckpoint::begin(disk.clone(), identity(1), generation, &export.manifest())
         .expect("the transfer starts");
-    send(&export, &mut incoming).and_then(|()| incoming.finish()).expect("the transfer succeeds");
+    send_missing_files(&export, &mut incoming)
+        .and_then(|()| incoming.finish())
+        .expect("the transfer succeeds");
 }
 
 fn run(steps: Vec<Operation>) {
@@ -79,7 +82,7 @@ fn run(steps: Vec<Operation>) {
                 let key = key(number);
                 events.index += 1;
                 for store in [&events.store, &events.unpaged] {
-                    store.write().begin(quorate_ids::LogIndex(events.index));
+                    store.write().begin_command(quorate_ids::LogIndex(events.index));
                     crate::paged_support::query_with_loading(store, |tables| {
                         let old = tables.get_row(EVENTS, &key)?.and_then(|row| row.body);
                         old.into_iter().for_each(|at| tables.retire(at));
@@ -155,8 +158,11 @@ fn dead_body_is_returned_or_reported_deleted() {
         for number in 0..40 {
             let value = body(round * 100 + number, 1500);
             events.put(&key(number), b"row", Some(&value));
-            let row =
-                events.store.get_row(EVENTS, &key(number)).expect("readable").expect("the row was just put");
+            let row = events
+                .store
+                .get_row(EVENTS, &key(number))
+                .expect("the read succeeds")
+                .expect("the row was just put");
             locations.push((row.body.expect("the row has a body"), value));
         }
         events.checkpoint();
@@ -217,9 +223,9 @@ fn emptied_table_has_no_live_records() {
 fn empty_paged_tables_do_not_change_files() {
     let files = |config: StoreConfig| {
         let disk = MemoryDisk::new();
-        let mut subject = crate::support::StoreFixture::create(Arc::new(disk.clone()), config);
-        (0..50u64).for_each(|n| subject.put(crate::support::KEYS, &n.to_be_bytes(), b"row", &body(n, 100)));
-        subject.checkpoint();
+        let mut fixture = crate::support::StoreFixture::create(Arc::new(disk.clone()), config);
+        (0..50u64).for_each(|n| fixture.put(crate::support::KEYS, &n.to_be_bytes(), b"row", &body(n, 100)));
+        fixture.checkpoint();
         let read = |path: &str| {
             let file = disk.open(path, quorate_disk::OpenMode::default()).expect("the file opens");
             let mut bytes = vec![0; file.len().expect("the file has a length") as usize];

@@ -163,7 +163,7 @@ fn scrub_detects_corrupt_leaf() {
     let corrupt = export.files().iter().filter(|file| export.verify(&file.name).is_err()).count();
     assert_eq!(corrupt, 1);
     assert!(
-        local.store.verify(EVENTS, b"", 10_000).is_err(),
+        local.store.verify_bodies(EVENTS, b"", 10_000).is_err(),
         "the rows of a corrupt leaf cannot be verified"
     );
 }

@@ -31,6 +31,7 @@ pub fn config() -> StoreConfig {
     }
 }
 
+/// A store with a paged table, and the rows that it is expected to hold.
 pub struct PagedFixture {
     pub store: Store,
     /// A store that holds the same rows in an unpaged table.
@@ -63,7 +64,7 @@ impl PagedFixture {
     pub fn put(&mut self, key: &[u8], row: &[u8], body: Option<&[u8]>) {
         self.index += 1;
         for store in [&self.store, &self.unpaged] {
-            store.write().begin(LogIndex(self.index));
+            store.write().begin_command(LogIndex(self.index));
             query_with_loading(store, |tables| {
                 let old = tables.get_row(EVENTS, key)?.and_then(|old| old.body);
                 let owners = RecordOwners { first: (EVENTS, key), second: None };
@@ -80,7 +81,7 @@ impl PagedFixture {
         self.index += 1;
         let expected = self.expected.remove(key).is_some();
         for store in [&self.store, &self.unpaged] {
-            store.write().begin(LogIndex(self.index));
+            store.write().begin_command(LogIndex(self.index));
             let removed = query_with_loading(store, |tables| {
                 let old = tables.get_row(EVENTS, key)?.and_then(|old| old.body);
                 let removed = tables.remove(EVENTS, key);
@@ -176,7 +177,7 @@ fn check_range(store: &Store, expected: &ExpectedRows, from: &[u8], to: Option<&
     let inside: Vec<&Vec<u8>> = expected.keys().filter(is_inside).collect();
     assert_eq!(store.count_rows(EVENTS, from, to).expect("the count succeeds"), inside.len() as u64);
     let keys = |reverse| {
-        let rows = store.rows(EVENTS, (from, to), reverse, 5).expect("rows");
+        let rows = store.rows(EVENTS, (from, to), reverse, 5).expect("the rows can be read");
         rows.into_iter().map(|(key, _)| key).collect::<Vec<_>>()
     };
     assert!(keys(false).iter().eq(inside.iter().copied().take(5)));

@@ -8,6 +8,7 @@ use quorate_store::{RewriteStep, Store, StoreConfig, TableId, Unpaced};
 
 use crate::support::{StoreFixture, body, check, identity};
 
+/// An operation that is applied to both the store and the expected rows.
 #[derive(Clone, Debug)]
 enum Operation {
     Put { table: u8, key: u8, len: usize, seed: u64 },
@@ -53,32 +54,32 @@ proptest! {
     #[test]
     fn store_matches_map(steps in proptest::collection::vec(step(), 1..120)) {
         let disk = Arc::new(MemoryDisk::new());
-        let mut subject = StoreFixture::create(disk.clone(), config());
+        let mut fixture = StoreFixture::create(disk.clone(), config());
         for step in steps {
             match step {
-                Operation::Put { table, key, len, seed } => subject.put(TableId(table), &[key], b"r", &body(seed, len)),
-                Operation::PutRow { table, key, row } => subject.put_row(TableId(table), &[key], &row),
-                Operation::PutVersion { key, len } => subject.put_version(&[key], &body(key.into(), len)),
-                Operation::Remove { table, key } => subject.remove(TableId(table), &[key]),
-                Operation::Checkpoint => { subject.checkpoint(); }
-                Operation::Merge => { subject.store.merge_step(50, &mut Unpaced).expect("the merge step succeeds"); }
+                Operation::Put { table, key, len, seed } => fixture.put(TableId(table), &[key], b"r", &body(seed, len)),
+                Operation::PutRow { table, key, row } => fixture.put_row(TableId(table), &[key], &row),
+                Operation::PutVersion { key, len } => fixture.put_version(&[key], &body(key.into(), len)),
+                Operation::Remove { table, key } => fixture.remove(TableId(table), &[key]),
+                Operation::Checkpoint => { fixture.checkpoint(); }
+                Operation::Merge => { fixture.store.merge_step(50, &mut Unpaced).expect("the merge step succeeds"); }
                 Operation::Rewrite => {
-                    let step = subject.store.rewrite_step(5000).expect("the rewrite step succeeds");
+                    let step = fixture.store.rewrite_step(5000).expect("the rewrite step succeeds");
                     let is_corrupt = matches!(step, RewriteStep::Corrupt { .. });
                     prop_assert!(!is_corrupt, "unexpected corruption: {:?}", step);
                 }
                 Operation::Open => {
-                    subject.checkpoint();
+                    fixture.checkpoint();
                     let (store, opened) = Store::open(disk.clone(), config(), identity(1), 0).expect("the store opens");
-                    prop_assert_eq!(opened.meta, subject.meta());
-                    subject.store = store;
+                    prop_assert_eq!(opened.meta, fixture.meta());
+                    fixture.store = store;
                 }
             }
         }
-        subject.check();
-        subject.checkpoint();
-        subject.check();
+        fixture.check();
+        fixture.checkpoint();
+        fixture.check();
         let (store, _) = Store::open(disk, config(), identity(1), 0).expect("the store opens");
-        check(&store, &subject.expected);
+        check(&store, &fixture.expected);
     }
 }

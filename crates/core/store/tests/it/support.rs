@@ -49,7 +49,7 @@ impl StoreFixture {
     pub fn put(&mut self, table: TableId, key: &[u8], row: &[u8], body: &[u8]) {
         self.index += 1;
         let mut tables = self.store.write();
-        tables.begin(LogIndex(self.index));
+        tables.begin_command(LogIndex(self.index));
         let old = tables.get(table, key).and_then(|entry| entry.body);
         let at = tables.append(RecordOwners { first: (table, key), second: None }, &[body]);
         tables.put(table, key, row, Some(at));
@@ -63,7 +63,7 @@ impl StoreFixture {
         self.index += 1;
         let revision = self.index.to_be_bytes();
         let mut tables = self.store.write();
-        tables.begin(LogIndex(self.index));
+        tables.begin_command(LogIndex(self.index));
         let owners = RecordOwners { first: (KEYS, key), second: Some((HISTORY, &revision)) };
         let at = tables.append(owners, &[&body[..body.len() / 2], &body[body.len() / 2..]]);
         tables.put(KEYS, key, &revision, Some(at));
@@ -77,7 +77,7 @@ impl StoreFixture {
     pub fn put_row(&mut self, table: TableId, key: &[u8], row: &[u8]) {
         self.index += 1;
         let mut tables = self.store.write();
-        tables.begin(LogIndex(self.index));
+        tables.begin_command(LogIndex(self.index));
         let old = tables.get(table, key).and_then(|entry| entry.body);
         tables.put(table, key, row, None);
         old.into_iter().for_each(|old| tables.retire(old));
@@ -87,7 +87,7 @@ impl StoreFixture {
     pub fn remove(&mut self, table: TableId, key: &[u8]) {
         self.index += 1;
         let mut tables = self.store.write();
-        tables.begin(LogIndex(self.index));
+        tables.begin_command(LogIndex(self.index));
         let old = tables.get(table, key).and_then(|entry| entry.body);
         let removed = tables.remove(table, key);
         old.into_iter().for_each(|old| tables.retire(old));

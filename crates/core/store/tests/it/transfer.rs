@@ -12,7 +12,10 @@ use quorate_store::{
 use crate::support::{HISTORY, KEYS, StoreFixture, body, check, identity, rows_of, small_config};
 
 /// Sends all missing files in small chunks.
-pub fn send(export: &CheckpointExport, incoming: &mut IncomingCheckpoint) -> Result<(), ReceiveError> {
+pub fn send_missing_files(
+    export: &CheckpointExport,
+    incoming: &mut IncomingCheckpoint,
+) -> Result<(), ReceiveError> {
     while let (mut offset, Some(file)) = (incoming.missing().0, incoming.missing().1.first().cloned()) {
         while offset < file.len {
             let chunk = export.read_chunk(&file.name, offset, 10_000)?;
@@ -24,15 +27,15 @@ pub fn send(export: &CheckpointExport, incoming: &mut IncomingCheckpoint) -> Res
 }
 
 fn filled_store(disk: Arc<dyn Disk>) -> StoreFixture {
-    let mut subject = StoreFixture::create(disk, small_config());
+    let mut fixture = StoreFixture::create(disk, small_config());
     for n in 0..200u64 {
-        subject.put_version(format!("key/{:03}", n % 70).as_bytes(), &body(n, 1500));
+        fixture.put_version(format!("key/{:03}", n % 70).as_bytes(), &body(n, 1500));
         if n % 40 == 39 {
-            subject.checkpoint();
+            fixture.checkpoint();
         }
     }
-    subject.checkpoint();
-    subject
+    fixture.checkpoint();
+    fixture
 }
 
 #[test]
@@ -95,7 +98,7 @@ fn a_snapshot_is_installed_while_its_sender_writes_rewrites_and_checkpoints() {
         sender.checkpoint();
     }
     sender.checkpoint();
-    send(&export, &mut incoming).expect("the transfer succeeds");
+    send_missing_files(&export, &mut incoming).expect("the transfer succeeds");
     incoming.finish().expect("the transfer is committed");
     drop(export);
     sender.check();
@@ -109,12 +112,12 @@ fn a_snapshot_is_installed_while_its_sender_writes_rewrites_and_checkpoints() {
     assert!(reader.remove_generation(5).is_err(), "the generation in use was removed");
 
     // The installed store accepts new writes.
-    let mut subject = StoreFixture { store: receiver, index: opened.meta.applied_index.0, expected: sent };
-    subject.put_version(b"key/001", &body(77, 4000));
-    subject.checkpoint();
-    subject.check();
+    let mut fixture = StoreFixture { store: receiver, index: opened.meta.applied_index.0, expected: sent };
+    fixture.put_version(b"key/001", &body(77, 4000));
+    fixture.checkpoint();
+    fixture.check();
     let (store, _) = Store::open(disk, small_config(), identity(2), 5).expect("the store opens");
-    check(&store, &subject.expected);
+    check(&store, &fixture.expected);
 }
 
 #[test]
@@ -140,7 +143,7 @@ fn a_transfer_resumes_after_a_restart_of_the_receiver() {
     assert!(matches!(incoming.finish(), Err(ReceiveError::Incomplete { .. })));
     let unfinished = Store::open(disk.clone(), small_config(), identity(2), 1).map(|_| ());
     assert!(matches!(unfinished, Err(OpenError::Missing { .. })));
-    send(&export, &mut incoming).expect("the remaining files are sent");
+    send_missing_files(&export, &mut incoming).expect("the remaining files are sent");
     incoming.finish().expect("the transfer is committed");
     let (store, _) = Store::open(disk.clone(), small_config(), identity(2), 1).expect("the store opens");
     check(&store, &sender.expected);
@@ -156,7 +159,7 @@ fn unused_received_generation_is_removed_despite_pins() {
     let receiver = Store::create(disk.clone(), small_config(), identity(2), 1).expect("the store is created");
     let mut incoming = IncomingCheckpoint::begin(disk.clone(), identity(2), 2, &export.manifest())
         .expect("the transfer starts");
-    send(&export, &mut incoming).expect("the transfer succeeds");
+    send_missing_files(&export, &mut incoming).expect("the transfer succeeds");
     incoming.finish().expect("the transfer is committed");
     let _reader = receiver.pin();
     assert!(

@@ -25,7 +25,7 @@ fn new_log_exists_and_is_empty() {
     assert_eq!(WalModel::from_records(7, &[]).difference(&recovered, LogIndex::ZERO), None);
     assert_eq!(recovered.truncated_tail, None);
     assert_eq!(recovered.first_index(), LogIndex(1));
-    wal.prepare_spare_in_step().unwrap();
+    wal.prepare_spare_incrementally().unwrap();
     assert!(wal.has_spare());
     let again = Wal::create(disk.clone(), small_config(), IDENTITY, 7);
     assert!(matches!(again, Err(WalError::Exists { .. })));
@@ -48,8 +48,8 @@ fn appended_records_are_recovered_on_every_disk_type() {
     let disks: [Arc<dyn Disk>; 4] = [
         Arc::new(MemoryDisk::new()),
         Arc::new(RealDisk::new(dir.path()).unwrap()),
-        FaultDisk::new(true).shared(),
-        FaultDisk::new(false).shared(),
+        FaultDisk::new(true).to_dyn_disk(),
+        FaultDisk::new(false).to_dyn_disk(),
     ];
     for disk in disks {
         let mut wal = Wal::create(disk.clone(), small_config(), IDENTITY, 1).unwrap();
@@ -80,15 +80,15 @@ fn appended_records_are_recovered_on_every_disk_type() {
 fn an_append_is_one_write_and_one_sync() {
     for direct in [true, false] {
         let disk = FaultDisk::new(direct);
-        let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+        let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
         for index in 1..=5 {
-            let (writes, syncs) = disk.counts();
+            let (writes, syncs) = disk.write_and_sync_counts();
             wal.append(&[entry(index, 1, 300), vote(1, 1, index)]).unwrap();
-            assert_eq!(disk.counts(), (writes + 1, syncs + 1));
+            assert_eq!(disk.write_and_sync_counts(), (writes + 1, syncs + 1));
         }
-        let before = disk.counts();
+        let before = disk.write_and_sync_counts();
         wal.append(&[]).unwrap();
-        assert_eq!(disk.counts(), before, "an empty batch performs no I/O");
+        assert_eq!(disk.write_and_sync_counts(), before, "an empty batch performs no I/O");
     }
 }
 
@@ -117,7 +117,7 @@ fn a_restart_drops_every_entry_and_frees_their_segments() {
     wal.append(&records).unwrap();
     let after = [restart(100, 4, 2), vote(4, 0, 100), entry(101, 4, 10)];
     wal.append(&after).unwrap();
-    wal.mark().unwrap();
+    wal.write_mark().unwrap();
     records.extend(after);
     assert_eq!(wal.stats().segments, 1);
     assert_eq!(wal.stats().first_index, LogIndex(101));
@@ -179,7 +179,7 @@ fn invalid_batch_is_rejected_entirely() {
 #[test]
 fn released_segments_are_recycled_and_file_count_stays_bounded() {
     let disk = FaultDisk::new(true);
-    let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
     let mut records = Vec::new();
     let mut end = WalPosition(0);
     for index in 1..=600u64 {
@@ -192,7 +192,7 @@ fn released_segments_are_recycled_and_file_count_stays_bounded() {
         assert!(disk.paths().len() <= 5, "{:?}", disk.paths());
     }
     assert!(wal.stats().first_index > LogIndex(560));
-    let (wal, recovered) = Wal::open(disk.shared(), small_config(), Some(IDENTITY)).unwrap();
+    let (wal, recovered) = Wal::open(disk.to_dyn_disk(), small_config(), Some(IDENTITY)).unwrap();
     assert_eq!(WalModel::from_records(1, &records).difference(&recovered, LogIndex(590)), None);
     assert!(recovered.first_index() > LogIndex(560));
     assert_eq!(wal.stats().first_index, recovered.first_index());
@@ -221,32 +221,33 @@ fn keep_one_spare_deletes_other_spares() {
 #[test]
 fn an_idle_log_marks_once() {
     let disk = FaultDisk::new(true);
-    let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
     let fresh = wal.position();
-    assert_eq!(wal.mark().unwrap(), fresh, "an empty log needs no mark");
+    assert_eq!(wal.write_mark().unwrap(), fresh, "an empty log needs no mark");
     let end = wal.append(&[entry(1, 1, 10)]).unwrap();
-    let marked = wal.mark().unwrap();
+    let marked = wal.write_mark().unwrap();
     assert!(marked > end);
-    assert_eq!(wal.mark().unwrap(), marked);
-    let (mut wal, recovered) = Wal::open(disk.shared(), small_config(), None).unwrap();
+    assert_eq!(wal.write_mark().unwrap(), marked);
+    let (mut wal, recovered) = Wal::open(disk.to_dyn_disk(), small_config(), None).unwrap();
     assert_eq!(recovered.end, marked);
-    let started = wal.mark().unwrap();
+    let started = wal.write_mark().unwrap();
     assert!(started > marked, "the next process marks what the previous one wrote");
-    assert_eq!(wal.mark().unwrap(), started);
+    assert_eq!(wal.write_mark().unwrap(), started);
 }
 
 #[test]
 fn repeated_open_and_mark_rotates_segments_and_stays_readable() {
     let disk = FaultDisk::new(false);
-    let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
     let records = [entry(1, 1, 10), vote(3, 4, 1)];
     wal.append(&records).unwrap();
     for _ in 0..600 {
-        let (mut reopened, recovered) = Wal::open(disk.shared(), small_config(), Some(IDENTITY)).unwrap();
+        let (mut reopened, recovered) =
+            Wal::open(disk.to_dyn_disk(), small_config(), Some(IDENTITY)).unwrap();
         assert_eq!(WalModel::from_records(1, &records).difference(&recovered, LogIndex::ZERO), None);
         assert_eq!(recovered.truncated_tail, None);
-        reopened.mark().unwrap();
-        reopened.prepare_spare_in_step().unwrap();
+        reopened.write_mark().unwrap();
+        reopened.prepare_spare_incrementally().unwrap();
     }
     assert!(disk.paths().len() > 2);
 }

@@ -15,7 +15,7 @@ const MARK_BYTES: usize = 40;
 /// Returns the disk, the records written, the released index, and the file and offset of the mark.
 fn marked_log() -> (FaultDisk, Vec<WalRecord>, LogIndex, (String, usize)) {
     let disk = FaultDisk::new(true);
-    let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
     let mut records = Vec::new();
     for index in 1..=120u64 {
         let batch = [entry(index, 1, 1 + (index * 53 % 600) as usize), vote(1, 2, index)];
@@ -23,11 +23,11 @@ fn marked_log() -> (FaultDisk, Vec<WalRecord>, LogIndex, (String, usize)) {
         records.extend(batch);
         wal.release(LogIndex(index.saturating_sub(70))).unwrap();
     }
-    wal.mark().unwrap();
+    wal.write_mark().unwrap();
     let stats = wal.stats();
     assert!(stats.segments >= 3 && stats.first_index > LogIndex(1), "{stats:?}");
-    let end =
-        Wal::open(disk.shared(), small_config(), None).unwrap().1.end.0 % small_config().segment_size_bytes;
+    let end = Wal::open(disk.to_dyn_disk(), small_config(), None).unwrap().1.end.0
+        % small_config().segment_size_bytes;
     let mark = end as usize - MARK_BYTES;
     // The active segment is the one that has a mark followed by zeros at this offset.
     let is_active = |path: &String| {
@@ -39,7 +39,7 @@ fn marked_log() -> (FaultDisk, Vec<WalRecord>, LogIndex, (String, usize)) {
 }
 
 fn open(disk: &FaultDisk) -> Result<RecoveredWal, WalError> {
-    Wal::open(disk.shared(), small_config(), Some(IDENTITY)).map(|(_, recovered)| recovered)
+    Wal::open(disk.to_dyn_disk(), small_config(), Some(IDENTITY)).map(|(_, recovered)| recovered)
 }
 
 /// Opens a tampered log and asserts that either no record is missing or the error names a file. Returns true
@@ -90,10 +90,10 @@ fn any_flipped_bit_is_detected_or_harmless() {
 #[test]
 fn every_flipped_bit_before_mark_is_corruption() {
     let disk = FaultDisk::new(true);
-    let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
     wal.append(&[entry(1, 1, 33), vote(1, 1, 1)]).unwrap();
     let end = wal.append(&[entry(2, 1, 4100)]).unwrap();
-    wal.mark().unwrap();
+    wal.write_mark().unwrap();
     let path = disk.paths().remove(0);
     for offset in (0..4096).step_by(3).chain(4096..4250).chain((4250..end.0 as usize).step_by(17)) {
         for bit in 0..8 {
@@ -152,7 +152,7 @@ fn lost_zeroed_or_truncated_segment_is_corruption() {
         for tamper in 0..3 {
             let tampered = disk.copy();
             match tamper {
-                0 => tampered.lose(&path),
+                0 => tampered.delete_file(&path),
                 1 => tampered.replace(&path, &vec![0; 16 << 10]),
                 _ => tampered.replace(&path, &disk.bytes(&path)[..8 << 10]),
             }
@@ -166,7 +166,7 @@ fn lost_zeroed_or_truncated_segment_is_corruption() {
 #[test]
 fn gap_before_later_batch_is_corruption_and_error_names_remedy() {
     let disk = FaultDisk::new(true);
-    let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
     let first = wal.append(&[entry(1, 1, 100)]).unwrap();
     wal.append(&[entry(2, 1, 3000)]).unwrap();
     wal.append(&[entry(3, 1, 3000)]).unwrap();
@@ -182,12 +182,12 @@ fn gap_before_later_batch_is_corruption_and_error_names_remedy() {
 fn corruption_of_large_last_batch_is_detected_only_after_mark() {
     for mark in [false, true] {
         let disk = FaultDisk::new(true);
-        let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+        let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
         let first = wal.append(&[entry(1, 1, 100)]).unwrap();
         wal.append(&[entry(2, 1, 3000), entry(3, 1, 3000)]).unwrap();
         assert_eq!(wal.tail_copy_range(), None);
         if mark {
-            wal.mark().unwrap();
+            wal.write_mark().unwrap();
         }
         disk.flip(&disk.paths()[0], first.0 as usize + 60, 1);
         match open(&disk) {
@@ -195,7 +195,7 @@ fn corruption_of_large_last_batch_is_detected_only_after_mark() {
             Ok(recovered) => {
                 assert!(!mark);
                 assert_eq!(recovered.last_index, LogIndex(1));
-                assert_eq!(recovered.truncated_tail.map(|cut| cut.offset), Some(first.0));
+                assert_eq!(recovered.truncated_tail.map(|location| location.offset), Some(first.0));
             }
             Err(other) => panic!("{other}"),
         }
@@ -212,23 +212,23 @@ fn patch_header(disk: &FaultDisk, path: &str, change: impl FnOnce(&mut [u8])) {
 }
 
 #[test]
-fn an_older_or_newer_format_is_refused_by_name() {
+fn unsupported_format_version_is_rejected_and_named_in_error() {
     for version in [1, 3] {
         let disk = FaultDisk::new(true);
-        drop(Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap());
-        assert_eq!(Wal::check_format(disk.shared().as_ref(), &small_config()), Ok(()));
+        drop(Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap());
+        assert_eq!(Wal::check_format(disk.to_dyn_disk().as_ref(), &small_config()), Ok(()));
         patch_header(&disk, &disk.paths()[0], |block| block[8] = version);
         let error = open(&disk).unwrap_err();
         assert!(matches!(error, WalError::UnsupportedFormat(_)), "{error}");
         assert!(error.to_string().contains(&format!("format version {version},")), "{error}");
-        assert!(Wal::check_format(disk.shared().as_ref(), &small_config()).is_err());
+        assert!(Wal::check_format(disk.to_dyn_disk().as_ref(), &small_config()).is_err());
     }
 }
 
 /// Builds a log with one record, then changes that record's type and flag and recomputes its CRC.
 fn log_with_record_type(kind: u8, flag: u8) -> FaultDisk {
     let disk = FaultDisk::new(true);
-    let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
     let end = wal.append(&[entry(1, 1, 8)]).unwrap();
     let path = disk.paths().remove(0);
     let mut record = disk.bytes(&path)[4096..end.0 as usize].to_vec();
@@ -316,11 +316,11 @@ fn segment_of_another_member_is_rejected() {
     let (disk, ..) = marked_log();
     let other = FaultDisk::new(true);
     let identity = MemberIdentity { cluster: ClusterId(9), member: MemberId(9), ..IDENTITY };
-    drop(Wal::create(other.shared(), small_config(), identity, 1).unwrap());
+    drop(Wal::create(other.to_dyn_disk(), small_config(), identity, 1).unwrap());
     disk.replace("wal/00000000000000ee.wal", &other.bytes(&other.paths()[0]));
     let error = open(&disk).unwrap_err();
     assert!(matches!(error, WalError::WrongIdentity { found, .. } if found == identity), "{error}");
-    let error = Wal::open(disk.shared(), small_config(), None).map(|_| ()).unwrap_err();
+    let error = Wal::open(disk.to_dyn_disk(), small_config(), None).map(|_| ()).unwrap_err();
     assert!(matches!(error, WalError::WrongIdentity { .. }), "{error}");
 }
 
@@ -329,7 +329,7 @@ fn segment_of_another_member_is_rejected() {
 #[test]
 fn a_payload_that_imitates_records_changes_nothing() {
     let disk = FaultDisk::new(true);
-    let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
     wal.append(&[entry(1, 1, 40)]).unwrap();
     let start = wal.position().0;
     let mut forged = Vec::new();
@@ -355,11 +355,11 @@ fn a_payload_that_imitates_records_changes_nothing() {
 #[test]
 fn corrupt_restart_record_is_detected() {
     let disk = FaultDisk::new(true);
-    let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
     let first = wal.append(&[entry(1, 1, 10)]).unwrap();
     wal.append(&[restart(50, 2, 9)]).unwrap();
     wal.append(&[entry(51, 2, 5000)]).unwrap();
-    wal.mark().unwrap();
+    wal.write_mark().unwrap();
     disk.flip(&disk.paths()[0], first.0 as usize + 41, 4);
     assert!(matches!(open(&disk), Err(WalError::Corrupt { .. })));
 }
@@ -370,10 +370,10 @@ fn opening_corrupt_log_changes_nothing_on_disk() {
     let path = disk.paths().remove(1);
     disk.flip(&path, 4200, 1);
     let before: Vec<_> = disk.paths().iter().map(|path| disk.bytes(path)).collect();
-    let (writes, _) = disk.counts();
+    let (writes, _) = disk.write_and_sync_counts();
     open(&disk).unwrap_err();
     assert_eq!(disk.paths().iter().map(|path| disk.bytes(path)).collect::<Vec<_>>(), before);
-    assert_eq!(disk.counts().0, writes);
+    assert_eq!(disk.write_and_sync_counts().0, writes);
     assert!(disk.open(&path, OpenMode::default()).is_ok());
 }
 
@@ -381,11 +381,11 @@ fn opening_corrupt_log_changes_nothing_on_disk() {
 fn config_with_another_dir_does_not_see_log() {
     let (disk, ..) = marked_log();
     let config = Config { dir: "elsewhere/wal".to_owned(), ..small_config() };
-    let missing = Wal::open(disk.shared(), config.clone(), None);
+    let missing = Wal::open(disk.to_dyn_disk(), config.clone(), None);
     assert!(matches!(missing, Err(WalError::Missing { dir }) if dir == "elsewhere/wal"));
-    drop(Wal::create(disk.shared(), config.clone(), IDENTITY, 1).unwrap());
-    let crashed = disk.crashed(&mut SeededRng(0));
-    assert!(Wal::open(crashed.shared(), config, Some(IDENTITY)).is_ok());
+    drop(Wal::create(disk.to_dyn_disk(), config.clone(), IDENTITY, 1).unwrap());
+    let crashed = disk.crashed_copy(&mut SeededRng(0));
+    assert!(Wal::open(crashed.to_dyn_disk(), config, Some(IDENTITY)).is_ok());
 }
 
 /// A crash after a segment's header is written, but before the previous segment is sealed, leaves no seal.
@@ -402,8 +402,8 @@ fn lost_header_is_corruption_even_without_preceding_seal() {
     disk.fail_after_changes(1);
     let failed = wal.append(&[entry(index + 1, 1, 1000)]);
     assert!(matches!(failed, Err(WalError::Failed { .. })), "writing the seal fails");
-    let disk = disk.durable();
-    let mut wal = Wal::open(disk.shared(), small_config(), Some(IDENTITY)).unwrap().0;
+    let disk = disk.durable_copy();
+    let mut wal = Wal::open(disk.to_dyn_disk(), small_config(), Some(IDENTITY)).unwrap().0;
     assert_eq!(wal.stats().segments, 2);
     wal.append(&[entry(index + 1, 1, 10)]).unwrap();
     let active = disk.paths().remove(1);

@@ -11,7 +11,8 @@ use crate::model::{
 };
 
 fn open(disk: &FaultDisk) -> (Wal, quorate_wal::RecoveredWal) {
-    Wal::open(disk.shared(), small_config(), Some(IDENTITY)).expect("a crash is not reported as corruption")
+    Wal::open(disk.to_dyn_disk(), small_config(), Some(IDENTITY))
+        .expect("a crash is not reported as corruption")
 }
 
 /// Builds a log with three acknowledged entries, and cuts the power while the batch `last` is being written.
@@ -25,7 +26,7 @@ fn lose_power_during_batch(direct: bool, last: &[WalRecord]) -> (FaultDisk, Vec<
     records.extend_from_slice(last);
     let unsynced = disk.unsynced();
     assert_eq!(unsynced.len(), 1, "a batch is one write");
-    (disk.durable(), records, unsynced.into_iter().next().unwrap())
+    (disk.durable_copy(), records, unsynced.into_iter().next().unwrap())
 }
 
 /// Asserts that recovery returns a prefix of `records` and that later appends are durable. Returns the length
@@ -109,7 +110,7 @@ fn power_fails_at_every_byte_of_a_segment_header() {
         for _ in 0..if recycled { 8 } else { 0 } {
             released = fill(&mut wal, 2);
             wal.release(released).unwrap();
-            wal.mark().unwrap();
+            wal.write_mark().unwrap();
         }
         fill(&mut wal, 1);
         disk.fail_after_changes(0);
@@ -117,7 +118,7 @@ fn power_fails_at_every_byte_of_a_segment_header() {
         let batch = [entry(last + 1, 1, 1000)];
         assert!(matches!(wal.append(&batch), Err(WalError::Failed { .. })));
         let write = disk.unsynced().remove(0);
-        let disk = disk.durable();
+        let disk = disk.durable_copy();
         assert_eq!((write.offset, write.data.len()), (0, 4096), "the header is written separately");
         assert_eq!(disk.bytes(&write.path)[..8] == [0; 8], !recycled);
         for bytes in (0..=520).chain([4095, 4096]) {
@@ -142,10 +143,10 @@ fn records_behind_gap_are_not_revived_by_identical_append() {
     let last = [entry(4, 2, 5000), vote(7, 7, 3)];
     let (disk, records, write) = lose_power_during_batch(true, &last);
     // Persist all sectors except the one in which the batch's first record starts.
-    let hole = 4096 + 3 * 152 - 4096;
-    let hole = hole / SECTOR_BYTES * SECTOR_BYTES;
+    let lost_sector_offset = 4096 + 3 * 152 - 4096;
+    let lost_sector_offset = lost_sector_offset / SECTOR_BYTES * SECTOR_BYTES;
     for (at, data) in write.data.chunks(SECTOR_BYTES).enumerate() {
-        if at * SECTOR_BYTES != hole {
+        if at * SECTOR_BYTES != lost_sector_offset {
             disk.patch(&write.path, write.offset + at * SECTOR_BYTES, data);
         }
     }
@@ -168,7 +169,7 @@ struct CrashHistory {
 }
 
 impl CrashHistory {
-    fn batch(&mut self, rng: &mut SeededRng) -> Vec<WalRecord> {
+    fn next_random_batch(&mut self, rng: &mut SeededRng) -> Vec<WalRecord> {
         let mut batch = Vec::new();
         let mut last = self.last_index;
         let mut floor = self.released.0;
@@ -197,9 +198,9 @@ impl CrashHistory {
     }
 
     /// Appends random batches until the power fails.
-    fn run(&mut self, wal: &mut Wal, rng: &mut SeededRng) {
+    fn append_until_power_fails(&mut self, wal: &mut Wal, rng: &mut SeededRng) {
         loop {
-            let batch = self.batch(rng);
+            let batch = self.next_random_batch(rng);
             self.records.extend_from_slice(&batch);
             match wal.append(&batch) {
                 Ok(_) => self.acknowledged = self.records.len(),
@@ -216,7 +217,8 @@ impl CrashHistory {
                 self.released = LogIndex(through);
                 wal.release(self.released).unwrap();
             }
-            if wal.prepare_spare_in_step().is_err() || (rng.below(8) == 0 && wal.mark().is_err()) {
+            if wal.prepare_spare_incrementally().is_err() || (rng.below(8) == 0 && wal.write_mark().is_err())
+            {
                 return;
             }
         }
@@ -224,7 +226,7 @@ impl CrashHistory {
 
     /// Recovers the log, checks the surviving records and drops the others from the history.
     fn recover(&mut self, config: &Config) -> Wal {
-        let opened = Wal::open(self.disk.shared(), config.clone(), Some(IDENTITY));
+        let opened = Wal::open(self.disk.to_dyn_disk(), config.clone(), Some(IDENTITY));
         let (wal, recovered) = opened.expect("a crash is not reported as corruption");
         let prefix_len = assert_prefix(&recovered, 1, &self.records, self.acknowledged, self.released);
         self.records.truncate(prefix_len);
@@ -240,7 +242,7 @@ fn crash_repeatedly(seed: u64, direct: bool, starts: usize) {
     let rng = &mut SeededRng(seed);
     let config = Config { spare_segments_max: 1 + rng.below(3) as usize, ..small_config() };
     let disk = FaultDisk::new(direct);
-    let mut wal = Wal::create(disk.shared(), config.clone(), IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.to_dyn_disk(), config.clone(), IDENTITY, 1).unwrap();
     let mut history = CrashHistory {
         disk,
         records: Vec::new(),
@@ -251,18 +253,18 @@ fn crash_repeatedly(seed: u64, direct: bool, starts: usize) {
     };
     for _ in 0..starts {
         history.disk.fail_after_changes(rng.below(150));
-        history.run(&mut wal, rng);
-        history.disk = history.disk.crashed(rng);
+        history.append_until_power_fails(&mut wal, rng);
+        history.disk = history.disk.crashed_copy(rng);
         if rng.below(3) == 0 {
             // The power fails again during recovery.
             history.disk.fail_after_changes(rng.below(4));
-            drop(Wal::open(history.disk.shared(), config.clone(), Some(IDENTITY)));
-            history.disk = history.disk.crashed(rng);
+            drop(Wal::open(history.disk.to_dyn_disk(), config.clone(), Some(IDENTITY)));
+            history.disk = history.disk.crashed_copy(rng);
         }
         wal = history.recover(&config);
     }
     // A mark frees all released segments, and no other files may remain.
-    wal.mark().unwrap();
+    wal.write_mark().unwrap();
     let stats = wal.stats();
     assert_eq!(
         history.disk.paths().len(),
@@ -286,16 +288,16 @@ fn power_fails_at_every_disk_operation() {
     let run = |disk: &FaultDisk| -> (Vec<WalRecord>, usize, Result<(), WalError>) {
         let (mut records, mut acknowledged) = (Vec::new(), 0);
         let mut steps = || -> Result<(), WalError> {
-            let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1)?;
+            let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1)?;
             for index in 1..=70u64 {
                 let batch = [entry(index, 1, 900), vote(1, 1, index)];
                 records.extend_from_slice(&batch);
                 wal.append(&batch)?;
                 acknowledged = records.len();
-                wal.prepare_spare_in_step()?;
+                wal.prepare_spare_incrementally()?;
                 wal.release(LogIndex(index.saturating_sub(25)))?;
                 if index % 10 == 0 {
-                    wal.mark()?;
+                    wal.write_mark()?;
                 }
             }
             Ok(())
@@ -311,10 +313,10 @@ fn power_fails_at_every_disk_operation() {
         disk.fail_after_changes(at);
         let (records, acknowledged, result) = run(&disk);
         assert!(result.is_err() || acknowledged == records.len());
-        let crashed = disk.crashed(rng);
-        if acknowledged == 0 && !Wal::exists(crashed.shared().as_ref(), &small_config()).unwrap() {
+        let crashed = disk.crashed_copy(rng);
+        if acknowledged == 0 && !Wal::exists(crashed.to_dyn_disk().as_ref(), &small_config()).unwrap() {
             drop(
-                Wal::create(crashed.shared(), small_config(), IDENTITY, 1)
+                Wal::create(crashed.to_dyn_disk(), small_config(), IDENTITY, 1)
                     .expect("an interrupted creation can be repeated"),
             );
             continue;
@@ -333,17 +335,18 @@ fn process_crash_at_every_operation_then_power_failure() {
         let mut at = 0;
         loop {
             let disk = FaultDisk::new(direct);
-            let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+            let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
             disk.fail_after_changes(at);
             let mut records = Vec::new();
             let died = (1..=30u64).any(|index| {
                 records.push(entry(index, 1, 1000));
-                wal.append(&records[index as usize - 1..]).is_err() || wal.prepare_spare_in_step().is_err()
+                wal.append(&records[index as usize - 1..]).is_err()
+                    || wal.prepare_spare_incrementally().is_err()
             });
             disk.restore_power();
-            let (mut wal, recovered) = Wal::open(disk.shared(), small_config(), Some(IDENTITY)).unwrap();
+            let (mut wal, recovered) = Wal::open(disk.to_dyn_disk(), small_config(), Some(IDENTITY)).unwrap();
             records.truncate(recovered.last_index.0 as usize);
-            let reported = open(&disk.durable()).1;
+            let reported = open(&disk.durable_copy()).1;
             assert_eq!(
                 WalModel::from_records(1, &records).difference(&reported, LogIndex::ZERO),
                 None,
@@ -354,7 +357,7 @@ fn process_crash_at_every_operation_then_power_failure() {
                 records.push(entry(index, 2, 1000));
                 wal.append(&records[index as usize - 1..]).unwrap();
                 if wal.stats().segments > segments {
-                    let after_power_loss = open(&disk.durable()).1;
+                    let after_power_loss = open(&disk.durable_copy()).1;
                     assert_eq!(
                         WalModel::from_records(1, &records).difference(&after_power_loss, LogIndex::ZERO),
                         None,
@@ -362,7 +365,7 @@ fn process_crash_at_every_operation_then_power_failure() {
                     );
                 }
             }
-            let after_power_loss = open(&disk.durable()).1;
+            let after_power_loss = open(&disk.durable_copy()).1;
             assert_eq!(
                 WalModel::from_records(1, &records).difference(&after_power_loss, LogIndex::ZERO),
                 None,

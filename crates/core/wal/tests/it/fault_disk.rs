@@ -37,6 +37,7 @@ pub struct UnsyncedWrite {
     pub data: Vec<u8>,
 }
 
+/// The bytes of one file: what reads see, what survives a crash, and the unsynced writes in between.
 #[derive(Clone, Default)]
 struct FileContents {
     visible: Vec<u8>,
@@ -44,6 +45,7 @@ struct FileContents {
     unsynced: Vec<(usize, Vec<u8>)>,
 }
 
+/// A directory change that is not durable until the directory is synced.
 #[derive(Clone)]
 enum NameChange {
     Link(String, u64),
@@ -71,6 +73,7 @@ struct FaultDiskState {
     bad_read: Option<(u64, Vec<u8>)>,
 }
 
+/// An in-memory disk with injectable faults. Clones share the same state.
 #[derive(Clone)]
 pub struct FaultDisk(Arc<Mutex<FaultDiskState>>);
 
@@ -99,9 +102,9 @@ impl FaultDiskState {
         self.names.values().map(|id| self.contents[id].visible.len() as u64).sum()
     }
 
-    fn change_name(&mut self, count_change: NameChange) {
-        apply(&mut self.names, &count_change);
-        self.name_changes.push(count_change);
+    fn change_name(&mut self, change: NameChange) {
+        apply(&mut self.names, &change);
+        self.name_changes.push(change);
     }
 }
 
@@ -125,10 +128,10 @@ impl FaultDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, FaultDiskState> {
-        self.0.lock().expect("fault disk lock")
+        self.0.lock().expect("the fault disk lock is not poisoned")
     }
 
-    pub fn shared(&self) -> Arc<dyn Disk> {
+    pub fn to_dyn_disk(&self) -> Arc<dyn Disk> {
         Arc::new(self.clone())
     }
 
@@ -153,7 +156,7 @@ impl FaultDisk {
 
     /// Returns the disk as it would be after a crash. `rng` decides which sectors of unsynced writes, and how
     /// many unsynced directory changes, survive.
-    pub fn crashed(&self, rng: &mut SeededRng) -> Self {
+    pub fn crashed_copy(&self, rng: &mut SeededRng) -> Self {
         let mut inner = self.lock().clone();
         for contents in inner.contents.values_mut() {
             let mut surviving = std::mem::take(&mut contents.durable);
@@ -189,7 +192,7 @@ impl FaultDisk {
     }
 
     /// Returns a disk that holds only the durable data.
-    pub fn durable(&self) -> Self {
+    pub fn durable_copy(&self) -> Self {
         let mut inner = self.lock().clone();
         for contents in inner.contents.values_mut() {
             contents.visible = contents.durable.clone();
@@ -240,7 +243,7 @@ impl FaultDisk {
     }
 
     /// Returns the numbers of writes and syncs so far.
-    pub fn counts(&self) -> (u64, u64) {
+    pub fn write_and_sync_counts(&self) -> (u64, u64) {
         let inner = self.lock();
         (inner.writes, inner.syncs)
     }
@@ -290,7 +293,7 @@ impl FaultDisk {
         inner.durable_names.insert(path.to_owned(), id);
     }
 
-    pub fn lose(&self, path: &str) {
+    pub fn delete_file(&self, path: &str) {
         let mut inner = self.lock();
         inner.names.remove(path);
         inner.durable_names.remove(path);
@@ -370,7 +373,7 @@ struct FaultFile {
 }
 
 impl FaultFile {
-    fn with<T>(&self, run: impl FnOnce(&mut FileContents) -> T) -> T {
+    fn with_contents<T>(&self, run: impl FnOnce(&mut FileContents) -> T) -> T {
         run(self.disk.lock().contents.get_mut(&self.id).expect("an open file has contents"))
     }
 
@@ -381,7 +384,7 @@ impl FaultFile {
     }
 
     fn flush(&self) {
-        self.with(|contents| {
+        self.with_contents(|contents| {
             contents.durable = contents.visible.clone();
             contents.unsynced.clear();
         });
@@ -399,7 +402,7 @@ impl File for FaultFile {
             return Ok(());
         }
         drop(inner);
-        self.with(|contents| {
+        self.with_contents(|contents| {
             let source =
                 contents.visible.get(start..start + buf.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
             buf.copy_from_slice(source);
@@ -421,8 +424,8 @@ impl File for FaultFile {
             }
             inner.count_change()
         };
-        // The write during which the power fails is on its way, so a crash may keep any part of it.
-        self.with(|contents| {
+        // The write during which the power fails is in flight, so a crash may keep any part of it.
+        self.with_contents(|contents| {
             put(&mut contents.visible, offset as usize, data);
             contents.unsynced.push((offset as usize, data.to_vec()));
         });
@@ -444,7 +447,7 @@ impl File for FaultFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.with(|contents| contents.visible.len() as u64))
+        Ok(self.with_contents(|contents| contents.visible.len() as u64))
     }
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
@@ -455,7 +458,7 @@ impl File for FaultFile {
             return Err(io::ErrorKind::StorageFull.into());
         }
         drop(inner);
-        self.with(|contents| {
+        self.with_contents(|contents| {
             let len = contents.visible.len().max(len as usize);
             contents.visible.resize(len, 0);
         });
@@ -464,7 +467,7 @@ impl File for FaultFile {
 
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.disk.lock().count_change()?;
-        self.with(|contents| contents.visible.resize(len as usize, 0));
+        self.with_contents(|contents| contents.visible.resize(len as usize, 0));
         Ok(())
     }
 

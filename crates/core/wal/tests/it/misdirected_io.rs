@@ -12,7 +12,7 @@ const BLOCK_BYTES: usize = 4096;
 /// batch, the records written and the released index.
 fn unmarked_log() -> (FaultDisk, FaultDisk, Vec<WalRecord>, LogIndex) {
     let disk = FaultDisk::new(true);
-    let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
     let (mut records, mut before) = (Vec::new(), disk.copy());
     for index in 1..=80u64 {
         let batch = [entry(index, 1, 1 + (index * 53 % 600) as usize), vote(1, 2, index)];
@@ -28,7 +28,7 @@ fn unmarked_log() -> (FaultDisk, FaultDisk, Vec<WalRecord>, LogIndex) {
 /// Opens the log and returns whether that fails. Asserts that an error names a file and that a recovered log
 /// is complete.
 fn open_fails(disk: &FaultDisk, records: &[WalRecord], released: LogIndex, context: &str) -> bool {
-    match Wal::open(disk.shared(), small_config(), Some(IDENTITY)) {
+    match Wal::open(disk.to_dyn_disk(), small_config(), Some(IDENTITY)) {
         Ok((_, recovered)) => {
             assert_eq!(
                 WalModel::from_records(1, records).difference(&recovered, released),
@@ -106,7 +106,7 @@ fn batch_misdirected_onto_spare_header_is_corruption() {
     wal.append(&[entry(2, 1, 100)]).unwrap();
     let paths = disk.paths();
     before.patch(&paths[1], 0, &disk.bytes(&paths[0])[BLOCK_BYTES..2 * BLOCK_BYTES]);
-    let error = Wal::open(before.shared(), small_config(), Some(IDENTITY)).map(|_| ()).unwrap_err();
+    let error = Wal::open(before.to_dyn_disk(), small_config(), Some(IDENTITY)).map(|_| ()).unwrap_err();
     assert!(matches!(&error, WalError::Corrupt { file, .. } if *file == paths[1]), "{error}");
 }
 
@@ -139,7 +139,7 @@ fn planted_recovery_bugs_truncate_log() {
         (Mutant::TrustOneRead, bad_read_disk),
     ] {
         plant(Some(mutant));
-        let (_, recovered) = Wal::open(disk.shared(), small_config(), Some(IDENTITY)).unwrap();
+        let (_, recovered) = Wal::open(disk.to_dyn_disk(), small_config(), Some(IDENTITY)).unwrap();
         plant(None);
         assert_eq!(recovered.last_index, LogIndex(1), "{mutant:?}");
     }

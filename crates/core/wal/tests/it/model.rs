@@ -22,7 +22,7 @@ pub fn small_config() -> Config {
 /// An append completes the segments that it needs before it writes anything. A batch that needs two on a full
 /// disk is therefore rejected, and leaves the first one behind as a spare.
 pub fn create_with_spare(disk: &FaultDisk) -> Wal {
-    let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
     disk.limit_space(Some(disk.used_bytes()));
     let two_segments = [entry(1, 1, 8000), entry(2, 1, 8000)];
     assert!(matches!(wal.append(&two_segments), Err(WalError::NoSpace { .. })));
@@ -45,6 +45,7 @@ pub fn restart(index: u64, term: u64, store_generation: u64) -> WalRecord {
     WalRecord::Restart { index: LogIndex(index), term: Term(term), store_generation }
 }
 
+/// The contents that recovery is expected to return after a sequence of records.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WalModel {
     pub hard_state: HardState,

@@ -12,7 +12,7 @@ const BLOCK_BYTES: usize = 4096;
 /// Builds a single-segment log with one batch for each payload size, and returns it with the records written.
 fn build_log(payloads: &[usize]) -> (FaultDisk, Wal, Vec<WalRecord>) {
     let disk = FaultDisk::new(true);
-    let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap();
     let mut records = Vec::new();
     for (index, &payload_bytes) in (1..).zip(payloads) {
         let batch = [entry(index, 1, payload_bytes), vote(1, 1, index)];
@@ -22,14 +22,15 @@ fn build_log(payloads: &[usize]) -> (FaultDisk, Wal, Vec<WalRecord>) {
     (disk, wal, records)
 }
 
+/// Asserts that all `records` are recovered and that appending works. Returns whether the tail was repaired.
 fn assert_recovers_completely(disk: &FaultDisk, records: &[WalRecord], context: &str) -> bool {
-    let (mut wal, recovered) = Wal::open(disk.shared(), small_config(), Some(IDENTITY)).expect(context);
+    let (mut wal, recovered) = Wal::open(disk.to_dyn_disk(), small_config(), Some(IDENTITY)).expect(context);
     assert_eq!(WalModel::from_records(1, records).difference(&recovered, LogIndex::ZERO), None, "{context}");
     assert_eq!(recovered.truncated_tail, None, "{context}");
     let next = [entry(recovered.last_index.0 + 1, 2, 20)];
     wal.append(&next).unwrap();
     let all = [records, &next].concat();
-    let (_, reopened) = Wal::open(disk.shared(), small_config(), Some(IDENTITY)).expect(context);
+    let (_, reopened) = Wal::open(disk.to_dyn_disk(), small_config(), Some(IDENTITY)).expect(context);
     assert_eq!(WalModel::from_records(1, &all).difference(&reopened, LogIndex::ZERO), None, "{context}");
     assert_eq!(reopened.repaired_tail, None, "{context}");
     recovered.repaired_tail.is_some()
@@ -59,7 +60,7 @@ fn lost_block_after_mark_is_repaired_or_detected() {
     let mut rng = SeededRng(5);
     for payloads in [&[33, 7][..], &[700; 5], &[3000, 20], &[5000, 20], &[20, 5000]] {
         let (disk, mut wal, records) = build_log(payloads);
-        let end = wal.mark().unwrap().0 as usize;
+        let end = wal.write_mark().unwrap().0 as usize;
         let path = disk.paths().remove(0);
         let garbage: Vec<u8> = (0..BLOCK_BYTES).map(|_| rng.next_u64() as u8).collect();
         for block in 1..=end / BLOCK_BYTES {
@@ -67,7 +68,7 @@ fn lost_block_after_mark_is_repaired_or_detected() {
                 let corrupt = disk.copy();
                 corrupt.patch(&path, block * BLOCK_BYTES, bytes);
                 let context = format!("{payloads:?} without block {block}");
-                match Wal::open(corrupt.shared(), small_config(), Some(IDENTITY)) {
+                match Wal::open(corrupt.to_dyn_disk(), small_config(), Some(IDENTITY)) {
                     Ok((_, recovered)) => {
                         assert_eq!(
                             WalModel::from_records(1, &records).difference(&recovered, LogIndex::ZERO),
@@ -93,8 +94,8 @@ fn repair_is_durable_before_next_append() {
         let corrupt = if direct { disk } else { disk.copy() };
         let original = corrupt.bytes(&path);
         corrupt.flip(&path, first + 60, 4);
-        drop(Wal::open(corrupt.shared(), small_config(), Some(IDENTITY)).unwrap());
-        assert!(corrupt.durable().bytes(&path) == original);
+        drop(Wal::open(corrupt.to_dyn_disk(), small_config(), Some(IDENTITY)).unwrap());
+        assert!(corrupt.durable_copy().bytes(&path) == original);
         assert!(!assert_recovers_completely(&corrupt, &records, "already repaired"));
     }
 }

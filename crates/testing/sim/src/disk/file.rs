@@ -137,7 +137,7 @@ impl File for SimFile {
         let durable_at = if result.is_ok() { durable_at } else { u64::MAX };
         let inode = state.inodes.get_mut(&self.inode).expect("an open inode exists");
         if written_len > 0 {
-            inode.change(
+            inode.record_change(
                 FileChange::Write { data: data[..written_len].to_vec(), offset: at },
                 issued,
                 durable_at,
@@ -154,13 +154,13 @@ impl File for SimFile {
         let chance = state.faults.sync_error;
         let result = state.maybe_fail(chance);
         if result.is_ok() {
-            state.lies.synced(&self.path, done);
+            state.silent_faults.record_sync(&self.path, done);
         }
         let DiskState { inodes, rng, .. } = &mut *state;
         let inode = inodes.get_mut(&self.inode).expect("an open inode exists");
         match &result {
-            Ok(()) => inode.synced(done),
-            Err(_) => inode.sync_failed(rng),
+            Ok(()) => inode.record_sync(done),
+            Err(_) => inode.record_failed_sync(rng),
         }
         result
     }
@@ -185,7 +185,7 @@ impl File for SimFile {
         }
         if allocated_len > len {
             let inode = state.inodes.get_mut(&self.inode).expect("an open inode exists");
-            inode.change(FileChange::SetLen(allocated_len), issued, u64::MAX);
+            inode.record_change(FileChange::SetLen(allocated_len), issued, u64::MAX);
         }
         if is_short { Err(state.no_space_error()) } else { Ok(()) }
     }
@@ -199,7 +199,7 @@ impl File for SimFile {
             return Err(state.no_space_error());
         }
         let inode = state.inodes.get_mut(&self.inode).expect("an open inode exists");
-        inode.change(FileChange::SetLen(len), issued, u64::MAX);
+        inode.record_change(FileChange::SetLen(len), issued, u64::MAX);
         Ok(())
     }
 

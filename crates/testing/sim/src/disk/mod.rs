@@ -1,9 +1,9 @@
 //! A simulated in-memory disk that runs in virtual time and injects faults.
 //!
 //! Calls return immediately and take effect in the member's own view of the disk. Their cost is added to a
-//! virtual time cursor. The world calls [`SimDisk::begin`] before a stage's step and [`SimDisk::busy_until`]
-//! after it, and delivers the step's outputs at that time. A crash before that time treats each call as in
-//! flight or as never made, depending on when it was issued and completed.
+//! virtual time cursor. The world calls [`SimDisk::begin_step`] before a stage's step and
+//! [`SimDisk::busy_until`] after it, and delivers the step's outputs at that time. A crash before that time
+//! treats each call as in flight or as never made, depending on when it was issued and completed.
 //!
 //! Invariants:
 //!
@@ -45,6 +45,7 @@ pub enum CrashKind {
     Power,
 }
 
+/// The state shared by all clones of a [`SimDisk`] and its open files.
 struct DiskState {
     rng: Rng,
     latency: DiskLatency,
@@ -70,10 +71,11 @@ struct DiskState {
     /// The issue and completion times of the calls that may still be in flight.
     in_flight: Vec<(u64, u64)>,
     /// The time at which the last call of a killed process completes.
-    quiet_at: u64,
-    lies: silent_faults::SilentFaults,
+    process_exits_at: u64,
+    silent_faults: silent_faults::SilentFaults,
 }
 
+/// The lock on a [`DiskState`]. Allocations made while it is held are not charged to any member.
 struct DiskStateGuard<'a> {
     state: MutexGuard<'a, DiskState>,
     _memory_scope: OwnerScope,
@@ -119,8 +121,8 @@ impl SimDisk {
             epoch: 0,
             needs_collection: false,
             in_flight: Vec::new(),
-            quiet_at: 0,
-            lies: silent_faults::SilentFaults::default(),
+            process_exits_at: 0,
+            silent_faults: silent_faults::SilentFaults::default(),
         };
         Self { state: Arc::new(Mutex::new(state)) }
     }
@@ -132,12 +134,12 @@ impl SimDisk {
     }
 
     /// Starts a stage's step at virtual time `now`, in nanoseconds.
-    pub fn begin(&self, now: u64) {
+    pub fn begin_step(&self, now: u64) {
         let mut state = self.lock();
         state.cursor = now;
     }
 
-    /// Returns the time at which all calls made since [`Self::begin`] are complete.
+    /// Returns the time at which all calls made since [`Self::begin_step`] are complete.
     #[must_use]
     pub fn busy_until(&self) -> u64 {
         self.lock().cursor
@@ -160,21 +162,30 @@ impl SimDisk {
     /// Crashes the member at time `at`. All open handles become invalid.
     pub fn crash(&self, at: u64, kind: CrashKind) {
         let mut state = self.lock();
-        let DiskState { inodes, rng, counts, names, in_flight, quiet_at, lies, .. } = &mut *state;
+        let DiskState {
+            inodes,
+            rng,
+            counts,
+            names,
+            in_flight,
+            process_exits_at: quiet_at,
+            silent_faults,
+            ..
+        } = &mut *state;
         counts.crashes += 1;
-        lies.crash(at, inodes);
+        silent_faults.record_crash(at, inodes);
         let started = in_flight.drain(..).filter(|(issued, _)| *issued < at);
-        let quiet = started.map(|(_, done)| done).fold(at, u64::max);
-        *quiet_at = if kind == CrashKind::Process { quiet } else { at };
+        let last_done = started.map(|(_, done)| done).fold(at, u64::max);
+        *quiet_at = if kind == CrashKind::Process { last_done } else { at };
         match kind {
             CrashKind::Process => {
-                names.process_killed(at);
-                inodes.values_mut().for_each(|inode| inode.process_killed(at));
+                names.simulate_process_crash(at);
+                inodes.values_mut().for_each(|inode| inode.simulate_process_crash(at));
             }
             CrashKind::Power => {
-                counts.names_lost += names.power_loss(at, rng);
+                counts.names_lost += names.simulate_power_loss(at, rng);
                 for inode in inodes.values_mut() {
-                    let (lost, torn) = inode.power_loss(at, rng);
+                    let (lost, torn) = inode.simulate_power_loss(at, rng);
                     counts.writes_lost += lost;
                     counts.writes_torn += torn;
                 }
@@ -188,8 +199,8 @@ impl SimDisk {
     /// Returns the time at which the last killed process has exited, which is not before its current call
     /// completes. As on a real system, the next process can start only after that.
     #[must_use]
-    pub fn quiet_at(&self) -> u64 {
-        self.lock().quiet_at
+    pub fn process_exits_at(&self) -> u64 {
+        self.lock().process_exits_at
     }
 
     /// Returns the issue time and durability time of each write that has not been settled yet.
@@ -207,7 +218,7 @@ impl SimDisk {
         let mut state = self.lock();
         state.names = Namespace::default();
         state.inodes.clear();
-        state.lies = silent_faults::SilentFaults::default();
+        state.silent_faults = silent_faults::SilentFaults::default();
         state.epoch += 1;
     }
 
@@ -226,8 +237,8 @@ impl SimDisk {
     }
 
     /// Cancels any silent fault that is armed but has not been triggered yet.
-    pub fn end_lies(&self) {
-        self.lock().lies.disarm();
+    pub fn disarm_silent_faults(&self) {
+        self.lock().silent_faults.disarm();
     }
 
     #[must_use]
@@ -334,10 +345,10 @@ impl DiskState {
         self.faults.capacity_bytes.min(self.capacity_bytes).saturating_sub(self.used_bytes())
     }
 
-    /// Returns the length, at most `want`, to which a file of `len` bytes can grow.
-    fn max_growth(&self, len: u64, want: u64) -> u64 {
+    /// Returns the length, at most `requested_len`, to which a file of `len` bytes can grow.
+    fn max_growth(&self, len: u64, requested_len: u64) -> u64 {
         let free = self.free_bytes();
-        want.min(len.saturating_add(free)).max(len)
+        requested_len.min(len.saturating_add(free)).max(len)
     }
 
     fn collect_garbage(&mut self) {
@@ -378,19 +389,19 @@ impl Disk for SimDisk {
             }
             Some(inode) => inode,
             None if mode.create || mode.create_new => {
-                let mut usage_by_dir: Vec<&str> = Vec::new();
+                let mut missing_dirs: Vec<&str> = Vec::new();
                 let mut dir = parent(path);
                 while !dir.is_empty() && !state.names.view.dirs.contains(dir) {
-                    usage_by_dir.push(dir);
+                    missing_dirs.push(dir);
                     dir = parent(dir);
                 }
-                for dir in usage_by_dir.into_iter().rev() {
-                    state.names.change(NameChange::CreateDir { path: dir.to_owned() }, issued);
+                for dir in missing_dirs.into_iter().rev() {
+                    state.names.record_change(NameChange::CreateDir { path: dir.to_owned() }, issued);
                 }
                 let inode = state.next_inode;
                 state.next_inode += 1;
                 state.inodes.insert(inode, Inode::default());
-                state.names.change(NameChange::Link { path: path.to_owned(), inode }, issued);
+                state.names.record_change(NameChange::Link { path: path.to_owned(), inode }, issued);
                 inode
             }
             None => return Err(not_found(path)),
@@ -429,7 +440,7 @@ impl Disk for SimDisk {
         if !parent(to).is_empty() && !state.names.view.dirs.contains(parent(to)) {
             return Err(not_found(parent(to)));
         }
-        state.names.change(NameChange::Rename { from: from.to_owned(), to: to.to_owned() }, issued);
+        state.names.record_change(NameChange::Rename { from: from.to_owned(), to: to.to_owned() }, issued);
         Ok(())
     }
 
@@ -439,7 +450,7 @@ impl Disk for SimDisk {
         if !state.names.view.names.contains_key(path) {
             return Err(not_found(path));
         }
-        state.names.change(NameChange::Unlink { path: path.to_owned() }, issued);
+        state.names.record_change(NameChange::Unlink { path: path.to_owned() }, issued);
         Ok(())
     }
 
@@ -453,7 +464,7 @@ impl Disk for SimDisk {
         let chance = state.faults.sync_error;
         state.maybe_fail(chance)?;
         state.counts.syncs += 1;
-        state.names.synced(dir, done);
+        state.names.record_sync(dir, done);
         Ok(())
     }
 

@@ -1,5 +1,5 @@
-//! Silent disk faults in the log ("lies"): a write that is lost or misdirected, or a read that returns stale
-//! or wrong data, although the call reports success. A disk injects at most one.
+//! Silent disk faults in the log: a write that is lost or misdirected, or a read that returns stale or wrong
+//! data, although the call reports success. A disk injects at most one.
 //!
 //! Invariant: no recovery can distinguish the loss of the last write from a torn write. A lost write is
 //! therefore restored if the machine crashes before a later log write is durable.
@@ -50,6 +50,7 @@ impl SilentFault {
     }
 }
 
+/// A silent fault that is waiting for the call that triggers it.
 struct ArmedFault {
     fault: SilentFault,
     /// The minimum size of a call that counts.
@@ -59,6 +60,7 @@ struct ArmedFault {
     rng: Rng,
 }
 
+/// A silently lost write, kept so that it can be restored if a crash comes too soon.
 struct LostWriteRecord {
     inode: InodeId,
     write: PendingChange,
@@ -86,7 +88,7 @@ impl SimDisk {
     /// Arms a silent fault for one of the next log calls. Returns false if this disk has already had one.
     pub fn arm_silent_fault(&self, fault: SilentFault, mut rng: Rng) -> bool {
         let mut state = self.lock();
-        if std::mem::replace(&mut state.lies.used, true) {
+        if std::mem::replace(&mut state.silent_faults.used, true) {
             return false;
         }
         let log_files = state.names.view.names.iter().filter(|(path, _)| is_log_file(path));
@@ -101,14 +103,14 @@ impl SimDisk {
             }
         };
         let calls_to_skip = rng.below(skip_max);
-        state.lies.armed = Some(ArmedFault { fault, bytes_min, calls_to_skip, stale_images, rng });
+        state.silent_faults.armed = Some(ArmedFault { fault, bytes_min, calls_to_skip, stale_images, rng });
         true
     }
 
     /// Returns the write fault that was injected since the last call, if any.
     #[must_use]
     pub fn take_injected_fault(&self) -> Option<SilentFault> {
-        self.lock().lies.injected.take()
+        self.lock().silent_faults.injected.take()
     }
 }
 
@@ -131,7 +133,7 @@ impl SilentFaults {
     }
 
     /// Records that a sync of a log file completes at `done`.
-    pub(super) fn synced(&mut self, path: &str, done: u64) {
+    pub(super) fn record_sync(&mut self, path: &str, done: u64) {
         let Some(lost) = self.lost.as_mut().filter(|_| is_log_file(path)) else { return };
         if lost.followed {
             lost.proved_at = lost.proved_at.min(done);
@@ -141,7 +143,7 @@ impl SilentFaults {
     }
 
     /// Records that the machine or its process crashes at `at`.
-    pub(super) fn crash(&mut self, at: u64, inodes: &mut BTreeMap<InodeId, Inode>) {
+    pub(super) fn record_crash(&mut self, at: u64, inodes: &mut BTreeMap<InodeId, Inode>) {
         if let Some(lost) = self.lost.take().filter(|lost| lost.proved_at > at)
             && let Some(inode) = inodes.get_mut(&lost.inode)
         {
@@ -160,8 +162,9 @@ impl DiskState {
         (data, offset): (&[u8], u64),
         (issued_at, done, durable_at): (u64, u64, u64),
     ) -> bool {
-        let Some(ArmedFault { fault, mut rng, .. }) = self.lies.take_if_due(path, data.len(), false) else {
-            if let Some(lost) = self.lies.lost.as_mut().filter(|_| is_log_file(path)) {
+        let Some(ArmedFault { fault, mut rng, .. }) = self.silent_faults.take_if_due(path, data.len(), false)
+        else {
+            if let Some(lost) = self.silent_faults.lost.as_mut().filter(|_| is_log_file(path)) {
                 lost.followed = true;
                 lost.proved_at = lost.proved_at.min(durable_at);
             }
@@ -175,8 +178,9 @@ impl DiskState {
             self.counts.silently_lost_writes += 1;
             let change = FileChange::Write { data: data.to_vec(), offset };
             let write = PendingChange { change, issued_at, durable_at, is_dropped: false };
-            self.lies.injected = Some(fault);
-            self.lies.lost = Some(LostWriteRecord { inode, write, followed: false, proved_at: u64::MAX });
+            self.silent_faults.injected = Some(fault);
+            self.silent_faults.lost =
+                Some(LostWriteRecord { inode, write, followed: false, proved_at: u64::MAX });
             return true;
         }
         // Avoid the area of the next writes, because a torn write there would erase the only evidence.
@@ -202,12 +206,12 @@ impl DiskState {
         }
         let (target, last) = *rng.pick(&targets);
         let change = FileChange::Write { data: data.to_vec(), offset: rng.between(1, last) * BLOCK_BYTES };
-        self.lies.injected = Some(fault);
+        self.silent_faults.injected = Some(fault);
         self.counts.misdirected_writes += 1;
         self.inodes
             .get_mut(&target)
             .expect("every directory entry has an inode")
-            .change(change, issued_at, done);
+            .record_change(change, issued_at, done);
         true
     }
 
@@ -220,7 +224,7 @@ impl DiskState {
         offset: u64,
     ) -> bool {
         let Some(ArmedFault { fault, stale_images, mut rng, .. }) =
-            self.lies.take_if_due(path, buf.len(), true)
+            self.silent_faults.take_if_due(path, buf.len(), true)
         else {
             return false;
         };

@@ -30,10 +30,10 @@ impl SimDisk {
         let mut state = self.lock();
         let DiskState { names, inodes, rng, .. } = &mut *state;
         let mut names = names.clone();
-        names.power_loss(at, rng);
+        names.simulate_power_loss(at, rng);
         let mut surviving = |id: &InodeId| {
             let mut inode = inodes[id].clone();
-            inode.power_loss(at, rng);
+            inode.simulate_power_loss(at, rng);
             inode.view
         };
         let images = names.view.names.values().map(|id| (*id, surviving(id))).collect();

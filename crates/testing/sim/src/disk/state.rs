@@ -29,6 +29,7 @@ pub(super) enum FileChange {
     SetLen(u64),
 }
 
+/// A file change that is not yet part of the durable image.
 #[derive(Clone)]
 pub(super) struct PendingChange {
     pub change: FileChange,
@@ -41,6 +42,7 @@ pub(super) struct PendingChange {
     pub is_dropped: bool,
 }
 
+/// A file's visible contents, its durable contents, and the pending changes between them.
 #[derive(Clone, Default)]
 pub(super) struct Inode {
     pub view: FileImage,
@@ -58,13 +60,13 @@ impl Inode {
         }
     }
 
-    pub(super) fn change(&mut self, change: FileChange, issued_at: u64, durable_at: u64) {
+    pub(super) fn record_change(&mut self, change: FileChange, issued_at: u64, durable_at: u64) {
         apply(&mut self.view, &change);
         self.pending.push(PendingChange { change, issued_at, durable_at, is_dropped: false });
     }
 
     /// Records a sync that makes all earlier changes durable at `completes_at`.
-    pub(super) fn synced(&mut self, completes_at: u64) {
+    pub(super) fn record_sync(&mut self, completes_at: u64) {
         for p in &mut self.pending {
             if !p.is_dropped {
                 p.durable_at = p.durable_at.min(completes_at);
@@ -73,7 +75,7 @@ impl Inode {
     }
 
     /// Records a failed sync, in which the device may drop any write that was not durable.
-    pub(super) fn sync_failed(&mut self, rng: &mut Rng) {
+    pub(super) fn record_failed_sync(&mut self, rng: &mut Rng) {
         for p in &mut self.pending {
             if p.durable_at == u64::MAX && rng.one_in(2) {
                 p.is_dropped = true;
@@ -82,7 +84,7 @@ impl Inode {
     }
 
     /// Simulates a power loss at `at`. Returns the numbers of lost and torn writes.
-    pub(super) fn power_loss(&mut self, at: u64, rng: &mut Rng) -> (u64, u64) {
+    pub(super) fn simulate_power_loss(&mut self, at: u64, rng: &mut Rng) -> (u64, u64) {
         let (mut lost, mut torn) = (0, 0);
         for p in std::mem::take(&mut self.pending) {
             if p.issued_at >= at || p.is_dropped {
@@ -107,7 +109,7 @@ impl Inode {
 
     /// Simulates a process crash at `at`. The machine keeps running, so unsynced writes remain in the page
     /// cache.
-    pub(super) fn process_killed(&mut self, at: u64) {
+    pub(super) fn simulate_process_crash(&mut self, at: u64) {
         self.pending.retain(|p| p.issued_at < at);
         self.view = self.durable.clone();
         for p in &self.pending {
@@ -163,6 +165,7 @@ pub(super) enum NameChange {
     CreateDir { path: String },
 }
 
+/// A directory change that is not yet part of the durable tree.
 #[derive(Clone)]
 pub(super) struct PendingNameChange {
     pub change: NameChange,
@@ -243,13 +246,13 @@ pub(super) struct Namespace {
 }
 
 impl Namespace {
-    pub(super) fn change(&mut self, change: NameChange, issued_at: u64) {
+    pub(super) fn record_change(&mut self, change: NameChange, issued_at: u64) {
         self.view.apply(&change);
         self.pending.push(PendingNameChange { change, issued_at, durable_at: u64::MAX });
     }
 
     /// Records a sync of `dir` that completes at `completes_at`.
-    pub(super) fn synced(&mut self, dir: &str, completes_at: u64) {
+    pub(super) fn record_sync(&mut self, dir: &str, completes_at: u64) {
         for p in &mut self.pending {
             if p.dir() == dir {
                 p.durable_at = p.durable_at.min(completes_at);
@@ -271,7 +274,7 @@ impl Namespace {
 
     /// Simulates a power loss at `at`. In each directory a prefix of the changes survives, including at least
     /// the synced ones. Returns the number of entries that were lost or reappeared.
-    pub(super) fn power_loss(&mut self, at: u64, rng: &mut Rng) -> u64 {
+    pub(super) fn simulate_power_loss(&mut self, at: u64, rng: &mut Rng) -> u64 {
         let pending: Vec<PendingNameChange> = std::mem::take(&mut self.pending);
         let mut cut: BTreeMap<String, bool> = BTreeMap::new();
         let mut lost = 0;
@@ -292,7 +295,7 @@ impl Namespace {
         lost
     }
 
-    pub(super) fn process_killed(&mut self, at: u64) {
+    pub(super) fn simulate_process_crash(&mut self, at: u64) {
         self.pending.retain(|p| p.issued_at < at);
         self.view = self.durable.clone();
         for p in &self.pending {

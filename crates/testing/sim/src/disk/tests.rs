@@ -148,7 +148,7 @@ fn full_disk_rejects_growth_but_accepts_overwrites() {
 #[test]
 fn stuck_disk_completes_no_calls_until_it_recovers() {
     let disk = disk(1);
-    disk.begin(1_000);
+    disk.begin_step(1_000);
     disk.set_stuck(5_000_000);
     let file = disk.open("a", CREATE).unwrap();
     file.sync_data().unwrap();
@@ -168,11 +168,12 @@ fn direct_io_rejects_unaligned_writes() {
 fn killed_process_exits_only_after_its_current_call_completes() {
     let disk = disk(3);
     disk.set_stuck(5_000_000);
-    disk.begin(1_000);
-    let file = disk.open("a", OpenMode { create: true, ..OpenMode::default() }).expect("opens");
-    file.write_at(b"x", 0).expect("writes");
+    disk.begin_step(1_000);
+    let file =
+        disk.open("a", OpenMode { create: true, ..OpenMode::default() }).expect("the file can be created");
+    file.write_at(b"x", 0).expect("the write succeeds");
     disk.crash(1_500, CrashKind::Process);
-    assert_eq!(disk.quiet_at(), 5_000_000);
+    assert_eq!(disk.process_exits_at(), 5_000_000);
     disk.crash(6_000_000, CrashKind::Power);
-    assert_eq!(disk.quiet_at(), 6_000_000, "no call outlives a power loss");
+    assert_eq!(disk.process_exits_at(), 6_000_000, "no call outlives a power loss");
 }

@@ -29,7 +29,7 @@ impl LogWorld {
             }
             Fault::Partition { shape, nanos } => {
                 shape.apply(&mut self.network, self.plan.members);
-                self.events.after(nanos, LogWorldEvent::HealNetwork);
+                self.events.schedule_after(nanos, LogWorldEvent::HealNetwork);
             }
             Fault::Pause { member, nanos, .. } => {
                 self.nodes[member].paused_until = now + nanos;
@@ -45,12 +45,12 @@ impl LogWorld {
             Fault::Disk { member, faults, nanos } => {
                 self.nodes[member].disk.set_faults(faults);
                 self.nodes[member].has_io_errors = true;
-                self.events.after(nanos, LogWorldEvent::HealDisk { member });
+                self.events.schedule_after(nanos, LogWorldEvent::HealDisk { member });
             }
             Fault::FullDisk { member, nanos } => {
                 let disk = &self.nodes[member].disk;
                 disk.set_faults(DiskFaults { capacity_bytes: disk.used_bytes(), ..DiskFaults::default() });
-                self.events.after(nanos, LogWorldEvent::HealDisk { member });
+                self.events.schedule_after(nanos, LogWorldEvent::HealDisk { member });
             }
             Fault::Corruption { .. } => self.inject_corruption(),
             Fault::Transfer { to } => {
@@ -63,7 +63,7 @@ impl LogWorld {
             Fault::VoteRace { hub, kind, delay_nanos, nanos } => {
                 PartitionShape::Star { hub, delay_nanos }.apply(&mut self.network, self.plan.members);
                 self.nodes[hub].vote_race = Some((kind, now + nanos));
-                self.events.after(nanos, LogWorldEvent::HealNetwork);
+                self.events.schedule_after(nanos, LogWorldEvent::HealNetwork);
                 *self.counts.entry("network: race for a vote").or_default() += 1;
             }
             Fault::IsolatedLeader { nanos, .. } => {
@@ -75,7 +75,7 @@ impl LogWorld {
                     self.nodes.iter().enumerate().filter_map(|(index, m)| Some((leader_term(m)?, index)));
                 let Some((_, member)) = terms.max() else { return };
                 PartitionShape::Isolated { member }.apply(&mut self.network, self.plan.members);
-                self.events.after(nanos, LogWorldEvent::HealNetwork);
+                self.events.schedule_after(nanos, LogWorldEvent::HealNetwork);
                 *self.counts.entry("network: leader isolated").or_default() += 1;
             }
             Fault::Clock { .. } | Fault::InterruptSnapshot { .. } | Fault::CorruptSnapshot { .. } => {}
@@ -125,7 +125,7 @@ impl LogWorld {
         let at = injected_at + 1 + fault.crash_delay_nanos(&mut self.rng);
         let kind = if self.rng.one_in(2) { CrashKind::Power } else { CrashKind::Process };
         let epoch = self.nodes[member].epoch;
-        self.events.at(at, LogWorldEvent::Crash { member, epoch, kind, down_nanos: 50_000_000 });
+        self.events.schedule_at(at, LogWorldEvent::Crash { member, epoch, kind, down_nanos: 50_000_000 });
     }
 
     pub(super) fn end_fault_phase(&mut self) {
@@ -137,7 +137,7 @@ impl LogWorld {
         let now = self.events.now();
         for node in &mut self.nodes {
             node.disk.set_faults(DiskFaults::default());
-            node.disk.end_lies();
+            node.disk.disarm_silent_faults();
             node.disk.set_slow(1, now);
             node.disk.set_stuck(now);
             node.paused_until = node.paused_until.min(now);
@@ -145,7 +145,7 @@ impl LogWorld {
             node.crash_on_vote = None;
             node.vote_race = None;
         }
-        self.events.after(HEAL_NANOS_MAX, LogWorldEvent::Deadline);
+        self.events.schedule_after(HEAL_NANOS_MAX, LogWorldEvent::Deadline);
     }
 
     /// Returns true if every replica that can run has committed new entries, and all agree.

@@ -19,19 +19,19 @@ impl LogWorld {
         if node.replica.is_some() || node.opening.is_some() {
             return;
         }
-        if node.disk.quiet_at() > now {
-            let at = node.disk.quiet_at();
-            self.events.at(at, LogWorldEvent::Restart { member });
+        if node.disk.process_exits_at() > now {
+            let at = node.disk.process_exits_at();
+            self.events.schedule_at(at, LogWorldEvent::Restart { member });
             return;
         }
         node.epoch += 1;
         node.up = true;
-        node.disk.begin(now);
+        node.disk.begin_step(now);
         let result = self.open(member);
         let node = &mut self.nodes[member];
         node.opening = Some(result);
         let (at, epoch) = (node.disk.busy_until(), node.epoch);
-        self.events.at(at, LogWorldEvent::Opened { member, epoch });
+        self.events.schedule_at(at, LogWorldEvent::Opened { member, epoch });
     }
 
     pub(super) fn on_opened(&mut self, member: usize, epoch: u64) -> CheckResult {
@@ -58,13 +58,13 @@ impl LogWorld {
                 node.replica = Some(Replica {
                     consensus,
                     wal,
-                    next: PendingBatch::new(),
+                    next_batch: PendingBatch::new(),
                     writing: false,
                     applied: LogIndex(1),
-                    retry: false,
+                    waits_for_space: false,
                 });
                 self.trace(|| format!("m{member} up in term {term}"));
-                self.events.after(0, LogWorldEvent::Tick { member, epoch });
+                self.events.schedule_after(0, LogWorldEvent::Tick { member, epoch });
                 Ok(())
             }
             Err(error) => self.on_start_failed(member, &error),
@@ -95,7 +95,7 @@ impl LogWorld {
         let is_expected =
             node.has_io_errors || is_inconsistent_read || matches!(error, WalError::NoSpace { .. });
         ensure!(is_expected, "member {member} failed to start: {error}");
-        self.events.after(500_000_000, LogWorldEvent::Restart { member });
+        self.events.schedule_after(500_000_000, LogWorldEvent::Restart { member });
         Ok(())
     }
 
@@ -130,7 +130,7 @@ impl LogWorld {
                 }
                 let entries = recovered.entries.into_iter();
                 restored.entries =
-                    entries.map(|(index, term, payload)| unpack(index, term, &payload)).collect();
+                    entries.map(|(index, term, payload)| decode_entry(index, term, &payload)).collect();
             }
             // The log is new, or a crash happened before the bootstrap was durable. In both cases nothing was
             // promised yet.
@@ -189,7 +189,7 @@ impl LogWorld {
             self.trace(|| format!("m{member}: a bit flips in the log tail"));
             *self.counts.entry("disk: bit flipped in the log tail").or_default() += 1;
         }
-        self.events.after(down_nanos, LogWorldEvent::Restart { member });
+        self.events.schedule_after(down_nanos, LogWorldEvent::Restart { member });
     }
 
     /// Occasionally returns the location of the last log records, if they have a tail copy and the disk is

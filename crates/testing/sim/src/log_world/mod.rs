@@ -94,6 +94,7 @@ enum LogWorldEvent {
 /// a higher term.
 type LogEnd = (Term, LogIndex);
 
+/// The records for the next WAL append, and the messages to send once they are durable.
 struct PendingBatch {
     records: Vec<WalRecord>,
     hard_state: Option<HardState>,
@@ -108,15 +109,17 @@ impl PendingBatch {
     }
 }
 
+/// The state of a running process. It is lost in a crash.
 struct Replica {
     consensus: Consensus,
     wal: Wal,
-    next: PendingBatch,
+    next_batch: PendingBatch,
     writing: bool,
     applied: LogIndex,
-    retry: bool,
+    waits_for_space: bool,
 }
 
+/// A simulated host: its disk, its current process, its pending faults and what the oracles know about it.
 struct SimNode {
     disk: SimDisk,
     epoch: u64,
@@ -236,18 +239,18 @@ impl LogWorld {
         for member in 0..self.plan.members {
             self.start(member);
         }
-        self.events.at(0, LogWorldEvent::Propose);
-        self.events.at(0, LogWorldEvent::Fault);
+        self.events.schedule_at(0, LogWorldEvent::Propose);
+        self.events.schedule_at(0, LogWorldEvent::Fault);
         // Use a separate generator, so that seeds without a silent fault are unaffected.
         let mut rng = Rng::new(self.options.seed ^ 0x6c69_6573);
         if rng.one_in(SILENT_FAULT_ONE_IN) {
             let (at, fault) = (rng.below(self.plan.fault_phase_nanos), *rng.pick(&SilentFault::ALL));
-            self.events.at(at, LogWorldEvent::SilentFault(fault));
+            self.events.schedule_at(at, LogWorldEvent::SilentFault(fault));
         }
-        self.events.at(self.plan.fault_phase_nanos, LogWorldEvent::FaultPhaseEnds);
-        while let Some(event) = self.events.take() {
+        self.events.schedule_at(self.plan.fault_phase_nanos, LogWorldEvent::FaultPhaseEnds);
+        while let Some(event) = self.events.pop() {
             self.event_count += 1;
-            self.hash.number(self.events.now());
+            self.hash.add_number(self.events.now());
             if self.handle_event(event)? {
                 return Ok(());
             }
@@ -276,7 +279,7 @@ impl LogWorld {
                 if let Some(fault) = self.plan.next_fault(&mut self.rng) {
                     self.inject_fault(fault);
                 }
-                self.events.after(wait, LogWorldEvent::Fault);
+                self.events.schedule_after(wait, LogWorldEvent::Fault);
             }
             LogWorldEvent::Fault => {}
             LogWorldEvent::SilentFault(silent_fault) => self.inject_silent_fault(silent_fault),
@@ -310,7 +313,7 @@ impl LogWorld {
 
     fn propose(&mut self) -> CheckResult {
         let wait = self.rng.exponential(8_000_000);
-        self.events.after(wait, LogWorldEvent::Propose);
+        self.events.schedule_after(wait, LogWorldEvent::Propose);
         let leaders: Vec<usize> = (0..self.plan.members)
             .filter(|m| {
                 self.nodes[*m].replica.as_ref().is_some_and(|r| r.consensus.status().role == Role::Leader)
@@ -351,13 +354,13 @@ impl LogWorld {
     }
 }
 
-fn pack(entry: &Entry) -> Bytes {
+fn encode_entry(entry: &Entry) -> Bytes {
     let mut payload = vec![entry.kind.code()];
     payload.extend_from_slice(&entry.data);
     Bytes::from(payload)
 }
 
-fn unpack(index: LogIndex, term: Term, payload: &Bytes) -> Entry {
-    let kind = EntryKind::from_code(payload[0]).expect("the entry kind was written by pack");
+fn decode_entry(index: LogIndex, term: Term, payload: &Bytes) -> Entry {
+    let kind = EntryKind::from_code(payload[0]).expect("the entry kind was written by `encode_entry`");
     Entry { index, term, kind, data: payload.slice(1..) }
 }

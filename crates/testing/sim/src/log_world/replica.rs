@@ -13,26 +13,26 @@ impl LogWorld {
         }
         if node.paused_until > now {
             let at = node.paused_until;
-            self.events.at(at, LogWorldEvent::Tick { member, epoch });
+            self.events.schedule_at(at, LogWorldEvent::Tick { member, epoch });
             return Ok(());
         }
         node.disk.settle(now);
         let Some(replica) = &mut node.replica else { return Ok(()) };
         replica.consensus.tick();
-        if replica.retry {
-            replica.retry = false;
+        if replica.waits_for_space {
+            replica.waits_for_space = false;
         }
-        self.events.after(TICK_NANOS, LogWorldEvent::Tick { member, epoch });
+        self.events.schedule_after(TICK_NANOS, LogWorldEvent::Tick { member, epoch });
         self.process_ready(member)
     }
 
     pub(super) fn on_frame(&mut self, from: usize, to: usize, to_epoch: u64, bytes: Bytes) -> CheckResult {
         let now = self.events.now();
         let node = &mut self.nodes[to];
-        self.hash.bytes(&bytes);
+        self.hash.add_bytes(&bytes);
         if node.paused_until > now {
             let at = node.paused_until;
-            self.events.at(at, LogWorldEvent::Frame { from, to, to_epoch, bytes });
+            self.events.schedule_at(at, LogWorldEvent::Frame { from, to, to_epoch, bytes });
             return Ok(());
         }
         let Some(replica) = &mut node.replica else { return Ok(()) };
@@ -61,12 +61,12 @@ impl LogWorld {
         let now = self.events.now();
         if self.nodes[member].paused_until > now {
             let at = self.nodes[member].paused_until;
-            self.events.at(at, LogWorldEvent::Written { member, epoch, ready, term, end, messages });
+            self.events.schedule_at(at, LogWorldEvent::Written { member, epoch, ready, term, end, messages });
             return Ok(());
         }
         let Some(replica) = &mut self.nodes[member].replica else { return Ok(()) };
         replica.writing = false;
-        replica.consensus.persisted(ready);
+        replica.consensus.report_persisted(ready);
         let node = &mut self.nodes[member];
         node.durable_term = node.durable_term.max(term);
         node.durable_end = node.durable_end.max(end.unwrap_or_default());
@@ -80,15 +80,15 @@ impl LogWorld {
             let Some(ready) = replica.consensus.ready() else { break };
             assert!(ready.snapshot.is_none(), "this simulation never creates snapshots");
             for entry in &ready.entries {
-                replica.next.records.push(WalRecord::Entry {
+                replica.next_batch.records.push(WalRecord::Entry {
                     index: entry.index,
                     term: entry.term,
                     tag: None,
-                    payload: pack(entry),
+                    payload: encode_entry(entry),
                 });
             }
             if ready.hard_state.is_some() {
-                replica.next.hard_state = ready.hard_state;
+                replica.next_batch.hard_state = ready.hard_state;
             }
             if let Some(change) = ready.role_change.filter(|change| change.role == Role::Leader) {
                 let first = *self.leaders.entry(change.term).or_insert(member);
@@ -98,27 +98,27 @@ impl LogWorld {
                     change.term
                 );
             }
-            replica.next.ready = Some(ready.number);
-            replica.next.must_sync |= ready.must_sync;
-            replica.next.messages.extend(ready.persisted_messages);
+            replica.next_batch.ready = Some(ready.number);
+            replica.next_batch.must_sync |= ready.must_sync;
+            replica.next_batch.messages.extend(ready.persisted_messages);
             self.send(member, ready.messages);
-            self.commit(member, ready.committed)?;
+            self.apply_committed(member, ready.committed)?;
         }
-        self.write(member)
+        self.write_batch(member)
     }
 
-    pub(super) fn write(&mut self, member: usize) -> CheckResult {
+    pub(super) fn write_batch(&mut self, member: usize) -> CheckResult {
         let now = self.events.now();
         let node = &mut self.nodes[member];
         let Some(replica) = &mut node.replica else { return Ok(()) };
-        if replica.writing || replica.retry {
+        if replica.writing || replica.waits_for_space {
             return Ok(());
         }
-        let Some(ready) = replica.next.ready else { return Ok(()) };
-        let mut batch = std::mem::replace(&mut replica.next, PendingBatch::new());
+        let Some(ready) = replica.next_batch.ready else { return Ok(()) };
+        let mut batch = std::mem::replace(&mut replica.next_batch, PendingBatch::new());
         if !batch.must_sync && batch.records.is_empty() {
-            replica.consensus.persisted(ready);
-            replica.next.hard_state = batch.hard_state;
+            replica.consensus.report_persisted(ready);
+            replica.next_batch.hard_state = batch.hard_state;
             let messages = batch.messages;
             self.send(member, messages);
             return self.process_ready(member);
@@ -132,20 +132,20 @@ impl LogWorld {
             WalRecord::Entry { index, term, .. } => Some((*term, *index)),
             _ => None,
         });
-        node.disk.begin(now);
+        node.disk.begin_step(now);
         match replica.wal.append(&records) {
             // As in a member, a failure to prepare the next segment is reported by the append that needs it.
-            Ok(_) => drop(replica.wal.prepare_spare_in_step()),
+            Ok(_) => drop(replica.wal.prepare_spare_incrementally()),
             Err(WalError::NoSpace { .. }) => {
                 // Nothing was written, so retry the same batch at the next tick.
                 *self.counts.entry("member: batch waits for space").or_default() += 1;
                 if batch.hard_state.is_some() {
                     records.pop();
                 }
-                records.append(&mut replica.next.records);
+                records.append(&mut replica.next_batch.records);
                 batch.records = records;
-                replica.next = batch;
-                replica.retry = true;
+                replica.next_batch = batch;
+                replica.waits_for_space = true;
                 return Ok(());
             }
             Err(error) => {
@@ -160,7 +160,7 @@ impl LogWorld {
         let epoch = node.epoch;
         if let Some((kind, down_nanos)) = node.crash_on_write.take() {
             let at = self.rng.between(now, done);
-            self.events.at(at, LogWorldEvent::Crash { member, epoch, kind, down_nanos });
+            self.events.schedule_at(at, LogWorldEvent::Crash { member, epoch, kind, down_nanos });
         }
         if let Some(fault) = node.disk.take_injected_fault() {
             self.schedule_crash_after_silent_fault(member, done, fault);
@@ -173,11 +173,13 @@ impl LogWorld {
             let race = race.map(|(kind, _)| (kind, 1_000_000 + self.rng.below(10_000_000)));
             if let Some((kind, down_nanos)) = race.or_else(|| node.crash_on_vote.take()) {
                 let at = done + self.rng.below(3_000_000);
-                self.events.at(at, LogWorldEvent::Crash { member, epoch, kind, down_nanos });
+                self.events.schedule_at(at, LogWorldEvent::Crash { member, epoch, kind, down_nanos });
             }
         }
-        self.events
-            .at(done, LogWorldEvent::Written { member, epoch, ready, term, end, messages: batch.messages });
+        self.events.schedule_at(
+            done,
+            LogWorldEvent::Written { member, epoch, ready, term, end, messages: batch.messages },
+        );
         Ok(())
     }
 
@@ -192,7 +194,10 @@ impl LogWorld {
             match self.network.send(now, from, to, 0, false, bytes.len()) {
                 FrameOutcome::Arrives { at, duplicate_at: again_at } => {
                     for at in [Some(at), again_at].into_iter().flatten() {
-                        self.events.at(at, LogWorldEvent::Frame { from, to, to_epoch, bytes: bytes.clone() });
+                        self.events.schedule_at(
+                            at,
+                            LogWorldEvent::Frame { from, to, to_epoch, bytes: bytes.clone() },
+                        );
                     }
                 }
                 FrameOutcome::Corrupt { .. } | FrameOutcome::Lost | FrameOutcome::Broken { .. } => {}
@@ -200,7 +205,7 @@ impl LogWorld {
         }
     }
 
-    pub(super) fn commit(&mut self, member: usize, entries: Vec<Entry>) -> CheckResult {
+    pub(super) fn apply_committed(&mut self, member: usize, entries: Vec<Entry>) -> CheckResult {
         for entry in entries {
             let node = &mut self.nodes[member];
             let Some(replica) = &mut node.replica else { return Ok(()) };
@@ -211,7 +216,7 @@ impl LogWorld {
                 replica.applied
             );
             replica.applied = entry.index;
-            replica.consensus.applied(entry.index);
+            replica.consensus.report_applied(entry.index);
             let previous =
                 self.committed.entry(entry.index).or_insert_with(|| (entry.term, entry.data.clone()));
             ensure!(

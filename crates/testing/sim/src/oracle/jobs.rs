@@ -60,7 +60,7 @@ struct ReferenceCron {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum DeadlineKind {
-    ReferenceProcess,
+    ProcessTimeout,
     Sweep,
     Lease,
 }
@@ -125,15 +125,15 @@ impl JobsOracle {
         ObjectNumber(self.last_number)
     }
 
-    pub fn apply(&mut self, command: &Command, stamps: &EntryTimestamps) -> JobsResult {
-        self.now = stamps.wall_time.0;
-        self.execute(command, stamps).unwrap_or_else(JobsResult::Rejected)
+    pub fn apply(&mut self, command: &Command, timestamps: &EntryTimestamps) -> JobsResult {
+        self.now = timestamps.wall_time.0;
+        self.execute(command, timestamps).unwrap_or_else(JobsResult::Rejected)
     }
 
     fn execute(
         &mut self,
         Command { sender: caller, action }: &Command,
-        stamps: &EntryTimestamps,
+        timestamps: &EntryTimestamps,
     ) -> Result<JobsResult, JobsRejection> {
         if let JobsAction::Bootstrap { .. } = action {
             self.has_owner = true;
@@ -173,17 +173,17 @@ impl JobsOracle {
             }
             JobsAction::Submit { job, .. } => {
                 self.require_member(*caller)?;
-                Ok(JobsResult::Stored(self.add_process(job, None, Vec::new(), stamps)))
+                Ok(JobsResult::Stored(self.add_process(job, None, Vec::new(), timestamps)))
             }
             JobsAction::SubmitGraph { jobs, .. } => {
                 self.require_member(*caller)?;
-                Ok(JobsResult::Stored(self.start_graph(jobs, stamps)))
+                Ok(JobsResult::Stored(self.start_graph(jobs, timestamps)))
             }
             JobsAction::Assign { attempt, .. } => {
                 let executor = self.require_member(*caller)?;
-                Ok(self.assign(&executor, *attempt, stamps))
+                Ok(self.assign(&executor, *attempt, timestamps))
             }
-            JobsAction::Close { process, outcome } => self.close(*caller, *process, outcome, stamps),
+            JobsAction::Close { process, outcome } => self.close(*caller, *process, outcome, timestamps),
             JobsAction::Cancel { process: number } => {
                 self.require_process_and_member(*number, *caller)?;
                 let process = &self.processes[number];
@@ -193,7 +193,7 @@ impl JobsOracle {
                 if process.state.is_closed() {
                     return Err(JobsRejection::Closed(process.state));
                 }
-                self.end(*number, ProcessState::Cancelled);
+                self.end_process(*number, ProcessState::Cancelled);
                 Ok(JobsResult::Done)
             }
             JobsAction::RemoveProcesses(Selection::One(number)) => {
@@ -218,14 +218,14 @@ impl JobsOracle {
                 Ok(JobsResult::Stored(number))
             }
             JobsAction::FireCron { cron, planned, next: next_number } => {
-                self.fire(*cron, *planned, *next_number, stamps);
+                self.fire_cron(*cron, *planned, *next_number, timestamps);
                 Ok(JobsResult::Done)
             }
             JobsAction::Expire { .. } => {
-                self.expire(stamps);
+                self.expire(timestamps);
                 Ok(JobsResult::Done)
             }
-            other => self.execute_maintenance(*caller, other, stamps),
+            other => self.execute_maintenance(*caller, other, timestamps),
         }
     }
 
@@ -233,7 +233,7 @@ impl JobsOracle {
         &mut self,
         caller: Identity,
         action: &JobsAction,
-        stamps: &EntryTimestamps,
+        timestamps: &EntryTimestamps,
     ) -> Result<JobsResult, JobsRejection> {
         match action {
             JobsAction::SetPolicy(policy) => {
@@ -250,13 +250,13 @@ impl JobsOracle {
                     executor.id == caller && !self.processes_running_on(executor.number).is_empty()
                 };
                 if let Some((name, _)) = self.executors.iter().find(|(_, executor)| is_busy(executor)) {
-                    self.renew(&name.clone(), stamps);
+                    self.renew_lease(&name.clone(), timestamps);
                 }
             }
-            JobsAction::Import(batch) => self.import(batch, stamps)?,
+            JobsAction::Import(batch) => self.import(batch, timestamps)?,
             JobsAction::SetSpace { bytes_max } => {
                 if std::mem::replace(&mut self.space_max, *bytes_max) < *bytes_max {
-                    self.sweeps.insert(stamps.cluster_time.0 + FIRST_SWEEP_NANOS);
+                    self.sweeps.insert(timestamps.cluster_time.0 + FIRST_SWEEP_NANOS);
                 }
             }
             JobsAction::UseNonce(nonce) => {
@@ -271,7 +271,7 @@ impl JobsOracle {
                 if self.assigned_by(&self.executors[&name], *attempt) == Some(*process) {
                     let process = self.processes.get_mut(process).expect("the process is running");
                     (process.state, process.executor) = (ProcessState::Waiting, None);
-                    process.deadline = deadline_after(stamps, process.limits.wait_secs);
+                    process.deadline = deadline_after(timestamps, process.limits.wait_secs);
                 }
             }
             other => unreachable!("no simulated client sends {other:?}"),
@@ -279,7 +279,7 @@ impl JobsOracle {
         Ok(JobsResult::Done)
     }
 
-    fn import(&mut self, batch: &ImportBatch, stamps: &EntryTimestamps) -> Result<(), JobsRejection> {
+    fn import(&mut self, batch: &ImportBatch, timestamps: &EntryTimestamps) -> Result<(), JobsRejection> {
         if batch.after != 0 && batch.after != self.imported {
             return Err(JobsRejection::OutOfSequence);
         }
@@ -289,13 +289,13 @@ impl JobsOracle {
             let ImportedObject::Process(run) = &item.object else {
                 unreachable!("simulated clients import only processes")
             };
-            let number = self.add_process(&run.job, None, Vec::new(), stamps);
+            let number = self.add_process(&run.job, None, Vec::new(), timestamps);
             let executor = self.executors.get(&run.executor).map(|executor| executor.number);
             let process = self.processes.get_mut(&number).expect("the process was just added");
-            process.priority_time += run.times.submitted as i64 - stamps.wall_time.0 as i64;
+            process.priority_time += run.times.submitted as i64 - timestamps.wall_time.0 as i64;
             process.deadline = match (run.state, executor) {
                 (ProcessState::Waiting, _) | (ProcessState::Running, None) => continue,
-                (ProcessState::Running, _) => deadline_after(stamps, process.limits.run_secs),
+                (ProcessState::Running, _) => deadline_after(timestamps, process.limits.run_secs),
                 _ => 0,
             };
             (process.state, process.executor, process.started) = (run.state, executor, run.times.started);
@@ -303,10 +303,10 @@ impl JobsOracle {
         Ok(())
     }
 
-    fn renew(&mut self, name: &Name, stamps: &EntryTimestamps) {
+    fn renew_lease(&mut self, name: &Name, timestamps: &EntryTimestamps) {
         let nanos = u64::from(self.policy.lease_secs) * NANOS_PER_SECOND * 5 / 4;
         self.executors.get_mut(name).expect("the executor exists").lease_expiry =
-            (nanos > 0).then_some(stamps.cluster_time.0 + nanos);
+            (nanos > 0).then_some(timestamps.cluster_time.0 + nanos);
     }
 
     /// Returns the processes that `executor` is running, in the order in which they started.
@@ -333,7 +333,7 @@ impl JobsOracle {
         }
     }
 
-    fn end(&mut self, number: ObjectNumber, state: ProcessState) {
+    fn end_process(&mut self, number: ObjectNumber, state: ProcessState) {
         let process = self.processes.get_mut(&number).expect("the process exists");
         (process.state, process.deadline) = (state, 0);
         self.record_ended(HistoryItem::Process(number));
@@ -379,7 +379,7 @@ impl JobsOracle {
         job: &JobSpec,
         graph: Option<ObjectNumber>,
         parents: Vec<ObjectNumber>,
-        stamps: &EntryTimestamps,
+        timestamps: &EntryTimestamps,
     ) -> ObjectNumber {
         let number = self.next_number();
         let day = 86_400 * NANOS_PER_SECOND as i64;
@@ -390,23 +390,23 @@ impl JobsOracle {
             attempt: None,
             graph,
             parents,
-            priority_time: stamps.wall_time.0 as i64 - i64::from(job.priority) * day,
+            priority_time: timestamps.wall_time.0 as i64 - i64::from(job.priority) * day,
             kind: job.placement.executor_type.clone(),
             allowed_executors: job.executors.clone(),
             started: 0,
             limits: job.limits,
-            deadline: deadline_after(stamps, job.limits.wait_secs),
+            deadline: deadline_after(timestamps, job.limits.wait_secs),
         };
         self.processes.insert(number, process);
         number
     }
 
-    fn start_graph(&mut self, jobs: &[JobSpec], stamps: &EntryTimestamps) -> ObjectNumber {
+    fn start_graph(&mut self, jobs: &[JobSpec], timestamps: &EntryTimestamps) -> ObjectNumber {
         let graph = self.next_number();
         let first = self.last_number + 1;
         for job in jobs {
             let parents = job.parents.iter().map(|parent| ObjectNumber(first + u64::from(*parent))).collect();
-            self.add_process(job, Some(graph), parents, stamps);
+            self.add_process(job, Some(graph), parents, timestamps);
         }
         graph
     }
@@ -423,12 +423,12 @@ impl JobsOracle {
         self.processes_running_on(executor.number).into_iter().find(matches_attempt)
     }
 
-    fn assign(&mut self, name: &Name, attempt: AssignAttempt, stamps: &EntryTimestamps) -> JobsResult {
+    fn assign(&mut self, name: &Name, attempt: AssignAttempt, timestamps: &EntryTimestamps) -> JobsResult {
         let executor = self.executors[name].clone();
         if let Some(process) = self.assigned_by(&executor, attempt) {
             return JobsResult::Assigned(process);
         }
-        self.renew(name, stamps);
+        self.renew_lease(name, timestamps);
         let is_eligible = |process: &ReferenceProcess| {
             self.is_ready(process)
                 && process.kind == executor.kind
@@ -440,9 +440,9 @@ impl JobsOracle {
         let process = self.processes.get_mut(&number).expect("the process exists");
         process.state = ProcessState::Running;
         process.attempt = Some(attempt);
-        process.started = stamps.wall_time.0;
+        process.started = timestamps.wall_time.0;
         process.executor = Some(executor.number);
-        process.deadline = deadline_after(stamps, process.limits.run_secs);
+        process.deadline = deadline_after(timestamps, process.limits.run_secs);
         self.counts.assigned += 1;
         JobsResult::Assigned(number)
     }
@@ -452,7 +452,7 @@ impl JobsOracle {
         caller: Identity,
         number: ObjectNumber,
         outcome: &ProcessOutcome,
-        stamps: &EntryTimestamps,
+        timestamps: &EntryTimestamps,
     ) -> Result<JobsResult, JobsRejection> {
         let name = self.require_process_and_member(number, caller)?;
         let process = &self.processes[&number];
@@ -467,26 +467,30 @@ impl JobsOracle {
             state => return Err(JobsRejection::Closed(state)),
         }
         self.counts.closed += 1;
-        self.finish(number, if succeeds { ProcessState::Successful } else { ProcessState::Failed }, stamps);
+        self.finish(
+            number,
+            if succeeds { ProcessState::Successful } else { ProcessState::Failed },
+            timestamps,
+        );
         Ok(JobsResult::Done)
     }
 
-    fn finish(&mut self, number: ObjectNumber, state: ProcessState, stamps: &EntryTimestamps) {
-        self.end(number, state);
+    fn finish(&mut self, number: ObjectNumber, state: ProcessState, timestamps: &EntryTimestamps) {
+        self.end_process(number, state);
         let graph = self.processes[&number].graph;
         let has_children = self.processes.values().any(|process| process.parents.contains(&number));
         if state == ProcessState::Failed && has_children {
-            for require_member in self
+            for waiting_process in self
                 .find_processes(|process| process.graph == graph && process.state == ProcessState::Waiting)
             {
-                self.end(require_member, ProcessState::Failed);
+                self.end_process(waiting_process, ProcessState::Failed);
             }
         }
         if let Some(graph) = graph.filter(|graph| self.is_graph_finished(*graph)) {
             self.record_ended(HistoryItem::Graph(graph));
             // A cron that was waiting for this workflow becomes due immediately.
             let waiting = |cron: &&mut ReferenceCron| cron.previous == Some(graph) && cron.next == 0;
-            self.crons.values_mut().filter(waiting).for_each(|cron| cron.next = stamps.wall_time.0);
+            self.crons.values_mut().filter(waiting).for_each(|cron| cron.next = timestamps.wall_time.0);
         }
     }
 
@@ -495,24 +499,30 @@ impl JobsOracle {
         members.all(|process| process.state.is_closed())
     }
 
-    fn fire(&mut self, number: ObjectNumber, planned: u64, next_number: u64, stamps: &EntryTimestamps) {
+    fn fire_cron(
+        &mut self,
+        number: ObjectNumber,
+        planned: u64,
+        next_run_ns: u64,
+        timestamps: &EntryTimestamps,
+    ) {
         let Some(cron) = self.crons.get(&number).filter(|cron| cron.next == planned).cloned() else { return };
         let waits =
             cron.spec.waits_for_previous && cron.previous.is_some_and(|graph| !self.is_graph_finished(graph));
-        let (next_number, previous) = if waits {
+        let (next_run_ns, previous) = if waits {
             (0, cron.previous)
         } else {
             self.counts.started_by_crons += 1;
-            (next_number, Some(self.start_graph(&cron.spec.workflow.jobs, stamps)))
+            (next_run_ns, Some(self.start_graph(&cron.spec.workflow.jobs, timestamps)))
         };
-        self.crons.insert(number, ReferenceCron { next: next_number, previous, ..cron });
+        self.crons.insert(number, ReferenceCron { next: next_run_ns, previous, ..cron });
     }
 
-    fn expire(&mut self, stamps: &EntryTimestamps) {
+    fn expire(&mut self, timestamps: &EntryTimestamps) {
         for _ in 0..EXPIRED_MAX {
             let timed = self.processes.iter().filter(|(_, process)| process.deadline != 0);
             let processes =
-                timed.map(|(number, process)| (process.deadline, DeadlineKind::ReferenceProcess, *number));
+                timed.map(|(number, process)| (process.deadline, DeadlineKind::ProcessTimeout, *number));
             let leases = self
                 .executors
                 .values()
@@ -522,11 +532,11 @@ impl JobsOracle {
                 .chain(leases)
                 .chain(sweeps)
                 .min()
-                .filter(|(time, ..)| *time <= stamps.cluster_time.0)
+                .filter(|(time, ..)| *time <= timestamps.cluster_time.0)
             {
                 None => return,
-                Some((_, DeadlineKind::ReferenceProcess, process)) => self.time_out(process, stamps),
-                Some((time, DeadlineKind::Sweep, _)) => self.sweep(time, stamps),
+                Some((_, DeadlineKind::ProcessTimeout, process)) => self.time_out(process, timestamps),
+                Some((time, DeadlineKind::Sweep, _)) => self.sweep(time, timestamps),
                 Some((_, DeadlineKind::Lease, number)) => {
                     self.executors
                         .values_mut()
@@ -535,7 +545,7 @@ impl JobsOracle {
                     if self.policy.lease_secs > 0 {
                         self.processes_running_on(number)
                             .into_iter()
-                            .for_each(|process| self.time_out(process, stamps));
+                            .for_each(|process| self.time_out(process, timestamps));
                     }
                 }
             }
@@ -544,12 +554,12 @@ impl JobsOracle {
 
     /// With no space for ended processes, removes each one whose entire workflow has ended and that is not
     /// waiting to be written to the history database.
-    fn sweep(&mut self, planned: u64, stamps: &EntryTimestamps) {
+    fn sweep(&mut self, planned: u64, timestamps: &EntryTimestamps) {
         self.sweeps.remove(&planned);
         if self.space_max == 0 {
             return;
         }
-        self.sweeps.insert(deadline_after(stamps, SWEEP_SECS));
+        self.sweeps.insert(deadline_after(timestamps, SWEEP_SECS));
         let unwritten = match self.history.get(self.written) {
             Some(HistoryItem::Process(number) | HistoryItem::Graph(number)) => self.ended[number],
             _ => u64::MAX,
@@ -564,7 +574,7 @@ impl JobsOracle {
         }
     }
 
-    fn time_out(&mut self, number: ObjectNumber, stamps: &EntryTimestamps) {
+    fn time_out(&mut self, number: ObjectNumber, timestamps: &EntryTimestamps) {
         self.counts.timed_out += 1;
         let process = self.processes.get_mut(&number).expect("the process exists");
         let may_retry = process.limits.retries < 0 || process.retries < process.limits.retries as u32;
@@ -572,13 +582,13 @@ impl JobsOracle {
             process.state = ProcessState::Waiting;
             process.executor = None;
             process.retries += 1;
-            process.deadline = deadline_after(stamps, process.limits.wait_secs);
+            process.deadline = deadline_after(timestamps, process.limits.wait_secs);
         } else {
-            self.finish(number, ProcessState::Failed, stamps);
+            self.finish(number, ProcessState::Failed, timestamps);
         }
     }
 }
 
-fn deadline_after(stamps: &EntryTimestamps, secs: i32) -> u64 {
-    if secs > 0 { stamps.cluster_time.0 + secs as u64 * NANOS_PER_SECOND } else { 0 }
+fn deadline_after(timestamps: &EntryTimestamps, secs: i32) -> u64 {
+    if secs > 0 { timestamps.cluster_time.0 + secs as u64 * NANOS_PER_SECOND } else { 0 }
 }

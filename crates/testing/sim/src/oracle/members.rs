@@ -20,9 +20,9 @@ struct ReferenceMember {
     incarnation: Incarnation,
     urls: Vec<String>,
     name: String,
-    /// Whether the member is a learner that is to be promoted, and (`is_joining`) whether it has yet to
-    /// report that it started.
+    /// Whether the member is a learner that is to be promoted automatically.
     wants_vote: bool,
+    /// Whether the member has yet to report that it started.
     is_joining: bool,
 }
 
@@ -175,7 +175,7 @@ impl MembersOracle {
 
     /// Checks the member list and Raft membership that node `node` reports after applying the log up to
     /// `index`.
-    pub fn compare(
+    pub fn check_member_list(
         &mut self,
         node: usize,
         index: LogIndex,
@@ -234,14 +234,14 @@ impl MembersOracle {
     }
 
     #[must_use]
-    pub fn with_url(&self, url: &str) -> Option<MemberId> {
+    pub fn find_by_url(&self, url: &str) -> Option<MemberId> {
         let matching = self.members.iter().find(|(_, entry)| entry.urls.iter().any(|u| u == url));
         matching.map(|(id, _)| *id)
     }
 
     /// Returns the member with this name.
     #[must_use]
-    pub fn named(&self, name: &str) -> Option<MemberId> {
+    pub fn find_by_name(&self, name: &str) -> Option<MemberId> {
         self.members.iter().find(|(_, entry)| entry.name == name).map(|(id, _)| *id)
     }
 

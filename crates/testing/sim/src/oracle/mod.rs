@@ -72,6 +72,7 @@ pub struct ObservedFloor {
     pub revision: Revision,
 }
 
+/// The outcome of a request as its client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RequestStatus {
     Pending,
@@ -80,6 +81,7 @@ enum RequestStatus {
     Unknown,
 }
 
+/// A client's command that has started and has not returned a result.
 struct TrackedRequest {
     floor: ObservedFloor,
     status: RequestStatus,
@@ -109,7 +111,7 @@ pub struct Oracle {
     pub tree: TreeOracle,
     pub jobs: JobsOracle,
     pub streams: streams_reference::ReferenceStreams,
-    pub groups: group_reference::ReferenceSubscriptions,
+    pub subscriptions: group_reference::ReferenceSubscriptions,
     pub staged: StagedReference,
     pub members: MembersOracle,
     pub counts: OracleCounts,
@@ -158,11 +160,11 @@ impl Oracle {
     }
 
     /// Checks an entry that a member passes to its apply stage.
-    pub fn committed(&mut self, member: usize, entry: &Entry, now: u64) -> CheckResult {
+    pub fn check_committed(&mut self, member: usize, entry: &Entry, now: u64) -> CheckResult {
         self.counts.committed += 1;
         let mut hash = EventHash::default();
-        hash.number(u64::from(entry.kind.code()));
-        hash.bytes(&entry.data);
+        hash.add_number(u64::from(entry.kind.code()));
+        hash.add_bytes(&entry.data);
         let logged = CommittedEntry { term: entry.term.0, hash: hash.value() };
         let index = entry.index.0 as usize;
         ensure!(index > 1, "member {member} committed index {index}, but index 1 is the bootstrap entry");
@@ -225,7 +227,7 @@ impl Oracle {
             cluster_time: envelope.cluster_time,
             wall_time: envelope.wall_time,
         };
-        let expected = self.expected(envelope.model, &envelope.command, &timestamps, now)?;
+        let expected = self.apply_to_reference(envelope.model, &envelope.command, &timestamps, now)?;
         let Some(request) = self.started.get_mut(&envelope.origin) else { return Ok(()) };
         ensure!(
             request.status != RequestStatus::Rejected,
@@ -254,7 +256,7 @@ impl Oracle {
     }
 
     /// Applies a command of any model to its reference model and returns the expected result.
-    fn expected(
+    fn apply_to_reference(
         &mut self,
         model: ModelId,
         command: &Bytes,
@@ -274,7 +276,7 @@ impl Oracle {
             quorate_models::Command::Keys(command) => {
                 let reply = self.reference.apply(&command, timestamps.term);
                 if let KeysResult::LeaseExpire { expired, .. } = &reply {
-                    self.expired(expired, now)?;
+                    self.check_lease_expiry(expired, now)?;
                 }
                 let imported = matches!(
                     (&command, &reply),
@@ -293,13 +295,13 @@ impl Oracle {
                 use quorate_models::streams::{Command, StreamsResult};
                 let current = self.reference.auth_revision();
                 quorate_models::CommandResult::Streams(match &command {
-                    Command::Authorized { authority, .. } if authority.revision != current => {
+                    Command::Authorized { authorization: authority, .. } if authority.revision != current => {
                         StreamsResult::StaleAuth { current }
                     }
                     command => match command.without_auth() {
                         Command::Subscription(command) => {
                             let end_of = |source: &str| self.streams.end_of(source);
-                            StreamsResult::Subscription(self.groups.apply(command, timestamps, end_of))
+                            StreamsResult::Subscription(self.subscriptions.apply(command, timestamps, end_of))
                         }
                         command => self.streams.apply(command, timestamps),
                     },
@@ -308,7 +310,7 @@ impl Oracle {
             quorate_models::Command::Staged(command) => match self.staged.apply(command, timestamps) {
                 StagingOutcome::Reply(reply) => quorate_models::CommandResult::Staged(reply),
                 StagingOutcome::Complete(model, command) => {
-                    return self.expected(model, &command, timestamps, now);
+                    return self.apply_to_reference(model, &command, timestamps, now);
                 }
             },
         }))
@@ -401,14 +403,14 @@ impl Oracle {
 
     /// Records that a lease must live for its full TTL from virtual time `since`, when a client sent a
     /// request that confirmed it.
-    pub fn lease_confirmed(&mut self, id: i64, since: u64, ttl_seconds: i64) {
+    pub fn record_lease_confirmed(&mut self, id: i64, since: u64, ttl_seconds: i64) {
         // The members' clocks drift by less than 0.5%.
         let ttl_nanos = ttl_seconds.unsigned_abs() * 1_000_000_000 / 1_000 * 995;
         let until = self.leases.entry(id).or_default();
         *until = (*until).max(since + ttl_nanos);
     }
 
-    fn expired(&mut self, ids: &[i64], now: u64) -> CheckResult {
+    fn check_lease_expiry(&mut self, ids: &[i64], now: u64) -> CheckResult {
         for id in ids {
             self.counts.leases_expired += 1;
             let until = self.leases.remove(id).unwrap_or(0);
@@ -427,7 +429,7 @@ impl Oracle {
     }
 
     /// Checks the read index given to a linearizable read that began at `floor`.
-    pub fn read_index(&mut self, floor: ObservedFloor, index: LogIndex) -> CheckResult {
+    pub fn check_read_index(&mut self, floor: ObservedFloor, index: LogIndex) -> CheckResult {
         ensure!(
             index >= floor.index,
             "a read that began after index {} was observed got read index {index}",
@@ -438,7 +440,7 @@ impl Oracle {
 
     /// Checks the result of a read from a member whose store was at `actual.revision`. `floor` is `None` for
     /// a serializable read.
-    pub fn read(
+    pub fn check_read(
         &mut self,
         member: usize,
         floor: Option<ObservedFloor>,
@@ -494,7 +496,7 @@ impl Oracle {
     }
 
     /// Checks the hash of the tables of `member` after `index`.
-    pub fn hash(&mut self, member: usize, index: LogIndex, hash: u128) -> CheckResult {
+    pub fn check_tables_hash(&mut self, member: usize, index: LogIndex, hash: u128) -> CheckResult {
         let (first, first_member) = *self.hashes.entry(index).or_insert((hash, member));
         self.counts.hashes_compared += u64::from(first_member != member);
         ensure!(

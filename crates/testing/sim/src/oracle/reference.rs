@@ -35,8 +35,7 @@ pub struct KeysReference {
     importing: Option<(u64, u32)>,
     /// The revision that the current command creates, if it changes anything.
     pending_revision: u64,
-    /// The auth revision, which counts changes to users and roles, and (`auth_enabled`) whether
-    /// authentication is enabled.
+    /// The auth revision, which counts changes to users and roles.
     auth_revision: AuthRevision,
     auth_enabled: bool,
 }
@@ -182,8 +181,8 @@ impl KeysReference {
     /// Applies a committed command and returns the result that its client must receive.
     pub fn apply(&mut self, command: &Command, term: Term) -> KeysResult {
         let authorized_at = match command {
-            Command::Authorized { authority, .. } => Some(authority.revision),
-            Command::ChangeUsers { auth_revision: version_at, .. } => Some(*version_at),
+            Command::Authorized { authorization: authority, .. } => Some(authority.revision),
+            Command::ChangeUsers { auth_revision, .. } => Some(*auth_revision),
             Command::LeaseExpire { .. } => Some(self.auth_revision),
             _ => (!self.auth_enabled).then_some(self.auth_revision),
         };
@@ -295,9 +294,9 @@ impl KeysReference {
             Command::Import(_) | Command::EndImport { .. } => {
                 unreachable!("import commands are handled earlier")
             }
-            Command::ChangeUsers { change: execute, .. } => {
+            Command::ChangeUsers { change, .. } => {
                 self.auth_revision.0 += 1;
-                match execute {
+                match change {
                     UsersChange::Enable { .. } => self.auth_enabled = true,
                     UsersChange::Disable => self.auth_enabled = false,
                     _ => {}
@@ -324,18 +323,15 @@ impl KeysReference {
                     return reject(KeysError::LeaseExists { id: lease.id });
                 }
                 let mut last = self.importing.unwrap_or((1, u32::MAX));
-                for execute in &import.changes {
-                    let position = (execute.revision.0, execute.sub);
+                for change in &import.changes {
+                    let position = (change.revision.0, change.sub);
                     if position <= last {
-                        return reject(KeysError::ImportOrder {
-                            revision: execute.revision,
-                            sub: execute.sub,
-                        });
+                        return reject(KeysError::ImportOrder { revision: change.revision, sub: change.sub });
                     }
                     last = position;
                 }
                 self.leases.extend(import.leases.iter().map(|lease| (lease.id, lease.ttl_seconds)));
-                import.changes.iter().for_each(|execute| self.import_change(execute));
+                import.changes.iter().for_each(|change| self.import_change(change));
                 self.importing =
                     Some(if import.changes.is_empty() { self.importing.unwrap_or((1, 0)) } else { last });
                 Some(KeysResult::Import { revision })
@@ -354,10 +350,10 @@ impl KeysReference {
         }
     }
 
-    fn import_change(&mut self, execute: &ImportedChange) {
-        let (key, main) = (&execute.key, execute.revision);
+    fn import_change(&mut self, change: &ImportedChange) {
+        let (key, main) = (&change.key, change.revision);
         let previous = self.version_at(key, main.0).is_some().then(|| self.kv(key, main.0, false));
-        let put = execute.put.as_ref();
+        let put = change.put.as_ref();
         let meta = put.map_or(KeyMeta { mod_revision: main, ..KeyMeta::default() }, |put| KeyMeta {
             create_revision: put.create_revision,
             mod_revision: main,

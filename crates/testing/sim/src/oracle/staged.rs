@@ -40,8 +40,8 @@ impl StagedReference {
         self.blobs.is_empty()
     }
 
-    pub fn apply(&mut self, command: Command, stamps: &EntryTimestamps) -> StagingOutcome {
-        let now = stamps.cluster_time.0;
+    pub fn apply(&mut self, command: Command, timestamps: &EntryTimestamps) -> StagingOutcome {
+        let now = timestamps.cluster_time.0;
         StagingOutcome::Reply(match command {
             Command::Begin { bytes } => {
                 let reserved: u64 = self.blobs.values().map(|blob| blob.bytes).sum();
@@ -50,7 +50,7 @@ impl StagedReference {
                     StagedResult::Full
                 } else {
                     self.blobs.insert(
-                        stamps.index,
+                        timestamps.index,
                         PartialCommand { bytes, chunks: BTreeMap::new(), last_activity: now },
                     );
                     StagedResult::Begun

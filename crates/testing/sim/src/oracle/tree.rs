@@ -60,13 +60,13 @@ impl TreeOracle {
     pub fn apply(
         &mut self,
         command: &Command,
-        stamps: &EntryTimestamps,
+        timestamps: &EntryTimestamps,
         now: u64,
     ) -> CheckResult<TreeResult> {
         if self.states.is_empty() {
             self.states.insert(0, self.reference.clone());
         }
-        let reply = self.reference.apply(command, stamps);
+        let reply = self.reference.apply(command, timestamps);
         let events = std::mem::take(&mut self.reference.events);
         self.counts.changes += events.len() as u64;
         self.counts.rejected += u64::from(matches!(reply, TreeResult::Rejected { .. }));

@@ -43,7 +43,10 @@ fn write(
     let value = Bytes::from_static(value.as_bytes());
     let write = NodeWrite { path, value, dir: false, ttl_seconds: None, refresh: false };
     let authority = Authorization { revision, user: Some("u".to_owned()) };
-    s.execute_tree(member, &Command::Authorized { authority, command: Box::new(Command::Set(write)) })
+    s.execute_tree(
+        member,
+        &Command::Authorized { authorization: authority, command: Box::new(Command::Set(write)) },
+    )
 }
 
 fn role(patterns: &[&str]) -> Role {
@@ -54,7 +57,7 @@ fn role(patterns: &[&str]) -> Role {
 /// A member is partitioned while a permission is revoked, and then authorizes a command with its stale state.
 /// Afterwards all members restart, one of them from a snapshot.
 fn stale_tree_auth(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let isolated = (leader + 1) % s.members();
     let roles = Some(vec!["r".to_owned()]);
     change(s, leader, AuthChange::PutRole(role(&["/a/*"])))?;
@@ -86,7 +89,7 @@ fn stale_tree_auth(s: &mut Script) -> CheckResult {
     for member in 0..s.members() {
         s.start(member)?;
     }
-    s.leader()?;
+    s.wait_for_leader()?;
     for member in 0..s.members() {
         let reply = write(s, member, stale_revision, "long gone")?;
         ensure!(matches!(reply, TreeResult::StaleAuth { .. }), "m{member}: {reply:?}");
@@ -117,13 +120,13 @@ pub(super) fn put(
     let put = crate::world::script::put("a", value);
     let Some(revision) = revision else { return s.execute(member, &put) };
     let authority = Authorization { revision, user: Some("u".to_owned()) };
-    s.execute(member, &keys::Command::Authorized { authority, command: Box::new(put) })
+    s.execute(member, &keys::Command::Authorized { authorization: authority, command: Box::new(put) })
 }
 
 /// The same scenario for etcd v3 users and roles. In addition, an unauthenticated command must be rejected
 /// once authentication is enabled, even through a member that does not know that yet.
 fn stale_keys_auth(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let isolated = (leader + 1) % s.members();
     let user =
         || accounts::User { name: "u".to_owned(), roles: vec!["r".to_owned()], ..accounts::User::default() };
@@ -164,7 +167,7 @@ fn stale_keys_auth(s: &mut Script) -> CheckResult {
     for member in 0..s.members() {
         s.start(member)?;
     }
-    s.leader()?;
+    s.wait_for_leader()?;
     for member in 0..s.members() {
         let reply = put(s, member, Some(stale_revision), "long gone")?;
         ensure!(matches!(reply, keys::KeysResult::StaleAuth { .. }), "m{member}: {reply:?}");

@@ -14,14 +14,14 @@ use crate::world::script::{RequestOutcome, Script};
 
 pub const ALL: &[Scenario] = &[
     Scenario::new("the-revision-goes-back-at-compaction", revision),
-    Scenario::new("members-differ-where-a-compaction-was-cut-short", interrupted_compaction)
+    Scenario::new("members-differ-where-a-compaction-was-cut-short", compaction_resumes_after_crash)
         .tune(|_, settings| settings.checkpoint_entries = 100_000),
 ];
 
 /// The last change is a delete. All history is compacted and removed, and then all members restart from their
 /// disks. The revision must not go back.
 fn revision(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     for value in ["1", "2", "3"] {
         s.put(leader, "k", value)?;
     }
@@ -43,9 +43,9 @@ fn revision(s: &mut Script) -> CheckResult {
             let actual = s.store(member).map(|store| current_revision(&store.read()));
             ensure!(actual == Some(last), "m{member} starts at revision {actual:?}, expected {last}");
         }
-        s.leader()?;
+        s.wait_for_leader()?;
     }
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let next = s.put(leader, "k", "4")?;
     ensure!(next == last.next(), "the put after revision {last} has revision {next}");
     Ok(())
@@ -53,10 +53,10 @@ fn revision(s: &mut Script) -> CheckResult {
 
 /// One member loses power during a compaction and another is killed. Both must resume the compaction after
 /// they restart.
-fn interrupted_compaction(s: &mut Script) -> CheckResult {
+fn compaction_resumes_after_crash(s: &mut Script) -> CheckResult {
     const KEYS: u64 = 40;
     const VERSIONS: u64 = 120;
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let mut pending = Vec::new();
     for number in 0..KEYS * VERSIONS {
         let key = format!("k{:02}", number % KEYS);

@@ -8,10 +8,10 @@ use crate::oracle::{CheckResult, ensure};
 use crate::world::script::{RequestOutcome, Script, put};
 
 pub const ALL: &[Scenario] = &[
-    Scenario::new("a-lone-member-acknowledges-before-its-disk-has-it", single_member)
+    Scenario::new("a-lone-member-acknowledges-before-its-disk-has-it", single_member_loses_power)
         .members(1)
         .detects(&["skip-sync"]),
-    Scenario::new("a-majority-acknowledges-before-its-disks-have-it", majority)
+    Scenario::new("a-majority-acknowledges-before-its-disks-have-it", all_members_lose_power)
         .detects(&["skip-sync", "promise-before-write"]),
     Scenario::new("a-member-comes-back-with-an-older-disk", older_disk).detects(&["ignore-lost-log"]),
     Scenario::new("a-member-that-lags-leads-by-a-vote-that-forgot", lagging_leader)
@@ -23,10 +23,10 @@ pub const ALL: &[Scenario] = &[
 ];
 
 /// A single member has a slow disk, and loses power the moment it acknowledges a put.
-fn single_member(s: &mut Script) -> CheckResult {
+fn single_member_loses_power(s: &mut Script) -> CheckResult {
     for round in 0..8 {
         let value = round.to_string();
-        s.leader()?;
+        s.wait_for_leader()?;
         s.slow_disk(0, 50);
         let request = s.send_command(0, &put("k", &value))?;
         let outcome = s.wait_for_outcome(request)?;
@@ -44,10 +44,10 @@ fn single_member(s: &mut Script) -> CheckResult {
 }
 
 /// The followers have slow disks, and all members lose power as soon as a put is acknowledged.
-fn majority(s: &mut Script) -> CheckResult {
+fn all_members_lose_power(s: &mut Script) -> CheckResult {
     for round in 0..6 {
         let value = round.to_string();
-        let leader = s.leader()?;
+        let leader = s.wait_for_leader()?;
         (0..s.members()).filter(|member| *member != leader).for_each(|member| s.slow_disk(member, 30));
         let request = s.send_command(leader, &put("k", &value))?;
         if !matches!(s.wait_for_outcome(request)?, RequestOutcome::Applied { .. }) {
@@ -61,7 +61,7 @@ fn majority(s: &mut Script) -> CheckResult {
         for member in (0..s.members()).filter(|member| *member != leader) {
             s.start(member)?;
         }
-        let new = s.leader()?;
+        let new = s.wait_for_leader()?;
         let reply = s.read(new, "k")?;
         ensure!(
             has_value(&reply, &value),
@@ -81,7 +81,7 @@ struct ThreeMemberSetup {
 }
 
 fn set_up_three(s: &mut Script) -> CheckResult<ThreeMemberSetup> {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let (older, behind) = ((leader + 1) % 3, (leader + 2) % 3);
     s.put(leader, "k", "old")?;
     s.wait_until("all members have applied the put", Script::all_applied)?;
@@ -123,7 +123,9 @@ fn lagging_leader(s: &mut Script) -> CheckResult {
     s.crash(older, CrashKind::Process);
     // Deliver one of the delayed messages, which carries the commit index.
     let missed = s.stop_intercepting();
-    let newest = missed.iter().max_by_key(|caught| caught.message.append_span().map(|span| span.after));
+    let newest = missed
+        .iter()
+        .max_by_key(|captured_message| captured_message.message.append_span().map(|span| span.after));
     s.deliver(newest.expect("the puts were sent to the follower"))?;
     s.restore_disk(older, &copy);
     s.start(older)?;
@@ -135,7 +137,7 @@ fn lagging_leader(s: &mut Script) -> CheckResult {
 fn check_writes_survive(s: &mut Script, up_to_date: usize, member: usize) -> CheckResult {
     check_no_reads_succeed(s, member, 10)?;
     s.start(up_to_date)?;
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let reply = s.read(leader, "k")?;
     ensure!(has_value(&reply, "kept"), "an acknowledged write was lost: {reply:?}");
     Ok(())
@@ -155,7 +157,7 @@ fn check_no_reads_succeed(s: &mut Script, member: usize, timeouts: u64) -> Check
 /// A disk loses the one write that holds a vote, and its member crashes immediately. The member must either
 /// remember its vote or refuse to start.
 fn lost_vote(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let (voter, candidate) = ((leader + 1) % 3, (leader + 2) % 3);
     s.put(leader, "k", "1")?;
     s.wait_until("all members have applied the put", Script::all_applied)?;
@@ -181,7 +183,7 @@ fn lost_vote(s: &mut Script) -> CheckResult {
     s.stop_intercepting();
     s.heal();
     s.start(leader)?;
-    s.leader()?;
+    s.wait_for_leader()?;
     Ok(())
 }
 
@@ -189,10 +191,10 @@ fn lost_vote(s: &mut Script) -> CheckResult {
 /// data as if it were complete. The two members must report the corruption, the third cannot continue alone,
 /// and nothing is lost once the two disks are restored.
 fn too_many_corrupt_disks(s: &mut Script) -> CheckResult {
-    let survivor = s.leader()?;
-    let others: Vec<usize> = (0..s.members()).filter(|member| *member != survivor).collect();
+    let intact_member = s.wait_for_leader()?;
+    let others: Vec<usize> = (0..s.members()).filter(|member| *member != intact_member).collect();
     for number in 0..20 {
-        s.put(survivor, &format!("k{number}"), "kept")?;
+        s.put(intact_member, &format!("k{number}"), "kept")?;
     }
     s.wait_until("all members have applied the puts", Script::all_applied)?;
     let mut bits = Vec::new();
@@ -201,7 +203,7 @@ fn too_many_corrupt_disks(s: &mut Script) -> CheckResult {
     }
     // Later writes prove that those records were durable, and overwrite their tail copy.
     for number in 0..30 {
-        s.put(survivor, "later", &format!("{number:0400}"))?;
+        s.put(intact_member, "later", &format!("{number:0400}"))?;
     }
     s.wait_until("all members have applied the later puts", Script::all_applied)?;
     (0..s.members()).for_each(|member| s.crash(member, CrashKind::Process));
@@ -210,11 +212,11 @@ fn too_many_corrupt_disks(s: &mut Script) -> CheckResult {
         s.start(member)?;
         ensure!(!s.is_running(member), "member {member} started despite a corrupt log");
     }
-    s.start(survivor)?;
+    s.start(intact_member)?;
     let deadline = s.now() + 20 * s.election_timeout_nanos();
     while s.now() < deadline {
-        let read = s.send_read(survivor, "k0")?;
-        let write = s.send_command(survivor, &put("k0", "alone"))?;
+        let read = s.send_read(intact_member, "k0")?;
+        let write = s.send_command(intact_member, &put("k0", "alone"))?;
         for request in [read, write] {
             let outcome = s.wait_for_outcome(request)?;
             ensure!(!outcome.is_success(), "one member of three served a request alone: {outcome:?}");
@@ -227,7 +229,7 @@ fn too_many_corrupt_disks(s: &mut Script) -> CheckResult {
         s.undo_corruption(bit)?;
         s.start(member)?;
     }
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     for number in 0..20 {
         let reply = s.read(leader, &format!("k{number}"))?;
         // The puts sent without a quorum have an unknown outcome, so the first key may have either value.

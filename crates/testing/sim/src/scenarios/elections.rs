@@ -22,7 +22,8 @@ pub const ALL: &[Scenario] = &[
     )
     .members(5)
     .detects(&["commit-without-quorum"]),
-    Scenario::new("a-member-that-comes-back-unseats-the-leader", returning_member_keeps_leader).load(2),
+    Scenario::new("a-member-that-comes-back-unseats-the-leader", returning_member_keeps_leader)
+        .with_background_clients(2),
 ];
 
 /// Two candidates request a vote from a third member in the same term. It votes for the first and crashes,
@@ -30,23 +31,23 @@ pub const ALL: &[Scenario] = &[
 /// it is sent.
 fn votes_twice(s: &mut Script, kind: CrashKind) -> CheckResult {
     for _ in 0..40 {
-        let voter = s.leader()?;
+        let voter = s.wait_for_leader()?;
         let (candidate_a, candidate_b) = ((voter + 1) % 3, (voter + 2) % 3);
         s.capture_and_drop(move |_, to, message| to == voter && message.kind() == MessageKind::RequestVote);
         // The candidates cannot reach each other, and the leader steps down.
         s.isolate_all();
         s.wait_until("the leader steps down", |s| !s.is_leader(voter))?;
         s.partition(&PartitionShape::Star { hub: voter, delay_nanos: 0 });
-        let pair = |s: &Script| {
+        let find_same_term_requests = |s: &Script| {
             let newest = |from: usize| s.captured().iter().rposition(|caught| caught.from == from);
             let (first, second) = (newest(candidate_a)?, newest(candidate_b)?);
             let term = |position: usize| s.captured()[position].message.term();
             (term(first) == term(second)).then_some((first, second))
         };
         s.wait_until("two candidates request a vote in the same term", |s| {
-            pair(s).is_some() || s.is_leader(voter)
+            find_same_term_requests(s).is_some() || s.is_leader(voter)
         })?;
-        let Some((first, second)) = pair(s) else {
+        let Some((first, second)) = find_same_term_requests(s) else {
             s.stop_intercepting();
             s.heal();
             continue;
@@ -77,7 +78,7 @@ fn votes_twice(s: &mut Script, kind: CrashKind) -> CheckResult {
 
 /// Figure 8 of the Raft paper: an entry from an earlier term is stored on a majority and is then overwritten.
 fn commits_by_counting_replicas(s: &mut Script) -> CheckResult {
-    let first = s.leader()?;
+    let first = s.wait_for_leader()?;
     s.put(first, "k", "before")?;
     s.wait_until("all members have applied the put", Script::all_applied)?;
     let follower = (first + 1) % 5;
@@ -122,8 +123,8 @@ fn commits_by_counting_replicas(s: &mut Script) -> CheckResult {
     s.wait_until("one of the first two members becomes the leader", |s| find_leader(s).is_some())?;
     let third_leader = find_leader(s).expect("one of the first two members is the leader");
     s.wait_until("the leader knows that the old entry is on a majority", |s| {
-        let has = |member: usize| s.status(member).is_some_and(|status| status.last_index >= entry);
-        rest.iter().all(|member| has(*member) && s.captured().iter().any(|caught| caught.to == *member))
+        let has_entry = |member: usize| s.status(member).is_some_and(|status| status.last_index >= entry);
+        rest.iter().all(|member| has_entry(*member) && s.captured().iter().any(|caught| caught.to == *member))
     })?;
     s.advance(s.election_timeout_nanos() / 2)?;
     ensure!(
@@ -136,7 +137,7 @@ fn commits_by_counting_replicas(s: &mut Script) -> CheckResult {
     s.crash(follower, CrashKind::Power);
     s.stop_intercepting();
     s.start(second)?;
-    let leader = s.leader_among(&others)?;
+    let leader = s.wait_for_leader_among(&others)?;
     ensure!(leader == second, "m{second} has the newest entry, but m{leader} is the leader");
     s.put(second, "k", "after")?;
     s.start(first)?;
@@ -154,7 +155,7 @@ fn commits_by_counting_replicas(s: &mut Script) -> CheckResult {
 
 /// A follower is partitioned for many election timeouts and then returns. It must not cause a new term.
 fn returning_member_keeps_leader(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let isolated = (leader + 1) % s.members();
     s.put(leader, "k", "1")?;
     let term = s.term(leader);

@@ -58,7 +58,7 @@ fn put_through_each(s: &mut Script, members: &[usize]) -> CheckResult {
 /// Authentication is enabled. One member crashes, a learner is added but never started, and the remaining
 /// follower is restarted and becomes leader. Writes must succeed throughout.
 fn crashed_member_does_not_block_writes(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let (crashed, remaining) = ((leader + 1) % 3, (leader + 2) % 3);
     s.wait_until("all members have registered", |s| {
         s.all_applied() && (0..3).all(|member| s.is_incarnation_recorded(member))
@@ -85,7 +85,7 @@ fn crashed_member_does_not_block_writes(s: &mut Script) -> CheckResult {
 /// The newer binary has a table that the older one lacks. While that table is empty, their state hashes must
 /// match.
 fn two_versions(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     while s.oracle().committed_index().0 <= 2 * COMPARE_EVERY {
         put_many(s, leader, 50, 10)?;
     }
@@ -95,7 +95,7 @@ fn two_versions(s: &mut Script) -> CheckResult {
 /// The other members remember the feature version of a crashed member. A member that has restarted since then
 /// reads it from its disk.
 fn crashed_member_does_not_block_enabling_auth(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let (crashed, remaining) = ((leader + 1) % 3, (leader + 2) % 3);
     s.wait_until("all members have registered", |s| {
         s.all_applied() && (0..3).all(|member| s.is_incarnation_recorded(member))

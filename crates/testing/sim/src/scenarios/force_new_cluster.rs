@@ -23,7 +23,7 @@ pub const ALL: &[Scenario] = &[Scenario::new(
 /// entries and their commit, or after the commit. Once the marker exists, every start completes the recovery,
 /// with or without the flag.
 fn power_loss_during_recovery(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let (recovered, other) = ((leader + 1) % 3, (leader + 2) % 3);
     // Use a random size, so that the log can end anywhere within a sector.
     let bytes = s.random_below(512) as usize;

@@ -27,11 +27,11 @@ pub const ALL: &[Scenario] = &[
     Scenario::new("an-unknown-node-requests-admission", unknown_node_requests_admission)
         .with_standalone_nodes(1)
         .joining_by_request()
-        .closed()
+        .with_added_only_join_policy()
         .detects(&["admit-every-join"]),
     Scenario::new("a-member-is-merged-into-an-unknown-cluster", merged_into_unknown_cluster)
         .with_standalone_nodes(2)
-        .closed()
+        .with_added_only_join_policy()
         .detects(&["admit-every-join"]),
     Scenario::new("an-unknown-node-joins-while-auth-is-enabled", join_while_auth_is_enabled)
         .with_standalone_nodes(1)
@@ -43,7 +43,7 @@ const CLUSTER_MISMATCH_COUNTER: &str = "handshake: rejected, different cluster";
 /// A member loses its disk and restarts under its old name. It must not vote until it has been removed and a
 /// new member has been added.
 fn wiped_member_returns(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let wiped_member = (leader + 1) % 3;
     let third = (leader + 2) % 3;
     s.wait_until("all members have registered", |s| {
@@ -60,7 +60,7 @@ fn wiped_member_returns(s: &mut Script) -> CheckResult {
     s.advance(20 * s.election_timeout_nanos())?;
     ensure!(!s.is_leader(third) && !s.is_leader(wiped_member), "a wiped member was counted towards a quorum");
     s.start(leader)?;
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let reply = s.read(leader, "k")?;
     ensure!(has_value(&reply, "1"), "{reply:?}");
     s.change_membership(leader, &MembershipRequest::Remove { id: s.id(wiped_member) })?;
@@ -73,7 +73,7 @@ fn wiped_member_returns(s: &mut Script) -> CheckResult {
 /// A member is removed while it is down, and a new member is added at its address. The node is then started
 /// with the old data directory.
 fn joiner_with_old_data_dir(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let down = (leader + 1) % 3;
     put_many(s, leader, 20, 100)?;
     s.wait_until("all members have registered", |s| s.all_applied() && s.is_incarnation_recorded(down))?;
@@ -108,7 +108,7 @@ fn killed_during_bootstrap(s: &mut Script) -> CheckResult {
     for member in 0..3 {
         s.start(member)?;
     }
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     s.put(leader, "k", "1")?;
     ensure!(s.oracle().members.voters().len() == 3, "{:?}", s.oracle().members.voters());
     s.change_membership(leader, &s.add_request(201, 3))?;
@@ -118,7 +118,7 @@ fn killed_during_bootstrap(s: &mut Script) -> CheckResult {
 
 /// A node is killed while it bootstraps its own cluster, and is merged afterwards.
 fn single_member_killed_during_bootstrap(s: &mut Script) -> CheckResult {
-    let host = s.leader()?;
+    let host = s.wait_for_leader()?;
     s.put(host, "k", "1")?;
     s.bootstrap_alone(3)?;
     for round in 0..10u64 {
@@ -142,7 +142,7 @@ fn single_member_killed_during_bootstrap(s: &mut Script) -> CheckResult {
 /// has published itself. A late key is checked for when the offer arrives and again once no request is in
 /// flight.
 fn clusters_merge(s: &mut Script) -> CheckResult {
-    let host = s.leader()?;
+    let host = s.wait_for_leader()?;
     let (with_key, empty, late) = (3, 4, 5);
     for node in [with_key, empty, late] {
         s.bootstrap_alone(node)?;
@@ -193,7 +193,7 @@ fn clusters_merge(s: &mut Script) -> CheckResult {
 /// A cluster that only admits explicitly added members must not admit a node just because it can reach the
 /// peer port, however often the node retries.
 fn unknown_node_requests_admission(s: &mut Script) -> CheckResult {
-    let host = s.leader()?;
+    let host = s.wait_for_leader()?;
     s.put(host, "k", "secret")?;
     s.bootstrap_alone(3)?;
     s.wait_until("the node was rejected repeatedly", |s| s.counter("joins: rejected") > 2)?;
@@ -205,7 +205,7 @@ fn unknown_node_requests_admission(s: &mut Script) -> CheckResult {
 /// An unknown cluster tells a freshly bootstrapped member that it has been added there. The member must stay
 /// in its own cluster.
 fn merged_into_unknown_cluster(s: &mut Script) -> CheckResult {
-    let host = s.leader()?;
+    let host = s.wait_for_leader()?;
     let (fresh, unknown) = (3, 4);
     for node in [fresh, unknown] {
         s.bootstrap_alone(node)?;
@@ -225,7 +225,7 @@ fn merged_into_unknown_cluster(s: &mut Script) -> CheckResult {
 /// A cluster with open admission admits no node while authentication is enabled in either API, and admits
 /// nodes again once it is disabled.
 fn join_while_auth_is_enabled(s: &mut Script) -> CheckResult {
-    let host = s.leader()?;
+    let host = s.wait_for_leader()?;
     s.bootstrap_alone(3)?;
     s.wait_until_leads_own_cluster(3)?;
     let at = |s: &Script| s.store(host).map(|store| auth_state(&store.read()).revision).unwrap_or_default();

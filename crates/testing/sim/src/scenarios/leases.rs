@@ -48,7 +48,7 @@ fn is_alive(outcome: &RequestOutcome) -> bool {
 /// the revocation that was decided in the old term must be dropped.
 fn old_leader_revokes_renewed_lease(s: &mut Script) -> CheckResult {
     for (lease, leads_again) in [(LEASE, true), (LEASE + 1, false)] {
-        let old = s.leader()?;
+        let old = s.wait_for_leader()?;
         let new = (old + 1) % s.members();
         grant(s, old, lease)?;
         let until = s.now() + (TTL_SECONDS as u64 + 1) * SECOND;
@@ -91,12 +91,12 @@ fn old_leader_revokes_renewed_lease(s: &mut Script) -> CheckResult {
 /// The leader's host is suspended and is isolated when it wakes up. It immediately receives a keep-alive that
 /// the next leader never sees.
 fn deposed_leader_renews_lease(s: &mut Script) -> CheckResult {
-    let old = s.leader()?;
+    let old = s.wait_for_leader()?;
     grant(s, old, LEASE)?;
     s.suspend(old);
     s.isolate(old);
     let others: Vec<usize> = (0..s.members()).filter(|member| *member != old).collect();
-    let new = s.leader_among(&others)?;
+    let new = s.wait_for_leader_among(&others)?;
     s.advance(SECOND)?;
     ensure!(s.is_leader(old), "the old leader already knows that it was deposed");
     // The oracle checks this response when the lease expires, which is one second earlier by the next
@@ -114,7 +114,7 @@ fn deposed_leader_renews_lease(s: &mut Script) -> CheckResult {
 /// A lease is renewed through a second leader beyond the deadline that it had on the first leader. Then the
 /// first member becomes leader again.
 fn reelected_leader_resets_lease_clock(s: &mut Script) -> CheckResult {
-    let first = s.leader()?;
+    let first = s.wait_for_leader()?;
     grant(s, first, LEASE)?;
     let second = (first + 1) % s.members();
     s.elect(second)?;

@@ -36,7 +36,7 @@ pub const ALL: &[Scenario] = &[
 /// The next leader has that entry and receives another change before it has committed anything in its own
 /// term. The single-server membership algorithm as first published mishandled this case.
 fn overlapping_changes(s: &mut Script) -> CheckResult {
-    let first = s.leader()?;
+    let first = s.wait_for_leader()?;
     let holders = [(first + 1) % 5, (first + 2) % 5];
     s.wait_until("all members have registered", |s| {
         s.all_applied() && (0..5).all(|member| s.is_incarnation_recorded(member))
@@ -88,12 +88,12 @@ fn last_index(s: &Script, member: usize) -> LogIndex {
 
 /// The leader removes itself. It must step down and stop serving requests.
 fn removed_leader(s: &mut Script) -> CheckResult {
-    let old = s.leader()?;
+    let old = s.wait_for_leader()?;
     let others: Vec<usize> = (0..3).filter(|member| *member != old).collect();
     s.put(old, "k", "old")?;
     s.change_membership(old, &MembershipRequest::Remove { id: s.id(old) })?;
     s.wait_until("the removed leader has stepped down", |s| !s.is_leader(old))?;
-    let new = s.leader_among(&others)?;
+    let new = s.wait_for_leader_among(&others)?;
     s.put(new, "k", "new")?;
     if s.is_running(old) {
         let request = s.send_read(old, "k")?;
@@ -109,7 +109,7 @@ fn removed_leader(s: &mut Script) -> CheckResult {
 /// The leader of a two-member cluster is removed while the other member receives no heartbeats for a while.
 /// The other member must not be left without a quorum.
 fn leader_of_two(s: &mut Script) -> CheckResult {
-    let old = s.leader()?;
+    let old = s.wait_for_leader()?;
     let other = 1 - old;
     s.put(old, "k", "1")?;
     s.wait_until("both members have applied the put", Script::all_applied)?;
@@ -133,14 +133,14 @@ fn leader_of_two(s: &mut Script) -> CheckResult {
 /// vote requests, so messages on existing connections change nothing. New connections are rejected, which is
 /// checked on every handshake.
 fn removed_member_does_not_disrupt(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let absent = (leader + 1) % 3;
     s.put(leader, "k", "1")?;
     s.wait_until("all members have caught up", |s| s.all_applied())?;
     s.isolate(absent);
     s.capture_and_drop(move |from, _, message| from == absent && message.kind() == MessageKind::RequestVote);
     s.change_membership(leader, &MembershipRequest::Remove { id: s.id(absent) })?;
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let term = s.term(leader);
     let others: Vec<usize> = (0..3).filter(|member| *member != absent).collect();
     s.wait_until("the removed member has sent vote requests with higher terms to both other members", |s| {
@@ -176,7 +176,7 @@ fn check_leader_unchanged(s: &Script, leader: usize, term: Term) -> CheckResult 
 /// Both other members are replaced while a member is down. It no longer knows any current member, but must
 /// still rejoin.
 fn all_others_replaced(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     s.put(leader, "k", "1")?;
     s.wait_until("all members have registered", |s| {
         s.all_applied() && (0..3).all(|member| s.is_incarnation_recorded(member))
@@ -205,7 +205,7 @@ fn all_others_replaced(s: &mut Script) -> CheckResult {
 /// has the data. They must not bootstrap an empty cluster. The operator then restarts the third with
 /// force-new-cluster, and it must have every acknowledged write.
 fn wiped_majority_bootstraps_again(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     s.put(leader, "k", "old")?;
     s.wait_until("all members have registered and applied the put", |s| {
         s.all_applied() && (0..3).all(|member| s.is_incarnation_recorded(member))
@@ -240,7 +240,7 @@ fn wiped_majority_bootstraps_again(s: &mut Script) -> CheckResult {
 fn bootstrapped_twice(s: &mut Script) -> CheckResult {
     let late = 2;
     s.wipe(late);
-    let leader = s.leader_among(&[0, 1])?;
+    let leader = s.wait_for_leader_among(&[0, 1])?;
     s.put(leader, "k", "old")?;
     s.wait_until("both members have applied the put", |s| {
         (0..2).all(|member| {
@@ -277,7 +277,7 @@ fn bootstrapped_twice(s: &mut Script) -> CheckResult {
 
 /// Tries to promote a learner that has almost none of the log.
 fn early_promotion(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     put_many(s, leader, 60, 500)?;
     let MembershipRequest::Add { id, name, peer_urls, .. } = s.add_request(201, 3) else {
         unreachable!("the request is an addition")
@@ -290,7 +290,7 @@ fn early_promotion(s: &mut Script) -> CheckResult {
         let promoted = s.try_change_membership(new_leader, MembershipRequest::Promote { id })?;
         ensure!(!promoted, "a learner that never ran was promoted");
     }
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     s.reconcile_nodes();
     s.wait_until("the learner has caught up", |s| s.applied(3) == s.oracle().committed_index())?;
     s.change_membership(leader, &MembershipRequest::Promote { id })

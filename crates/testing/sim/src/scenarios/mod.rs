@@ -33,7 +33,7 @@ use crate::world::{JoinMethod, MemberSettings, WorldKind};
 #[derive(Clone, Copy)]
 pub struct Scenario {
     pub name: &'static str,
-    setting: ScriptConfig,
+    config: ScriptConfig,
     steps: fn(&mut Script) -> CheckResult,
     /// The number of seeds to run it with.
     pub seeds: u64,
@@ -44,63 +44,63 @@ pub struct Scenario {
 impl Scenario {
     /// Creates a scenario with three fixed members and no background clients.
     const fn new(name: &'static str, steps: fn(&mut Script) -> CheckResult) -> Self {
-        let setting = ScriptConfig {
+        let config = ScriptConfig {
             kind: WorldKind::Fixed,
             initial_members: 3,
             nodes: 3,
             starts_initial_members: true,
             background_clients: 0,
             join_method: JoinMethod::Merge,
-            admission: JoinPolicy::Anyone,
+            join_policy: JoinPolicy::Anyone,
             tune: |_, _| {},
         };
-        Self { name, setting, steps, seeds: 6, detects: &[] }
+        Self { name, config, steps, seeds: 6, detects: &[] }
     }
 
     const fn members(mut self, members: usize) -> Self {
-        (self.setting.initial_members, self.setting.nodes) = (members, members);
+        (self.config.initial_members, self.config.nodes) = (members, members);
         self
     }
 
     /// Enables membership changes and adds `nodes` nodes that start out vacant.
     const fn with_vacant_nodes(mut self, nodes: usize) -> Self {
-        self.setting.kind = WorldKind::Members;
-        self.setting.nodes += nodes;
+        self.config.kind = WorldKind::Members;
+        self.config.nodes += nodes;
         self
     }
 
     /// Adds `nodes` nodes that bootstrap their own single-member clusters and may be merged.
     const fn with_standalone_nodes(mut self, nodes: usize) -> Self {
-        self.setting.kind = WorldKind::Joins;
-        self.setting.nodes += nodes;
+        self.config.kind = WorldKind::Joins;
+        self.config.nodes += nodes;
         self
     }
 
     /// Admits only members that were added explicitly.
-    const fn closed(mut self) -> Self {
-        self.setting.admission = JoinPolicy::AddedOnly;
+    const fn with_added_only_join_policy(mut self) -> Self {
+        self.config.join_policy = JoinPolicy::AddedOnly;
         self
     }
 
     /// Makes joining nodes start empty and request admission.
     const fn joining_by_request(mut self) -> Self {
-        self.setting.join_method = JoinMethod::RequestAdmission;
+        self.config.join_method = JoinMethod::RequestAdmission;
         self
     }
 
     /// Starts the script with no member running.
     const fn initially_stopped(mut self) -> Self {
-        self.setting.starts_initial_members = false;
+        self.config.starts_initial_members = false;
         self
     }
 
     const fn tune(mut self, tune: fn(&mut FaultPlan, &mut MemberSettings)) -> Self {
-        self.setting.tune = tune;
+        self.config.tune = tune;
         self
     }
 
-    const fn load(mut self, clients: usize) -> Self {
-        self.setting.background_clients = clients;
+    const fn with_background_clients(mut self, clients: usize) -> Self {
+        self.config.background_clients = clients;
         self
     }
 
@@ -111,7 +111,7 @@ impl Scenario {
 
     #[must_use]
     pub fn run(&self, options: RunOptions) -> RunOutcome {
-        script::run(options, self.setting, self.steps)
+        script::run(options, self.config, self.steps)
     }
 
     /// Returns the mutants in this build that the scenario must detect.

@@ -16,7 +16,7 @@ pub const ALL: &[Scenario] = &[
 
 /// A member without a leader keeps receiving requests, which all time out.
 fn requests_pile_up(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let member = (leader + 1) % 3;
     s.isolate_all();
     for number in 0..20 {
@@ -24,14 +24,14 @@ fn requests_pile_up(s: &mut Script) -> CheckResult {
         s.wait_for_outcome(pending)?;
     }
     s.heal();
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     put_many(s, leader, 3, 10)
 }
 
 /// A member receives its leader's messages but cannot reach the leader. None of its read index requests gets
 /// a response, while more reads keep arriving.
 fn reads_pile_up(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let member = (leader + 1) % 3;
     s.partition(&PartitionShape::OneWay { from: member, to: leader });
     let mut pending = Vec::new();

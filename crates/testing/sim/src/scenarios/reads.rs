@@ -14,7 +14,7 @@ pub const ALL: &[Scenario] = &[
 /// When it resumes, it still believes that it is the leader and receives reads.
 fn paused_leader(s: &mut Script) -> CheckResult {
     for suspends in [false, true] {
-        let old = s.leader()?;
+        let old = s.wait_for_leader()?;
         let others: Vec<usize> = (0..s.members()).filter(|member| *member != old).collect();
         s.put(old, "k", "old")?;
         if suspends {
@@ -25,7 +25,7 @@ fn paused_leader(s: &mut Script) -> CheckResult {
         // One read waits in the member's inbox during the pause, and another arrives as soon as it resumes.
         let early = s.send_read(old, "k")?;
         s.isolate(old);
-        let new = s.leader_among(&others)?;
+        let new = s.wait_for_leader_among(&others)?;
         s.put(new, "k", "new")?;
         ensure!(
             s.is_leader(old) && s.term(old) < s.term(new),
@@ -50,7 +50,7 @@ fn paused_leader(s: &mut Script) -> CheckResult {
 /// A follower receives heartbeats, but entries reach it late. It receives a read for a write that the other
 /// members have already committed.
 fn read_on_lagging_follower(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let lagging = (leader + 1) % s.members();
     s.put(leader, "k", "0")?;
     for round in 1..=5 {

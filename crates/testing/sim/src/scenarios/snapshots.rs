@@ -43,7 +43,7 @@ fn large_snapshots(plan: &mut crate::nemesis::FaultPlan, settings: &mut crate::w
 /// removes each of its segments, writes several checkpoints and, if `resigns` is set, gives up its
 /// leadership. The snapshot must still be installed.
 fn snapshot_outlives_sender_state(s: &mut Script, resigns: bool) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let (lagging, next) = ((leader + 1) % 3, (leader + 2) % 3);
     s.isolate(lagging);
     put_many(s, leader, 150, 20_000)?;
@@ -54,8 +54,8 @@ fn snapshot_outlives_sender_state(s: &mut Script, resigns: bool) -> CheckResult 
         let files = s.store(leader).map(|store| store.export().files()).unwrap_or_default();
         files.into_iter().map(|file| file.name).collect()
     };
-    let first = segments(s);
-    ensure!(first.len() > 20, "the snapshot has only {} files", first.len());
+    let snapshot_files = segments(s);
+    ensure!(snapshot_files.len() > 20, "the snapshot has only {} files", snapshot_files.len());
     if resigns {
         s.elect(next)?;
     }
@@ -64,7 +64,7 @@ fn snapshot_outlives_sender_state(s: &mut Script, resigns: bool) -> CheckResult 
         end: RangeEnd::Before(Bytes::from_static(b"q")),
         prev_kv: false,
     };
-    let via = s.leader()?;
+    let via = s.wait_for_leader()?;
     s.execute(via, &Command::DeleteRange(everything))?;
     let revision = Revision(s.oracle().reference().revision());
     s.execute(via, &Command::Compact { revision })?;
@@ -74,8 +74,8 @@ fn snapshot_outlives_sender_state(s: &mut Script, resigns: bool) -> CheckResult 
         s.checkpoint(leader)?;
     }
     s.wait_until("the sender's latest checkpoint has none of the snapshot's files", |s| {
-        let now = segments(s);
-        first.iter().all(|name| !now.contains(name))
+        let current_files = segments(s);
+        snapshot_files.iter().all(|name| !current_files.contains(name))
     })?;
     ensure!(s.counter("snapshot: installed") == 0, "the snapshot was installed too early for this scenario");
     s.wait_until("the snapshot is installed", |s| {
@@ -86,7 +86,7 @@ fn snapshot_outlives_sender_state(s: &mut Script, resigns: bool) -> CheckResult 
 
 /// A member fetches a snapshot over slow links while so much is written that a second snapshot is offered.
 fn two_in_a_row(s: &mut Script, leader_changes: bool) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let (lagging, next) = ((leader + 1) % 5, (leader + 2) % 5);
     s.isolate(lagging);
     put_many(s, leader, 150, 20_000)?;
@@ -111,7 +111,7 @@ fn two_in_a_row(s: &mut Script, leader_changes: bool) -> CheckResult {
     while s.counter("snapshot: fetch started") == fetches_before {
         rounds += 1;
         ensure!(rounds < 200, "no second snapshot was ever offered");
-        let leader = s.leader()?;
+        let leader = s.wait_for_leader()?;
         put_many(s, leader, 20, 20_000)?;
     }
     s.heal();
@@ -125,7 +125,7 @@ fn two_in_a_row(s: &mut Script, leader_changes: bool) -> CheckResult {
 
 /// The message that offered a snapshot is delivered again after the member has moved past it.
 fn stale_snapshot_offer(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+    let leader = s.wait_for_leader()?;
     let lagging = (leader + 1) % s.members();
     s.isolate(lagging);
     put_many(s, leader, 150, 2_000)?;
@@ -137,7 +137,7 @@ fn stale_snapshot_offer(s: &mut Script) -> CheckResult {
     // Deliver it while the sender still has the snapshot, then after the member has restarted, and then after
     // the snapshot is long gone.
     for (count, crash) in [(3, false), (3, true), (100, false)] {
-        let leader = s.leader()?;
+        let leader = s.wait_for_leader()?;
         put_many(s, leader, count, 2_000)?;
         if crash {
             s.crash(lagging, CrashKind::Power);

@@ -8,7 +8,7 @@ use crate::oracle::{CheckResult, ensure};
 use crate::world::script::Script;
 
 pub const ALL: &[Scenario] = &[
-    Scenario::new("a-watch-loses-events-or-goes-back", reconnecting)
+    Scenario::new("a-watch-loses-events-or-goes-back", watcher_switches_members)
         .tune(|_, settings| settings.feed_bytes_max = 64 << 10)
         .detects(&["drop-watch-event"]),
     Scenario::new("a-watch-loses-what-a-snapshot-jumped-over", across_a_snapshot)
@@ -20,8 +20,8 @@ pub const ALL: &[Scenario] = &[
 ];
 
 /// A slow watcher falls back to the history, continues on a lagging member, and then falls behind compaction.
-fn reconnecting(s: &mut Script) -> CheckResult {
-    let leader = s.leader()?;
+fn watcher_switches_members(s: &mut Script) -> CheckResult {
+    let leader = s.wait_for_leader()?;
     let (slow, quick) = (s.watch(), s.watch());
     let lagging = (leader + 1) % s.members();
     let third = (leader + 2) % s.members();
@@ -62,7 +62,7 @@ fn reconnecting(s: &mut Script) -> CheckResult {
 /// requests.
 fn across_a_snapshot(s: &mut Script) -> CheckResult {
     for (buffered, missed) in [(20, 120), (150, 60)] {
-        let leader = s.leader()?;
+        let leader = s.wait_for_leader()?;
         let isolated = (leader + 1) % s.members();
         let watcher = s.watch();
         put_many(s, leader, buffered, 1_000)?;
@@ -75,10 +75,10 @@ fn across_a_snapshot(s: &mut Script) -> CheckResult {
         // The watcher keeps polling for available events in the meantime.
         while s.counter("snapshot: installed") == installed {
             s.poll_watch(watcher, isolated)?;
-            let leader = s.leader()?;
+            let leader = s.wait_for_leader()?;
             put_many(s, leader, 1, 1_000)?;
         }
-        let leader = s.leader()?;
+        let leader = s.wait_for_leader()?;
         put_many(s, leader, 10, 1_000)?;
         s.watch_all(watcher, isolated)?;
     }

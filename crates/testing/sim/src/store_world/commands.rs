@@ -36,7 +36,7 @@ pub enum Command {
         count: u64,
     },
     /// Removes and reinserts a row twice in one command.
-    Flap {
+    RemoveAndReinsert {
         table: TableId,
         number: u64,
     },
@@ -102,7 +102,7 @@ impl Command {
                 Self::Put { table, from, stride, count, seed, row_bytes, body_bytes }
             }
             10..13 => Self::Remove { table, from, stride: rng.between(1, 5), count: rng.between(1, 60) },
-            13 => Self::Flap { table, number: from },
+            13 => Self::RemoveAndReinsert { table, number: from },
             14..17 => {
                 Self::Rows { table, from, to, reverse: rng.one_in(2), rows_max: rng.below(60) as usize }
             }
@@ -115,7 +115,7 @@ impl Command {
         match self {
             Self::Put { table, .. }
             | Self::Remove { table, .. }
-            | Self::Flap { table, .. }
+            | Self::RemoveAndReinsert { table, .. }
             | Self::Rows { table, .. }
             | Self::Count { table, .. }
             | Self::Nth { table, .. } => *table,
@@ -151,7 +151,7 @@ impl Command {
                 old.into_iter().flatten().for_each(|old| tables.retire(old));
                 Ok(StoreCommandResult::Changed(removed as u64))
             }
-            Self::Flap { table, number } => {
+            Self::RemoveAndReinsert { table, number } => {
                 let key = key(number);
                 let old = tables.get_row(table, &key)?.and_then(|row| row.body);
                 old.into_iter().for_each(|old| tables.retire(old));
@@ -206,7 +206,7 @@ impl StoreReference {
     pub fn apply(&mut self, index: LogIndex, command: &Command) -> (StoreCommandResult<Bytes>, [u128; 3]) {
         {
             let mut tables = self.in_memory_store.write();
-            tables.begin(index);
+            tables.begin_command(index);
             command.apply(&mut tables).expect("an in-memory store has no cold leaves");
         }
         let hashes = TABLES.map(|table| self.in_memory_store.read().hash(table));
@@ -229,7 +229,7 @@ impl StoreReference {
                 let removed = Command::keys(*from, *stride, *count).filter(|key| rows.remove(key).is_some());
                 StoreCommandResult::Changed(removed.count() as u64)
             }
-            Command::Flap { number, .. } => {
+            Command::RemoveAndReinsert { number, .. } => {
                 rows.insert(key(*number), (b"again".to_vec(), None));
                 StoreCommandResult::Changed(1)
             }

@@ -7,7 +7,7 @@ use crate::disk::BitRotTarget;
 const REPAIR_ATTEMPTS: u32 = 2;
 
 impl StoreWorld {
-    pub(super) fn fault(&mut self, member: usize) {
+    pub(super) fn inject_fault(&mut self, member: usize) {
         let kind = self.rng.below(10);
         self.trace(|| format!("m{member}: fault {kind}"));
         let disk = self.nodes[member].disk.clone();

@@ -37,7 +37,7 @@ impl StoreWorld {
     fn settle(&mut self, member: usize, last: u64) -> CheckResult {
         for _ in 0..ROUNDS_MAX {
             self.ensure_running(member)?;
-            self.nodes[member].disk.begin(self.now);
+            self.nodes[member].disk.begin_step(self.now);
             while self.nodes[member].applied < last {
                 if !self.apply(member)? {
                     self.ensure_running(member)?;
@@ -51,7 +51,7 @@ impl StoreWorld {
             self.merge(member)?;
             self.rewrite(member)?;
             self.checkpoint(member)?;
-            self.collect(member)?;
+            self.collect_garbage(member)?;
             self.wait_for_disk(member);
             let is_done = self.files(member) == before && self.is_idle(member)?;
             if is_done {
@@ -111,7 +111,7 @@ impl StoreWorld {
         table: quorate_store::TableId,
     ) -> CheckResult<bool> {
         let Some(store) = self.nodes[member].store.clone() else { return Ok(false) };
-        store.write().begin(LogIndex(self.nodes[member].applied));
+        store.write().begin_command(LogIndex(self.nodes[member].applied));
         for _ in 0..LEAF_REQUESTS_MAX {
             let walked =
                 store.read().walk(table, (b"", None), false, &mut |_, _| std::ops::ControlFlow::Continue(()));
@@ -152,7 +152,7 @@ impl StoreWorld {
                 "the hash of {table:?} on member {member} differs from that of the same rows in memory"
             );
         }
-        store.write().begin(LogIndex(self.nodes[member].applied));
+        store.write().begin_command(LogIndex(self.nodes[member].applied));
         let memory = store.read().memory();
         ensure!(
             memory.leaves <= self.config.leaf_cache_bytes,

@@ -28,7 +28,7 @@ impl StoreWorld {
         // Any snapshot that it was sending is interrupted.
         self.nodes[1 - member].receiving = None;
         let node = &self.nodes[member];
-        self.now = self.now.max(node.disk.quiet_at());
+        self.now = self.now.max(node.disk.process_exits_at());
         self.count("member: crashed");
     }
 
@@ -99,8 +99,8 @@ impl StoreWorld {
         let incoming =
             IncomingCheckpoint::begin(self.disk(member), identity(member), generation, &export.manifest());
         let incoming = incoming.map_err(|error| Violation(format!("the snapshot was rejected: {error}")))?;
-        let mut receiving = SnapshotReceipt::new(export, incoming, generation);
-        while !self.receive(member, &mut receiving)? {}
+        let mut receiving = SnapshotTransferInProgress::new(export, incoming, generation);
+        while !self.receive_chunk(member, &mut receiving)? {}
         self.nodes[member].durable = 0;
         self.start(member)
     }
@@ -130,7 +130,8 @@ impl StoreWorld {
             IncomingCheckpoint::begin(self.disk(member), identity(member), generation, &export.manifest());
         match result {
             Ok(incoming) => {
-                self.nodes[member].receiving = Some(SnapshotReceipt::new(export, incoming, generation));
+                self.nodes[member].receiving =
+                    Some(SnapshotTransferInProgress::new(export, incoming, generation));
             }
             Err(error) => self.trace(|| format!("m{member} cannot receive a snapshot: {error}")),
         }

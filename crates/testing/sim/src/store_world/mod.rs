@@ -54,7 +54,7 @@ struct ExpectedEntry {
 }
 
 /// A snapshot transfer from the other member that is in progress.
-struct SnapshotReceipt {
+struct SnapshotTransferInProgress {
     export: CheckpointExport,
     incoming: IncomingCheckpoint,
     generation: u64,
@@ -63,7 +63,7 @@ struct SnapshotReceipt {
     resumed: bool,
 }
 
-impl SnapshotReceipt {
+impl SnapshotTransferInProgress {
     fn new(export: CheckpointExport, incoming: IncomingCheckpoint, generation: u64) -> Self {
         let resumed = incoming.missing().1.len() < export.files().len();
         Self { export, incoming, generation, resumed }
@@ -80,7 +80,7 @@ struct StoreNode {
     /// The index of the last checkpoint that is known to be complete.
     durable: u64,
     frozen: Option<PendingCheckpoint>,
-    receiving: Option<SnapshotReceipt>,
+    receiving: Option<SnapshotTransferInProgress>,
     /// Whether stored bytes were changed or disk operations return wrong data.
     is_corrupted: bool,
     /// Whether I/O errors were injected.
@@ -182,7 +182,7 @@ impl StoreWorld {
         for _ in 0..self.rng.between(*STEPS.start(), *STEPS.end()) {
             let member = self.rng.below(MEMBERS as u64) as usize;
             if self.rng.one_in(self.fault_one_in) {
-                self.fault(member);
+                self.inject_fault(member);
             }
             self.step(member)?;
         }
@@ -194,12 +194,12 @@ impl StoreWorld {
     fn step(&mut self, member: usize) -> CheckResult {
         self.steps_taken += 1;
         let start = self.now;
-        self.nodes[member].disk.begin(start);
+        self.nodes[member].disk.begin_step(start);
         if self.nodes[member].store.is_none() {
             self.start(member)?;
         } else {
             let before = (self.nodes[member].generation, self.nodes[member].durable);
-            self.work(member)?;
+            self.run_random_task(member)?;
             self.wait_for_disk(member);
             if self.rng.one_in(4 * self.fault_one_in) {
                 // Roll back the progress that was made after the time of the crash.
@@ -211,7 +211,7 @@ impl StoreWorld {
         self.wait_for_disk(member);
         let node = &self.nodes[member];
         let state = [self.now, member as u64, node.applied, node.durable, node.generation];
-        state.into_iter().for_each(|number| self.hash.number(number));
+        state.into_iter().for_each(|number| self.hash.add_number(number));
         Ok(())
     }
 
@@ -236,7 +236,7 @@ impl StoreWorld {
         let index = self.nodes[member].applied + 1;
         let Some(store) = self.nodes[member].store.clone() else { return Ok(false) };
         let command = self.entry(index).command.clone();
-        store.write().begin(LogIndex(index));
+        store.write().begin_command(LogIndex(index));
         for _ in 0..LEAF_REQUESTS_MAX {
             let attempt = command.apply(&mut store.write());
             let unreadable = match attempt {

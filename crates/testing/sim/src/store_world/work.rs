@@ -8,7 +8,7 @@ use quorate_store::{
 use super::*;
 
 impl StoreWorld {
-    pub(super) fn work(&mut self, member: usize) -> CheckResult {
+    pub(super) fn run_random_task(&mut self, member: usize) -> CheckResult {
         match self.rng.below(24) {
             0..10 => {
                 for _ in 0..self.rng.between(1, 12) {
@@ -30,8 +30,8 @@ impl StoreWorld {
             14..18 => self.fold(member),
             18 => self.merge(member),
             19..22 => self.rewrite(member),
-            22 => self.collect(member),
-            _ => self.transfer(member),
+            22 => self.collect_garbage(member),
+            _ => self.advance_snapshot_transfer(member),
         }
     }
 
@@ -153,18 +153,18 @@ impl StoreWorld {
         Ok(())
     }
 
-    pub(super) fn collect(&mut self, member: usize) -> CheckResult {
+    pub(super) fn collect_garbage(&mut self, member: usize) -> CheckResult {
         let Some(store) = self.nodes[member].store.clone() else { return Ok(()) };
         store.collect_garbage().or_else(|error| self.handle_background_error(member, &error))
     }
 
-    fn transfer(&mut self, member: usize) -> CheckResult {
+    fn advance_snapshot_transfer(&mut self, member: usize) -> CheckResult {
         let Some(mut receiving) = self.nodes[member].receiving.take() else {
             self.begin_receiving(member);
             return Ok(());
         };
         for _ in 0..self.rng.between(1, 40) {
-            if self.receive(member, &mut receiving)? {
+            if self.receive_chunk(member, &mut receiving)? {
                 return self.install(member, receiving.generation);
             }
         }
@@ -173,8 +173,12 @@ impl StoreWorld {
     }
 
     /// Receives the next chunk of a snapshot. Returns true once the snapshot is complete and durable.
-    pub(super) fn receive(&mut self, member: usize, receiving: &mut SnapshotReceipt) -> CheckResult<bool> {
-        let SnapshotReceipt { export, incoming, resumed, .. } = receiving;
+    pub(super) fn receive_chunk(
+        &mut self,
+        member: usize,
+        receiving: &mut SnapshotTransferInProgress,
+    ) -> CheckResult<bool> {
+        let SnapshotTransferInProgress { export, incoming, resumed, .. } = receiving;
         let (offset, missing) = incoming.missing();
         let result = match missing.first() {
             None => incoming.finish().map(|()| true),

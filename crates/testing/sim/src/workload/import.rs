@@ -56,7 +56,7 @@ impl ImportWorkload {
 
     /// Returns the next command to send.
     #[must_use]
-    pub fn next(&self) -> Command {
+    pub fn next_command(&self) -> Command {
         self.steps.front().expect("the import has steps left").clone()
     }
 

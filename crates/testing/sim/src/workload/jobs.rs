@@ -99,7 +99,7 @@ impl JobsWorkload {
         if self.mix.per_mille == 0 || self.rng.below(1000) >= self.mix.per_mille {
             return None;
         }
-        let command_by = |command_by, action| Some(Command { sender: command_by, action });
+        let command_by = |sender, action| Some(Command { sender, action });
         match self.registration_step {
             0 => command_by(SERVER, JobsAction::Bootstrap { salt: Salt([7; 16]) }),
             1 => command_by(SERVER, JobsAction::AddColony { name: colony(), id: OWNER }),

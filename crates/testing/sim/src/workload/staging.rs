@@ -99,7 +99,7 @@ impl StagingWorkload {
 
     /// Returns the client's next staging command, if a chunked command is in progress.
     #[must_use]
-    pub fn next(&self) -> Option<Bytes> {
+    pub fn next_command(&self) -> Option<Bytes> {
         let StagingInProgress { chunked, abandons_reservation, blob, remaining, .. } =
             self.in_progress.as_ref()?;
         Some(match (blob, remaining.last()) {

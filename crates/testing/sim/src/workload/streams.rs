@@ -92,7 +92,7 @@ impl StreamsWorkload {
         Some(command)
     }
 
-    pub fn last_revision(&mut self, reply: &StreamsResult) {
+    pub fn on_result(&mut self, reply: &StreamsResult) {
         if matches!(reply, StreamsResult::StaleAuth { .. }) {
             // The command was not executed. It is retried with the then current auth revision.
             return;
@@ -132,12 +132,9 @@ impl StreamsWorkload {
         self.events += 1;
         let id = (u128::from(self.client) << 64) | u128::from(self.events);
         let len = self.rng.below(RECORD_BYTES_MAX) as usize;
-        let lists = vec![Bytes::from(format!("$et-t{}", self.rng.below(2))), Bytes::from_static(b"$ce-s")];
-        NewEvent {
-            id: id.to_be_bytes(),
-            virtual_streams: lists,
-            record: Bytes::from(vec![self.events as u8; len]),
-        }
+        let virtual_streams =
+            vec![Bytes::from(format!("$et-t{}", self.rng.below(2))), Bytes::from_static(b"$ce-s")];
+        NewEvent { id: id.to_be_bytes(), virtual_streams, record: Bytes::from(vec![self.events as u8; len]) }
     }
 
     fn expected(&mut self) -> ExpectedState {
@@ -229,13 +226,14 @@ impl StreamsWorkload {
     fn subscription_command(&mut self) -> SubscriptionCommand {
         let name = SubscriptionName { source: "$ce-s".to_owned(), name: "workers".to_owned() };
         let timeout_nanos = self.rng.below(3) * 2_000_000_000;
-        let rules = SubscriptionSettings { timeout_nanos, retries_max: 3, ..SubscriptionSettings::default() };
+        let settings =
+            SubscriptionSettings { timeout_nanos, retries_max: 3, ..SubscriptionSettings::default() };
         let session = [self.client as u8; 16];
         let Some(consumer) = &mut self.consumer else {
             return match self.rng.below(3) {
                 0 => SubscriptionCommand::Create {
                     subscription: name,
-                    settings: rules,
+                    settings,
                     start: SubscriptionStart::At(0),
                 },
                 _ => SubscriptionCommand::Connect {
@@ -257,11 +255,9 @@ impl StreamsWorkload {
             })
         };
         match self.rng.below(40) {
-            0 => SubscriptionCommand::Update {
-                subscription: name,
-                settings: rules,
-                start: SubscriptionStart::At(0),
-            },
+            0 => {
+                SubscriptionCommand::Update { subscription: name, settings, start: SubscriptionStart::At(0) }
+            }
             1 => SubscriptionCommand::Leave { consumers: vec![(group, number)] },
             2..6 => SubscriptionCommand::Renew { session },
             6..26 if !consumer.held.is_empty() => {

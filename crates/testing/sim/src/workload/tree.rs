@@ -131,7 +131,7 @@ impl TreeWorkload {
             return Command::ChangeAuth { auth_revision: revision, change: self.auth_change() };
         }
         let user = self.auth_rng.one_in(2).then(|| format!("u{}", self.auth_rng.below(3)));
-        Command::Authorized { authority: Authorization { revision, user }, command: Box::new(command) }
+        Command::Authorized { authorization: Authorization { revision, user }, command: Box::new(command) }
     }
 
     fn auth_change(&mut self) -> AuthChange {

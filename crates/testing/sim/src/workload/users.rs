@@ -42,7 +42,7 @@ impl UsersWorkload {
             return Command::ChangeUsers { auth_revision: revision, change: self.change() };
         }
         let user = self.rng.one_in(2).then(|| self.name());
-        Command::Authorized { authority: Authorization { revision, user }, command: Box::new(command) }
+        Command::Authorized { authorization: Authorization { revision, user }, command: Box::new(command) }
     }
 
     fn name(&mut self) -> String {

@@ -42,6 +42,7 @@ enum AdmissionInitiator {
     JoinRequest(u64),
 }
 
+/// An admission in progress on the node `host`, in the process with this `epoch`.
 struct ActiveAdmission {
     host: usize,
     epoch: u64,
@@ -109,8 +110,8 @@ impl World {
 
     /// Returns the admission policy. In worlds where nodes join by request, any node may join unless a script
     /// closes the cluster.
-    pub(super) fn admission_policy(&self) -> JoinPolicy {
-        self.joiners.as_ref().map_or(JoinPolicy::AddedOnly, |joiners| joiners.admission)
+    pub(super) fn join_policy(&self) -> JoinPolicy {
+        self.joiners.as_ref().map_or(JoinPolicy::AddedOnly, |joiners| joiners.join_policy)
     }
 
     fn is_admitting(&mut self, node: usize) -> bool {
@@ -136,11 +137,11 @@ impl World {
         host: usize,
         name: &str,
         node: usize,
-        wants_vote: bool,
+        auto_promote: bool,
     ) -> CheckResult {
         let now = self.nodes[host].now(self.events.now());
         let join_timeouts = self.join_timeouts();
-        let (admission, action) = Admission::for_merge(name, &url(node), wants_vote, join_timeouts, now);
+        let (admission, action) = Admission::for_merge(name, &url(node), auto_promote, join_timeouts, now);
         self.begin_admission(host, admission, Some(node), AdmissionInitiator::Operator, action)
     }
 
@@ -163,14 +164,14 @@ impl World {
         let Some(active) = self.admissions_mut().admissions.get(&id) else { return Ok(()) };
         let (host, epoch) = (active.host, active.epoch);
         match action {
-            AdmissionAction::Confirm => {
+            AdmissionAction::ReadBarrier => {
                 self.submit_for_admission(host, id, true, |seq| LogInput::Read { seq })
             }
-            AdmissionAction::Change(submit_for_admission) => {
-                self.record_joiner(&submit_for_admission);
+            AdmissionAction::Change(change) => {
+                self.record_joiner(&change);
                 self.submit_for_admission(host, id, false, |seq| LogInput::ChangeMembership {
                     seq,
-                    request: submit_for_admission,
+                    request: change,
                 })
             }
             AdmissionAction::Send { url, request } => {
@@ -181,7 +182,7 @@ impl World {
                 Ok(())
             }
             AdmissionAction::Pause { nanos } => {
-                self.events.after(nanos, WorldEvent::AdmissionResumed { admission: id, epoch });
+                self.events.schedule_after(nanos, WorldEvent::AdmissionResumed { admission: id, epoch });
                 Ok(())
             }
             AdmissionAction::Done(outcome) => {
@@ -217,29 +218,33 @@ impl World {
         self.admissions_mut().log_requests.insert(operation, (id, is_read));
         self.pending_requests.insert((host, epoch, seq), (ADMISSION_CLIENT, operation));
         let timeout = self.join_timeouts().request_timeout_nanos;
-        self.events.after(
+        self.events.schedule_after(
             timeout,
             WorldEvent::ClientOutcome {
                 client: ADMISSION_CLIENT,
                 operation,
-                delivery: ClientResponse::TimedOut,
+                response: ClientResponse::TimedOut,
             },
         );
-        self.push(host, StageInput::Log(input(seq)))
+        self.enqueue_input(host, StageInput::Log(input(seq)))
     }
 
     /// Passes the outcome of a log request to its admission.
-    pub(super) fn on_admission_response(&mut self, operation: u64, delivery: ClientResponse) -> CheckResult {
+    pub(super) fn on_admission_response(&mut self, operation: u64, response: ClientResponse) -> CheckResult {
         let Some((id, is_read)) = self.admissions_mut().log_requests.remove(&operation) else {
             return Ok(());
         };
         self.pending_requests.retain(|_, pending| *pending != (ADMISSION_CLIENT, operation));
         let failed = |error| {
-            if is_read { AdmissionInput::Confirmed(Err(error)) } else { AdmissionInput::Changed(Err(error)) }
+            if is_read {
+                AdmissionInput::ReadBarrierPassed(Err(error))
+            } else {
+                AdmissionInput::Changed(Err(error))
+            }
         };
-        let event = match delivery {
+        let event = match response {
             ClientResponse::Applied(_) => AdmissionInput::Changed(Ok(())),
-            ClientResponse::ReadIndex { .. } => AdmissionInput::Confirmed(Ok(())),
+            ClientResponse::ReadIndex { .. } => AdmissionInput::ReadBarrierPassed(Ok(())),
             ClientResponse::Rejected(error) => failed(error),
             ClientResponse::TimedOut => failed(RequestError::TimedOut),
             ClientResponse::MemberCrashed => {
@@ -258,7 +263,7 @@ impl World {
     }
 
     fn step_admission(&mut self, id: u64, event: AdmissionInput) -> CheckResult {
-        let (now, admission_policy) = (self.events.now(), self.admission_policy());
+        let (now, admission_policy) = (self.events.now(), self.join_policy());
         let Some(joiners) = &mut self.joiners else { return Ok(()) };
         let Some(active) = joiners.hosting.admissions.get_mut(&id) else { return Ok(()) };
         let node = &self.nodes[active.host];
@@ -284,7 +289,7 @@ impl World {
     fn end_admission(&mut self, id: u64) {
         let Some(active) = self.admissions_mut().admissions.remove(&id) else { return };
         if let AdmissionInitiator::JoinRequest(request_id) = active.initiator {
-            self.events.after(MILLI, WorldEvent::JoinConnectionLost { request_id });
+            self.events.schedule_after(MILLI, WorldEvent::JoinConnectionLost { request_id });
         }
     }
 
@@ -308,11 +313,11 @@ impl World {
             .admissions_mut()
             .join_requests
             .iter()
-            .filter(|(_, request_id)| request_id.to == node && request_id.received_in_epoch.is_some())
+            .filter(|(_, pending)| pending.to == node && pending.received_in_epoch.is_some())
             .map(|(id, _)| *id)
             .collect();
         for request_id in received {
-            self.events.after(MILLI, WorldEvent::JoinConnectionLost { request_id });
+            self.events.schedule_after(MILLI, WorldEvent::JoinConnectionLost { request_id });
         }
         self.nodes[node].admission_request = None;
     }
@@ -328,7 +333,7 @@ impl World {
         let kind = if self.plan.power_loss && rng.one_in(2) { CrashKind::Power } else { CrashKind::Process };
         let (wait, down_nanos) = (rng.below(15 * MILLI), rng.between(1, 4_000) * MILLI);
         let epoch = self.nodes[member].epoch;
-        self.events.after(wait, WorldEvent::Crash { member, epoch, kind, down_nanos });
+        self.events.schedule_after(wait, WorldEvent::Crash { member, epoch, kind, down_nanos });
     }
 
     // ---- Join requests ----
@@ -341,26 +346,26 @@ impl World {
             .join_requests
             .insert(id, PendingJoinRequest { sender, from, to, request, received_in_epoch: None });
         self.count("request: join");
-        self.events.after(RESPONSE_TIMEOUT_NANOS, WorldEvent::JoinConnectionLost { request_id: id });
+        self.events.schedule_after(RESPONSE_TIMEOUT_NANOS, WorldEvent::JoinConnectionLost { request_id: id });
         match self.network.send(now, from, to, Priority::Bulk as u8, false, REQUEST_BYTES) {
             FrameOutcome::Arrives { at, .. } => {
-                self.events.at(at, WorldEvent::JoinRequest { request_id: id })
+                self.events.schedule_at(at, WorldEvent::JoinRequest { request_id: id })
             }
             FrameOutcome::Broken { .. } | FrameOutcome::Corrupt { .. } | FrameOutcome::Lost => {
-                self.events.after(50 * MILLI, WorldEvent::JoinConnectionLost { request_id: id })
+                self.events.schedule_after(50 * MILLI, WorldEvent::JoinConnectionLost { request_id: id })
             }
         }
     }
 
     /// Delivers a join request to its recipient.
     pub(super) fn on_join_request(&mut self, request_id: u64) -> CheckResult {
-        let (now, admission_policy) = (self.events.now(), self.admission_policy());
+        let (now, admission_policy) = (self.events.now(), self.join_policy());
         let Some(joiners) = &mut self.joiners else { return Ok(()) };
         let Some(pending) = joiners.hosting.join_requests.get_mut(&request_id) else { return Ok(()) };
         let to = pending.to;
         let node = &self.nodes[to];
         if node.serving(now).is_none() || node.paused_until > now {
-            self.events.after(MILLI, WorldEvent::JoinConnectionLost { request_id });
+            self.events.schedule_after(MILLI, WorldEvent::JoinConnectionLost { request_id });
             return Ok(());
         }
         pending.received_in_epoch = Some(node.epoch);
@@ -386,7 +391,10 @@ impl World {
                 if matches!(request, JoinRequest::Merge(_)) {
                     self.maybe_crash_soon(to);
                 }
-                self.push(to, StageInput::Log(LogInput::JoinRequest { request_id, request, is_admitting }))
+                self.enqueue_input(
+                    to,
+                    StageInput::Log(LogInput::JoinRequest { request_id, request, is_admitting }),
+                )
             }
         }
     }
@@ -398,10 +406,10 @@ impl World {
         let (from, to) = (pending.to, pending.from);
         match self.network.send(now, from, to, Priority::Bulk as u8, false, REQUEST_BYTES) {
             FrameOutcome::Arrives { at, .. } => {
-                self.events.at(at, WorldEvent::JoinResponse { request_id, reply })
+                self.events.schedule_at(at, WorldEvent::JoinResponse { request_id, reply })
             }
             FrameOutcome::Broken { .. } | FrameOutcome::Corrupt { .. } | FrameOutcome::Lost => {
-                self.events.after(50 * MILLI, WorldEvent::JoinConnectionLost { request_id })
+                self.events.schedule_after(50 * MILLI, WorldEvent::JoinConnectionLost { request_id })
             }
         }
     }
@@ -434,7 +442,7 @@ impl World {
             JoinRequestSender::Invite { node, epoch, member } => {
                 let is_rejected = matches!(response, Ok(JoinResponse::Rejected(_)));
                 if is_rejected && self.nodes[node].epoch == epoch {
-                    return self.push(node, StageInput::Log(LogInput::OfferRejected { member }));
+                    return self.enqueue_input(node, StageInput::Log(LogInput::OfferRejected { member }));
                 }
                 Ok(())
             }
@@ -476,14 +484,14 @@ impl World {
                 DiskFaults { write_error: rate, sync_error: rate, error_budget: 1, ..DiskFaults::default() };
             self.nodes[member].has_io_errors = true;
             self.nodes[member].disk.set_faults(faults);
-            self.events.after(100 * MILLI, WorldEvent::HealDisk { member });
+            self.events.schedule_after(100 * MILLI, WorldEvent::HealDisk { member });
         }
         let node = &mut self.nodes[member];
-        node.disk.begin(at);
-        let on_move_recorded = record_merge(&node.disk.clone(), &offer);
+        node.disk.begin_step(at);
+        let record_result = record_merge(&node.disk.clone(), &offer);
         let (durable_at, epoch) = (node.disk.busy_until(), node.epoch);
-        let reply = respond_to_offer(&on_move_recorded);
-        self.events.at(durable_at, WorldEvent::Moved { member, epoch, request_id, offer, reply });
+        let reply = respond_to_offer(&record_result);
+        self.events.schedule_at(durable_at, WorldEvent::Moved { member, epoch, request_id, offer, reply });
         Ok(())
     }
 
@@ -519,7 +527,7 @@ impl World {
                 }
                 self.send_reply(request_id, reply);
                 let reason = "the move to another cluster could not be recorded".to_owned();
-                self.push(member, StageInput::Log(LogInput::Failed { reason }))
+                self.enqueue_input(member, StageInput::Log(LogInput::Failed { reason }))
             }
         }
     }
@@ -563,19 +571,19 @@ impl World {
                 self.send_join_request(JoinRequestSender::Joiner { node, epoch }, node, &url, request);
             }
             JoinAction::Pause { nanos } => {
-                self.events.after(nanos, WorldEvent::RetryJoin { node, epoch });
+                self.events.schedule_after(nanos, WorldEvent::RetryJoin { node, epoch });
             }
             JoinAction::Done(Ok(offer)) => {
                 let now = self.events.now();
                 let state = &mut self.nodes[node];
                 state.admission_request = None;
-                state.disk.begin(now);
+                state.disk.begin_step(now);
                 let disk: Arc<dyn Disk> = Arc::new(state.disk.clone());
                 let result = record_merge(disk.as_ref(), &offer);
                 let durable_at = state.disk.busy_until();
                 self.trace(|| format!("m{node} was admitted as {}: {result:?}", offer.member));
                 self.maybe_crash_soon(node);
-                self.events.at(durable_at, WorldEvent::Restart { member: node });
+                self.events.schedule_at(durable_at, WorldEvent::Restart { member: node });
             }
             JoinAction::Done(Err(rejection)) => {
                 self.nodes[node].admission_request = None;

@@ -113,7 +113,7 @@ impl World {
                 node.running.as_ref()?;
                 Some(MemberListReport {
                     cluster: CLUSTER,
-                    by: node.identity.member,
+                    reporter: node.identity.member,
                     members: (*node.durable_members).clone(),
                 })
             })
@@ -149,7 +149,7 @@ impl World {
         let epoch = self.nodes[member].epoch;
         for (id, incarnation) in registry.all() {
             let input = StageInput::Log(LogInput::PeerSeen { member: id, incarnation });
-            self.events.at(at, WorldEvent::HandOff { member, epoch, input });
+            self.events.schedule_at(at, WorldEvent::HandOff { member, epoch, input });
         }
         Ok(())
     }

@@ -69,6 +69,7 @@ pub(super) enum PendingOperation {
     },
 }
 
+/// A simulated client with its workloads, its request in flight and its watch.
 pub struct SimClient {
     pub(super) rng: Rng,
     workload: RequestGenerator,
@@ -171,7 +172,7 @@ impl World {
         if self.serving_clients(member).is_none() || !is_checked {
             let state = &mut self.clients[client];
             state.member = state.rng.below(members) as usize;
-            self.events.after(10 * MILLI, WorldEvent::Client { client });
+            self.events.schedule_after(10 * MILLI, WorldEvent::Client { client });
             return Ok(());
         }
         let state = &mut self.clients[client];
@@ -182,7 +183,7 @@ impl World {
             return self.propose(client, operation, member, ModelId::KEYS, keys::encode(&command));
         }
         let state = &mut self.clients[client];
-        if let Some(command) = state.staging.next() {
+        if let Some(command) = state.staging.next_command() {
             return self.propose(client, operation, member, ModelId::STAGED, command);
         }
         // The other clients wait for the import to finish, so the importing client spends every second
@@ -201,18 +202,18 @@ impl World {
                 self.clients[client].pending =
                     Some(PendingOperation::Lease { id: lease, since: self.events.now() });
                 self.track_request(client, operation, member, seq);
-                self.push(member, StageInput::Log(LogInput::Query { seq, query: keep_alive(lease) }))
+                self.enqueue_input(member, StageInput::Log(LogInput::Query { seq, query: keep_alive(lease) }))
             }
             ClientRequest::Read { query, linearizable: true } => {
                 let (seq, _) = self.next_seq(member);
                 let floor = self.oracle.floor();
                 self.clients[client].pending = Some(PendingOperation::Read { query, floor });
                 self.track_request(client, operation, member, seq);
-                self.push(member, StageInput::Log(LogInput::Read { seq }))
+                self.enqueue_input(member, StageInput::Log(LogInput::Read { seq }))
             }
             ClientRequest::Read { query, linearizable: false } => {
                 if self.serves_local_reads(member) {
-                    self.read(client, member, None, &query)?;
+                    self.read_keys(client, member, None, &query)?;
                 }
                 self.schedule_next_request(client);
                 Ok(())
@@ -272,7 +273,7 @@ impl World {
         };
         let revision = users_state(&running.stages.store.read()).revision;
         let authority = Authorization { revision, user: None };
-        streams::Command::Authorized { authority, command: Box::new(command) }
+        streams::Command::Authorized { authorization: authority, command: Box::new(command) }
     }
 
     /// Attaches a user and auth revision to a command. Authentication is not used until an import has
@@ -303,7 +304,7 @@ impl World {
         let now = self.events.now();
         let staging = &mut self.clients[client].staging;
         if may_split && staging.try_begin(model, &command, now) {
-            let begin = staging.next().expect("a chunked command was just started");
+            let begin = staging.next_command().expect("a chunked command was just started");
             return self.propose(client, operation, member, ModelId::STAGED, begin);
         }
         self.propose(client, operation, member, model, command)
@@ -327,7 +328,7 @@ impl World {
         self.oracle.started(origin);
         self.track_request(client, operation, member, seq);
         let command = memory::copy_into_member(member, &command);
-        self.push(member, StageInput::Log(LogInput::Propose { seq, model, command }))
+        self.enqueue_input(member, StageInput::Log(LogInput::Propose { seq, model, command }))
     }
 
     pub(super) fn next_seq(&mut self, member: usize) -> (u64, u64) {
@@ -340,47 +341,47 @@ impl World {
     pub(super) fn track_request(&mut self, client: usize, operation: u64, member: usize, seq: u64) {
         let epoch = self.nodes[member].epoch;
         self.pending_requests.insert((member, epoch, seq), (client, operation));
-        self.events.after(
+        self.events.schedule_after(
             REQUEST_TIMEOUT_NANOS,
-            WorldEvent::ClientOutcome { client, operation, delivery: ClientResponse::TimedOut },
+            WorldEvent::ClientOutcome { client, operation, response: ClientResponse::TimedOut },
         );
     }
 
     pub(super) fn schedule_next_request(&mut self, client: usize) {
         let wait = self.clients[client].rng.exponential(self.settings.think_nanos);
-        self.events.after(wait, WorldEvent::Client { client });
+        self.events.schedule_after(wait, WorldEvent::Client { client });
     }
 
     pub(super) fn on_response(
         &mut self,
         client: usize,
         operation: u64,
-        delivery: ClientResponse,
+        response: ClientResponse,
     ) -> CheckResult {
         if let Some(number) = client.checked_sub(super::locks::FIRST_LOCK_CLIENT) {
-            return self.on_lock_response(number, operation, delivery);
+            return self.on_lock_response(number, operation, response);
         }
         let state = &mut self.clients[client];
         if state.operation != operation {
             return Ok(());
         }
         let Some(pending) = state.pending.take() else { return Ok(()) };
-        if matches!(delivery, ClientResponse::Rejected(RequestError::Overloaded)) {
+        if matches!(response, ClientResponse::Rejected(RequestError::Overloaded)) {
             self.count("client: rejected, queue full");
         }
-        if matches!(delivery, ClientResponse::TimedOut) {
+        if matches!(response, ClientResponse::TimedOut) {
             self.pending_requests.retain(|_, request| *request != (client, operation));
         }
         let state = &mut self.clients[client];
         let member = state.member;
         let switches_member = matches!(
-            delivery,
+            response,
             ClientResponse::Rejected(_) | ClientResponse::MemberCrashed | ClientResponse::TimedOut
         );
         if let Some(script) = &mut state.script {
-            script.outcome = RequestOutcome::from_delivery(&delivery);
+            script.outcome = RequestOutcome::from_response(&response);
         }
-        match (pending, delivery) {
+        match (pending, response) {
             (PendingOperation::Command { origin, since, pin }, ClientResponse::Applied(applied)) => {
                 let was_importing = self.is_importing();
                 self.on_command_applied(client, member, origin, since, *applied)?;
@@ -392,7 +393,7 @@ impl World {
             (PendingOperation::Lease { id, since }, ClientResponse::Lease(result)) => {
                 self.oracle.counts.keep_alives += 1;
                 if let LeaseStatus::Alive { ttl_seconds, .. } = result {
-                    self.oracle.lease_confirmed(id, since, ttl_seconds);
+                    self.oracle.record_lease_confirmed(id, since, ttl_seconds);
                 }
             }
             (
@@ -419,12 +420,12 @@ impl World {
                 ClientResponse::MemberCrashed | ClientResponse::TimedOut,
             ) => self.oracle.check_failure(origin, false)?,
             (PendingOperation::Read { query, floor }, ClientResponse::ReadIndex { index }) => {
-                self.oracle.read_index(floor, index)?;
-                self.read(client, member, Some(floor), &query)?;
+                self.oracle.check_read_index(floor, index)?;
+                self.read_keys(client, member, Some(floor), &query)?;
                 self.nodes[member].served += u64::from(!self.faults_active);
             }
             (PendingOperation::TreeRead { get, floor }, ClientResponse::ReadIndex { index }) => {
-                self.oracle.read_index(floor, index)?;
+                self.oracle.check_read_index(floor, index)?;
                 self.read_tree(client, member, Some(floor), &get)?;
                 self.nodes[member].served += u64::from(!self.faults_active);
             }
@@ -485,7 +486,7 @@ impl World {
                 return self.oracle.check_response(origin, applied.index, Some(&ModelReply::Jobs(reply)));
             }
             Replied::Model(ModelReply::Streams(reply)) => {
-                self.clients[client].streams.last_revision(&reply);
+                self.clients[client].streams.on_result(&reply);
                 self.nodes[member].served += u64::from(!self.faults_active);
                 return self.oracle.check_response(origin, applied.index, Some(&ModelReply::Streams(reply)));
             }
@@ -500,7 +501,7 @@ impl World {
             )));
         };
         if let KeysResult::LeaseGrant { id, ttl_seconds, .. } = &reply {
-            self.oracle.lease_confirmed(*id, since, *ttl_seconds);
+            self.oracle.record_lease_confirmed(*id, since, *ttl_seconds);
         }
         self.clients[client].workload.on_result(&reply);
         let is_put = matches!(reply, KeysResult::Put(_));
@@ -533,7 +534,7 @@ impl World {
 
     /// Reads from a member's tables as an API does: after the read index is applied, or immediately for a
     /// serializable read.
-    fn read(
+    fn read_keys(
         &mut self,
         client: usize,
         member: usize,
@@ -566,7 +567,7 @@ impl World {
                 state.workload.last_read = Some((query.key.clone(), at));
             }
         }
-        self.oracle.read(member, floor, query, result)
+        self.oracle.check_read(member, floor, query, result)
     }
 
     // ---- After the faults ----
@@ -615,15 +616,15 @@ impl World {
         {
             self.trace(|| "all members serve again; draining".to_owned());
             self.draining = true;
-            self.events.after(LEASES_END_NANOS_MAX, WorldEvent::LeasesExpired);
+            self.events.schedule_after(LEASES_END_NANOS_MAX, WorldEvent::LeasesExpired);
         }
     }
 
     /// Checks that all members hold the same state and that it matches the log, and that the watchers receive
     /// all remaining events. All members must have applied the same index.
-    pub(super) fn compare_all(&mut self) -> CheckResult {
+    pub(super) fn check_final_state(&mut self) -> CheckResult {
         let everything = RangeQuery::new(Bytes::from_static(b"\0"), RangeEnd::Unbounded);
-        self.compare_other_clusters()?;
+        self.check_other_clusters()?;
         if self.operator.is_some() {
             for member in (0..self.plan.members).filter(|member| !self.is_member(*member)).collect::<Vec<_>>()
             {
@@ -640,12 +641,12 @@ impl World {
             let tables = store.read();
             let hash = hash_tables(&tables);
             drop(tables);
-            self.oracle.hash(member, end, hash)?;
-            self.read(0, member, Some(self.oracle.floor()), &everything)?;
+            self.oracle.check_tables_hash(member, end, hash)?;
+            self.read_keys(0, member, Some(self.oracle.floor()), &everything)?;
         }
-        self.compare_trees()?;
-        self.compare_jobs()?;
-        self.compare_streams()?;
+        self.check_final_trees()?;
+        self.check_final_jobs()?;
+        self.check_final_streams()?;
         for client in 0..self.clients.len() {
             for _ in 0..HEAL_NANOS_MAX {
                 let before = self.clients[client].watched.next;

@@ -29,7 +29,7 @@ const EXEMPT_PATHS: &[&str] = &["wal/", "peers", "joining"];
 /// A pending bit flip in the log. It is applied once later records prove that the target was durable.
 #[derive(Clone, Debug)]
 pub struct PendingLogBitFlip {
-    spot: BitLocation,
+    location: BitLocation,
     batches: u32,
 }
 
@@ -43,14 +43,14 @@ impl World {
     }
 
     pub(super) fn corrupt_disk_of(&mut self, member: usize, kind: CorruptionKind) {
-        if kind == CorruptionKind::BitInLog && self.inject_log_lie(member) {
+        if kind == CorruptionKind::BitInLog && self.inject_silent_log_fault(member) {
             return;
         }
         if kind == CorruptionKind::BitInLog {
-            let spot = self.nodes[member]
+            let location = self.nodes[member]
                 .disk
                 .choose_bit(BitRotTarget::WrittenByte, &|path| path.starts_with("wal/"));
-            self.nodes[member].log_rot = spot.map(|spot| PendingLogBitFlip { spot, batches: 0 });
+            self.nodes[member].log_rot = location.map(|location| PendingLogBitFlip { location, batches: 0 });
             self.corrupted_member = Some(member);
             self.nodes[member].is_corrupted = true;
             return;
@@ -97,35 +97,41 @@ impl World {
 
     /// Makes the disk silently mishandle one log operation, if it has not done so yet. Returns false in one
     /// case out of five, so that bit flips in the log are tested too.
-    fn inject_log_lie(&mut self, member: usize) -> bool {
+    fn inject_silent_log_fault(&mut self, member: usize) -> bool {
         // Use a separate generator, so that the rest of the seed's run is unchanged.
         let mut rng = Rng::new(self.options.seed ^ self.events.now());
         if rng.one_in(5) {
             return false;
         }
-        let lie = *rng.pick(&SilentFault::ALL);
+        let fault = *rng.pick(&SilentFault::ALL);
         let node = &mut self.nodes[member];
-        if node.log_rot.is_some() || !node.disk.arm_silent_fault(lie, rng) {
+        if node.log_rot.is_some() || !node.disk.arm_silent_fault(fault, rng) {
             return false;
         }
         node.is_corrupted = true;
         self.corrupted_member = Some(member);
-        self.trace(|| format!("m{member}: silent disk fault in the log: {lie:?}"));
+        self.trace(|| format!("m{member}: silent disk fault in the log: {fault:?}"));
         self.count("disk: lies about the log");
-        if lie.affects_reads() {
-            self.schedule_crash_after_lie(member, self.events.now(), lie);
+        if fault.affects_reads() {
+            self.schedule_crash_after_silent_fault(member, self.events.now(), fault);
         }
         true
     }
 
-    /// Schedules a crash of the member after its disk lied at `lied_at`. The member must detect the fault
-    /// when it restarts.
-    pub(super) fn schedule_crash_after_lie(&mut self, member: usize, lied_at: u64, lie: SilentFault) {
-        let mut rng = Rng::new(self.options.seed ^ lied_at);
-        let (at, down_nanos) = (lied_at + 1 + lie.crash_delay_nanos(&mut rng), rng.between(1, 500) * MILLI);
+    /// Schedules a crash of the member after a silent disk fault at `injected_at`. The member must detect the
+    /// fault when it restarts.
+    pub(super) fn schedule_crash_after_silent_fault(
+        &mut self,
+        member: usize,
+        injected_at: u64,
+        fault: SilentFault,
+    ) {
+        let mut rng = Rng::new(self.options.seed ^ injected_at);
+        let (at, down_nanos) =
+            (injected_at + 1 + fault.crash_delay_nanos(&mut rng), rng.between(1, 500) * MILLI);
         let kind = if rng.one_in(2) { CrashKind::Power } else { CrashKind::Process };
         let epoch = self.nodes[member].epoch;
-        self.events.at(at, WorldEvent::Crash { member, epoch, kind, down_nanos });
+        self.events.schedule_at(at, WorldEvent::Crash { member, epoch, kind, down_nanos });
     }
 
     fn choose_disk_to_corrupt(&mut self) -> Option<usize> {
@@ -215,8 +221,8 @@ impl World {
         if rot.batches <= BATCHES_TO_PROVE_DURABLE {
             return;
         }
-        let spot = node.log_rot.take().map(|rot| rot.spot);
-        if spot.is_some_and(|spot| node.disk.flip(&spot)) {
+        let location = node.log_rot.take().map(|rot| rot.location);
+        if location.is_some_and(|location| node.disk.flip(&location)) {
             self.count("disk: bit of the log flipped");
             self.trace(|| format!("m{member}: a bit of its log is flipped"));
         }

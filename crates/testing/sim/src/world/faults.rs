@@ -63,7 +63,7 @@ impl World {
                 apply_lag_entries_max: settings.apply_lag_entries_max,
                 apply_lag_bytes_max: 8 << 20,
                 log_retained_bytes: settings.log_retained_bytes,
-                join_policy: self.admission_policy(),
+                join_policy: self.join_policy(),
                 learners_max: self.operator.as_ref().map_or(1, |_| 2),
                 promote_learners: self.operator.as_ref().is_some_and(|operator| operator.auto_promote),
                 early_first_election: false,
@@ -87,7 +87,7 @@ impl World {
         if self.nodes[member].running.is_some() || self.nodes[member].failed_permanently {
             return Ok(());
         }
-        let quiet_at = self.nodes[member].disk.quiet_at();
+        let quiet_at = self.nodes[member].disk.process_exits_at();
         if quiet_at > now {
             self.restart_after(member, quiet_at - now);
             return Ok(());
@@ -95,7 +95,7 @@ impl World {
         let config = self.open_config(member);
         let (start, kinds) = (config.log_loop.start, config.log_loop.kinds);
         self.nodes[member].epoch += 1;
-        self.nodes[member].disk.begin(now);
+        self.nodes[member].disk.begin_step(now);
         let bootstrap = match self.decide_start(member, &config.wal) {
             StartDecision::Start(bootstrap) => bootstrap,
             StartDecision::Later => {
@@ -166,7 +166,7 @@ impl World {
                     peer_registry: registry,
                     connections: Default::default(),
                     older_peers_since: Default::default(),
-                    passes: Default::default(),
+                    peer_tokens: Default::default(),
                     last_write_at: 0,
                 };
                 for stage in Stage::ALL {
@@ -205,7 +205,7 @@ impl World {
 
     pub(super) fn restart_after(&mut self, member: usize, nanos: u64) {
         self.nodes[member].restart_pending = true;
-        self.events.after(nanos, WorldEvent::Restart { member });
+        self.events.schedule_after(nanos, WorldEvent::Restart { member });
     }
 
     pub(super) fn crash(&mut self, member: usize, kind: CrashKind, down_nanos: u64) {
@@ -245,32 +245,32 @@ impl World {
         for (key, (client, operation)) in abandoned {
             self.pending_requests.remove(&key);
             let wait = self.rng.below(20 * MILLI);
-            self.events.after(
+            self.events.schedule_after(
                 wait,
-                WorldEvent::ClientOutcome { client, operation, delivery: ClientResponse::MemberCrashed },
+                WorldEvent::ClientOutcome { client, operation, response: ClientResponse::MemberCrashed },
             );
         }
         self.restart_after(member, down_nanos);
     }
 
-    pub(super) fn next_fault(&mut self) {
+    pub(super) fn inject_next_fault(&mut self) {
         if !self.faults_active {
             return;
         }
         let wait = self.rng.exponential(self.plan.fault_interval_nanos);
         if self.is_lease_partition_active() {
-            return self.events.after(wait, WorldEvent::Fault);
+            return self.events.schedule_after(wait, WorldEvent::Fault);
         }
-        if let Some(inject_fault) = self.plan.next_fault(&mut self.rng) {
-            self.trace(|| format!("fault: {inject_fault:?}"));
-            self.inject_fault(inject_fault);
+        if let Some(fault) = self.plan.next_fault(&mut self.rng) {
+            self.trace(|| format!("fault: {fault:?}"));
+            self.inject_fault(fault);
         }
-        self.events.after(wait, WorldEvent::Fault);
+        self.events.schedule_after(wait, WorldEvent::Fault);
     }
 
-    fn inject_fault(&mut self, inject_fault: Fault) {
+    fn inject_fault(&mut self, fault: Fault) {
         let now = self.events.now();
-        match inject_fault {
+        match fault {
             Fault::Crash { member, kind, down_nanos } => self.crash(member, kind, down_nanos),
             Fault::CrashWhileWriting { member, kind, down_nanos } => {
                 self.nodes[member].crash_on_write = Some((kind, down_nanos));
@@ -286,12 +286,12 @@ impl World {
             }
             Fault::Partition { shape, nanos } => {
                 shape.apply(&mut self.network, self.plan.members);
-                self.events.after(nanos, WorldEvent::HealNetwork);
+                self.events.schedule_after(nanos, WorldEvent::HealNetwork);
             }
-            Fault::Pause { member, nanos, is_suspended: asleep } => {
+            Fault::Pause { member, nanos, is_suspended: host_is_suspended } => {
                 self.nodes[member].paused_until = now + nanos;
                 self.count("member: paused");
-                if asleep {
+                if host_is_suspended {
                     self.nodes[member].clock.freeze(now, nanos);
                     self.count("clock: frozen during a suspend");
                 }
@@ -306,20 +306,20 @@ impl World {
             Fault::Disk { member, faults, nanos } => {
                 self.nodes[member].has_io_errors = true;
                 self.nodes[member].disk.set_faults(faults);
-                self.events.after(nanos, WorldEvent::HealDisk { member });
+                self.events.schedule_after(nanos, WorldEvent::HealDisk { member });
             }
             Fault::FullDisk { member, nanos } => {
                 let disk = &self.nodes[member].disk;
                 let capacity_bytes = disk.used_bytes() + self.rng.below(1 << 20);
                 disk.set_faults(DiskFaults { capacity_bytes, ..DiskFaults::default() });
-                self.events.after(nanos, WorldEvent::HealDisk { member });
+                self.events.schedule_after(nanos, WorldEvent::HealDisk { member });
             }
             Fault::CorruptSnapshot { at } => self.rot_in_snapshot = Some(at),
-            Fault::Corruption { kind: how } => self.inject_corruption(how),
-            Fault::Clock { member, drift_ppm, wall_nanos, frozen_nanos: still_nanos } => {
-                if still_nanos > 0 {
-                    self.nodes[member].clock.freeze(now, still_nanos);
-                    self.clock_frozen_until = self.clock_frozen_until.max(Some(now + still_nanos));
+            Fault::Corruption { kind: corruption_kind } => self.inject_corruption(corruption_kind),
+            Fault::Clock { member, drift_ppm, wall_nanos, frozen_nanos: freeze_nanos } => {
+                if freeze_nanos > 0 {
+                    self.nodes[member].clock.freeze(now, freeze_nanos);
+                    self.clock_frozen_until = self.clock_frozen_until.max(Some(now + freeze_nanos));
                     self.count("clock: frozen");
                 }
                 let clock = &mut self.nodes[member].clock;
@@ -330,7 +330,7 @@ impl World {
             Fault::VoteRace { hub, kind, delay_nanos, nanos } => {
                 PartitionShape::Star { hub, delay_nanos }.apply(&mut self.network, self.plan.members);
                 self.nodes[hub].vote_race = Some((kind, now + nanos));
-                self.events.after(nanos, WorldEvent::HealNetwork);
+                self.events.schedule_after(nanos, WorldEvent::HealNetwork);
                 self.count("network: race for a vote");
             }
             Fault::IsolatedLeader { nanos, with_lease_renewals } => {
@@ -339,7 +339,7 @@ impl World {
                     return self.begin_lease_partition(member);
                 }
                 PartitionShape::Isolated { member }.apply(&mut self.network, self.plan.members);
-                self.events.after(nanos, WorldEvent::HealNetwork);
+                self.events.schedule_after(nanos, WorldEvent::HealNetwork);
                 self.count("network: leader isolated");
             }
             Fault::InterruptSnapshot { target, kind, down_nanos } => {
@@ -351,7 +351,7 @@ impl World {
                     let input = StageInput::Log(quorate_replica::pipeline::LogInput::TransferLeadership {
                         to: self.id_of(to),
                     });
-                    self.events.after(0, WorldEvent::HandOff { member, epoch, input });
+                    self.events.schedule_after(0, WorldEvent::HandOff { member, epoch, input });
                 }
                 self.count("leadership: transfer requested");
             }
@@ -368,7 +368,7 @@ impl World {
     }
 
     /// Called when a snapshot chunk is sent. May interrupt the transfer, if that fault is armed.
-    pub(super) fn maybe_interrupt_snapshot(&mut self, from: usize, to: usize, lane: u8) {
+    pub(super) fn maybe_interrupt_snapshot(&mut self, from: usize, to: usize, priority: u8) {
         let Some((target, kind, down_nanos)) = self.snapshot_interruption else { return };
         if !self.faults_active || !self.rng.one_in(3) {
             return;
@@ -379,11 +379,11 @@ impl World {
         let member = match target {
             SnapshotInterruption::Sender => from,
             SnapshotInterruption::Receiver => to,
-            SnapshotInterruption::Link => return self.network.break_one(from, to, lane),
+            SnapshotInterruption::Link => return self.network.break_one(from, to, priority),
         };
         let epoch = self.nodes[member].epoch;
         let wait = self.rng.below(2 * MILLI);
-        self.events.after(wait, WorldEvent::Crash { member, epoch, kind, down_nanos });
+        self.events.schedule_after(wait, WorldEvent::Crash { member, epoch, kind, down_nanos });
     }
 
     pub(super) fn end_faults(&mut self) {
@@ -396,7 +396,7 @@ impl World {
         let now = self.events.now();
         for node in &mut self.nodes {
             node.disk.set_faults(DiskFaults::default());
-            node.disk.end_lies();
+            node.disk.disarm_silent_faults();
             node.disk.set_slow(1, now);
             node.disk.set_stuck(now);
             node.paused_until = node.paused_until.min(now);
@@ -406,7 +406,7 @@ impl World {
             node.vote_race = None;
         }
         self.finish_upgrade();
-        self.events.after(self.heal_nanos_max(), WorldEvent::Deadline);
+        self.events.schedule_after(self.heal_nanos_max(), WorldEvent::Deadline);
     }
 
     /// Handles a member that reports that it has stopped serving. It is a violation unless an injected fault
@@ -437,7 +437,7 @@ impl World {
         if marker_at > now {
             let epoch = self.nodes[member].epoch;
             let (kind, down_nanos) = (CrashKind::Process, 300 * MILLI);
-            self.events.at(marker_at, WorldEvent::Crash { member, epoch, kind, down_nanos });
+            self.events.schedule_at(marker_at, WorldEvent::Crash { member, epoch, kind, down_nanos });
         } else {
             self.crash(member, CrashKind::Process, 300 * MILLI);
         }

@@ -14,6 +14,7 @@ use crate::rng::Rng;
 use crate::workload::WorkloadMix;
 
 const MIB: u64 = 1 << 20;
+/// The phase of a full-disk run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Filling,

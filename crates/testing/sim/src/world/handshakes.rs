@@ -43,7 +43,7 @@ impl World {
         {
             if connection.open_at > now {
                 let retry = WorldEvent::Frame { from, to, origin: sent, bytes: bytes.clone() };
-                self.events.at(connection.open_at, retry);
+                self.events.schedule_at(connection.open_at, retry);
                 return Ok(false);
             }
             let is_rejected = running.members.was_removed(id)
@@ -68,7 +68,8 @@ impl World {
             Some(open_at) => {
                 let running = self.nodes[to].running.as_mut().expect("the member is running");
                 running.connections.insert(from, PeerConnection { epoch: sent.from_epoch, open_at });
-                self.events.at(open_at, WorldEvent::Frame { from, to, origin: sent, bytes: bytes.clone() });
+                self.events
+                    .schedule_at(open_at, WorldEvent::Frame { from, to, origin: sent, bytes: bytes.clone() });
             }
             None => self.report_unreachable(from, sent.to_id, MILLI),
         }
@@ -96,7 +97,7 @@ impl World {
         );
         if let Err(rejection) = validation {
             self.trace(|| format!("m{to} rejects m{from}: {rejection}"));
-            self.deliver_soon(from, LogInput::RejectedByPeer { by: listener.member });
+            self.deliver_soon(from, LogInput::RejectedByPeer { peer: listener.member });
             return self.on_handshake_rejected(to, dialer, &rejection);
         }
         ensure!(
@@ -106,7 +107,7 @@ impl World {
         );
         if !self.verify_dialer(from, to) {
             self.count("handshake: caller's identity could not be verified");
-            self.deliver_soon(from, LogInput::RejectedByPeer { by: listener.member });
+            self.deliver_soon(from, LogInput::RejectedByPeer { peer: listener.member });
             return Ok(None);
         }
         let running = self.nodes[from].running.as_ref().expect("the member is running");
@@ -121,13 +122,13 @@ impl World {
             return self.on_handshake_rejected(from, listener, &rejection);
         }
         let Some(listener_durable_at) = self.register_peer(to, dialer)? else {
-            self.deliver_soon(from, LogInput::RejectedByPeer { by: listener.member });
+            self.deliver_soon(from, LogInput::RejectedByPeer { peer: listener.member });
             return Ok(None);
         };
         let Some(dialer_durable_at) = self.register_peer(from, listener)? else { return Ok(None) };
         let (open_at, epoch) = (listener_durable_at.max(dialer_durable_at), self.nodes[from].epoch);
         let input = StageInput::Log(LogInput::Reachable { peer: listener.member });
-        self.events.at(open_at, WorldEvent::HandOff { member: from, epoch, input });
+        self.events.schedule_at(open_at, WorldEvent::HandOff { member: from, epoch, input });
         Ok(Some(open_at))
     }
 
@@ -137,21 +138,22 @@ impl World {
         let (now, listener) = (self.events.now(), self.id_of(to));
         let (dialer, epoch) = (self.id_of(from), self.nodes[from].epoch);
         let caller = self.nodes[from].running.as_mut().expect("the member is running");
-        let pass = caller
-            .passes
+        let token = caller
+            .peer_tokens
             .issued_for(listener, || PeerToken(u128::from(epoch) << 64 | u128::from(listener.0)));
-        let is_own = caller.passes.is_own(listener, pass);
+        let is_own = caller.peer_tokens.is_own(listener, token);
         let cut = self.network.is_cut(now, to, from);
-        let passes = &mut self.nodes[to].running.as_mut().expect("the member is running").passes;
-        if !passes.is_verified(dialer, pass) && is_own && !cut {
-            passes.mark_verified(dialer, pass);
+        let peer_tokens = &mut self.nodes[to].running.as_mut().expect("the member is running").peer_tokens;
+        if !peer_tokens.is_verified(dialer, token) && is_own && !cut {
+            peer_tokens.mark_verified(dialer, token);
         }
-        passes.is_verified(dialer, pass)
+        peer_tokens.is_verified(dialer, token)
     }
 
     fn deliver_soon(&mut self, member: usize, input: LogInput) {
         let epoch = self.nodes[member].epoch;
-        self.events.after(MILLI, WorldEvent::HandOff { member, epoch, input: StageInput::Log(input) });
+        self.events
+            .schedule_after(MILLI, WorldEvent::HandOff { member, epoch, input: StageInput::Log(input) });
     }
 
     fn on_handshake_rejected(
@@ -164,7 +166,7 @@ impl World {
             HandshakeRejection::Unknown { .. } => {
                 self.count("handshake: peer not known yet");
                 let input = LogInput::UnknownPeer { member: other.member, incarnation: other.incarnation };
-                self.push(member, StageInput::Log(input))?;
+                self.enqueue_input(member, StageInput::Log(input))?;
             }
             HandshakeRejection::Wiped { .. } => {
                 self.count("handshake: rejected, wiped");
@@ -194,7 +196,7 @@ impl World {
     fn register_peer(&mut self, member: usize, peer: MemberIdentity) -> CheckResult<Option<u64>> {
         let now = self.events.now();
         let node = &mut self.nodes[member];
-        node.disk.begin(now);
+        node.disk.begin_step(now);
         let running = node.running.as_ref().expect("the member is running");
         let registry =
             running.peer_registry.as_ref().expect("a peer registry exists when membership can change");
@@ -218,7 +220,7 @@ impl World {
         self.check_first_incarnation(member, peer)?;
         let input =
             StageInput::Log(LogInput::PeerSeen { member: peer.member, incarnation: peer.incarnation });
-        self.events.at(open_at, WorldEvent::HandOff { member, epoch, input });
+        self.events.schedule_at(open_at, WorldEvent::HandOff { member, epoch, input });
         Ok(Some(open_at))
     }
 
@@ -244,7 +246,7 @@ impl World {
         node.durable_members = Arc::new(list.as_ref().clone());
         let Some(running) = &node.running else { return };
         let Some(registry) = &running.peer_registry else { return };
-        node.disk.begin(at);
+        node.disk.begin_step(at);
         let learned = registry.record_member_list(&list);
         node.registry_durable_at = node.registry_durable_at.max(node.disk.busy_until());
         if let Err(error) = learned {
@@ -268,7 +270,7 @@ impl World {
         }
         let epoch = self.nodes[member].epoch;
         for to in (0..self.plan.initial_members).filter(|to| *to != member) {
-            self.events.at(at, WorldEvent::Dial { from: member, epoch, to });
+            self.events.schedule_at(at, WorldEvent::Dial { from: member, epoch, to });
         }
     }
 
@@ -282,7 +284,7 @@ impl World {
         }
         let cut = self.network.is_cut(now, from, to) || self.network.is_cut(now, to, from);
         if cut || self.nodes[to].serving(now).is_none() {
-            self.events.after(50 * MILLI, WorldEvent::Dial { from, epoch, to });
+            self.events.schedule_after(50 * MILLI, WorldEvent::Dial { from, epoch, to });
             return Ok(());
         }
         let connected = |connection: &PeerConnection| connection.epoch == epoch;
@@ -316,14 +318,14 @@ impl World {
         let Some(&to) = self.node_by_member_id.get(&offer.member) else { return };
         self.count("member list pushed to a peer");
         let now = self.events.now();
-        let fate = self.network.send(now, from, to, Priority::Bulk as u8, false, REQUEST_BYTES);
-        if let FrameOutcome::Arrives { at, .. } = fate {
+        let outcome = self.network.send(now, from, to, Priority::Bulk as u8, false, REQUEST_BYTES);
+        if let FrameOutcome::Arrives { at, .. } = outcome {
             let request = JoinRequest::Merge(offer);
             // The sender does not wait for the response.
             let input =
                 StageInput::Log(LogInput::JoinRequest { request_id: 0, request, is_admitting: false });
             let epoch = self.nodes[to].epoch;
-            self.events.at(at, WorldEvent::HandOff { member: to, epoch, input });
+            self.events.schedule_at(at, WorldEvent::HandOff { member: to, epoch, input });
         }
     }
 
@@ -333,9 +335,10 @@ impl World {
         for target in members {
             let Some(&to) = self.node_by_member_id.get(&target.id) else { continue };
             self.count("request: member list");
-            let fate = self.network.send(now, from, to, Priority::Bulk as u8, false, REQUEST_BYTES);
-            if let FrameOutcome::Arrives { at, .. } = fate {
-                self.events.at(at, WorldEvent::MemberListRequest { from, from_epoch, to, of: target.id });
+            let outcome = self.network.send(now, from, to, Priority::Bulk as u8, false, REQUEST_BYTES);
+            if let FrameOutcome::Arrives { at, .. } = outcome {
+                self.events
+                    .schedule_at(at, WorldEvent::MemberListRequest { from, from_epoch, to, of: target.id });
             }
         }
     }
@@ -353,7 +356,7 @@ impl World {
         }
         let request_id = self.events_processed;
         self.peer_requests.insert(request_id, (from, from_epoch));
-        self.push(
+        self.enqueue_input(
             to,
             StageInput::Log(LogInput::JoinRequest {
                 request_id,
@@ -368,12 +371,12 @@ impl World {
             return self.send_reply(request_id, reply);
         }
         let Some((from, epoch)) = self.peer_requests.remove(&request_id) else { return };
-        let JoinResponse::Members(MemberListReport { by, members, .. }) = reply else { return };
+        let JoinResponse::Members(MemberListReport { reporter: by, members, .. }) = reply else { return };
         let now = self.events.now();
-        let fate = self.network.send(now, to, from, Priority::Bulk as u8, false, REQUEST_BYTES);
-        if let FrameOutcome::Arrives { at, .. } = fate {
-            let input = StageInput::Log(LogInput::MembersReported { by, members });
-            self.events.at(at, WorldEvent::HandOff { member: from, epoch, input });
+        let outcome = self.network.send(now, to, from, Priority::Bulk as u8, false, REQUEST_BYTES);
+        if let FrameOutcome::Arrives { at, .. } = outcome {
+            let input = StageInput::Log(LogInput::MembersReported { reporter: by, members });
+            self.events.schedule_at(at, WorldEvent::HandOff { member: from, epoch, input });
         }
     }
 }

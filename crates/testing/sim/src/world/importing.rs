@@ -29,9 +29,9 @@ impl World {
         let importing = self.is_importing();
         for client in 0..self.clients.len() {
             if client == 0 || !importing {
-                self.events.at(0, WorldEvent::Client { client });
+                self.events.schedule_at(0, WorldEvent::Client { client });
             }
-            self.events.at(0, WorldEvent::Watch { client });
+            self.events.schedule_at(0, WorldEvent::Watch { client });
         }
         if !importing {
             self.start_lock_clients();
@@ -40,7 +40,7 @@ impl World {
 
     fn start_lock_clients(&mut self) {
         for number in 0..self.lock_clients.as_ref().map_or(0, locks::LockClients::len) {
-            self.events.after(0, WorldEvent::LockClient { number });
+            self.events.schedule_after(0, WorldEvent::LockClient { number });
         }
     }
 
@@ -52,7 +52,7 @@ impl World {
             self.crash(member, CrashKind::Process, 50 * MILLI);
         }
         for client in 1..self.clients.len() {
-            self.events.after(0, WorldEvent::Client { client });
+            self.events.schedule_after(0, WorldEvent::Client { client });
         }
         self.start_lock_clients();
     }

@@ -23,7 +23,7 @@ impl World {
 
     /// Checks that every member has the processes that the log implies, with the same states and executors.
     /// All members must be at the same applied index.
-    pub(super) fn compare_jobs(&self) -> CheckResult {
+    pub(super) fn check_final_jobs(&self) -> CheckResult {
         for member in 0..self.plan.members {
             let Some(running) = self.nodes[member].running.as_ref().filter(|_| self.is_checked(member))
             else {

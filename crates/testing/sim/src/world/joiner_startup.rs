@@ -20,7 +20,7 @@ impl World {
     pub(super) fn set_up_joiner(&mut self, node: usize) {
         let Some(joiners) = &mut self.joiners else { return };
         joiners.next_id += 1;
-        joiners.off_at.remove(&node);
+        joiners.turn_off_at.remove(&node);
         let id = joiners.next_id;
         let incarnation = Incarnation(joiners.rng.draw().max(1));
         let identity = match joiners.method {
@@ -119,8 +119,7 @@ impl World {
         }
         // A bootstrap that a crash interrupted either starts over or continues with the incarnation that the
         // log recorded.
-        let is_own_cluster =
-            sim_node.own_cluster.is_some_and(|is_own_cluster| is_own_cluster.cluster == identity.cluster);
+        let is_own_cluster = sim_node.own_cluster.is_some_and(|own| own.cluster == identity.cluster);
         let has_commits = self.oracle_at(node).committed_index() > LogIndex::ZERO;
         ensure!(is_own_cluster && !has_commits, "m{node} restarted as {identity:?}, expected {before:?}");
         self.other_oracles

@@ -58,18 +58,18 @@ pub enum JoinMethod {
 pub struct Joiners {
     pub(super) rng: Rng,
     pub method: JoinMethod,
-    pub admission: JoinPolicy,
+    pub join_policy: JoinPolicy,
     interval_nanos: u64,
     wipes: bool,
-    /// The target number of voters, if nodes request admission. The next field is the time after which a
-    /// silent voter is replaced.
+    /// The target number of voters, if nodes request admission.
     active_size: usize,
+    /// The time after which an unresponsive voter is replaced.
     silent_nanos: u64,
     pub(super) next_id: u64,
     no_wipe_until: u64,
-    pub(super) off_at: BTreeMap<usize, u64>,
+    pub(super) turn_off_at: BTreeMap<usize, u64>,
     published_at: BTreeMap<usize, u64>,
-    tries: usize,
+    voter_adjustments: usize,
     writes: BTreeMap<u64, (ClusterId, RequestOrigin)>,
     operation: u64,
     pub(super) hosting: Admissions,
@@ -80,16 +80,16 @@ impl Joiners {
         let mut rng = Rng::new(seed ^ 0x6a6f_696e);
         Self {
             method: *rng.pick(&[JoinMethod::Merge, JoinMethod::RequestAdmission]),
-            admission: JoinPolicy::Anyone,
+            join_policy: JoinPolicy::Anyone,
             interval_nanos: *rng.pick(&[100 * MILLI, 300 * MILLI, SECOND]),
             wipes,
             active_size: *rng.pick(&[3, 3, 4, 5]),
             silent_nanos: *rng.pick(&[4, 6]) * SECOND,
             next_id: 0,
             no_wipe_until: 0,
-            off_at: BTreeMap::new(),
+            turn_off_at: BTreeMap::new(),
             published_at: BTreeMap::new(),
-            tries: 0,
+            voter_adjustments: 0,
             writes: BTreeMap::new(),
             operation: 0,
             hosting: Admissions::default(),
@@ -159,7 +159,7 @@ impl World {
     pub(super) fn step_joiners(&mut self) -> CheckResult {
         let Some(joiners) = &mut self.joiners else { return Ok(()) };
         let wait = joiners.rng.exponential(joiners.interval_nanos).max(MILLI);
-        self.events.after(wait, WorldEvent::Operator);
+        self.events.schedule_after(wait, WorldEvent::Operator);
         self.turn_off_removed_members();
         self.wipe_failed_node();
         if self.faults_active { self.take_random_join_action() } else { self.complete_joins() }
@@ -240,12 +240,12 @@ impl World {
     fn request_merge(&mut self, host: usize, node: usize) -> CheckResult {
         let rng = self.joiners_rng();
         let member_name = if rng.one_in(15) { "nobody".to_owned() } else { default_name(node) };
-        let wants_vote = !rng.one_in(6);
+        let auto_promote = !rng.one_in(6);
         // Members beyond the voter limit become learners.
-        let wants_vote = wants_vote && self.oracle.members.voters().len() < VOTERS_MAX;
+        let auto_promote = auto_promote && self.oracle.members.voters().len() < VOTERS_MAX;
         self.count("joins: merge requested");
         self.trace(|| format!("m{host} is told to merge {member_name} at m{node}"));
-        self.begin_merge(host, &member_name, node, wants_vote)
+        self.begin_merge(host, &member_name, node, auto_promote)
     }
 
     /// Writes a key to a single-member cluster, after which that cluster must never be abandoned.
@@ -299,13 +299,13 @@ impl World {
         let timed_out = WorldEvent::ClientOutcome {
             client: OPERATOR_WRITE_CLIENT,
             operation,
-            delivery: ClientResponse::TimedOut,
+            response: ClientResponse::TimedOut,
         };
-        self.events.after(REQUEST_TIMEOUT_NANOS, timed_out);
-        self.push(node, StageInput::Log(LogInput::Propose { seq, model, command }))
+        self.events.schedule_after(REQUEST_TIMEOUT_NANOS, timed_out);
+        self.enqueue_input(node, StageInput::Log(LogInput::Propose { seq, model, command }))
     }
 
-    pub(super) fn on_operator_response(&mut self, operation: u64, delivery: ClientResponse) -> CheckResult {
+    pub(super) fn on_operator_response(&mut self, operation: u64, response: ClientResponse) -> CheckResult {
         let Some(joiners) = &mut self.joiners else { return Ok(()) };
         let Some((cluster, origin)) = joiners.writes.remove(&operation) else { return Ok(()) };
         self.pending_requests.retain(|_, request| *request != (OPERATOR_WRITE_CLIENT, operation));
@@ -316,7 +316,7 @@ impl World {
                 None => return Ok(()),
             },
         };
-        match delivery {
+        match response {
             ClientResponse::Applied(applied) => match applied.reply {
                 ProposalResult::Model(reply) => oracle.check_response(origin, applied.index, Some(&reply)),
                 ProposalResult::Members(_) => Ok(()),
@@ -346,7 +346,7 @@ impl World {
             _ => return Ok(()),
         };
         joiners.no_wipe_until = now + CHANGE_NANOS_MAX;
-        self.remove(id)
+        self.remove_member(id)
     }
 
     /// Simulates a start script that wipes the node's disk and restarts it as a joining member under its old
@@ -396,8 +396,8 @@ impl World {
             }
             let Some(joiners) = &mut self.joiners else { return };
             let linger_nanos = if self.faults_active { joiners.rng.below(6 * SECOND) } else { 0 };
-            let off_at = *joiners.off_at.entry(node).or_insert(now + linger_nanos);
-            if now < off_at || !self.is_removal_known(node) {
+            let turn_off_at = *joiners.turn_off_at.entry(node).or_insert(now + linger_nanos);
+            if now < turn_off_at || !self.is_removal_known(node) {
                 continue;
             }
             self.trace(|| format!("m{node} is turned off and wiped"));
@@ -423,7 +423,7 @@ impl World {
     // ---- Background tasks of members and leaders ----
 
     pub(super) fn run_member_maintenance(&mut self) -> CheckResult {
-        self.events.after(MAINTENANCE_INTERVAL_NANOS, WorldEvent::Maintenance);
+        self.events.schedule_after(MAINTENANCE_INTERVAL_NANOS, WorldEvent::Maintenance);
         for node in 0..self.plan.members {
             self.publish(node)?;
         }
@@ -453,7 +453,7 @@ impl World {
         let name = self.member_name(node);
         let request = MembershipRequest::Publish { id, name, client_urls: vec![url(node)] };
         let (seq, _) = self.next_seq(node);
-        self.push(node, StageInput::Log(LogInput::ChangeMembership { seq, request }))
+        self.enqueue_input(node, StageInput::Log(LogInput::ChangeMembership { seq, request }))
     }
 
     /// Lets the leader of the original cluster promote and demote members.
@@ -470,9 +470,9 @@ impl World {
             let Some(running) = &self.nodes[node].running else { continue };
             let list = running.members.to_vec();
             let Some(joiners) = &mut self.joiners else { return Ok(()) };
-            joiners.tries += 1;
+            joiners.voter_adjustments += 1;
             let mut changes = votes::changes_towards(&list, me, joiners.active_size);
-            if joiners.tries.is_multiple_of(4) {
+            if joiners.voter_adjustments.is_multiple_of(4) {
                 changes = votes::demotions_of_unresponsive(&list, me, joiners.silent_nanos);
             }
             let demotes_live_voter = |request: &MembershipRequest| {
@@ -485,12 +485,12 @@ impl World {
             if changes.is_empty() {
                 continue;
             }
-            let request = changes[joiners.tries / 4 % changes.len()].clone();
+            let request = changes[joiners.voter_adjustments / 4 % changes.len()].clone();
             if demotes_live_voter(&request) {
                 joiners.no_wipe_until = now + CHANGE_NANOS_MAX;
             }
             let (seq, _) = self.next_seq(node);
-            self.push(node, StageInput::Log(LogInput::ChangeMembership { seq, request }))?;
+            self.enqueue_input(node, StageInput::Log(LogInput::ChangeMembership { seq, request }))?;
         }
         Ok(())
     }
@@ -511,7 +511,7 @@ impl World {
         }
         // If two nodes keep claiming the same name, the operator renames one of them.
         for node in 0..self.plan.members {
-            let holder = self.oracle.members.named(&self.member_name(node));
+            let holder = self.oracle.members.find_by_name(&self.member_name(node));
             // A name that is registered for another node is never reassigned, whether or not that node is
             // running.
             let is_taken =
@@ -521,7 +521,7 @@ impl World {
             }
         }
         for node in self.nodes_in_other_clusters() {
-            let Some(holder) = self.oracle.members.named(&default_name(node)) else { continue };
+            let Some(holder) = self.oracle.members.find_by_name(&default_name(node)) else { continue };
             if self.is_being_admitted(node) {
                 continue;
             }
@@ -529,7 +529,7 @@ impl World {
             let must_be_preserved = oracle.has_user_commands() || oracle.members.total_ever() > 1;
             if must_be_preserved && !busy {
                 // The node's own cluster must be preserved, so remove the name from the original cluster.
-                return self.remove(holder);
+                return self.remove_member(holder);
             }
             if !must_be_preserved {
                 let host = *self.joiners_rng().pick(&serving);
@@ -574,7 +574,7 @@ impl World {
     /// Returns whether each node in a cluster other than the original one has applied that cluster's entire
     /// log.
     pub(super) fn other_clusters_settled(&self) -> bool {
-        let is_name_registered = |m: usize| self.oracle.members.named(&default_name(m)).is_some();
+        let is_name_registered = |m: usize| self.oracle.members.find_by_name(&default_name(m)).is_some();
         (0..self.plan.members).filter(|m| self.nodes[*m].identity.cluster != CLUSTER).all(|member| {
             let node = &self.nodes[member];
             let Some(oracle) = self.other_oracles.get(&node.identity.cluster) else { return false };
@@ -586,7 +586,7 @@ impl World {
         })
     }
 
-    pub(super) fn compare_other_clusters(&mut self) -> CheckResult {
+    pub(super) fn check_other_clusters(&mut self) -> CheckResult {
         let everything = RangeQuery::new(Bytes::from_static(b"\0"), RangeEnd::Unbounded);
         for member in 0..self.plan.members {
             let cluster = self.nodes[member].identity.cluster;
@@ -597,7 +597,7 @@ impl World {
             let result = keys::range(store, &everything);
             let result = result.and_then(|reply| super::loading::load_range(store, reply));
             let floor = oracle.floor();
-            oracle.read(member, Some(floor), &everything, result)?;
+            oracle.check_read(member, Some(floor), &everything, result)?;
             self.count("joins: separate cluster verified");
         }
         Ok(())
@@ -609,7 +609,7 @@ impl World {
         self.other_oracles.get_mut(&cluster).unwrap_or(&mut self.oracle)
     }
 
-    pub(super) fn node_at(&self, at: &str) -> Option<usize> {
-        (0..self.plan.members).find(|member| url(*member) == at)
+    pub(super) fn node_at(&self, peer_url: &str) -> Option<usize> {
+        (0..self.plan.members).find(|member| url(*member) == peer_url)
     }
 }

@@ -33,7 +33,7 @@ impl World {
             (0..self.clients.len()).filter(|client| self.clients[*client].only_renews_leases()).collect();
         self.lease_partition = Some(LeasePartition { leader, until, pinned_clients });
         PartitionShape::Isolated { member: leader }.apply(&mut self.network, self.plan.members);
-        self.events.after(nanos, WorldEvent::HealNetwork);
+        self.events.schedule_after(nanos, WorldEvent::HealNetwork);
         self.count("network: leader isolated with lease-renewing clients");
     }
 

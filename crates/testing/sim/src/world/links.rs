@@ -10,7 +10,7 @@ use crate::network::FrameOutcome;
 use crate::oracle::CheckResult;
 
 impl World {
-    pub(super) fn send(&mut self, from: usize, to_id: MemberId, lane: Priority, bytes: Bytes) {
+    pub(super) fn send(&mut self, from: usize, to_id: MemberId, priority: Priority, bytes: Bytes) {
         let now = self.events.now();
         let Some(&to) = self.node_by_member_id.get(&to_id) else { return };
         // A member connects only to the members in its list and to its provisional peers.
@@ -38,36 +38,39 @@ impl World {
         {
             return;
         }
-        let lane = lane as u8;
+        let priority = priority as u8;
         if matches!(frame, Ok(Frame::SnapshotManifest { .. })) {
-            self.rot_at_sender(from);
+            self.corrupt_snapshot_at_sender(from);
         }
         if matches!(frame, Ok(Frame::Chunk { .. })) {
-            self.maybe_interrupt_snapshot(from, to, lane);
+            self.maybe_interrupt_snapshot(from, to, priority);
         }
-        let fate = self.network.send(now, from, to, lane, strict, bytes.len());
+        let outcome = self.network.send(now, from, to, priority, strict, bytes.len());
         let sent = FrameOrigin {
             from_id: self.id_of(from),
             from_epoch: self.nodes[from].epoch,
             to_id,
             to_epoch: self.nodes[to].epoch,
-            priority: lane,
-            breaks: self.network.breaks(from, to, lane),
+            priority,
+            breaks: self.network.break_count(from, to, priority),
             strict,
         };
         // Copy the bytes, so that a frame in flight does not count towards any member's memory.
         let bytes = Bytes::copy_from_slice(&bytes);
-        match fate {
+        match outcome {
             FrameOutcome::Arrives { at, duplicate_at: again_at } => {
                 for at in [Some(at), again_at].into_iter().flatten() {
-                    self.events.at(at, WorldEvent::Frame { from, to, origin: sent, bytes: bytes.clone() });
+                    self.events
+                        .schedule_at(at, WorldEvent::Frame { from, to, origin: sent, bytes: bytes.clone() });
                 }
             }
             FrameOutcome::Corrupt { at, bit } => {
                 let mut corrupted = bytes.to_vec();
                 corrupted[(bit / 8) as usize] ^= 1 << (bit % 8);
-                self.events
-                    .at(at, WorldEvent::Frame { from, to, origin: sent, bytes: Bytes::from(corrupted) });
+                self.events.schedule_at(
+                    at,
+                    WorldEvent::Frame { from, to, origin: sent, bytes: Bytes::from(corrupted) },
+                );
             }
             FrameOutcome::Lost => {}
             FrameOutcome::Broken { known_at } => self.report_unreachable(from, to_id, known_at - now),
@@ -83,7 +86,7 @@ impl World {
         running.last_unreachable = now;
         let epoch = self.nodes[from].epoch;
         let input = StageInput::Log(LogInput::Unreachable { to });
-        self.events.after(after, WorldEvent::HandOff { member: from, epoch, input });
+        self.events.schedule_after(after, WorldEvent::HandOff { member: from, epoch, input });
     }
 
     pub(super) fn on_frame_arrived(
@@ -94,7 +97,7 @@ impl World {
         bytes: Bytes,
     ) -> CheckResult {
         let current = self.nodes[to].epoch == sent.to_epoch;
-        let unbroken = self.network.breaks(from, to, sent.priority) == sent.breaks;
+        let unbroken = self.network.break_count(from, to, sent.priority) == sent.breaks;
         if self.nodes[to].serving(self.events.now()).is_none() || (sent.strict && !(current && unbroken)) {
             return Ok(());
         }
@@ -102,7 +105,7 @@ impl World {
         if self.operator.is_some() && !self.is_connected(from, to, sent, &bytes)? {
             return Ok(());
         }
-        self.hash.bytes(&bytes[FRAME_HEADER_BYTES.min(bytes.len())..bytes.len().min(64)]);
+        self.hash.add_bytes(&bytes[FRAME_HEADER_BYTES.min(bytes.len())..bytes.len().min(64)]);
         if Frame::decode(bytes.clone()).is_err() {
             // The receiver closes a connection on which it receives a malformed frame.
             self.network.break_one(from, to, sent.priority);
@@ -113,6 +116,6 @@ impl World {
         }
         self.on_frame_received(from, to);
         let frame = memory::copy_into_member(to, &bytes);
-        self.push(to, StageInput::Log(LogInput::Frame { from: sent.from_id, frame }))
+        self.enqueue_input(to, StageInput::Log(LogInput::Frame { from: sent.from_id, frame }))
     }
 }

@@ -63,14 +63,15 @@ pub struct LockClient {
     operation: u64,
     leases_granted: i64,
     pending: Option<PendingLockRequest>,
-    /// The client's lease. The next field is the time until which the lease is guaranteed to be alive.
+    /// The client's lease.
     lease: i64,
+    /// The time until which the lease is guaranteed to be alive.
     alive_until: u64,
     /// The creation revision of the client's key in the queue.
     queue_revision: Option<i64>,
     holds_lock: bool,
     /// The keys and tokens that the client abandoned in a simulated crash.
-    stale: Vec<(Bytes, i64)>,
+    abandoned: Vec<(Bytes, i64)>,
     /// The number of times that the client has acquired and released the lock since the faults ended.
     acquisitions: u64,
 }
@@ -105,7 +106,7 @@ impl LockClients {
                 alive_until: 0,
                 queue_revision: None,
                 holds_lock: false,
-                stale: Vec::new(),
+                abandoned: Vec::new(),
                 acquisitions: 0,
             }
         });
@@ -147,7 +148,7 @@ impl LockClient {
         let Some(token) = self.queue_revision else {
             return (LockRequest::Enqueue, Some(enqueue(self.key(), self.lease)));
         };
-        if let Some((key, token)) = self.stale.first().cloned().filter(|_| self.rng.one_in(6)) {
+        if let Some((key, token)) = self.abandoned.first().cloned().filter(|_| self.rng.one_in(6)) {
             return (
                 LockRequest::Fenced { token, latest_token },
                 Some(guarded_write(key, token, self.value())),
@@ -214,7 +215,7 @@ impl World {
         let latest_token = lock_clients.latest_token;
         let state = &mut lock_clients.clients[number];
         let wait = state.rng.between(5, 80) * MILLI;
-        self.events.after(wait, WorldEvent::LockClient { number });
+        self.events.schedule_after(wait, WorldEvent::LockClient { number });
         if state.pending.is_some() {
             return Ok(());
         }
@@ -224,7 +225,7 @@ impl World {
         }
         if state.holds_lock && state.rng.one_in(25) {
             // Simulate a crash, after which the client's in-flight writes arrive late.
-            state.stale = vec![(state.key(), state.queue_revision.unwrap_or_default())];
+            state.abandoned = vec![(state.key(), state.queue_revision.unwrap_or_default())];
             state.reset();
             return Ok(());
         }
@@ -280,18 +281,18 @@ impl World {
         let epoch = self.nodes[member].epoch;
         let client = FIRST_LOCK_CLIENT + number;
         self.pending_requests.insert((member, epoch, seq), (client, operation));
-        self.events.after(
+        self.events.schedule_after(
             REQUEST_TIMEOUT_NANOS,
-            WorldEvent::ClientOutcome { client, operation, delivery: ClientResponse::TimedOut },
+            WorldEvent::ClientOutcome { client, operation, response: ClientResponse::TimedOut },
         );
-        self.push(member, StageInput::Log(input))
+        self.enqueue_input(member, StageInput::Log(input))
     }
 
     pub(super) fn on_lock_response(
         &mut self,
         number: usize,
         operation: u64,
-        delivery: ClientResponse,
+        response: ClientResponse,
     ) -> CheckResult {
         let members = self.plan.members as u64;
         let Some(lock_clients) = &mut self.lock_clients else { return Ok(()) };
@@ -305,16 +306,16 @@ impl World {
         self.trace(|| {
             format!(
                 "lock client {number} receives the result of {request:?}: {}",
-                describe_delivery(&delivery)
+                describe_response(&response)
             )
         });
-        match delivery {
+        match response {
             ClientResponse::Applied(applied) => {
                 self.on_lock_command_applied(number, member, request, since, origin, *applied)
             }
             ClientResponse::ReadIndex { index } => {
                 let LockRequest::ReadQueue(floor) = request else { return Ok(()) };
-                self.oracle.read_index(floor, index)?;
+                self.oracle.check_read_index(floor, index)?;
                 self.read_lock_queue(number, member, floor)
             }
             ClientResponse::Lease(result) => {
@@ -324,7 +325,7 @@ impl World {
                     LeaseStatus::Alive { ttl_seconds, .. } => {
                         state.alive_until = state.alive_until.max(guaranteed_alive_until(since, ttl_seconds));
                         let lease = state.lease;
-                        self.oracle.lease_confirmed(lease, since, ttl_seconds);
+                        self.oracle.record_lease_confirmed(lease, since, ttl_seconds);
                     }
                     LeaseStatus::NotFound => state.reset(),
                 }
@@ -340,11 +341,11 @@ impl World {
                     state.reset();
                 }
                 if matches!(request, LockRequest::Release) {
-                    state.stale.clear();
+                    state.abandoned.clear();
                     state.reset();
                 }
                 let Some(origin) = origin else { return Ok(()) };
-                let is_definite = matches!(&delivery, ClientResponse::Rejected(error) if !matches!(
+                let is_definite = matches!(&response, ClientResponse::Rejected(error) if !matches!(
                     error,
                     RequestError::LeaderChanged | RequestError::TimedOut | RequestError::Stopped { .. }
                 ));
@@ -375,7 +376,7 @@ impl World {
         match (request, reply) {
             (LockRequest::Grant, KeysResult::LeaseGrant { id, ttl_seconds, .. }) => {
                 state.alive_until = guaranteed_alive_until(since, ttl_seconds);
-                self.oracle.lease_confirmed(id, since, ttl_seconds);
+                self.oracle.record_lease_confirmed(id, since, ttl_seconds);
             }
             (LockRequest::Enqueue, KeysResult::Txn(txn)) if txn.succeeded => {
                 state.queue_revision = Some(txn.revision.0 as i64)
@@ -395,7 +396,7 @@ impl World {
                 if state.queue_revision == Some(token) {
                     state.reset();
                 } else {
-                    state.stale.clear();
+                    state.abandoned.clear();
                     self.count("locks: stale commit rejected");
                 }
             }
@@ -453,7 +454,7 @@ impl World {
         let state = &lock_clients.clients[number];
         let own_entry = (state.key(), state.queue_revision.unwrap_or_default());
         let is_queued = reply.kvs.iter().any(|kv| kv.key == own_entry.0);
-        self.oracle.read(member, Some(floor), &queue_query(), result)?;
+        self.oracle.check_read(member, Some(floor), &queue_query(), result)?;
         let state = &mut lock_clients.clients[number];
         if first.as_ref() != Some(&own_entry) {
             if !is_queued {
@@ -491,8 +492,8 @@ impl LockClient {
     }
 }
 
-fn describe_delivery(delivery: &ClientResponse) -> String {
-    match delivery {
+fn describe_response(response: &ClientResponse) -> String {
+    match response {
         ClientResponse::Applied(applied) => format!("{:?}", applied.reply),
         ClientResponse::ReadIndex { index } => format!("read index {index}"),
         ClientResponse::Lease(result) => format!("{result:?}"),

@@ -67,13 +67,13 @@ pub struct SimMember {
     pub members: Arc<MemberList>,
     /// The provisional peers, which may connect although they are not in the member list.
     pub provisional_peers: BTreeMap<MemberId, Member>,
-    /// The peers that this member has met, in worlds with membership changes. The next field holds the
-    /// connections that completed a handshake.
+    /// The peers that this member has met, in worlds with membership changes.
     pub peer_registry: Option<PeerRegistry>,
+    /// The connections that completed a handshake, by node.
     pub connections: BTreeMap<usize, PeerConnection>,
     /// For each node that runs an older binary, the time at which this member first heard from it.
     pub older_peers_since: BTreeMap<usize, u64>,
-    pub passes: PeerTokens,
+    pub peer_tokens: PeerTokens,
     /// The time at which the log loop last submitted a write.
     pub last_write_at: u64,
 }

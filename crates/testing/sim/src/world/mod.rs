@@ -92,7 +92,7 @@ enum WorldEvent {
         member: usize,
         epoch: u64,
         seq: u64,
-        delivery: ClientResponse,
+        response: ClientResponse,
     },
     /// A member that has just started connects to an initial member.
     Dial {
@@ -107,14 +107,16 @@ enum WorldEvent {
         to: usize,
         of: MemberId,
     },
-    /// A join request arrives. The next two events are its response and a broken connection.
+    /// A join request arrives.
     JoinRequest {
         request_id: u64,
     },
+    /// The response to a join request arrives.
     JoinResponse {
         request_id: u64,
         reply: JoinResponse,
     },
+    /// The connection that carries a join request breaks.
     JoinConnectionLost {
         request_id: u64,
     },
@@ -143,13 +145,13 @@ enum WorldEvent {
     /// The operator's membership change receives a response or times out.
     ChangeOutcome {
         operation: u64,
-        delivery: ClientResponse,
+        response: ClientResponse,
     },
     /// A client's request receives a response or times out.
     ClientOutcome {
         client: usize,
         operation: u64,
-        delivery: ClientResponse,
+        response: ClientResponse,
     },
     Client {
         client: usize,
@@ -237,27 +239,26 @@ pub struct World {
     lease_partition: Option<lease_partition::LeasePartition>,
     /// The way in which the next snapshot transfer is interrupted.
     snapshot_interruption: Option<(SnapshotInterruption, CrashKind, u64)>,
-    /// The side on which bits of the next snapshot flip. The next field records whether any flipped at a
-    /// receiver.
+    /// The side on which bits of the next snapshot flip.
     rot_in_snapshot: Option<TransferEnd>,
+    /// Whether any snapshot bit was flipped at a receiver.
     rot_was_received: bool,
-    /// The number of scrubs of all members since the faults ended. The next field is the time of the next
-    /// scrub.
-    scrubs: u32,
+    /// The number of scrubs of all members since the faults ended.
+    scrub_rounds: u32,
+    /// The time of the next scrub.
     scrub_due_at: u64,
-    /// The time since which the world has been settled except for leftover files. The next field is the time
-    /// of the next check for those.
+    /// The time since which the world has been settled except for leftover files.
     settled_since: Option<u64>,
+    /// The time of the next check for leftover files.
     leftover_check_at: u64,
     counts: BTreeMap<&'static str, u64>,
     /// The script's rule for intercepting Raft messages.
     interceptor: Option<script::MessageInterceptor>,
-    /// In worlds with two feature versions, the time at which a member with the older one was last heard
-    /// from. `first_new_kind_index` holds the first index in each cluster's log that the older version does
-    /// not support.
-    older_last_heard_at: u64,
+    /// In worlds with two feature versions, the time at which a member with the older one was last seen.
+    older_version_last_seen_at: u64,
     /// The time until which the clock of a running member is frozen.
     clock_frozen_until: Option<u64>,
+    /// The first index in each cluster's log that the older feature version does not support.
     first_new_kind_index: BTreeMap<ClusterId, LogIndex>,
 }
 
@@ -432,13 +433,13 @@ impl World {
             snapshot_interruption: None,
             rot_in_snapshot: None,
             rot_was_received: false,
-            scrubs: 0,
+            scrub_rounds: 0,
             scrub_due_at: 0,
             settled_since: None,
             leftover_check_at: 0,
             counts: BTreeMap::new(),
             interceptor: None,
-            older_last_heard_at: 0,
+            older_version_last_seen_at: 0,
             clock_frozen_until: None,
             first_new_kind_index: Default::default(),
             options,
@@ -475,23 +476,23 @@ impl World {
             self.start(member)?;
         }
         if self.operator.is_some() {
-            self.events.at(0, WorldEvent::Operator);
+            self.events.schedule_at(0, WorldEvent::Operator);
         }
         if self.joiners.is_some() {
-            self.events.at(0, WorldEvent::Maintenance);
+            self.events.schedule_at(0, WorldEvent::Maintenance);
         }
         self.start_clients();
         let first = self.rng.exponential(self.plan.fault_interval_nanos);
-        self.events.at(first, WorldEvent::Fault);
-        self.events.at(self.plan.fault_phase_nanos, WorldEvent::FaultsEnd);
+        self.events.schedule_at(first, WorldEvent::Fault);
+        self.events.schedule_at(self.plan.fault_phase_nanos, WorldEvent::FaultsEnd);
         self.run_to_completion()
     }
 
     /// Processes the next event. Returns false if there is none.
     fn step(&mut self) -> CheckResult<bool> {
-        let Some(event) = self.events.take() else { return Ok(false) };
+        let Some(event) = self.events.pop() else { return Ok(false) };
         self.events_processed += 1;
-        self.hash.number(self.events.now());
+        self.hash.add_number(self.events.now());
         self.handle_event(event)?;
         Ok(true)
     }
@@ -501,7 +502,7 @@ impl World {
         while self.step()? {
             if self.draining && self.is_settled() && self.all_records_intact()? && self.has_no_leftovers()? {
                 self.check_idle_memory()?;
-                self.compare_all()?;
+                self.check_final_state()?;
                 return self.check_no_leaks();
             }
         }
@@ -516,23 +517,23 @@ impl World {
                     if let StageInput::Log(LogInput::Unreachable { to }) = &input {
                         self.on_connection_lost(member, *to);
                     }
-                    self.push(member, input)?;
+                    self.enqueue_input(member, input)?;
                 }
                 Ok(())
             }
             WorldEvent::Frame { from, to, origin, bytes } => self.on_frame_arrived(from, to, origin, bytes),
-            WorldEvent::Respond { member, epoch, seq, delivery } => match self
+            WorldEvent::Respond { member, epoch, seq, response } => match self
                 .pending_requests
                 .remove(&(member, epoch, seq))
             {
-                Some((operator::OPERATOR_CLIENT, operation)) => self.on_change_outcome(operation, delivery),
+                Some((operator::OPERATOR_CLIENT, operation)) => self.on_change_outcome(operation, response),
                 Some((joiners::OPERATOR_WRITE_CLIENT, operation)) => {
-                    self.on_operator_response(operation, delivery)
+                    self.on_operator_response(operation, response)
                 }
                 Some((admissions::ADMISSION_CLIENT, operation)) => {
-                    self.on_admission_response(operation, delivery)
+                    self.on_admission_response(operation, response)
                 }
-                Some((client, operation)) => self.on_response(client, operation, delivery),
+                Some((client, operation)) => self.on_response(client, operation, response),
                 None => Ok(()),
             },
             WorldEvent::Dial { from, epoch, to } => self.on_dial(from, epoch, to),
@@ -554,18 +555,18 @@ impl World {
             WorldEvent::Maintenance => self.run_member_maintenance(),
             WorldEvent::Operator if self.joiners.is_some() => self.step_joiners(),
             WorldEvent::Operator => self.step_operator(),
-            WorldEvent::ChangeOutcome { operation, delivery } => self.on_change_outcome(operation, delivery),
-            WorldEvent::ClientOutcome { client: operator::OPERATOR_CLIENT, operation, delivery } => {
-                self.on_change_outcome(operation, delivery)
+            WorldEvent::ChangeOutcome { operation, response } => self.on_change_outcome(operation, response),
+            WorldEvent::ClientOutcome { client: operator::OPERATOR_CLIENT, operation, response } => {
+                self.on_change_outcome(operation, response)
             }
-            WorldEvent::ClientOutcome { client: joiners::OPERATOR_WRITE_CLIENT, operation, delivery } => {
-                self.on_operator_response(operation, delivery)
+            WorldEvent::ClientOutcome { client: joiners::OPERATOR_WRITE_CLIENT, operation, response } => {
+                self.on_operator_response(operation, response)
             }
-            WorldEvent::ClientOutcome { client: admissions::ADMISSION_CLIENT, operation, delivery } => {
-                self.on_admission_response(operation, delivery)
+            WorldEvent::ClientOutcome { client: admissions::ADMISSION_CLIENT, operation, response } => {
+                self.on_admission_response(operation, response)
             }
-            WorldEvent::ClientOutcome { client, operation, delivery } => {
-                self.on_response(client, operation, delivery)
+            WorldEvent::ClientOutcome { client, operation, response } => {
+                self.on_response(client, operation, response)
             }
             WorldEvent::LockClient { number } => self.step_lock_client(number),
             WorldEvent::Client { client } => self.step_client(client),
@@ -581,7 +582,7 @@ impl World {
                 self.start(member)
             }
             WorldEvent::Fault => {
-                self.next_fault();
+                self.inject_next_fault();
                 Ok(())
             }
             WorldEvent::HealNetwork => {
@@ -632,14 +633,14 @@ impl World {
     /// and published the whole log, and whether no lease remains.
     fn is_settled(&self) -> bool {
         let end = self.oracle.committed_index();
-        let expected = |member: usize| self.operator.is_none() || self.is_member(member);
+        let must_be_running = |member: usize| self.operator.is_none() || self.is_member(member);
         self.pending_requests.is_empty()
             && self.oracle.reference().leases() == 0
             && self.oracle.tree.reference().next_deadline().is_none()
             && self.oracle.staged.is_empty()
             && (self.joiners.is_none() || (self.all_joins_complete() && self.other_clusters_settled()))
             && self.nodes.iter().enumerate().all(|(member, node)| match &node.running {
-                _ if !expected(member) => true,
+                _ if !must_be_running(member) => true,
                 Some(running) => {
                     running.stages.apply.applied_index() == end
                         && running.status.replayed

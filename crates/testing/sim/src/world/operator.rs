@@ -53,7 +53,7 @@ pub struct Operator {
     /// The incarnation with which each member was first admitted by any peer.
     pub first_incarnations: BTreeMap<MemberId, Incarnation>,
     /// The nodes to turn off, with the time for each.
-    off_at: BTreeMap<usize, u64>,
+    turn_off_at: BTreeMap<usize, u64>,
 }
 
 impl Operator {
@@ -77,7 +77,7 @@ impl Operator {
             pending: None,
             unknown_outcome_until: 0,
             first_incarnations: BTreeMap::new(),
-            off_at: BTreeMap::new(),
+            turn_off_at: BTreeMap::new(),
             rng,
         }
     }
@@ -91,7 +91,7 @@ impl World {
         }
         let wait = operator.rng.exponential(operator.interval_nanos).max(MILLI);
         let busy = operator.pending.is_some();
-        self.events.after(wait, WorldEvent::Operator);
+        self.events.schedule_after(wait, WorldEvent::Operator);
         self.reconcile_nodes();
         if busy {
             return Ok(());
@@ -110,7 +110,7 @@ impl World {
         if let Some(dead) = self.corrupted_member().filter(|member| self.nodes[*member].failed_permanently) {
             let id = self.id_of(dead);
             let soon = self.operator.as_mut().is_some_and(|operator| operator.rng.one_in(3));
-            return if soon || !self.faults_active { self.remove(id) } else { Ok(()) };
+            return if soon || !self.faults_active { self.remove_member(id) } else { Ok(()) };
         }
         if !self.faults_active {
             return Ok(());
@@ -133,11 +133,11 @@ impl World {
         match rng.below(12) {
             0..=2 if !vacant.is_empty() && voters.len() < VOTERS_MAX && !must_wait => {
                 let node = *rng.pick(&vacant);
-                self.add(node, None, false)
+                self.add_member(node, None, false)
             }
             3..=4 if !vacant.is_empty() && learners.len() < LEARNERS_MAX => {
                 let node = *rng.pick(&vacant);
-                self.add(node, None, true)
+                self.add_member(node, None, true)
             }
             5..=6 if !learners.is_empty() => {
                 let id = *rng.pick(&learners);
@@ -146,21 +146,21 @@ impl World {
             7..=8 if voters.len() > 1 => {
                 let id = *rng.pick(&voters);
                 let spared = corrupted.is_some_and(|corrupted| corrupted != id && voters.len() <= 3);
-                if spared { Ok(()) } else { self.remove(id) }
+                if spared { Ok(()) } else { self.remove_member(id) }
             }
             9 if !learners.is_empty() => {
                 let id = *rng.pick(&learners);
-                self.remove(id)
+                self.remove_member(id)
             }
             10 if !removed.is_empty() && !vacant.is_empty() => {
                 // Member IDs are never reused, so this must be rejected.
                 let (id, node) = (*rng.pick(&removed), *rng.pick(&vacant));
-                self.add(node, Some(id), false)
+                self.add_member(node, Some(id), false)
             }
             11 if operator.wipes && corrupted.is_none() => {
                 let all = [voters, learners].concat();
                 let id = *rng.pick(&all);
-                self.wipe(id);
+                self.wipe_if_safe(id);
                 Ok(())
             }
             _ => Ok(()),
@@ -174,10 +174,10 @@ impl World {
     }
 
     fn is_vacant(&self, member: usize) -> bool {
-        self.id_of(member) == MemberId::ZERO && self.oracle.members.with_url(&url(member)).is_none()
+        self.id_of(member) == MemberId::ZERO && self.oracle.members.find_by_url(&url(member)).is_none()
     }
 
-    fn add(&mut self, node: usize, id: Option<MemberId>, is_learner: bool) -> CheckResult {
+    fn add_member(&mut self, node: usize, id: Option<MemberId>, is_learner: bool) -> CheckResult {
         let Some(operator) = &mut self.operator else { return Ok(()) };
         let id = id.unwrap_or_else(|| {
             operator.next_id += 1;
@@ -190,7 +190,7 @@ impl World {
         self.request_change(MembershipRequest::Add { id, name: String::new(), peer_urls, is_learner })
     }
 
-    pub(super) fn remove(&mut self, id: MemberId) -> CheckResult {
+    pub(super) fn remove_member(&mut self, id: MemberId) -> CheckResult {
         // A member that is down must later be able to reach a member that it knows. Otherwise it would have
         // to be replaced too.
         if !self.all_can_reconnect_without(id) {
@@ -225,11 +225,11 @@ impl World {
         self.oracle.started(origin);
         let epoch = self.nodes[member].epoch;
         self.pending_requests.insert((member, epoch, seq), (OPERATOR_CLIENT, operation));
-        self.events.after(
+        self.events.schedule_after(
             REQUEST_TIMEOUT_NANOS,
-            WorldEvent::ChangeOutcome { operation, delivery: ClientResponse::TimedOut },
+            WorldEvent::ChangeOutcome { operation, response: ClientResponse::TimedOut },
         );
-        self.push(member, StageInput::Log(LogInput::ChangeMembership { seq, request }))
+        self.enqueue_input(member, StageInput::Log(LogInput::ChangeMembership { seq, request }))
     }
 
     /// Handles the outcome of a membership change.
@@ -274,7 +274,7 @@ impl World {
     pub(super) fn reconcile_nodes(&mut self) {
         let now = self.events.now();
         for member in 0..self.plan.members {
-            let listed = self.oracle.members.with_url(&url(member));
+            let listed = self.oracle.members.find_by_url(&url(member));
             if self.id_of(member) == MemberId::ZERO {
                 if let Some(id) = listed {
                     self.set_up_added_member(member, id);
@@ -287,8 +287,8 @@ impl World {
             // A removed member may keep running for a while, whether or not it knows about its removal.
             let Some(operator) = &mut self.operator else { return };
             let linger_nanos = if self.faults_active { operator.rng.below(6 * SECOND) } else { 0 };
-            let off_at = *operator.off_at.entry(member).or_insert(now + linger_nanos);
-            if now >= off_at && self.is_removal_known(member) {
+            let turn_off_at = *operator.turn_off_at.entry(member).or_insert(now + linger_nanos);
+            if now >= turn_off_at && self.is_removal_known(member) {
                 self.turn_off(member);
             }
         }
@@ -325,7 +325,7 @@ impl World {
         self.trace(|| format!("m{member} is turned off and wiped"));
         self.crash(member, CrashKind::Process, 0);
         if let Some(operator) = &mut self.operator {
-            operator.off_at.remove(&member);
+            operator.turn_off_at.remove(&member);
         }
         let node = &mut self.nodes[member];
         node.running = None;
@@ -339,7 +339,7 @@ impl World {
 
     /// Wipes a member's disk if that must be harmless: a quorum remains, and all other members know the
     /// member's current incarnation.
-    fn wipe(&mut self, id: MemberId) {
+    fn wipe_if_safe(&mut self, id: MemberId) {
         let now = self.events.now();
         let Some(&member) = self.node_by_member_id.get(&id) else { return };
         let voters = self.oracle.members.voters();

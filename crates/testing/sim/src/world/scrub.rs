@@ -24,7 +24,7 @@ impl World {
     pub(super) fn scrub_soon(&mut self, member: usize) {
         let epoch = self.nodes[member].epoch;
         let wait = self.rng.below(SCRUB_INTERVAL_NANOS);
-        self.events.after(wait, WorldEvent::Scrub { member, epoch });
+        self.events.schedule_after(wait, WorldEvent::Scrub { member, epoch });
     }
 
     /// Starts a repair of each record that a member cannot read, and returns their number.
@@ -47,14 +47,14 @@ impl World {
             return Ok(false);
         }
         self.scrub_due_at = now + SCRUB_INTERVAL_NANOS;
-        self.scrubs += 1;
+        self.scrub_rounds += 1;
         let is_relevant = |member: &usize| self.operator.is_none() || self.is_member(*member);
         let corrupted_members =
             (0..self.nodes.len()).filter(is_relevant).filter(|&member| self.nodes[member].is_corrupted);
         for member in corrupted_members.collect::<Vec<_>>() {
             let remaining = self.scrub(member);
             ensure!(
-                remaining == 0 || self.scrubs <= SCRUBS_MAX,
+                remaining == 0 || self.scrub_rounds <= SCRUBS_MAX,
                 "{remaining} records of member {member} are corrupt and were not repaired, although the \
                  other members have them"
             );
@@ -92,7 +92,7 @@ fn find_corrupt_records(store: &Store) -> Vec<BodyLocation> {
     for table in [KEYS, HISTORY, TREE, TREE_VALUES] {
         let mut from = Vec::new();
         // A read that fails for a reason other than corruption is retried in the next scrub.
-        while let Ok(part) = store.verify(table, &from, KEYS_MAX) {
+        while let Ok(part) = store.verify_bodies(table, &from, KEYS_MAX) {
             locations.extend(part.corrupt.into_iter().map(|(_, at, _)| at));
             match part.next {
                 Some(next) => from = next,

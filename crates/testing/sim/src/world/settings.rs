@@ -13,13 +13,15 @@ pub struct MemberSettings {
     pub wal_segment_bytes: u64,
     pub feed_bytes_max: usize,
     pub body_cache_bytes: u64,
+    /// The mean time that a client waits between requests.
     pub think_nanos: u64,
     pub tick_nanos: u64,
     pub election_ticks: usize,
-    /// The maximum number of proposals that a member has in flight. The next two fields limit reads and
-    /// unapplied entries.
+    /// The maximum number of proposals that a member has in flight.
     pub proposals_max: usize,
+    /// The maximum number of reads that a member has in flight.
     pub reads_max: usize,
+    /// The maximum number of entries that wait to be applied.
     pub apply_lag_entries_max: u64,
     /// The extra transfer time per KiB of a snapshot. It is nonzero only in seeds with large snapshots.
     pub snapshot_kib_nanos: u64,

@@ -11,7 +11,7 @@ use crate::nemesis::{CorruptionKind, TransferEnd};
 impl World {
     /// Corrupts the sender's files. Called when a snapshot's manifest has been sent and its files are about
     /// to be read.
-    pub(super) fn rot_at_sender(&mut self, member: usize) {
+    pub(super) fn corrupt_snapshot_at_sender(&mut self, member: usize) {
         if self.rot_in_snapshot != Some(TransferEnd::Sender)
             || !self.faults_active
             || !self.may_corrupt(member)
@@ -25,7 +25,7 @@ impl World {
     }
 
     /// Corrupts a partially received snapshot. Called after a member has stored snapshot chunks.
-    pub(super) fn rot_at_receiver(&mut self, member: usize) {
+    pub(super) fn corrupt_snapshot_at_receiver(&mut self, member: usize) {
         if self.rot_in_snapshot != Some(TransferEnd::Receiver) || !self.faults_active {
             return;
         }

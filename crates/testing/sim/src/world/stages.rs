@@ -33,10 +33,10 @@ impl World {
             return;
         }
         queue.wake_at = Some(at);
-        self.events.at(at, WorldEvent::Wake { member, epoch, stage });
+        self.events.schedule_at(at, WorldEvent::Wake { member, epoch, stage });
     }
 
-    pub(super) fn push(&mut self, member: usize, input: StageInput) -> CheckResult {
+    pub(super) fn enqueue_input(&mut self, member: usize, input: StageInput) -> CheckResult {
         let now = self.events.now();
         let node = &mut self.nodes[member];
         let epoch = node.epoch;
@@ -69,7 +69,7 @@ impl World {
         let last = &mut running.last_hand_off_at[stage as usize];
         *last = at.max(*last + 1);
         let at = *last;
-        self.events.at(at, WorldEvent::HandOff { member, epoch, input });
+        self.events.schedule_at(at, WorldEvent::HandOff { member, epoch, input });
     }
 
     pub(super) fn wake(&mut self, member: usize, epoch: u64, stage: Stage) -> CheckResult {
@@ -90,9 +90,9 @@ impl World {
             self.wake_at(member, epoch, stage, ready_at);
             return Ok(());
         }
-        self.hash.number((member as u64) << 8 | stage as u64);
+        self.hash.add_number((member as u64) << 8 | stage as u64);
         node.disk.settle(now);
-        node.disk.begin(now + STEP_NANOS);
+        node.disk.begin_step(now + STEP_NANOS);
         match stage {
             Stage::Log => self.step_log(member),
             Stage::Writer => self.step_writer(member),
@@ -116,7 +116,7 @@ impl World {
         let wrote = until > now + STEP_NANOS;
         if wrote && let Some((kind, down_nanos)) = node.crash_on_write.take() {
             let at = self.rng.between(now, until);
-            self.events.at(at, WorldEvent::Crash { member, epoch, kind, down_nanos });
+            self.events.schedule_at(at, WorldEvent::Crash { member, epoch, kind, down_nanos });
         }
         until
     }
@@ -162,7 +162,7 @@ impl World {
                     self.check_input(member, from, &input)?;
                     self.hand_off(member, at, input);
                 }
-                StageOutput::Effect(handle_effect) => self.handle_effect(member, at, handle_effect)?,
+                StageOutput::Effect(effect) => self.handle_effect(member, at, effect)?,
             }
             if self.nodes[member].epoch != epoch {
                 return Ok(());
@@ -180,7 +180,7 @@ impl World {
                 for committed in entries {
                     self.check_kind_supported(member, &committed.entry)?;
                     let now = self.events.now();
-                    self.oracle_at(member).committed(member, &committed.entry, now)?;
+                    self.oracle_at(member).check_committed(member, &committed.entry, now)?;
                 }
                 self.check_promotions()
             }
@@ -250,37 +250,37 @@ impl World {
         Ok(())
     }
 
-    fn handle_effect(&mut self, member: usize, at: u64, handle_effect: Effect) -> CheckResult {
-        match handle_effect {
+    fn handle_effect(&mut self, member: usize, at: u64, effect: Effect) -> CheckResult {
+        match effect {
             Effect::Send { to, priority, frame } => self.send(member, to, priority, frame),
             Effect::Respond { seq, outcome } => {
                 if let Ok(applied) = &outcome {
                     self.check_visible(member, applied.index)?;
                 }
-                let delivery = match outcome {
+                let response = match outcome {
                     Ok(applied) => ClientResponse::Applied(Box::new(applied)),
                     Err(error) => ClientResponse::Rejected(error),
                 };
-                self.deliver_to_client(member, at, seq, delivery);
+                self.deliver_to_client(member, at, seq, response);
             }
             Effect::RespondRead { seq, outcome } => {
                 if let Ok(index) = outcome {
                     self.check_visible(member, index)?;
                 }
-                let delivery = outcome
+                let response = outcome
                     .map_or_else(ClientResponse::Rejected, |index| ClientResponse::ReadIndex { index });
-                self.deliver_to_client(member, at, seq, delivery);
+                self.deliver_to_client(member, at, seq, response);
             }
             Effect::RespondQuery { seq, outcome } => {
-                let delivery = match outcome {
+                let response = match outcome {
                     Ok(QueryResult::Keys(result)) => ClientResponse::Lease(result),
                     Ok(QueryResult::Tree(nothing) | QueryResult::Staged(nothing)) => match nothing {},
                     Err(error) => ClientResponse::Rejected(error),
                 };
-                self.deliver_to_client(member, at, seq, delivery);
+                self.deliver_to_client(member, at, seq, response);
             }
             Effect::Visible(visible) => self.on_visible(member, visible)?,
-            Effect::Status(on_status) => self.on_status(member, on_status)?,
+            Effect::Status(status) => self.on_status(member, status)?,
             Effect::Members(list) => {
                 if let Some(running) = &mut self.nodes[member].running {
                     running.members = list;
@@ -308,7 +308,7 @@ impl World {
             }
             Effect::LostLog(lost_log) => {
                 let node = &mut self.nodes[member];
-                node.disk.begin(at);
+                node.disk.begin_step(at);
                 ensure!(
                     lost_log.persist(&node.disk.clone()).is_ok() || node.has_io_errors,
                     "member {member} cannot persist that it must not vote"
@@ -358,26 +358,26 @@ impl World {
         Ok(())
     }
 
-    fn on_status(&mut self, member: usize, on_status: quorate_replica::ReplicaStatus) -> CheckResult {
-        self.trace(|| format!("m{member} {on_status:?}"));
-        if on_status.is_leader {
+    fn on_status(&mut self, member: usize, status: quorate_replica::ReplicaStatus) -> CheckResult {
+        self.trace(|| format!("m{member} {status:?}"));
+        if status.is_leader {
             let id = self.id_of(member);
             let cluster = self.nodes[member].oracle_cluster();
-            let first = *self.leaders.entry((cluster, on_status.term.0)).or_insert(id);
-            ensure!(first == id, "members {first} and {id} are both leader in term {}", on_status.term);
+            let first = *self.leaders.entry((cluster, status.term.0)).or_insert(id);
+            ensure!(first == id, "members {first} and {id} are both leader in term {}", status.term);
             self.check_statistics(member)?;
         }
         let log_end = self.nodes[member].log_end;
         let Some(running) = &mut self.nodes[member].running else { return Ok(()) };
         ensure!(
-            on_status.term >= running.status.term && on_status.committed >= running.status.committed,
-            "the status of member {member} regressed from {:?} to {on_status:?}",
+            status.term >= running.status.term && status.committed >= running.status.committed,
+            "the status of member {member} regressed from {:?} to {status:?}",
             running.status
         );
-        let failed = on_status.failed.clone();
+        let failed = status.failed.clone();
         let timeout = self.settings.tick_nanos * self.settings.election_ticks as u64;
-        running.track_leaderless_time(&on_status, self.events.now(), log_end, timeout);
-        running.status = on_status;
+        running.track_leaderless_time(&status, self.events.now(), log_end, timeout);
+        running.status = status;
         let log_end = running.status.last_index;
         self.nodes[member].log_end = self.nodes[member].log_end.max(log_end);
         match failed {
@@ -407,7 +407,7 @@ impl World {
                     appended = !batch.entries.is_empty() || batch.hard_state.is_some();
                     Some(writer.step(batch))
                 }
-                _ => writer.idle(),
+                _ => writer.run_idle_work(),
             }
         };
         let space_report = writer.poll_space_change();
@@ -416,15 +416,15 @@ impl World {
         let epoch = node.epoch;
         let at = self.mark_busy(member, Stage::Writer);
         self.apply_pending_log_bit_flip(member, appended);
-        if let Some(lie) = self.nodes[member].disk.take_injected_fault() {
-            self.schedule_crash_after_lie(member, at, lie);
+        if let Some(fault) = self.nodes[member].disk.take_injected_fault() {
+            self.schedule_crash_after_silent_fault(member, at, fault);
         }
         if voted {
             let race = self.nodes[member].vote_race.filter(|(_, until)| now < *until);
             let race = race.map(|(kind, _)| (kind, MILLI + self.rng.below(10 * MILLI)));
             if let Some((kind, down_nanos)) = race.or_else(|| self.nodes[member].crash_on_vote.take()) {
                 let at = at + self.rng.below(10 * MILLI);
-                self.events.at(at, WorldEvent::Crash { member, epoch, kind, down_nanos });
+                self.events.schedule_at(at, WorldEvent::Crash { member, epoch, kind, down_nanos });
             }
         }
         for report in report.into_iter().chain(space_report) {
@@ -461,7 +461,7 @@ impl World {
             }
         }
         if !stage.has_work() && stage.has_background_work() {
-            stage.background();
+            stage.run_background_work();
         }
         let is_brief = is_inline && stage.has_brief_work();
         let outputs = if is_brief { stage.work_briefly(time) } else { stage.work(time) };
@@ -475,7 +475,7 @@ impl World {
                 if stage.is_applying() { "apply: started inline, then handed off" } else { "apply: inline" };
             *self.counts.entry(counter).or_default() += 1;
         }
-        let due = stage.next_work().map(|at| at.since(time.monotonic));
+        let due = stage.next_work_at().map(|at| at.since(time.monotonic));
         let has_more_work = stage.has_work() || !running.queues[Stage::Apply as usize].waiting.is_empty();
         let background = stage.has_background_work();
         let applied = stage.applied_index();
@@ -488,8 +488,8 @@ impl World {
         if let Some(hash) = hash {
             let stage = &running.stages.apply;
             let oracle = self.other_oracles.get_mut(&cluster).unwrap_or(&mut self.oracle);
-            oracle.members.compare(member, applied, stage.members(), stage.membership())?;
-            oracle.hash(member, applied, hash)?;
+            oracle.members.check_member_list(member, applied, stage.members(), stage.membership())?;
+            oracle.check_tables_hash(member, applied, hash)?;
         }
         let memtable_bytes =
             self.nodes[member].running.as_ref().map_or(0, |r| r.stages.store.memtable_bytes());
@@ -531,7 +531,7 @@ impl World {
                 stage.step(input, &mut Unpaced, &mut outputs);
             }
             if !stage.is_stuck() {
-                has_more_work = stage.background(&mut Unpaced, &mut outputs);
+                has_more_work = stage.run_background_work(&mut Unpaced, &mut outputs);
             }
         }
         drop(memory_scope);
@@ -559,7 +559,7 @@ impl World {
         drop(memory_scope);
         let epoch = node.epoch;
         let at = self.mark_busy(member, Stage::Transfer);
-        self.rot_at_receiver(member);
+        self.corrupt_snapshot_at_receiver(member);
         self.route_outputs(member, at, Stage::Transfer, outputs)?;
         self.wake_at(member, epoch, Stage::Transfer, now + BACKGROUND_INTERVAL_NANOS);
         Ok(())
@@ -568,9 +568,9 @@ impl World {
     // ---- Responses ----
 
     /// Delivers the result of a request to its client, unless the member crashes first.
-    fn deliver_to_client(&mut self, member: usize, at: u64, seq: u64, delivery: ClientResponse) {
+    fn deliver_to_client(&mut self, member: usize, at: u64, seq: u64, response: ClientResponse) {
         let epoch = self.nodes[member].epoch;
-        self.events.at(at, WorldEvent::Respond { member, epoch, seq, delivery });
+        self.events.schedule_at(at, WorldEvent::Respond { member, epoch, seq, response });
     }
 }
 

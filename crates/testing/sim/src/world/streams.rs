@@ -7,7 +7,7 @@ use super::World;
 use crate::oracle::{CheckResult, ensure};
 
 /// Runs a query, loading leaves from disk until it succeeds. Returns `None` if a leaf cannot be read.
-fn read<T>(store: &Store, query: impl Fn(&Tables) -> Result<T, MissingLeaf>) -> Option<T> {
+fn query_loading_leaves<T>(store: &Store, query: impl Fn(&Tables) -> Result<T, MissingLeaf>) -> Option<T> {
     loop {
         let result = query(&store.read());
         match result {
@@ -20,7 +20,7 @@ fn read<T>(store: &Store, query: impl Fn(&Tables) -> Result<T, MissingLeaf>) -> 
 impl World {
     /// Checks that each member returns the events of each stream in log order. All members must have applied
     /// the same index.
-    pub(super) fn compare_streams(&self) -> CheckResult {
+    pub(super) fn check_final_streams(&self) -> CheckResult {
         for member in 0..self.plan.members {
             let node = &self.nodes[member];
             let Some(running) = node.running.as_ref().filter(|_| self.is_checked(member)) else {
@@ -38,7 +38,9 @@ impl World {
                     ensure!(false, "member {member} has no stream {name:?}");
                     continue;
                 };
-                let actual = read(store, |tables| streams::read_stream(tables, &row, 0, u64::MAX, false));
+                let actual = query_loading_leaves(store, |tables| {
+                    streams::read_stream(tables, &row, 0, u64::MAX, false)
+                });
                 let Some(actual) = actual else {
                     ensure!(
                         node.is_corrupted || node.has_io_errors,

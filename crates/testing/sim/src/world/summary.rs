@@ -76,7 +76,7 @@ impl World {
             ("oracle: workflows started by crons", jobs.started_by_crons),
             ("oracle: events appended", self.oracle.streams.position),
             ("oracle: events uploaded", self.oracle.streams.uploaded.len() as u64),
-            ("oracle: persistent subscription events settled", self.oracle.groups.settled),
+            ("oracle: persistent subscription events settled", self.oracle.subscriptions.settled),
         ];
         tally(&mut faults, oracle_counts);
         RunOutcome {

@@ -62,7 +62,7 @@ impl World {
                 let floor = self.oracle.floor();
                 self.clients[client].pending = Some(PendingOperation::TreeRead { get, floor });
                 self.track_request(client, operation, member, seq);
-                self.push(member, StageInput::Log(LogInput::Read { seq }))
+                self.enqueue_input(member, StageInput::Log(LogInput::Read { seq }))
             }
             TreeRequest::Read { get, linearizable: false } => {
                 if self.serves_local_reads(member) {
@@ -165,7 +165,7 @@ impl World {
                     matching.map(|buffered| tree::load_event(store, &buffered.event)).collect();
                 load_result.map(|events| (events, through))
             }
-            Err(_) => from_history(store, &watched),
+            Err(_) => read_from_history(store, &watched),
         };
         match batch {
             Ok((events, through)) => self.oracle.tree.check_events(&mut watched, &events, through)?,
@@ -188,7 +188,7 @@ impl World {
     }
 
     /// Checks that a member that has applied the whole log has the users and roles that the log created.
-    fn compare_users(&self, member: usize) -> CheckResult {
+    fn check_final_users(&self, member: usize) -> CheckResult {
         let Some(running) = &self.nodes[member].running else { return Ok(()) };
         let tables = running.stages.store.read();
         let state = tree::auth_state(&tables);
@@ -219,13 +219,13 @@ impl World {
 
     /// Checks that each member has the complete tree and that the watchers receive all remaining events. All
     /// members must have applied the same index.
-    pub(super) fn compare_trees(&mut self) -> CheckResult {
+    pub(super) fn check_final_trees(&mut self) -> CheckResult {
         let hidden = Path::clean(b"/_h").expect("the path is valid");
         for member in 0..self.plan.members {
             if !self.is_checked(member) {
                 continue;
             }
-            self.compare_users(member)?;
+            self.check_final_users(member)?;
             for path in [Path::root(), hidden.clone()] {
                 let get = GetQuery { path, recursive: true, bytes_max: 64 << 20 };
                 self.read_tree(0, member, Some(self.oracle.floor()), &get)?;
@@ -261,7 +261,10 @@ impl World {
 
 /// Returns the next event in the history that matches a watch, if any, and the index up to which the history
 /// was searched.
-fn from_history(store: &Store, watched: &TreeWatchCursor) -> Result<(Vec<TreeEvent>, TreeIndex), TreeError> {
+fn read_from_history(
+    store: &Store,
+    watched: &TreeWatchCursor,
+) -> Result<(Vec<TreeEvent>, TreeIndex), TreeError> {
     let before = |next: TreeIndex| TreeIndex(next.0 - 1);
     let search = tree::first_match(&store.read(), &watched.watch, watched.next, WATCH_EVENTS_MAX)?;
     match search {

@@ -80,8 +80,10 @@ impl World {
             wait += SECOND;
             let epoch = self.nodes[member].epoch;
             let down_nanos = 50 * MILLI;
-            self.events
-                .after(wait, WorldEvent::Crash { member, epoch, kind: CrashKind::Process, down_nanos });
+            self.events.schedule_after(
+                wait,
+                WorldEvent::Crash { member, epoch, kind: CrashKind::Process, down_nanos },
+            );
         }
     }
 
@@ -89,7 +91,7 @@ impl World {
     pub(super) fn on_frame_received(&mut self, from: usize, receiver: usize) {
         let now = self.events.now();
         if self.runs_older_binary(from) {
-            self.older_last_heard_at = now;
+            self.older_version_last_seen_at = now;
             if let Some(running) = &mut self.nodes[receiver].running {
                 running.older_peers_since.entry(from).or_insert(now);
             }
@@ -163,7 +165,7 @@ impl World {
     /// Checks that a member was right to reject a command because other members run an older binary.
     pub(super) fn check_version_rejection(&mut self, member: usize) -> CheckResult {
         self.count("versions: rejected, not supported by all members");
-        let (now, older_until) = (self.events.now(), self.older_last_heard_at);
+        let (now, older_until) = (self.events.now(), self.older_version_last_seen_at);
         let is_mistaken = self.clock_frozen_until.is_some_and(|until| now < until + VERSION_RESEND_NANOS);
         ensure!(
             self.plan.is_rolling_upgrade() && (is_mistaken || now < older_until + UPGRADE_PROPAGATION_NANOS),

@@ -20,7 +20,7 @@ impl World {
             return Ok(());
         }
         let wait = self.clients[client].rng.exponential(25 * MILLI);
-        self.events.after(wait, WorldEvent::Watch { client });
+        self.events.schedule_after(wait, WorldEvent::Watch { client });
         self.poll_watch(client)?;
         self.watch_tree(client)
     }
@@ -76,10 +76,10 @@ impl World {
             // location.
             Ok(Some((events, through))) => match load(events, through) {
                 Ok(loaded) => Ok(Some(loaded)),
-                Err(_) => from_history(store, watched.next)
+                Err(_) => read_from_history(store, watched.next)
                     .and_then(|batch| batch.map(|(events, through)| load(events, through)).transpose()),
             },
-            Err(_) => from_history(store, watched.next)
+            Err(_) => read_from_history(store, watched.next)
                 .and_then(|batch| batch.map(|(events, through)| load(events, through)).transpose()),
         };
         match batch {
@@ -112,7 +112,7 @@ impl World {
 }
 
 /// Reads complete revisions from the history, as for a watcher that has fallen behind.
-fn from_history(store: &Store, from: Revision) -> Result<Option<(Vec<KeyEvent>, Revision)>, KeysError> {
+fn read_from_history(store: &Store, from: Revision) -> Result<Option<(Vec<KeyEvent>, Revision)>, KeysError> {
     let tables = store.read();
     let current = keys::current_revision(&tables);
     let mut resume = HistoryResume::from(from);

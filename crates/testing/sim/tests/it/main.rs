@@ -2,7 +2,7 @@
 
 mod scenarios;
 
-use quorate_sim::report::{RunOptions, RunOutcome, regressions, run_catching_panics};
+use quorate_sim::report::{RunOptions, RunOutcome, parse_regression_seeds, run_catching_panics};
 use quorate_sim::{log_world, run_joins, run_members, store_world, world};
 
 /// The allocator that tracks how much memory each simulated member holds.
@@ -65,8 +65,8 @@ fn join_world_is_deterministic() {
     assert_eq!(first, run(run_joins, 3));
 }
 
-/// These seeds cover an initial member that is killed during bootstrap, and one whose address change cannot
-/// be persisted.
+/// These seeds cover an initial member that is killed during bootstrap, and one whose move to another cluster
+/// cannot be persisted.
 #[test]
 fn joins_survive_crashes_and_disk_errors() {
     let abandoned = [9, 28].map(|seed| run(run_joins, seed).faults["joins: own cluster abandoned"]);
@@ -80,12 +80,12 @@ fn different_seeds_produce_different_runs() {
 
 #[test]
 fn regression_list_parses_and_has_no_duplicates() {
-    assert_eq!(regressions("# why\n8  # what it found\n\n19\n"), [8, 19]);
-    let mut seeds = regressions(include_str!("../../regressions.txt"));
+    assert_eq!(parse_regression_seeds("# why\n8  # what it found\n\n19\n"), [8, 19]);
+    let mut seeds = parse_regression_seeds(include_str!("../../regressions.txt"));
     seeds.dedup();
     assert_eq!(
         seeds.len(),
-        regressions(include_str!("../../regressions.txt")).len(),
+        parse_regression_seeds(include_str!("../../regressions.txt")).len(),
         "regressions.txt lists a seed more than once"
     );
 }

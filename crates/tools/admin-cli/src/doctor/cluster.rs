@@ -14,7 +14,7 @@ use crate::cluster::{host_and_port, status};
 
 /// A member with this many unapplied entries stops accepting new ones.
 const LAG_ENTRIES_MAX: u64 = 5000;
-const USED_SHARE_MAX: f64 = 0.8;
+const USED_FRACTION_MAX: f64 = 0.8;
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 /// The age of the history backlog above which a warning is reported. A working export lags by about 0.1 s.
 const HISTORY_SECONDS_MAX: f64 = 30.0;
@@ -66,14 +66,15 @@ pub(super) async fn examine(settings: &ConnectionSettings) -> anyhow::Result<Doc
     Ok(findings)
 }
 
-fn check_nodes(all: &[MemberReport], findings: &mut DoctorReport) {
-    let voters = || all.iter().filter(|report| !report.member.is_learner);
+/// Checks a cluster of Event Store nodes, whose quorum is inferred from their metrics.
+fn check_nodes(reports: &[MemberReport], findings: &mut DoctorReport) {
+    let voters = || reports.iter().filter(|report| !report.member.is_learner);
     let following = voters().flat_map(|report| &report.status).filter(|status| status.leader != 0).count();
     let observed = format!("{following} of {} report a leader", voters().count());
     let advice =
         "start the nodes that are down; if they respond with status 401, set --user to a member of $ops";
     findings.add(Problem.when(2 * following <= voters().count()), "quorum", observed, advice);
-    check_members(all, findings);
+    check_members(reports, findings);
 }
 
 /// Reports the endpoints that do not even serve metrics. Returns true if other endpoints do and none of them
@@ -109,9 +110,9 @@ async fn query_member(client: Client, settings: ConnectionSettings, member: Memb
     MemberReport { member, status, metrics }
 }
 
-fn check_members(all: &[MemberReport], findings: &mut DoctorReport) {
-    check_placement(all, findings);
-    let versions: BTreeSet<&str> = all.iter().filter_map(MemberReport::version).collect();
+fn check_members(reports: &[MemberReport], findings: &mut DoctorReport) {
+    check_placement(reports, findings);
+    let versions: BTreeSet<&str> = reports.iter().filter_map(MemberReport::version).collect();
     if !versions.is_empty() {
         let advice = "finish the upgrade: features of the newer version are rejected until then";
         findings.add(
@@ -121,11 +122,12 @@ fn check_members(all: &[MemberReport], findings: &mut DoctorReport) {
             advice,
         );
     }
-    let newest = all.iter().flat_map(|report| &report.status).map(|status| status.raft_index).max();
-    for report in all {
+    let highest_index =
+        reports.iter().flat_map(|report| &report.status).map(|status| status.raft_index).max();
+    for report in reports {
         let name = report.name();
         match &report.status {
-            Ok(status) => check_status(&name, status, newest.unwrap_or_default(), findings),
+            Ok(status) => check_status(&name, status, highest_index.unwrap_or_default(), findings),
             Err(error) => {
                 let advice = "start the member and read its log; if it is permanently lost, remove it ('quorate \
                      ctl member remove', or DELETE /admin/node/HOST:PORT)";
@@ -135,7 +137,7 @@ fn check_members(all: &[MemberReport], findings: &mut DoctorReport) {
         }
         match &report.metrics {
             Ok(metrics) => {
-                check_peers(report, metrics, all, findings);
+                check_peers(report, metrics, reports, findings);
                 check_metrics(&name, metrics, findings);
             }
             Err(error) => {
@@ -159,9 +161,9 @@ impl MemberReport {
 }
 
 /// Checks the number of voters and their distribution over hosts.
-fn check_placement(all: &[MemberReport], findings: &mut DoctorReport) {
+fn check_placement(reports: &[MemberReport], findings: &mut DoctorReport) {
     let mut hosts: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for item in all.iter().filter(|item| !item.member.is_learner) {
+    for item in reports.iter().filter(|item| !item.member.is_learner) {
         let host = item.member.peer_urls.first().map(|url| host_and_port(url).0).unwrap_or_default();
         let is_local = host.starts_with("127.") || ["", "[::1]"].contains(&host.as_str());
         hosts.entry(if is_local { "localhost".to_owned() } else { host }).or_default().push(item.name());
@@ -177,8 +179,8 @@ fn check_placement(all: &[MemberReport], findings: &mut DoctorReport) {
     }
 }
 
-fn check_status(name: &str, status: &StatusResponse, newest: u64, findings: &mut DoctorReport) {
-    let lag = newest.saturating_sub(status.raft_applied_index);
+fn check_status(name: &str, status: &StatusResponse, highest_index: u64, findings: &mut DoctorReport) {
+    let lag = highest_index.saturating_sub(status.raft_applied_index);
     let advice = "if the lag does not decrease, check its disk and network";
     findings.add(
         Warning.when(lag > LAG_ENTRIES_MAX),
@@ -188,7 +190,7 @@ fn check_status(name: &str, status: &StatusResponse, newest: u64, findings: &mut
     );
     for error in &status.errors {
         let advice = match error.as_str() {
-            DISK_IS_FULL => super::FULL_DISK,
+            DISK_IS_FULL => super::FULL_DISK_ADVICE,
             // This is not an alarm; the quorum and port checks report it.
             "etcdserver: no leader" => continue,
             _ => {
@@ -202,7 +204,7 @@ fn check_status(name: &str, status: &StatusResponse, newest: u64, findings: &mut
         let used = status.db_size as f64 / status.db_size_quota as f64;
         let observed = format!("{name} uses {:.0} % of {} MiB", used * 100.0, status.db_size_quota >> 20);
         let advice = "compact the history (--auto-compaction-retention), or raise --quota-backend-bytes";
-        findings.add(Warning.when(used > USED_SHARE_MAX), "quota", observed, advice);
+        findings.add(Warning.when(used > USED_FRACTION_MAX), "quota", observed, advice);
     }
 }
 
@@ -210,12 +212,13 @@ fn check_status(name: &str, status: &StatusResponse, newest: u64, findings: &mut
 fn check_peers(
     report: &MemberReport,
     metrics: &MetricsPage,
-    all: &[MemberReport],
+    reports: &[MemberReport],
     findings: &mut DoctorReport,
 ) {
-    let active = metrics.series_by_label("etcd_network_active_peers", "Remote");
-    let reaches = |peer| active.iter().any(|(id, up)| *up > 0.0 && u64::from_str_radix(id, 16) == Ok(peer));
-    for peer in all.iter().filter(|peer| peer.status.is_ok() && peer.member.id != report.member.id) {
+    let active_peers = metrics.series_by_label("etcd_network_active_peers", "Remote");
+    let reaches =
+        |peer| active_peers.iter().any(|(id, up)| *up > 0.0 && u64::from_str_radix(id, 16) == Ok(peer));
+    for peer in reports.iter().filter(|peer| peer.status.is_ok() && peer.member.id != report.member.id) {
         if !reaches(peer.member.id) {
             let urls = peer.member.peer_urls.join(", ");
             let report = format!("{} cannot reach {} at {urls}", report.name(), peer.name());
@@ -231,7 +234,7 @@ fn check_peers(
 
 fn check_metrics(name: &str, metrics: &MetricsPage, findings: &mut DoctorReport) {
     match metrics.p99("etcd_disk_wal_fsync_duration_seconds") {
-        Some(p99) => findings.syncs(name, p99),
+        Some(p99) => findings.check_sync_latency(name, p99),
         None => findings.add(Severity::Ok, "syncs", format!("{name}: too few samples since it started"), ""),
     }
     if let Some(skew) = metrics.clock_skew {
@@ -240,13 +243,13 @@ fn check_metrics(name: &str, metrics: &MetricsPage, findings: &mut DoctorReport)
         findings.add(Warning.when(skew > CLOCK_SKEW_MAX), "clock", observed, advice);
     }
     if let Some(expires_at) = metrics.certificate_expiry {
-        findings.certificate(
+        findings.check_certificate(
             &format!("the client port certificate of {name} (check others with 'doctor machine')"),
             expires_at,
         );
     }
     if let Some((open, limit)) = metrics.value("process_open_fds").zip(metrics.value("process_max_fds"))
-        && open > limit * USED_SHARE_MAX
+        && open > limit * USED_FRACTION_MAX
     {
         let observed = format!("{name} uses {open} of {limit}");
         findings.add(Warning, "open files", observed, "raise its limit (ulimit -n, LimitNOFILE)");
@@ -291,9 +294,9 @@ mod tests {
     }
 
     fn flagged_topics(change: impl FnOnce(&mut MemberReport)) -> Vec<&'static str> {
-        let (mut all, mut findings) = ([1, 2, 3].map(healthy), DoctorReport::default());
-        change(&mut all[0]);
-        check_members(&all, &mut findings);
+        let (mut reports, mut findings) = ([1, 2, 3].map(healthy), DoctorReport::default());
+        change(&mut reports[0]);
+        check_members(&reports, &mut findings);
         findings.0.iter().filter(|finding| finding.advice.is_some()).map(|finding| finding.topic).collect()
     }
 

@@ -41,18 +41,23 @@ pub struct MachineArgs {
 impl MachineArgs {
     pub(super) fn examine(&self) -> DoctorReport {
         let mut findings = DoctorReport::default();
-        if let Err(error) = disk(&self.data_dir, &mut findings) {
+        if let Err(error) = check_disk(&self.data_dir, &mut findings) {
             let observed = format!("{}: {error}", self.data_dir.display());
             let advice = match error.kind() {
-                io::ErrorKind::StorageFull => super::FULL_DISK,
+                io::ErrorKind::StorageFull => super::FULL_DISK_ADVICE,
                 _ => "--data-dir must be a directory that this user can write to",
             };
             findings.add(Problem, "disk", observed, advice);
         }
-        let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+        let open_files_limit = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
         let advice =
             "each client connection needs a file descriptor: raise the limit (ulimit -n, LimitNOFILE)";
-        findings.add(Warning.when(files < OPEN_FILES_MIN), "open files", format!("up to {files}"), advice);
+        findings.add(
+            Warning.when(open_files_limit < OPEN_FILES_MIN),
+            "open files",
+            format!("up to {open_files_limit}"),
+            advice,
+        );
         for address in &self.listen {
             let error = TcpListener::bind(address).err();
             let observed =
@@ -62,7 +67,7 @@ impl MachineArgs {
         }
         for file in &self.certificates {
             match quorate_tls::file_expiry("--certificates", file) {
-                Ok(expires_at) => findings.certificate(&file.display().to_string(), expires_at),
+                Ok(expires_at) => findings.check_certificate(&file.display().to_string(), expires_at),
                 Err(error) => {
                     findings.add(Problem, "certificate", error.to_string(), "specify PEM certificate files")
                 }
@@ -88,7 +93,7 @@ impl MachineArgs {
     }
 }
 
-fn disk(dir: &Path, findings: &mut DoctorReport) -> io::Result<()> {
+fn check_disk(dir: &Path, findings: &mut DoctorReport) -> io::Result<()> {
     let name = dir.display().to_string();
     if i128::from(rustix::fs::statfs(dir)?.f_type) == i128::from(libc::TMPFS_MAGIC) {
         let advice = "a power failure would lose all data: choose a directory on a disk";
@@ -103,12 +108,12 @@ fn disk(dir: &Path, findings: &mut DoctorReport) -> io::Result<()> {
         observed,
         "keep twice the quota free",
     );
-    findings.syncs(&name, sync_p99(&disk)?);
+    findings.check_sync_latency(&name, measure_sync_p99(&disk)?);
     Ok(())
 }
 
 /// Measures the p99 sync latency by writing as the WAL does: block by block, into a preallocated file.
-fn sync_p99(disk: &RealDisk) -> io::Result<Duration> {
+fn measure_sync_p99(disk: &RealDisk) -> io::Result<Duration> {
     let path = format!(".quorate-doctor-{}", std::process::id());
     let file =
         disk.open(&path, OpenMode { create_new: true, direct: true, sync: true, ..OpenMode::default() })?;
@@ -117,14 +122,14 @@ fn sync_p99(disk: &RealDisk) -> io::Result<Duration> {
     let mut blocks = AlignedBuf::zeroed(SYNC_SAMPLES * DIRECT_ALIGN_BYTES);
     file.write_at(&blocks, 0)?;
     blocks.fill(0xa5);
-    let mut times = Vec::new();
-    while times.len() < SYNC_SAMPLES && times.iter().sum::<Duration>() < SYNC_TEST_TIME_MAX {
+    let mut latencies = Vec::new();
+    while latencies.len() < SYNC_SAMPLES && latencies.iter().sum::<Duration>() < SYNC_TEST_TIME_MAX {
         let started = Instant::now();
-        file.write_at(&blocks[..DIRECT_ALIGN_BYTES], (times.len() * DIRECT_ALIGN_BYTES) as u64)?;
-        times.push(started.elapsed());
+        file.write_at(&blocks[..DIRECT_ALIGN_BYTES], (latencies.len() * DIRECT_ALIGN_BYTES) as u64)?;
+        latencies.push(started.elapsed());
     }
-    times.sort();
-    Ok(times[(times.len() - 1) * 99 / 100])
+    latencies.sort();
+    Ok(latencies[(latencies.len() - 1) * 99 / 100])
 }
 
 /// Returns the age and path of the newest backup or snapshot at `location`, which is a directory or a single

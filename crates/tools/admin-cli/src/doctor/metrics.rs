@@ -89,8 +89,8 @@ impl MetricsPage {
     /// than 100 samples.
     pub fn p99(&self, histogram: &str) -> Option<Duration> {
         let buckets = self.series_by_label(&format!("{histogram}_bucket"), "le");
-        let all = buckets.last().map(|(_, count)| *count).filter(|all| *all >= 100.0)?;
-        let (bound, _) = buckets.iter().find(|(_, count)| *count >= all * 0.99)?;
+        let total = buckets.last().map(|(_, count)| *count).filter(|total| *total >= 100.0)?;
+        let (bound, _) = buckets.iter().find(|(_, count)| *count >= total * 0.99)?;
         // The last bucket has no finite bound, so use the sum: no sample can exceed it.
         let seconds = bound.parse().ok().filter(|bound: &f64| bound.is_finite());
         Duration::try_from_secs_f64(seconds.or(self.value(&format!("{histogram}_sum")))?).ok()

@@ -18,14 +18,14 @@ use quorate_command::{command_line, print, process};
 use quorate_ctl::{ConnectionArgs, environment};
 use serde::Serialize;
 
-const FULL_DISK: &str =
+const FULL_DISK_ADVICE: &str =
     "add disk space, or delete keys and compact: see 'A full disk' in docs/troubleshooting.md";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The time needed to obtain and distribute a new certificate.
 const CERTIFICATE_DAYS_MIN: u64 = 30;
 /// The sync latency above which a warning is reported, since every write waits for a sync. It equals a bucket
 /// boundary of the members' sync histogram.
-const SYNC_SLOW: Duration = Duration::from_millis(16);
+const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(16);
 
 /// Diagnose a host or a running cluster, and suggest fixes.
 ///
@@ -67,6 +67,7 @@ struct Finding {
     advice: Option<&'static str>,
 }
 
+/// The findings of all checks, in the order in which they ran.
 #[derive(Debug, Default, Serialize)]
 struct DoctorReport(Vec<Finding>);
 
@@ -87,7 +88,7 @@ impl DoctorReport {
         });
     }
 
-    fn certificate(&mut self, subject: &str, expires_at: SystemTime) {
+    fn check_certificate(&mut self, subject: &str, expires_at: SystemTime) {
         let (severity, observed) = match expires_at.duration_since(SystemTime::now()) {
             Ok(remaining) => {
                 let days = remaining.as_secs() / DAY.as_secs();
@@ -106,18 +107,18 @@ impl DoctorReport {
         );
     }
 
-    fn syncs(&mut self, subject: &str, p99: Duration) {
+    fn check_sync_latency(&mut self, subject: &str, p99: Duration) {
         let observed = format!("{subject}: p99 latency is at most {p99:.1?}");
         let advice =
             "every write waits for a sync: put the WAL on a dedicated disk (--wal-dir), or use a faster disk";
-        self.add(Severity::Warning.when(p99 > SYNC_SLOW), "syncs", observed, advice);
+        self.add(Severity::Warning.when(p99 > SLOW_SYNC_THRESHOLD), "syncs", observed, advice);
     }
 
     fn count(&self, severity: Severity) -> usize {
         self.0.iter().filter(|finding| finding.severity == severity).count()
     }
 
-    fn text(&self) -> String {
+    fn to_text(&self) -> String {
         let mut text = String::new();
         for Finding { severity, topic, observed, advice } in &self.0 {
             let label = match severity {
@@ -135,7 +136,7 @@ impl DoctorReport {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    command_line::command("quorate doctor", arguments, |doctor| run(&doctor))
+    command_line::parse_and_run("quorate doctor", arguments, |doctor| run(&doctor))
 }
 
 fn run(doctor: &DoctorArgs) -> anyhow::Result<ExitCode> {
@@ -145,7 +146,7 @@ fn run(doctor: &DoctorArgs) -> anyhow::Result<ExitCode> {
             process::runtime()?.block_on(cluster::examine(&connection.resolve(&environment)?))?
         }
     };
-    let text = if doctor.json { serde_json::to_string(&findings)? + "\n" } else { findings.text() };
+    let text = if doctor.json { serde_json::to_string(&findings)? + "\n" } else { findings.to_text() };
     print::write(text.as_bytes())?;
     Ok(if findings.count(Severity::Problem) == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -26,9 +26,9 @@ use quorate_eventstore_wire::eventstore::streams::{ReadReq, ReadResp, read_req, 
 use tonic::{Code, Streaming};
 
 /// A request is sent when it reaches this number of events, this size, or this age.
-const REQUEST_EVENTS: usize = 1000;
-const REQUEST_BYTES: usize = 1 << 20;
-const REQUEST_TIME: Duration = Duration::from_secs(2);
+const REQUEST_EVENTS_MAX: usize = 1000;
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+const REQUEST_AGE_MAX: Duration = Duration::from_secs(2);
 const EVENT_BYTES_MAX: usize = 256 << 20;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of consecutive attempts without progress, and the pause between attempts.
@@ -152,10 +152,13 @@ impl Migration {
         let end = end.map_or(1, |last| last.commit_position.max(1));
         let (mut reader, mut next) = self.resume_after(source, &bookmark).await?;
         bookmark.source = self.from.host().to_owned();
-        let (started, before) = (Instant::now(), bookmark.brought);
+        let (started, imported_before) = (Instant::now(), bookmark.brought);
         loop {
-            let (mut events, mut bytes, since) = (Vec::new(), 0, Instant::now());
-            while events.len() < REQUEST_EVENTS && bytes < REQUEST_BYTES && since.elapsed() < REQUEST_TIME {
+            let (mut events, mut bytes, batch_started_at) = (Vec::new(), 0, Instant::now());
+            while events.len() < REQUEST_EVENTS_MAX
+                && bytes < REQUEST_BYTES_MAX
+                && batch_started_at.elapsed() < REQUEST_AGE_MAX
+            {
                 let Some(event) = next.take() else { break };
                 if advance_bookmark(&mut bookmark, &event) {
                     bytes += event.encoded_len();
@@ -173,7 +176,7 @@ impl Migration {
             if self.last_report_at.elapsed() >= PROGRESS_INTERVAL {
                 self.last_report_at = Instant::now();
                 let percent = (100.0 * bookmark.commit_position as f64 / end as f64).min(99.0);
-                let rate = (bookmark.brought - before) as f64 / started.elapsed().as_secs_f64();
+                let rate = (bookmark.brought - imported_before) as f64 / started.elapsed().as_secs_f64();
                 eprintln!("{percent:3.0} %    {} events, {rate:.0} per second", bookmark.brought);
             }
         }
@@ -193,18 +196,18 @@ impl Migration {
                 .await?;
         let mut first = events.next().await?;
         if is_resuming {
-            let marked = first.take_if(|first| {
+            let bookmarked = first.take_if(|first| {
                 (first.commit_position, first.prepare_position) == (commit_position, prepare_position)
             });
             // If the bookmarked event has been scavenged, accept the source if its address matches and it has
             // later events.
-            let is_same = marked
+            let is_same_source = bookmarked
                 .as_ref()
-                .map_or(first.is_some() && self.from.hosts().contains(&bookmark.source), |marked| {
-                    marked.id == bookmark.id
+                .map_or(first.is_some() && self.from.hosts().contains(&bookmark.source), |bookmarked| {
+                    bookmarked.id == bookmark.id
                 });
             ensure!(
-                is_same,
+                is_same_source,
                 "--from: the cluster holds events imported from {}, but this server has different events",
                 bookmark.source
             );
@@ -212,7 +215,7 @@ impl Migration {
                 "resuming after position {commit_position}: {} events already imported",
                 bookmark.brought
             );
-            if marked.is_some() {
+            if bookmarked.is_some() {
                 first = events.next().await?;
             }
         }

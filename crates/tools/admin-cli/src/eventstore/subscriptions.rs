@@ -27,7 +27,7 @@ pub(super) async fn migrate_subscriptions(
     target: Channel,
 ) -> anyhow::Result<String> {
     let (mut target, mut report) = (Client::new(target), String::new());
-    for subscription in list(from).await? {
+    for subscription in list_subscriptions(from).await? {
         let name = format!("{}::{}", subscription.event_source, subscription.group_name);
         if !is_importable(&subscription.event_source) {
             report += &format!(
@@ -37,23 +37,25 @@ pub(super) async fn migrate_subscriptions(
             continue;
         }
         let checkpoint = subscription.last_checkpointed_event_position.parse::<u64>().ok();
-        let first = checkpoint.map(|last| last.saturating_add(1)).or(subscription.start_from.parse().ok());
-        let result = match target.create(CreateReq { options: Some(options(subscription, first)) }).await {
-            Ok(_) => {
-                first.map_or("begins at the end".to_owned(), |first| format!("begins at revision {first}"))
-            }
-            Err(status) if status.code() == Code::AlreadyExists => {
-                "already exists and was not changed".to_owned()
-            }
-            Err(status) => return Err(MigrationRpcError::from_target(status).into()),
-        };
+        let start_revision =
+            checkpoint.map(|last| last.saturating_add(1)).or(subscription.start_from.parse().ok());
+        let result =
+            match target.create(CreateReq { options: Some(options(subscription, start_revision)) }).await {
+                Ok(_) => start_revision.map_or("begins at the end".to_owned(), |start_revision| {
+                    format!("begins at revision {start_revision}")
+                }),
+                Err(status) if status.code() == Code::AlreadyExists => {
+                    "already exists and was not changed".to_owned()
+                }
+                Err(status) => return Err(MigrationRpcError::from_target(status).into()),
+            };
         report += &format!("group    {name} {result}\n");
     }
     Ok(report)
 }
 
 /// Lists the subscriptions of the source cluster. Only its leader knows them.
-async fn list(from: &mut RemoteCluster) -> anyhow::Result<Vec<SubscriptionInfo>> {
+async fn list_subscriptions(from: &mut RemoteCluster) -> anyhow::Result<Vec<SubscriptionInfo>> {
     for _ in 0..from.hosts().len() {
         let options = list_req::Options { list_option: Some(ListOption::ListAllSubscriptions(Empty {})) };
         match Client::new(from.connect().await?).list(ListReq { options: Some(options) }).await {
@@ -67,7 +69,7 @@ async fn list(from: &mut RemoteCluster) -> anyhow::Result<Vec<SubscriptionInfo>>
     )
 }
 
-fn options(subscription: SubscriptionInfo, first: Option<u64>) -> GroupOptions {
+fn options(subscription: SubscriptionInfo, start_revision: Option<u64>) -> GroupOptions {
     let settings = Settings {
         resolve_links: subscription.resolve_link_tos,
         extra_statistics: subscription.extra_statistics,
@@ -87,7 +89,7 @@ fn options(subscription: SubscriptionInfo, first: Option<u64>) -> GroupOptions {
     };
     let stream = StreamOptions {
         stream_identifier: Some(StreamIdentifier { stream_name: subscription.event_source.into() }),
-        revision_option: Some(first.map_or(RevisionOption::End(Empty {}), RevisionOption::Revision)),
+        revision_option: Some(start_revision.map_or(RevisionOption::End(Empty {}), RevisionOption::Revision)),
     };
     GroupOptions {
         stream_identifier: None,

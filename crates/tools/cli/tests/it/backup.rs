@@ -9,8 +9,8 @@ use quorate_interop::{Process, free_ports, http_get, http_send, wait_until};
 use super::{binary, quorate, scratch};
 
 /// Port offsets of a `dev` member, relative to its first port.
-const TREE: u16 = 2;
-const STREAMS: u16 = 4;
+const TREE_PORT_OFFSET: u16 = 2;
+const STREAMS_PORT_OFFSET: u16 = 4;
 
 fn run(arguments: &[&str], variables: &[(&str, &str)]) -> String {
     let output = quorate(arguments, variables);
@@ -22,20 +22,21 @@ fn run(arguments: &[&str], variables: &[(&str, &str)]) -> String {
 struct DevCluster {
     _process: Process,
     dir: PathBuf,
-    base: u16,
+    port_base: u16,
 }
 
 impl DevCluster {
-    fn start(dir: &Path, base: u16) -> Self {
+    fn start(dir: &Path, port_base: u16) -> Self {
         let mut command = Command::new(binary());
-        command.args(["dev", &format!("--port-base={base}"), "--data-dir"]).arg(dir);
-        let mut process = Process::start(&mut command, &dir.with_extension("log")).expect("started");
+        command.args(["dev", &format!("--port-base={port_base}"), "--data-dir"]).arg(dir);
+        let mut process =
+            Process::start(&mut command, &dir.with_extension("log")).expect("the process starts");
         process.wait_for_output("colonies.env").expect("the cluster starts serving");
-        Self { _process: process, dir: dir.to_owned(), base }
+        Self { _process: process, dir: dir.to_owned(), port_base }
     }
 
-    fn address(&self, port: u16) -> String {
-        format!("127.0.0.1:{}", self.base + port)
+    fn address(&self, port_offset: u16) -> String {
+        format!("127.0.0.1:{}", self.port_base + port_offset)
     }
 
     fn colonies(&self, line: &str) -> String {
@@ -49,9 +50,12 @@ impl DevCluster {
     fn assert_restored(&self) {
         assert_eq!(run(&["ctl", "--endpoints", &self.address(10), "get", "key"], &[]), "key\nkept\n");
         assert!(self.colonies("colonies process psw").contains("kept"));
-        for (port, path) in [(TREE, "/v2/keys/node"), (STREAMS, "/subscriptions")] {
-            let is_visible =
-                || http_get(&self.address(20 + port), path).is_ok_and(|(_, page)| page.contains("kept"));
+        for (port_offset, path) in
+            [(TREE_PORT_OFFSET, "/v2/keys/node"), (STREAMS_PORT_OFFSET, "/subscriptions")]
+        {
+            let is_visible = || {
+                http_get(&self.address(20 + port_offset), path).is_ok_and(|(_, page)| page.contains("kept"))
+            };
             wait_until(path, is_visible).expect("the restored data is visible");
         }
     }
@@ -60,30 +64,35 @@ impl DevCluster {
 #[test]
 fn all_models_are_restored_and_a_corrupt_backup_creates_no_dir() {
     let (_guard, dir) = scratch();
-    let (base, file) = (free_ports(26), dir.join("all.backup").display().to_string());
-    let first = DevCluster::start(&dir.join("first"), base);
+    let (port_base, file) = (free_ports(26), dir.join("all.backup").display().to_string());
+    let first = DevCluster::start(&dir.join("first"), port_base);
     run(&["ctl", "--endpoints", &first.address(0), "put", "key", "kept"], &[]);
-    http_send(&first.address(TREE), "PUT", "/v2/keys/node", "value=kept").expect("answered");
-    http_send(&first.address(STREAMS), "PUT", "/subscriptions/stream/kept", "{}").expect("answered");
+    http_send(&first.address(TREE_PORT_OFFSET), "PUT", "/v2/keys/node", "value=kept")
+        .expect("the member responds");
+    http_send(&first.address(STREAMS_PORT_OFFSET), "PUT", "/subscriptions/stream/kept", "{}")
+        .expect("the member responds");
     first.colonies("colonies function exec --func kept --targettype cli");
     run(&["backup", &file, "--from", &format!("http://{}", first.address(10))], &[]);
     drop(first);
 
-    let peer = |number: u16| format!("http://127.0.0.1:{}", base + 10 * number - 9);
-    let all = [1, 2, 3].map(|number| format!("m{number}={}", peer(number))).join(",");
+    let peer = |number: u16| format!("http://127.0.0.1:{}", port_base + 10 * number - 9);
+    let initial_cluster = [1, 2, 3].map(|number| format!("m{number}={}", peer(number))).join(",");
     for number in 1..=3 {
         let data_dir = dir.join(format!("first/m{number}")).display().to_string();
         std::fs::remove_dir_all(&data_dir).expect("remove the data directory");
         let (name, url) =
             (format!("--name=m{number}"), format!("--initial-advertise-peer-urls={}", peer(number)));
-        run(&["restore", &file, "--data-dir", &data_dir, &name, &url, "--initial-cluster", &all], &[]);
+        run(
+            &["restore", &file, "--data-dir", &data_dir, &name, &url, "--initial-cluster", &initial_cluster],
+            &[],
+        );
     }
-    let second = DevCluster::start(&dir.join("first"), base);
+    let second = DevCluster::start(&dir.join("first"), port_base);
     second.assert_restored();
     second.colonies("colonies process assign");
 
     let bytes = std::fs::read(&file).expect("read the backup");
-    std::fs::write(&file, &bytes[..bytes.len() - 1]).expect("written");
+    std::fs::write(&file, &bytes[..bytes.len() - 1]).expect("the backup can be truncated");
     let unused_dir = dir.join("never");
     let output = quorate(&["restore", &file, "--data-dir", &unused_dir.display().to_string()], &[]);
     assert!(

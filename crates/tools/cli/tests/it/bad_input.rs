@@ -21,7 +21,7 @@ fn send(addr: &str, bytes: &[u8]) -> Vec<u8> {
 }
 
 fn exchange(addr: &str, bytes: &[u8], close: bool) -> Vec<u8> {
-    let mut stream = TcpStream::connect(addr).expect("connected");
+    let mut stream = TcpStream::connect(addr).expect("the member accepts the connection");
     // No response is expected to garbage, so use a short timeout; a valid request gets the full timeout.
     let timeout = if close { Duration::from_secs(2) } else { WAIT_MAX };
     stream.set_read_timeout(Some(timeout)).expect("set the read timeout");
@@ -90,7 +90,7 @@ fn data_dir_of_another_member_or_cluster_is_rejected() {
     let mut cluster = Cluster::start(binary(), &dir, 3).expect("the cluster starts");
     cluster.terminate().expect("the cluster stops cleanly");
     let foreign_dir = cluster.members[1].data_dir.display().to_string();
-    let process = cluster.members[0].start_with(&["--data-dir", &foreign_dir]).expect("started");
+    let process = cluster.members[0].start_with(&["--data-dir", &foreign_dir]).expect("the process starts");
     let status = process.wait(WAIT_MAX).expect("the process exits");
     assert_eq!(status.code(), Some(1), "{}", process.output());
     assert!(process.output().contains("belongs to"), "{}", process.output());
@@ -98,7 +98,7 @@ fn data_dir_of_another_member_or_cluster_is_rejected() {
 
     let (_other_guard, other_dir) = scratch();
     let mut other = Cluster::configure(binary(), &other_dir, 3, &[]).expect("plan the cluster");
-    let process = other.members[0].start_with(&["--data-dir", &foreign_dir]).expect("started");
+    let process = other.members[0].start_with(&["--data-dir", &foreign_dir]).expect("the process starts");
     let status = process.wait(WAIT_MAX).expect("the process exits");
     assert_eq!(status.code(), Some(1), "{}", process.output());
     assert!(process.output().contains("belongs to"), "{}", process.output());
@@ -119,7 +119,7 @@ fn errors_name_a_locked_data_dir_and_a_busy_port() {
         (vec!["--listen-client-urls".to_owned(), format!("http://{client}")], client.as_str()),
     ] {
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        let process = second.members[0].start_with(&arguments).expect("started");
+        let process = second.members[0].start_with(&arguments).expect("the process starts");
         let status = process.wait(WAIT_MAX).expect("the process exits");
         assert_eq!(status.code(), Some(1), "{}", process.output());
         assert!(process.output().contains(expected), "{arguments:?}: {}", process.output());
@@ -136,20 +136,20 @@ fn corrupt_or_newer_wal_fails_startup_with_a_clear_error() {
     let mut corrupted = 0;
     for file in files_under(&cluster.members[0].data_dir) {
         // A segment starts with its magic number and format version. Overwrite both in every segment.
-        let mut bytes = std::fs::read(&file).expect("readable");
+        let mut bytes = std::fs::read(&file).expect("the file is readable");
         if bytes.len() > 4096 && file.to_string_lossy().contains("wal") {
             bytes[..64].fill(0xEE);
-            std::fs::write(&file, bytes).expect("written");
+            std::fs::write(&file, bytes).expect("the file is writable");
             corrupted += 1;
         }
     }
     assert!(corrupted > 0, "no log segment was found");
-    let process = cluster.members[0].start().expect("started");
+    let process = cluster.members[0].start().expect("the process starts");
     let status = process.wait(WAIT_MAX).expect("the process exits");
     assert_eq!(status.code(), Some(1), "{}", process.output());
     assert!(process.output().contains("wal"), "{}", process.output());
     cluster.members[0].kill();
-    cluster.members[0].start_with(&["--discard-data"]).expect("started");
+    cluster.members[0].start_with(&["--discard-data"]).expect("the process starts");
     let logged = cluster.members[0].process().wait_for_output("discarding this member's log and store");
     logged.expect("the member discards its data as instructed");
 }

@@ -14,8 +14,8 @@ use super::{binary, quorate, scratch};
 /// A balsa node, configured by the variables that balsa's users set.
 struct BalsaNode {
     name: &'static str,
-    http: u16,
-    raft: u16,
+    http_port: u16,
+    raft_port: u16,
     volume: PathBuf,
     log: PathBuf,
     variables: Vec<(&'static str, String)>,
@@ -23,11 +23,11 @@ struct BalsaNode {
 }
 
 impl BalsaNode {
-    fn plan(dir: &Path, name: &'static str) -> Self {
+    fn new(dir: &Path, name: &'static str) -> Self {
         Self {
             name,
-            http: free_port(),
-            raft: free_port(),
+            http_port: free_port(),
+            raft_port: free_port(),
             volume: dir.join(name),
             log: dir.join(format!("{name}.log")),
             variables: Vec::new(),
@@ -35,15 +35,15 @@ impl BalsaNode {
         }
     }
 
-    fn with(mut self, variable: &'static str, text: &str) -> Self {
+    fn with_variable(mut self, variable: &'static str, text: &str) -> Self {
         self.variables.push((variable, text.to_owned()));
         self
     }
 
     fn environment(&self) -> Vec<(&'static str, String)> {
         let mut all = vec![
-            ("HTTP_SERVER_PORT", self.http.to_string()),
-            ("RAFT_SERVER_PORT", self.raft.to_string()),
+            ("HTTP_SERVER_PORT", self.http_port.to_string()),
+            ("RAFT_SERVER_PORT", self.raft_port.to_string()),
             ("RAFT_NODE_ID", self.name.to_owned()),
             ("RAFT_VOLUME_DIR", self.volume.display().to_string()),
         ];
@@ -53,7 +53,7 @@ impl BalsaNode {
 
     fn start(&mut self) {
         self.spawn();
-        self.ready();
+        self.wait_until_ready();
     }
 
     fn spawn(&mut self) {
@@ -68,10 +68,10 @@ impl BalsaNode {
         let mut command = Command::new(script);
         command.envs(self.environment()).env("BALSA", binary());
         self.process = Some(Process::start(&mut command, &self.log).expect("the node starts"));
-        self.ready();
+        self.wait_until_ready();
     }
 
-    fn ready(&mut self) {
+    fn wait_until_ready(&mut self) {
         let name = self.name;
         let ready = wait_until(&format!("{name} is ready"), || {
             http_get(&self.address(), "/readyz").is_ok_and(|(status, _)| status == 200)
@@ -80,7 +80,7 @@ impl BalsaNode {
     }
 
     fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.http)
+        format!("127.0.0.1:{}", self.http_port)
     }
 
     fn output(&self) -> String {
@@ -91,16 +91,18 @@ impl BalsaNode {
         http_get(&self.address(), path).unwrap_or_else(|error| panic!("{path}: {error:#}\n{}", self.output()))
     }
 
-    fn json(&self, path: &str) -> serde_json::Value {
+    fn get_json(&self, path: &str) -> serde_json::Value {
         let (status, body) = self.get(path);
         assert_eq!(status, 200, "{path}: {body}\n{}", self.output());
-        serde_json::from_str(&body).expect("JSON")
+        serde_json::from_str(&body).expect("the response is JSON")
     }
 
     /// Joins `joiner` to this node with the curl command from the documentation.
     fn curl_join(&self, joiner: &Self) {
-        let url =
-            format!("http://localhost:{}/join?nodeId={}&raftPort={}", self.http, joiner.name, joiner.raft);
+        let url = format!(
+            "http://localhost:{}/join?nodeId={}&raftPort={}",
+            self.http_port, joiner.name, joiner.raft_port
+        );
         let curl_output = Command::new("curl").args(["-s", "-f", &url]).output().expect("curl is installed");
         let (reply, stderr) = (&curl_output.stdout, &curl_output.stderr);
         let printed = String::from_utf8_lossy(reply);
@@ -110,7 +112,7 @@ impl BalsaNode {
             String::from_utf8_lossy(stderr),
             self.output()
         );
-        let reply: serde_json::Value = serde_json::from_slice(reply).expect("JSON");
+        let reply: serde_json::Value = serde_json::from_slice(reply).expect("the response is JSON");
         assert_eq!(reply["settled"], true, "{reply}");
         let joined = reply["members"].as_array().into_iter().flatten();
         let joined: Vec<_> = joined.filter(|member| member["node_id"] == joiner.name).collect();
@@ -147,7 +149,7 @@ impl BalsaNode {
 
     fn terminate(&mut self) {
         let mut process = self.process.take().expect("the node is running");
-        process.signal("TERM").expect("sent");
+        process.signal("TERM").expect("the signal can be sent");
         let status = process.wait(WAIT_MAX).expect("the process exits");
         assert!(status.success(), "{status}\n{}", process.output());
     }
@@ -211,10 +213,10 @@ impl BalsaNode {
 fn three_nodes_started_one_by_one_joined_by_curl_and_pumped_while_the_leader_dies() {
     const KEYS: u64 = 1000;
     let (_guard, dir) = scratch();
-    let mut nodes = ["n1", "n2", "n3"].map(|name| BalsaNode::plan(&dir, name));
+    let mut nodes = ["n1", "n2", "n3"].map(|name| BalsaNode::new(&dir, name));
     nodes.iter_mut().for_each(BalsaNode::start_by_script);
     for node in &nodes {
-        let address = format!("127.0.0.1:{}", node.raft);
+        let address = format!("127.0.0.1:{}", node.raft_port);
         node.assert_printed(&[
             &format!("Starting node{}", &node.name[1..]),
             "Cleaning the raft volumes.",
@@ -234,17 +236,18 @@ fn three_nodes_started_one_by_one_joined_by_curl_and_pumped_while_the_leader_die
     n1.curl_join(n2);
     n1.curl_join(n3);
     let (a1, a2, a3) = (
-        format!("127.0.0.1:{}", n1.raft),
-        format!("127.0.0.1:{}", n2.raft),
-        format!("127.0.0.1:{}", n3.raft),
+        format!("127.0.0.1:{}", n1.raft_port),
+        format!("127.0.0.1:{}", n2.raft_port),
+        format!("127.0.0.1:{}", n3.raft_port),
     );
-    let two = format!("{{Suffrage:Voter ID:n1 Address:{a1}}} {{Suffrage:Voter ID:n2 Address:{a2}}}");
+    let first_two_servers =
+        format!("{{Suffrage:Voter ID:n1 Address:{a1}}} {{Suffrage:Voter ID:n2 Address:{a2}}}");
     n1.assert_printed(&[
         "Join handler called",
         "*/*/* *:*:* node is n2",
         &format!("INFO[*] Joining node n2 on host {a2} source=\"handler.go:28\""),
         &format!(
-            "*[INFO] raft: updating configuration: command=AddStaging server-id=n2 server-addr={a2} servers=\"[{two}]\""
+            "*[INFO] raft: updating configuration: command=AddStaging server-id=n2 server-addr={a2} servers=\"[{first_two_servers}]\""
         ),
         "*[INFO] raft: added peer, starting replication: peer=n2",
         &format!("*[WARN] raft: appendEntries rejected, sending older logs: peer=\"{{Voter n2 {a2}}}\" next=*"),
@@ -253,7 +256,7 @@ fn three_nodes_started_one_by_one_joined_by_curl_and_pumped_while_the_leader_die
         "*/*/* *:*:* node is n3",
         &format!("INFO[*] Joining node n3 on host {a3} source=\"handler.go:28\""),
         &format!(
-            "*[INFO] raft: updating configuration: command=AddStaging server-id=n3 server-addr={a3} servers=\"[{two} {{Suffrage:Voter ID:n3 Address:{a3}}}]\""
+            "*[INFO] raft: updating configuration: command=AddStaging server-id=n3 server-addr={a3} servers=\"[{first_two_servers} {{Suffrage:Voter ID:n3 Address:{a3}}}]\""
         ),
         "*[INFO] raft: added peer, starting replication: peer=n3",
         &format!("*[WARN] raft: appendEntries rejected, sending older logs: peer=\"{{Voter n3 {a3}}}\" next=*"),
@@ -261,7 +264,7 @@ fn three_nodes_started_one_by_one_joined_by_curl_and_pumped_while_the_leader_die
     ]);
     n1.assert_not_printed(&["command=AddNonvoter", "Nonvoter"]);
     for joined in [n2, n3] {
-        let address = format!("127.0.0.1:{}", joined.raft);
+        let address = format!("127.0.0.1:{}", joined.raft_port);
         let after: Vec<String> = joined
             .output()
             .lines()
@@ -304,7 +307,7 @@ fn three_nodes_started_one_by_one_joined_by_curl_and_pumped_while_the_leader_die
         node.terminate();
     }
     nodes.iter_mut().for_each(BalsaNode::spawn);
-    nodes.iter_mut().for_each(BalsaNode::ready);
+    nodes.iter_mut().for_each(BalsaNode::wait_until_ready);
     assert_all_have_keys(&nodes, KEYS);
     nodes[0].assert_printed(&[
         "*[INFO] raft: initial configuration: index=* servers=\"[{Suffrage:Voter ID:*}]\"",
@@ -315,14 +318,14 @@ fn three_nodes_started_one_by_one_joined_by_curl_and_pumped_while_the_leader_die
     nodes[1].start_by_script();
     nodes[0].curl_join(&nodes[1]);
     assert_all_have_keys(&nodes, KEYS);
-    assert_eq!(nodes[2].json("/members").as_array().map(Vec::len), Some(3));
+    assert_eq!(nodes[2].get_json("/members").as_array().map(Vec::len), Some(3));
 }
 
 fn followers_forward_or_name_the_leader(nodes: &[BalsaNode]) {
     let [n1, n2, _] = nodes else { panic!("expected three nodes") };
     let (status, body) = n2.get("/set?key=forwarded&value=no&forward=false");
     assert_eq!(status, 421, "{body}");
-    let reply: serde_json::Value = serde_json::from_str(&body).expect("JSON");
+    let reply: serde_json::Value = serde_json::from_str(&body).expect("the response is JSON");
     assert_eq!(reply["leader"], format!("http://{}", n1.address()));
     assert_eq!(n2.get("/get?key=forwarded").0, 404);
     assert_eq!(n2.get("/set?key=forwarded&value=yes").0, 200);
@@ -337,9 +340,9 @@ fn followers_forward_or_name_the_leader(nodes: &[BalsaNode]) {
     let (status, body) = n2.get("/transfer?to=n2&forward=false");
     assert!(status == 421 && body.contains(&address), "{status} {body}");
     assert_eq!(n2.get("/transfer?to=n2").0, 200, "a follower forwards the request");
-    assert_eq!(n2.json("/status")["state"], "Leader");
+    assert_eq!(n2.get_json("/status")["state"], "Leader");
     assert_eq!(n2.get("/transfer?to=n1").0, 200);
-    assert_eq!(n1.json("/status")["state"], "Leader");
+    assert_eq!(n1.get_json("/status")["state"], "Leader");
     let (status, body) = n2.get("/transfer?to=nobody");
     assert!(status == 404 && body.contains("is not a member of this cluster"), "{status} {body}");
 }
@@ -347,7 +350,7 @@ fn followers_forward_or_name_the_leader(nodes: &[BalsaNode]) {
 #[test]
 fn stale_reads_respect_max_stale() {
     let (_guard, dir) = scratch();
-    let mut nodes = ["n1", "n2"].map(|name| BalsaNode::plan(&dir, name));
+    let mut nodes = ["n1", "n2"].map(|name| BalsaNode::new(&dir, name));
     nodes.iter_mut().for_each(BalsaNode::start);
     nodes[0].curl_join(&nodes[1]);
     assert_eq!(nodes[0].get("/set?key=k&value=v").0, 200);
@@ -355,7 +358,7 @@ fn stale_reads_respect_max_stale() {
     assert_eq!(nodes[1].get("/get?key=k&max_stale=1h"), (200, "v".to_owned()));
     nodes[0].kill();
     assert_eq!(nodes[1].get("/get?key=k&max_stale=1h&level=local"), (200, "v".to_owned()));
-    assert_eq!(nodes[1].json("/keys?max_stale=1h")["keys"][0], "k");
+    assert_eq!(nodes[1].get_json("/keys?max_stale=1h")["keys"][0], "k");
     let (status, body) = nodes[1].get("/get?key=k&max_stale=0s");
     assert!(status == 503 || status == 504, "{status} {body}");
     nodes[0].start();
@@ -365,25 +368,27 @@ fn stale_reads_respect_max_stale() {
 #[test]
 fn a_fourth_node_joins_after_the_log_was_compacted_and_one_leaves() {
     let (_guard, dir) = scratch();
-    let small = |name| BalsaNode::plan(&dir, name).with("RAFT_LOG_RETAINED_BYTES", "0");
+    let small = |name| BalsaNode::new(&dir, name).with_variable("RAFT_LOG_RETAINED_BYTES", "0");
     let mut nodes = ["n1", "n2"].map(small);
     nodes.iter_mut().for_each(BalsaNode::start);
     nodes[0].curl_join(&nodes[1]);
     for key in 1..=50 {
         assert_eq!(nodes[0].get(&format!("/set?key={key}&value={key}")).0, 200);
     }
-    let taken = nodes[0].json("/snapshot")["index"].as_u64().expect("the response has an index");
-    wait_until("the log is compacted", || nodes[0].json("/log")["first"].as_u64() > Some(taken / 2))
-        .expect("the log is compacted");
-    let mut fourth = BalsaNode::plan(&dir, "n4");
+    let snapshot_index = nodes[0].get_json("/snapshot")["index"].as_u64().expect("the response has an index");
+    wait_until("the log is compacted", || {
+        nodes[0].get_json("/log")["first"].as_u64() > Some(snapshot_index / 2)
+    })
+    .expect("the log is compacted");
+    let mut fourth = BalsaNode::new(&dir, "n4");
     fourth.start();
     nodes[0].curl_join(&fourth);
     assert_all_have_keys(std::slice::from_ref(&fourth), 50);
-    assert_eq!(fourth.json("/status")["cluster_id"], nodes[0].json("/status")["cluster_id"]);
+    assert_eq!(fourth.get_json("/status")["cluster_id"], nodes[0].get_json("/status")["cluster_id"]);
 
     let leader_index = leader(&nodes);
     assert_eq!(nodes[leader_index].get("/transfer?to=n4").0, 200);
-    assert_eq!(fourth.json("/status")["state"], "Leader");
+    assert_eq!(fourth.get_json("/status")["state"], "Leader");
     assert_eq!(fourth.get("/remove?nodeId=n2").0, 200);
     let mut removed = nodes[1].process.take().expect("the node is running");
     let status = removed.wait(WAIT_MAX).expect("a removed node exits");
@@ -392,22 +397,22 @@ fn a_fourth_node_joins_after_the_log_was_compacted_and_one_leaves() {
         "{}",
         removed.output()
     );
-    assert_eq!(fourth.json("/members").as_array().map(Vec::len), Some(2));
+    assert_eq!(fourth.get_json("/members").as_array().map(Vec::len), Some(2));
     assert_eq!(fourth.get("/set?key=after&value=1").0, 200);
 }
 
 #[test]
 fn join_of_a_node_with_keys_is_rejected_with_advice_and_the_node_survives() {
     let (_guard, dir) = scratch();
-    let mut nodes = ["n1", "n2"].map(|name| BalsaNode::plan(&dir, name));
+    let mut nodes = ["n1", "n2"].map(|name| BalsaNode::new(&dir, name));
     nodes.iter_mut().for_each(BalsaNode::start);
     assert_eq!(nodes[1].get("/set?key=mine&value=1").0, 200);
-    let join = format!("/join?nodeId=n2&raftPort={}", nodes[1].raft);
+    let join = format!("/join?nodeId=n2&raftPort={}", nodes[1].raft_port);
     let (status, body) = nodes[0].get(&join);
     assert_eq!(status, 409, "{body}");
     assert!(body.contains("would be lost") && body.contains("remove its data directory"), "{body}");
     assert_eq!(nodes[1].get("/get?key=mine"), (200, "1".to_owned()));
-    let (status, body) = nodes[0].get(&format!("/join?nodeId=other&raftPort={}", nodes[1].raft));
+    let (status, body) = nodes[0].get(&format!("/join?nodeId=other&raftPort={}", nodes[1].raft_port));
     assert_eq!(status, 409, "{body}");
     for (path, expected) in [
         ("/join?nodeId=n2&raftPort=nine", 400),
@@ -418,37 +423,38 @@ fn join_of_a_node_with_keys_is_rejected_with_advice_and_the_node_survives() {
     }
     let (status, body) = nodes[0].get(&format!("/join?nodeId=n2&raftPort={}", free_port()));
     assert_eq!(status, 502, "{body}");
-    let (status, body) = nodes[0].get(&format!("/join?nodeId=n1&raftPort={}", nodes[0].raft));
+    let (status, body) = nodes[0].get(&format!("/join?nodeId=n1&raftPort={}", nodes[0].raft_port));
     assert_eq!(status, 409, "{body}");
 
     // Apply the suggested fix: an empty volume.
     nodes[1].terminate();
-    std::fs::remove_dir_all(&nodes[1].volume).expect("removed");
+    std::fs::remove_dir_all(&nodes[1].volume).expect("the volume can be removed");
     nodes[1].start();
     nodes[0].curl_join(&nodes[1]);
     nodes[0].curl_join(&nodes[1]);
-    let mut imposter = BalsaNode::plan(&dir, "n2");
+    let mut imposter = BalsaNode::new(&dir, "n2");
     imposter.volume = dir.join("imposter");
     imposter.log = dir.join("imposter.log");
     imposter.start();
-    let (status, body) = nodes[0].get(&format!("/join?nodeId=n2&raftPort={}", imposter.raft));
+    let (status, body) = nodes[0].get(&format!("/join?nodeId=n2&raftPort={}", imposter.raft_port));
     assert_eq!(status, 409, "{body}");
     assert!(body.contains("a member with this name already exists"), "{body}");
-    assert_eq!(nodes[0].json("/members").as_array().map(Vec::len), Some(2));
+    assert_eq!(nodes[0].get_json("/members").as_array().map(Vec::len), Some(2));
     assert!(imposter.process.as_mut().is_some_and(Process::is_running));
 }
 
 #[test]
 fn node_joins_through_raft_join() {
     let (_guard, dir) = scratch();
-    let mut initial_member = BalsaNode::plan(&dir, "n1");
+    let mut initial_member = BalsaNode::new(&dir, "n1");
     initial_member.start();
     assert_eq!(initial_member.get("/set?key=1&value=1").0, 200);
-    let peers = format!("127.0.0.1:{}", initial_member.raft);
-    let mut learner = BalsaNode::plan(&dir, "n2").with("RAFT_JOIN", &peers).with("RAFT_VOTER", "false");
+    let peers = format!("127.0.0.1:{}", initial_member.raft_port);
+    let mut learner =
+        BalsaNode::new(&dir, "n2").with_variable("RAFT_JOIN", &peers).with_variable("RAFT_VOTER", "false");
     learner.start();
     assert_all_have_keys(std::slice::from_ref(&learner), 1);
-    let reply = learner.json("/status");
+    let reply = learner.get_json("/status");
     assert_eq!((&reply["suffrage"], &reply["leader"]), (&"Nonvoter".into(), &"n1".into()), "{reply}");
     learner.terminate();
     learner.start();
@@ -458,16 +464,16 @@ fn node_joins_through_raft_join() {
 
 #[test]
 fn startup_error_names_missing_or_malformed_variables() {
-    let none = quorate(&["balsa"], &[]);
-    assert_eq!(none.status.code(), Some(1));
-    let reply = String::from_utf8_lossy(&none.stderr).into_owned();
+    let output = quorate(&["balsa"], &[]);
+    assert_eq!(output.status.code(), Some(1));
+    let reply = String::from_utf8_lossy(&output.stderr).into_owned();
     for variable in ["HTTP_SERVER_PORT", "RAFT_SERVER_PORT", "RAFT_NODE_ID", "RAFT_VOLUME_DIR"] {
         assert!(reply.contains(&format!("{variable} is not set")), "{reply}");
     }
     let (_guard, dir) = scratch();
     let volume = dir.join("n1").display().to_string();
-    let four = [("HTTP_SERVER_PORT", "x"), ("RAFT_SERVER_PORT", "9000"), ("RAFT_NODE_ID", "n1")];
-    let mut variables = four.to_vec();
+    let base_variables = [("HTTP_SERVER_PORT", "x"), ("RAFT_SERVER_PORT", "9000"), ("RAFT_NODE_ID", "n1")];
+    let mut variables = base_variables.to_vec();
     variables.push(("RAFT_VOLUME_DIR", &volume));
     let bad = quorate(&["balsa"], &variables);
     assert_eq!(bad.status.code(), Some(1));
@@ -483,12 +489,12 @@ fn binary_invoked_as_balsa_runs_a_node() {
     let (_guard, dir) = scratch();
     let link = dir.join("balsa");
     std::os::unix::fs::symlink(binary(), &link).expect("create the symlink");
-    let mut node = BalsaNode::plan(&dir, "n1");
+    let mut node = BalsaNode::new(&dir, "n1");
     let mut command = Command::new(&link);
     command.env_clear().envs(node.environment());
     node.process = Some(Process::start(&mut command, &node.log).expect("the node starts"));
-    node.ready();
-    assert_eq!(node.json("/status")["node_id"], "n1");
+    node.wait_until_ready();
+    assert_eq!(node.get_json("/status")["node_id"], "n1");
     node.terminate();
     let help = Command::new(&link).arg("--help").output().expect("the binary runs");
     assert!(String::from_utf8_lossy(&help.stdout).contains("RAFT_VOLUME_DIR"));

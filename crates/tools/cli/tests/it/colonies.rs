@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{binary, curl, quorate, scratch};
 
-fn signed(key: &PrivateKey, message: &Value) -> String {
+fn sign_message(key: &PrivateKey, message: &Value) -> String {
     let payload = STANDARD.encode(message.to_string());
     json!({ "payloadtype": message["msgtype"], "signature": key.sign(&payload), "payload": payload })
         .to_string()
@@ -22,14 +22,16 @@ fn signed(key: &PrivateKey, message: &Value) -> String {
 /// Decodes the payload of a response.
 fn decode_payload(response: &str) -> String {
     let response: Value = serde_json::from_str(response).expect(response);
-    let text =
-        STANDARD.decode(response["payload"].as_str().expect("the response has a payload")).expect("base64");
+    let text = STANDARD
+        .decode(response["payload"].as_str().expect("the response has a payload"))
+        .expect("the payload is valid base64");
     String::from_utf8_lossy(&text).into_owned()
 }
 
 /// Sends a signed message over TLS, and returns the status and payload of the response.
 fn call(port: u16, key: &PrivateKey, message: &Value) -> (u16, String) {
-    let (status, response) = curl(&["-kd", &signed(key, message), &format!("https://127.0.0.1:{port}/api")]);
+    let (status, response) =
+        curl(&["-kd", &sign_message(key, message), &format!("https://127.0.0.1:{port}/api")]);
     (status, decode_payload(&response))
 }
 
@@ -37,22 +39,23 @@ fn call(port: u16, key: &PrivateKey, message: &Value) -> (u16, String) {
 fn servers_require_certificates_and_reject_replayed_requests() {
     let (_guard, dir) = scratch();
     let (ca, owner, base) =
-        (Ca::new(&dir, "ca"), PrivateKey::generate().expect("a valid key is available"), free_ports(8));
+        (Ca::new(&dir, "ca"), PrivateKey::generate().expect("a key can be generated"), free_ports(8));
     let ((cert, key), id) = (ca.sign(&dir, "server"), hex::encode(owner.identity()));
     let [ca, cert, key] = [&ca.file, &cert, &key].map(|path| path.display().to_string());
     let [lenient, strict] = [base, base + 4];
-    let all = [lenient, strict].map(|api| format!("s{api}=127.0.0.1:{}:1:{api}", api + 2)).join(",");
+    let initial_cluster =
+        [lenient, strict].map(|api| format!("s{api}=127.0.0.1:{}:1:{api}", api + 2)).join(",");
     let mut servers = [(lenient, "optional"), (strict, "admin")].map(|(api, nonces)| {
         let [client, peer, console] = [api + 1, api + 2, api + 3];
         let line = format!(
             "colonies server start --port {api} --etcdname s{api} --etcdhost 127.0.0.1 --etcdclientport {client} \
-             --etcdpeerport {peer} --console {console} --initial-cluster {all} --etcddatadir ."
+             --etcdpeerport {peer} --console {console} --initial-cluster {initial_cluster} --etcddatadir ."
         );
         let mut command = Command::new(binary());
         command.args(line.split(' ')).args(["--tlscert", &cert, "--tlskey", &key]);
         command.args(["--etcdtlscert", &cert, "--etcdtlskey", &key, "--etcdtlsca", &ca]);
         command.current_dir(&dir).env_clear().env("COLONIES_SERVER_ID", &id).env("COLONIES_NONCES", nonces);
-        Process::start(&mut command, &dir.join(nonces)).expect("started")
+        Process::start(&mut command, &dir.join(nonces)).expect("the process starts")
     });
     servers
         .iter_mut()
@@ -105,9 +108,10 @@ impl DevColony {
     fn start(dir: &Path) -> Self {
         let (mut command, base) = (Command::new(binary()), free_ports(26));
         command.args(["dev", "--port-base", &base.to_string(), "--data-dir"]).arg(dir).env_clear();
-        let mut dev = Process::start(&mut command, &dir.join("log")).expect("started");
+        let mut dev = Process::start(&mut command, &dir.join("log")).expect("the process starts");
         dev.wait_for_output("Press Ctrl-C to stop").expect("the welcome message is printed");
-        let text = std::fs::read_to_string(dir.join("colonies.env")).expect("written");
+        let text =
+            std::fs::read_to_string(dir.join("colonies.env")).expect("dev writes the environment file");
         let pairs = text.lines().filter_map(|line| line.strip_prefix("export ")?.split_once('='));
         let variables = pairs.map(|(name, value)| (name.to_owned(), value.trim_matches('"').to_owned()));
         Self { _dev: dev, address: format!("127.0.0.1:{}", base + 3), variables: variables.collect() }
@@ -119,8 +123,10 @@ impl DevColony {
 
     /// Sends a message signed by the colony's executor, and returns the status and payload of the response.
     fn call(&self, message: &Value) -> (u16, String) {
-        let body =
-            signed(&self.variable("COLONIES_PRVKEY").parse().expect("a valid key is available"), message);
+        let body = sign_message(
+            &self.variable("COLONIES_PRVKEY").parse().expect("a valid key is available"),
+            message,
+        );
         let (status, response) =
             quorate_interop::http_send(&self.address, "POST", "/api", &body).expect("a response arrives");
         (status, decode_payload(&response))
@@ -132,7 +138,7 @@ impl DevColony {
         quorate(&words, &variables.chain(extra.iter().copied()).collect::<Vec<_>>())
     }
 
-    fn json(&self, line: &str) -> Value {
+    fn run_json(&self, line: &str) -> Value {
         let output = self.run(&format!("{line} --json"), &[]);
         assert!(output.status.success(), "{line}: {output:?}");
         serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{line}: {error}: {output:?}"))
@@ -152,28 +158,30 @@ fn commands_print_json_and_a_failed_create_keeps_the_key_file() {
     let (_guard, dir) = scratch();
     let colony_env = DevColony::start(&dir);
     let [keypath, idpath, spec] = ["key", "id", "spec"].map(|name| dir.join(name).display().to_string());
-    std::fs::write(&spec, r#"{"executorname": "of-the-file", "executortype": "t"}"#).expect("written");
+    std::fs::write(&spec, r#"{"executorname": "of-the-file", "executortype": "t"}"#)
+        .expect("the file can be written");
     let create =
         format!("executor create --spec {spec} --name e --approve --keypath {keypath} --idpath {idpath}");
-    let executor = colony_env.json(&create);
+    let executor = colony_env.run_json(&create);
     assert_eq!((&executor["executorname"], &executor["executortype"]), (&json!("e"), &json!("t")));
     colony_env.assert_rejected(&create, &[], "already exists");
-    let [key, id] = [&keypath, &idpath].map(|path| std::fs::read_to_string(path).expect("kept"));
+    let [key, id] =
+        [&keypath, &idpath].map(|path| std::fs::read_to_string(path).expect("the existing file was kept"));
     assert_eq!(executor["executorid"], id);
-    assert_eq!(colony_env.json(&format!("security id --prvkey {key}"))["id"], id);
+    assert_eq!(colony_env.run_json(&format!("security id --prvkey {key}"))["id"], id);
 
     let process =
-        colony_env.json(&format!("function exec --func f --targettype t --targetid {id}"))["processid"]
+        colony_env.run_json(&format!("function exec --func f --targettype t --targetid {id}"))["processid"]
             .take();
-    assert_eq!(colony_env.json("process psw --ids"), json!([process]));
-    assert_eq!(colony_env.json(&format!("process assign --prvkey {key}"))["processid"], process);
+    assert_eq!(colony_env.run_json("process psw --ids"), json!([process]));
+    assert_eq!(colony_env.run_json(&format!("process assign --prvkey {key}"))["processid"], process);
     assert!(colony_env.run(&format!("process close --out done --prvkey {key}"), &[]).status.success());
     assert_eq!(
-        colony_env.json(&format!("process get --out -p {}", process.as_str().expect("an ID is present"))),
+        colony_env.run_json(&format!("process get --out -p {}", process.as_str().expect("an ID is present"))),
         json!(["done"])
     );
     for line in ["executor ls --full", "security generate", "server alive", "config", "version"] {
-        colony_env.json(line);
+        colony_env.run_json(line);
     }
 
     colony_env.assert_rejected("server alive", &[("COLONIES_TLS", "TRUE")], "must be true or false");
@@ -190,11 +198,11 @@ fn command_fails_over_from_a_frozen_server() {
     let (colony_env, frozen) =
         (DevColony::start(&dir), TcpListener::bind("127.0.0.1:0").expect("a port is available"));
     let frozen = frozen.local_addr().expect("the listener has an address");
-    assert!(colony_env.json(&format!("colony ls --host {frozen},{}", colony_env.address)).is_array());
+    assert!(colony_env.run_json(&format!("colony ls --host {frozen},{}", colony_env.address)).is_array());
 }
 
-/// These requests once locked the tables twice, which deadlocked beside a writer. A debug build panics if
-/// they do.
+/// These requests must lock the tables only once, because a second lock can deadlock with a waiting writer. A
+/// debug build panics on a second lock.
 #[test]
 fn lookups_by_id_lock_the_tables_only_once() {
     let (_guard, dir) = scratch();
@@ -221,7 +229,7 @@ fn requests_that_would_amplify_memory_are_rejected() {
     let workflow = json!({ "functionspecs": roots }).to_string();
     let generator = json!({ "colonyname": colony, "name": "g", "trigger": 5, "workflowspec": workflow });
     let (_, added) = colony_env.call(&json!({ "msgtype": "addgeneratormsg", "generator": generator }));
-    let id = serde_json::from_str::<Value>(&added).expect("JSON")["generatorid"].take();
+    let id = serde_json::from_str::<Value>(&added).expect("the text is valid JSON")["generatorid"].take();
     let pack = |bytes| {
         colony_env
             .call(&json!({ "msgtype": "packgeneratormsg", "generatorid": id, "arg": "x".repeat(bytes) }))
@@ -240,22 +248,22 @@ struct TestWebSocket(BufReader<TcpStream>);
 
 impl TestWebSocket {
     fn open(address: &str) -> Self {
-        let mut stream = BufReader::new(TcpStream::connect(address).expect("connected"));
+        let mut stream = BufReader::new(TcpStream::connect(address).expect("the connection is established"));
         stream.get_ref().set_read_timeout(Some(WAIT_MAX)).expect("set the read timeout");
         let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: a2V5";
         write!(stream.get_mut(), "GET /pubsub HTTP/1.1\r\nHost: {address}\r\n{upgrade}\r\n\r\n")
-            .expect("sent");
+            .expect("the data can be sent");
         stream.by_ref().lines().find(|line| line.as_ref().expect("the header is present").is_empty());
         Self(stream)
     }
 
     fn send(&mut self, text: &str) {
         // Send a text frame with a 16-bit length and an all-zero mask.
-        let len = u16::try_from(text.len()).expect("short").to_be_bytes();
+        let len = u16::try_from(text.len()).expect("the length fits in 16 bits").to_be_bytes();
         self.0
             .get_mut()
             .write_all(&[&[0x81, 0xfe], &len[..], &[0; 4], text.as_bytes()].concat())
-            .expect("sent");
+            .expect("the data can be sent");
     }
 
     fn next(&mut self) -> String {
@@ -274,21 +282,20 @@ impl TestWebSocket {
 #[test]
 fn rejected_executor_receives_no_further_notifications() {
     let (_guard, dir) = scratch();
-    let (colony_env, key) =
-        (DevColony::start(&dir), PrivateKey::generate().expect("a valid key is available"));
-    colony_env.json(&format!(
+    let (colony_env, key) = (DevColony::start(&dir), PrivateKey::generate().expect("a key can be generated"));
+    colony_env.run_json(&format!(
         "executor add --name e --type t --approve --executorid {}",
         hex::encode(key.identity())
     ));
-    let id = colony_env.json("function exec --func first --targettype cli")["processid"].take();
+    let id = colony_env.run_json("function exec --func first --targettype cli")["processid"].take();
     let mut socket = TestWebSocket::open(&colony_env.address);
     let subscribe =
         |state| json!({ "msgtype": "subscribeprocessmsg", "processid": id, "state": state, "timeout": 600 });
-    socket.send(&signed(&key, &subscribe(1)));
-    socket.send(&signed(&key, &subscribe(0)));
+    socket.send(&sign_message(&key, &subscribe(1)));
+    socket.send(&sign_message(&key, &subscribe(0)));
     assert!(socket.next().contains("first"), "the process is reported as waiting");
     assert!(colony_env.run("executor reject --name e", &[]).status.success());
-    colony_env.json("process assign");
+    colony_env.run_json("process assign");
     let notification = socket.next();
     assert!(notification.contains("403") && !notification.contains("first"), "{notification}");
 }
@@ -296,19 +303,20 @@ fn rejected_executor_receives_no_further_notifications() {
 #[test]
 fn servers_that_lost_their_data_are_replaced_as_documented() {
     let (_guard, dir) = scratch();
-    let (owner, base) = (PrivateKey::generate().expect("a valid key is available"), free_ports(6));
+    let (owner, base) = (PrivateKey::generate().expect("a key can be generated"), free_ports(6));
     let (id, key) = (hex::encode(owner.identity()), owner.reveal());
-    let all = format!("a=127.0.0.1:{}:1:{base},b=127.0.0.1:{}:1:{}", base + 2, base + 5, base + 3);
+    let initial_cluster =
+        format!("a=127.0.0.1:{}:1:{base},b=127.0.0.1:{}:1:{}", base + 2, base + 5, base + 3);
     let start = |name: &str, api: u16, extra: &str| {
         let line = format!(
             "colonies server start --insecure --port {api} --etcdname {name} --etcdhost 127.0.0.1 --etcdclientport {} \
-             --etcdpeerport {} --initial-cluster {all} --etcddatadir . {extra}",
+             --etcdpeerport {} --initial-cluster {initial_cluster} --etcddatadir . {extra}",
             api + 1,
             api + 2
         );
         let mut command = Command::new(binary());
         command.args(line.split_whitespace()).current_dir(&dir).env_clear().env("COLONIES_SERVER_ID", &id);
-        Process::start(&mut command, &dir.join(format!("{name}{extra}.log"))).expect("started")
+        Process::start(&mut command, &dir.join(format!("{name}{extra}.log"))).expect("the process starts")
     };
     let ready =
         |server: &mut Process| server.wait_for_output("server is ready").expect("the wait does not time out");

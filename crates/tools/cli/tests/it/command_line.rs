@@ -4,6 +4,7 @@ use std::process::Output;
 
 use super::{quorate, scratch};
 
+/// Asserts the exit status and that standard output is empty, and returns standard error.
 fn error_of(output: &Output, status: i32) -> String {
     assert_eq!(output.status.code(), Some(status), "{output:?}");
     assert!(output.stdout.is_empty(), "{output:?}");
@@ -124,9 +125,9 @@ fn invalid_settings_are_rejected_before_anything_is_opened() {
     ] {
         let (_guard, dir) = scratch();
         let data_dir = format!("--data-dir={}", dir.join("data").display());
-        let mut all = vec!["server", &data_dir];
-        all.extend(arguments);
-        let error = error_of(&quorate(&all, &[]), 1);
+        let mut command_line = vec!["server", &data_dir];
+        command_line.extend(arguments);
+        let error = error_of(&quorate(&command_line, &[]), 1);
         assert!(error.contains(expected), "{arguments:?}: {error}");
         assert!(!dir.join("data").exists(), "{arguments:?} created a data directory");
     }
@@ -138,7 +139,7 @@ fn variables_and_files_are_checked_like_flags() {
     assert!(error.contains("invalid value \"x\" for ETCD_ELECTION_TIMEOUT"), "{error}");
     let (_guard, dir) = scratch();
     let file = dir.join("q.yaml");
-    std::fs::write(&file, "name: a\nno-such-key: 1\n").expect("written");
+    std::fs::write(&file, "name: a\nno-such-key: 1\n").expect("the file can be written");
     let path = file.display().to_string();
     for (arguments, variables) in [
         (vec!["server", "--config-file", &path], vec![]),
@@ -168,12 +169,12 @@ fn invalid_config_files_are_reported_with_the_location() {
         ("feature-gates: {NoSuchGate: true}\n", "unrecognized feature gate: NoSuchGate"),
     ] {
         let file = dir.join("q.yaml");
-        std::fs::write(&file, text).expect("written");
+        std::fs::write(&file, text).expect("the file can be written");
         let error = error_of(&quorate(&["server", "--config-file", &file.display().to_string()], &[]), 1);
         assert!(error.contains(expected), "{text:?}: {error}");
     }
     let file = dir.join("bytes.yaml");
-    std::fs::write(&file, b"name: \xff\xfe\n").expect("written");
+    std::fs::write(&file, b"name: \xff\xfe\n").expect("the file can be written");
     let error = error_of(&quorate(&["server", "--config-file", &file.display().to_string()], &[]), 1);
     assert!(error.contains("cannot read the configuration file"), "{error}");
 }

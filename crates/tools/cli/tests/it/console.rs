@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{binary, curl, quorate, scratch};
 
-const RANGE: &str = "api/etcd3/v3/kv/range";
+const RANGE_PATH: &str = "api/etcd3/v3/kv/range";
 
 struct ConsoleUnderTest {
     _process: Process,
@@ -31,7 +31,8 @@ impl ConsoleUnderTest {
         let mut command = Command::new(binary());
         command.args(line.split(' ').skip(variables.len())).args(["--console", &port.to_string()]);
         command.current_dir(dir).env_clear().envs(variables);
-        let mut process = Process::start(&mut command, &dir.join(format!("{port}.log"))).expect("started");
+        let mut process =
+            Process::start(&mut command, &dir.join(format!("{port}.log"))).expect("the process starts");
         let url = format!("http{}://127.0.0.1:{port}/", if tls_args.is_empty() { "" } else { "s" });
         let has_leader = || {
             assert!(process.is_running(), "{}", process.output());
@@ -48,7 +49,7 @@ impl ConsoleUnderTest {
     fn json(&self, path: &str, arguments: &str) -> Value {
         let (status, body) = self.call(path, arguments);
         assert_eq!(status, 200, "{path}: {body}");
-        serde_json::from_str(&body).expect("JSON")
+        serde_json::from_str(&body).expect("the text is valid JSON")
     }
 
     /// Enables authentication with two users: `root` has full access, and `ann` may read the key `a`.
@@ -69,7 +70,7 @@ impl ConsoleUnderTest {
     /// Returns the HTTP statuses of reading the cluster status, reading `a`, reading `b`, and writing `a`.
     fn access_statuses(&self, credentials: &str) -> [u16; 4] {
         let (a, b) = (r#"-d {"key":"YQ=="}"#, r#"-d {"key":"Yg=="}"#);
-        [("api/cluster", ""), (RANGE, a), (RANGE, b), ("api/etcd3/v3/kv/put", a)]
+        [("api/cluster", ""), (RANGE_PATH, a), (RANGE_PATH, b), ("api/etcd3/v3/kv/put", a)]
             .map(|(path, body)| self.call(path, &format!("{credentials} {body}")).0)
     }
 }
@@ -80,7 +81,7 @@ fn console_request(url: &str, path: &str, arguments: &str) -> (u16, String) {
     curl(&line.split_whitespace().collect::<Vec<_>>())
 }
 
-fn server(scheme: &str, extra: &str) -> String {
+fn server_command_line(scheme: &str, extra: &str) -> String {
     format!(
         "server --listen-client-urls={scheme}://127.0.0.1:PORT1 --advertise-client-urls={scheme}://127.0.0.1:PORT1 \
          --listen-peer-urls=http://127.0.0.1:PORT2 --initial-advertise-peer-urls=http://127.0.0.1:PORT2 --bcrypt-cost=4 {extra}"
@@ -90,11 +91,12 @@ fn server(scheme: &str, extra: &str) -> String {
 #[test]
 fn cross_site_requests_are_rejected_and_user_permissions_apply() {
     let (_guard, dir) = scratch();
-    let console = ConsoleUnderTest::start(&dir, &server("http", "--enable-grpc-gateway=false"), "");
+    let console =
+        ConsoleUnderTest::start(&dir, &server_command_line("http", "--enable-grpc-gateway=false"), "");
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../api/console/src/page");
     for subdir in ["", "vendor/"] {
         for file in std::fs::read_dir(page.join(subdir))
-            .expect("there")
+            .expect("the page directory exists")
             .flatten()
             .filter(|file| file.path().is_file())
         {
@@ -107,9 +109,9 @@ fn cross_site_requests_are_rejected_and_user_permissions_apply() {
     assert_eq!(console.access_statuses("-H Host:localhost.evil.example"), [421; 4]);
     assert_eq!(console.access_statuses("-H Sec-Fetch-Site:same-site"), [403; 4]);
     for method in ["GET", "POST", "OPTIONS"] {
-        let (status, all) =
-            curl(&["-iX", method, "-HOrigin:http://evil.example", &format!("{}{RANGE}", console.url)]);
-        assert!(status == 403 && !all.contains("Access-Control"), "{all}");
+        let (status, response) =
+            curl(&["-iX", method, "-HOrigin:http://evil.example", &format!("{}{RANGE_PATH}", console.url)]);
+        assert!(status == 403 && !response.contains("Access-Control"), "{response}");
     }
     for path in [
         "api/eventstore/streams/$all",
@@ -136,7 +138,7 @@ fn console_requires_the_same_certificates_as_the_client_port() {
     let ca = Ca::new(&dir, "ca");
     let (cert, key) = ca.sign(&dir, "ann");
     let (ca, cert, key) = (ca.file.display(), cert.display(), key.display());
-    let line = server(
+    let line = server_command_line(
         "https",
         &format!("--cert-file={cert} --key-file={key} --trusted-ca-file={ca} --client-cert-auth"),
     );
@@ -171,17 +173,21 @@ fn streams_require_authentication_and_are_not_rendered_as_pages() {
          --certificate-private-key-file {key} --trusted-root-certificates-path {ca}"
     );
     let console = ConsoleUnderTest::start(&dir, &line, &format!("--cacert {ca}"));
-    wait_until("accounts", || console.call("api/cluster", "-u ops:changeit").0 == 200).expect("made");
+    wait_until("accounts", || console.call("api/cluster", "-u ops:changeit").0 == 200)
+        .expect("the default accounts are created");
     let event = "-H Content-Type:application/xml -H ES-EventType:T -d <script/>";
     assert_eq!(console.call("api/eventstore/streams/s", &format!("-u admin:changeit {event}")).0, 201);
-    let (status, all) = console.call("api/eventstore/streams/s/0?format=xml", "-i -u admin:changeit");
-    assert!(status == 200 && all.contains("application/octet-stream") && all.contains("no-store"), "{all}");
+    let (status, response) = console.call("api/eventstore/streams/s/0?format=xml", "-i -u admin:changeit");
+    assert!(
+        status == 200 && response.contains("application/octet-stream") && response.contains("no-store"),
+        "{response}"
+    );
     for (path, credentials) in
         [("cluster", ""), ("eventstore/streams/s", ""), ("eventstore/streams/$all", "-u ops:changeit")]
     {
         assert_eq!(console.call(&format!("api/{path}"), credentials).0, 401, "{path}");
     }
-    assert_eq!(console.call(RANGE, "-d {}").0, 404);
+    assert_eq!(console.call(RANGE_PATH, "-d {}").0, 404);
 }
 
 #[test]
@@ -219,7 +225,8 @@ fn follower_reports_other_members_and_notices_when_they_stop() {
     wait_until("a write that is not redirected", || matches!(put(), 200 | 201))
         .expect("the wait does not time out");
     let local_id = second.json("api/cluster", "")["cluster"]["own"].take();
-    let local_id = u64::from_str_radix(local_id.as_str().expect("an ID is present"), 16).expect("digits");
+    let local_id =
+        u64::from_str_radix(local_id.as_str().expect("an ID is present"), 16).expect("the ID is hexadecimal");
     assert!(unauthenticated_status_query(peer, local_id).contains("has not connected as a member"));
     drop(first);
     wait_until("samples from the first member stop", || data_of_first().is_none())
@@ -231,9 +238,10 @@ fn follower_reports_other_members_and_notices_when_they_stop() {
 fn unauthenticated_status_query(peer: &str, member: u64) -> String {
     let query = [&b"\x12\0IOJQ\x01\x06"[..], &member.to_le_bytes(), &[0; 16]].concat();
     let head = [query.len() as u32 + 4, crc32c::crc32c(&query)].map(u32::to_le_bytes);
-    let mut stream = std::net::TcpStream::connect(peer.trim_start_matches("http://")).expect("connected");
-    stream.write_all(&[head.concat(), query].concat()).expect("sent");
+    let mut stream = std::net::TcpStream::connect(peer.trim_start_matches("http://"))
+        .expect("the connection is established");
+    stream.write_all(&[head.concat(), query].concat()).expect("the data can be sent");
     let mut response = Vec::new();
-    stream.read_to_end(&mut response).expect("answered");
+    stream.read_to_end(&mut response).expect("the server responds");
     String::from_utf8_lossy(&response).into_owned()
 }

@@ -9,7 +9,7 @@ use quorate_interop::{Cluster, Process, wait_until};
 
 use super::{binary, quorate, scratch};
 
-const STOP_MAX: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running cluster, with helpers to run commands against it.
 struct CtlFixture {
@@ -22,7 +22,7 @@ impl CtlFixture {
     fn start(size: usize, flags: &[&str]) -> Self {
         let (guard, dir) = scratch();
         let mut cluster = Cluster::configure(binary(), &dir, size, flags).expect("plan the cluster");
-        cluster.start_all().expect("members");
+        cluster.start_all().expect("the members start");
         Self { cluster, dir, _guard: guard }
     }
 
@@ -41,16 +41,16 @@ impl CtlFixture {
     fn ctl(&self, arguments: &[&str]) -> String {
         let output = self.run(&[&["ctl"], arguments].concat());
         assert!(output.status.success(), "{arguments:?}: {output:?}");
-        String::from_utf8(output.stdout).expect("UTF-8")
+        String::from_utf8(output.stdout).expect("the text is valid UTF-8")
     }
 
     /// Runs a `ctl` command that must exit with status 1 and no standard output, and returns its standard
     /// error.
-    fn fails(&self, arguments: &[&str]) -> String {
+    fn ctl_error(&self, arguments: &[&str]) -> String {
         let output = self.run(&[&["ctl"], arguments].concat());
         assert_eq!(output.status.code(), Some(1), "{arguments:?}: {output:?}");
         assert!(output.stdout.is_empty(), "{arguments:?}: {output:?}");
-        String::from_utf8(output.stderr).expect("UTF-8")
+        String::from_utf8(output.stderr).expect("the text is valid UTF-8")
     }
 
     /// Runs a `ctl` command with `input` on standard input.
@@ -62,14 +62,19 @@ impl CtlFixture {
             .stderr(Stdio::piped())
             .spawn()
             .expect("the binary runs");
-        child.stdin.take().expect("piped").write_all(input.as_bytes()).expect("write to standard input");
+        child
+            .stdin
+            .take()
+            .expect("the stream is piped")
+            .write_all(input.as_bytes())
+            .expect("write to standard input");
         child.wait_with_output().expect("the process exits")
     }
 
     /// Starts a long-running `ctl` command, whose output goes to the file `name`.
     fn spawn(&self, name: &str, arguments: &[&str]) -> Process {
         let mut command = self.command(&[&["ctl"], arguments].concat());
-        Process::start(&mut command, &self.dir.join(name)).expect("started")
+        Process::start(&mut command, &self.dir.join(name)).expect("the process starts")
     }
 }
 
@@ -110,8 +115,8 @@ fn key_commands_print_etcdctl_output() {
     assert_eq!(fixture.ctl(&["del", "a", "--prev-kv"]), "1\na\n2\n");
     assert_eq!(fixture.ctl(&["del", "", "--prefix"]), "2\n");
     assert_eq!(fixture.ctl(&["compaction", "4", "--physical"]), "compacted revision 4\n");
-    assert!(fixture.fails(&["get", "a", "--rev", "3"]).contains("required revision has been compacted"));
-    assert!(fixture.fails(&["put", "", "x"]).contains("key is not provided"));
+    assert!(fixture.ctl_error(&["get", "a", "--rev", "3"]).contains("required revision has been compacted"));
+    assert!(fixture.ctl_error(&["put", "", "x"]).contains("key is not provided"));
 }
 
 #[test]
@@ -119,15 +124,17 @@ fn invalid_options_are_rejected_without_side_effects() {
     let fixture = CtlFixture::start(1, &[]);
     assert!(
         fixture
-            .fails(&["put", "a", "1", "--output", "table"])
+            .ctl_error(&["put", "a", "1", "--output", "table"])
             .contains("this command does not support table output")
     );
-    assert!(fixture.fails(&["get", "a", "--hex", "-w", "json"]).contains("--hex requires --output simple"));
-    assert!(fixture.fails(&["put", "a", "1", "--cert", "x.pem"]).contains("--cert requires --key"));
-    assert!(fixture.fails(&["put", "a", "1", "--endpoints", "h:x"]).contains("is not a valid endpoint"));
+    assert!(
+        fixture.ctl_error(&["get", "a", "--hex", "-w", "json"]).contains("--hex requires --output simple")
+    );
+    assert!(fixture.ctl_error(&["put", "a", "1", "--cert", "x.pem"]).contains("--cert requires --key"));
+    assert!(fixture.ctl_error(&["put", "a", "1", "--endpoints", "h:x"]).contains("is not a valid endpoint"));
     assert!(
         fixture
-            .fails(&["put", "a", "1", "--endpoints", "https://127.0.0.1:1"])
+            .ctl_error(&["put", "a", "1", "--endpoints", "https://127.0.0.1:1"])
             .contains("requires a CA file")
     );
     assert_eq!(fixture.ctl(&["get", "a"]), "");
@@ -139,7 +146,7 @@ fn invalid_options_are_rejected_without_side_effects() {
         assert!(String::from_utf8_lossy(&output.stderr).contains("Usage: quorate"), "{output:?}");
     }
     let unreachable =
-        fixture.fails(&["get", "a", "--endpoints", "127.0.0.1:1", "--command-timeout", "200ms"]);
+        fixture.ctl_error(&["get", "a", "--endpoints", "127.0.0.1:1", "--command-timeout", "200ms"]);
     assert!(unreachable.contains("127.0.0.1:1: cannot connect"), "{unreachable}");
     let user =
         fixture.command(&["ctl", "get", "a"]).env("ETCDCTL_USER", "root").output().expect("the command runs");
@@ -225,7 +232,7 @@ fn leases_are_granted_kept_alive_and_revoked() {
     assert_eq!(fixture.ctl(&["lease", "revoke", &id]), format!("lease {id} revoked\n"));
     assert_eq!(fixture.ctl(&["get", "k"]), "");
     assert_eq!(fixture.ctl(&["lease", "timetolive", &id]), format!("lease {id} already expired\n"));
-    assert!(fixture.fails(&["lease", "revoke", &id]).contains("requested lease not found"));
+    assert!(fixture.ctl_error(&["lease", "revoke", &id]).contains("requested lease not found"));
     // As in etcdctl, the command exits successfully when the lease ends; with `--once`, a missing lease is a
     // failure.
     let expired_line = format!("lease {id} expired or revoked.\n");
@@ -234,19 +241,21 @@ fn leases_are_granted_kept_alive_and_revoked() {
     let mut keep_alive = fixture.spawn("keeper", &["lease", "keep-alive", &renewed_id]);
     keep_alive.wait_for_output("keepalived with TTL(10)").expect("the expected message is printed");
     fixture.ctl(&["lease", "revoke", &renewed_id]);
-    assert_eq!(keep_alive.wait(STOP_MAX).expect("the process exits").code(), Some(0));
+    assert_eq!(keep_alive.wait(EXIT_TIMEOUT).expect("the process exits").code(), Some(0));
     let printed = keep_alive.output();
     assert!(printed.ends_with(&format!("lease {renewed_id} expired or revoked.\n")), "{printed}");
     assert_eq!(fixture.ctl(&["lease", "keep-alive", &id]), expired_line);
     assert_eq!(fixture.ctl(&["lease", "keep-alive", &id, "-w", "json"]), "");
-    assert!(fixture.fails(&["lease", "keep-alive", "--once", &id]).contains("requested lease not found"));
+    assert!(fixture.ctl_error(&["lease", "keep-alive", "--once", &id]).contains("requested lease not found"));
     // This lease is not revoked but expires.
     let short = fixture.ctl(&["lease", "grant", "1"]).split(' ').nth(1).expect("an ID is present").to_owned();
     wait_until("the lease expires", || {
         fixture.ctl(&["lease", "timetolive", &short]).contains("already expired")
     })
     .expect("the lease expires");
-    assert!(fixture.fails(&["lease", "keep-alive", "--once", &short]).contains("requested lease not found"));
+    assert!(
+        fixture.ctl_error(&["lease", "keep-alive", "--once", &short]).contains("requested lease not found")
+    );
 }
 
 #[test]
@@ -264,9 +273,9 @@ fn a_lock_is_held_while_its_command_runs() {
     })
     .expect("the waiter is queued");
     assert!(!waiting.output().contains("my turn"));
-    holder.signal("INT").expect("sent");
-    assert_eq!(holder.wait(STOP_MAX).expect("the process exits").code(), Some(0));
-    assert_eq!(waiting.wait(STOP_MAX).expect("the process exits").code(), Some(0));
+    holder.signal("INT").expect("the signal can be sent");
+    assert_eq!(holder.wait(EXIT_TIMEOUT).expect("the process exits").code(), Some(0));
+    assert_eq!(waiting.wait(EXIT_TIMEOUT).expect("the process exits").code(), Some(0));
     assert!(waiting.output().contains("my turn"), "{}", waiting.output());
     assert_eq!(fixture.ctl(&["get", "l/", "--prefix", "--count-only"]), "0\n", "nothing is left behind");
     assert_eq!(fixture.ctl(&["lease", "list"]), "found 0 leases\n");
@@ -287,40 +296,40 @@ fn locks_are_listed_and_forcibly_released() {
     let mut waiting = fixture.spawn("waiting", &["lock", NAME, "echo", "my turn"]);
     wait_until("the second waits", || fixture.ctl(&["lock", "ls"]).ends_with(", 1\n"))
         .expect("the waiter is queued");
-    assert!(fixture.fails(&["lock", "unlock", NAME, "--lease", "1"]).contains("it was not released"));
+    assert!(fixture.ctl_error(&["lock", "unlock", NAME, "--lease", "1"]).contains("it was not released"));
     let taken = fixture.ctl(&["lock", "unlock", NAME]);
     assert!(taken.starts_with("lock net//{ID: 42} taken from lease "), "{taken}");
-    assert_eq!(waiting.wait(STOP_MAX).expect("the process exits").code(), Some(0));
+    assert_eq!(waiting.wait(EXIT_TIMEOUT).expect("the process exits").code(), Some(0));
     assert!(waiting.output().contains("my turn"), "{}", waiting.output());
-    assert!(fixture.fails(&["lock", "unlock", NAME]).contains("is not held"));
-    assert_eq!(holder.wait(STOP_MAX).expect("the holder exits").code(), Some(1));
+    assert!(fixture.ctl_error(&["lock", "unlock", NAME]).contains("is not held"));
+    assert_eq!(holder.wait(EXIT_TIMEOUT).expect("the holder exits").code(), Some(1));
     let printed = holder.output();
     assert!(printed.contains("the lock was lost: it was forcibly released"), "{printed}");
 }
 
 #[test]
 fn locked_command_is_terminated_on_sigterm_or_lock_loss() {
-    const LONG: &str = "trap 'echo told; exit 7' TERM; echo runs; while true; do sleep 0.05; done";
+    const LOOP_SCRIPT: &str = "trap 'echo told; exit 7' TERM; echo runs; while true; do sleep 0.05; done";
     let fixture = CtlFixture::start(1, &[]);
-    let mut locked = fixture.spawn("signalled", &["lock", "l", "sh", "-c", LONG]);
+    let mut locked = fixture.spawn("signalled", &["lock", "l", "sh", "-c", LOOP_SCRIPT]);
     locked.wait_for_output("runs").expect("the command runs");
-    locked.signal("TERM").expect("sent");
-    assert_eq!(locked.wait(STOP_MAX).expect("the process exits").code(), Some(7));
+    locked.signal("TERM").expect("the signal can be sent");
+    assert_eq!(locked.wait(EXIT_TIMEOUT).expect("the process exits").code(), Some(7));
     assert!(locked.output().contains("told"), "{}", locked.output());
-    let mut locked = fixture.spawn("lost", &["lock", "l", "--ttl", "3", "sh", "-c", LONG]);
+    let mut locked = fixture.spawn("lost", &["lock", "l", "--ttl", "3", "sh", "-c", LOOP_SCRIPT]);
     locked.wait_for_output("runs").expect("the command runs");
     let leases = fixture.ctl(&["lease", "list"]);
     fixture.ctl(&["lease", "revoke", leases.lines().nth(1).expect("a lease exists")]);
-    assert_eq!(locked.wait(STOP_MAX).expect("the process exits").code(), Some(1));
+    assert_eq!(locked.wait(EXIT_TIMEOUT).expect("the process exits").code(), Some(1));
     let printed = locked.output();
     assert!(
         printed.contains("the lock was lost while sh was running (the lease expired or was revoked)"),
         "{printed}"
     );
-    let mut locked = fixture.spawn("taken", &["lock", "l", "sh", "-c", LONG]);
+    let mut locked = fixture.spawn("taken", &["lock", "l", "sh", "-c", LOOP_SCRIPT]);
     locked.wait_for_output("runs").expect("the command runs");
     fixture.ctl(&["lock", "unlock", "l"]);
-    assert_eq!(locked.wait(STOP_MAX).expect("the process exits").code(), Some(1));
+    assert_eq!(locked.wait(EXIT_TIMEOUT).expect("the process exits").code(), Some(1));
     let printed = locked.output();
     assert!(
         printed.contains("the lock was lost while sh was running (it was forcibly released)"),
@@ -333,7 +342,7 @@ fn one_of_two_candidates_leads_and_observers_are_notified() {
     let fixture = CtlFixture::start(1, &[]);
     let mut listener = fixture.spawn("listener", &["elect", "e", "--listen"]);
     let mut first = fixture.spawn("first", &["elect", "e", "first value"]);
-    first.wait_for_output("first value").expect("elected");
+    first.wait_for_output("first value").expect("the candidate is elected");
     listener.wait_for_output("first value").expect("the observer is notified");
     let mut second = fixture.spawn("second", &["elect", "e", "second value"]);
     wait_until("both candidates are campaigning", || {
@@ -341,9 +350,9 @@ fn one_of_two_candidates_leads_and_observers_are_notified() {
     })
     .expect("the condition becomes true");
     assert!(!second.output().contains("second value"));
-    first.signal("INT").expect("sent");
-    assert_eq!(first.wait(STOP_MAX).expect("the leader resigns and exits").code(), Some(0));
-    second.wait_for_output("second value").expect("elected");
+    first.signal("INT").expect("the signal can be sent");
+    assert_eq!(first.wait(EXIT_TIMEOUT).expect("the leader resigns and exits").code(), Some(0));
+    second.wait_for_output("second value").expect("the candidate is elected");
     listener.wait_for_output("second value").expect("the observer is notified");
 }
 
@@ -359,14 +368,14 @@ fn members_are_added_changed_and_removed() {
     assert!(list.contains(&format!("{id}, unstarted, , http://127.0.0.1:1, , true\n")), "{list}");
     let listed = json(&fixture.ctl(&["member", "list", "-w", "json"]));
     assert_eq!(listed["members"].as_array().map(Vec::len), Some(2), "{listed}");
-    assert!(fixture.fails(&["member", "promote", &id]).contains("in sync with leader"));
+    assert!(fixture.ctl_error(&["member", "promote", &id]).contains("in sync with leader"));
     let updated = fixture.ctl(&["member", "update", &id, "--peer-urls=http://127.0.0.1:2"]);
     assert!(updated.starts_with(&format!("Member {id} updated in cluster ")), "{updated}");
-    let info = String::from_utf8(fixture.run(&["cluster", "info"]).stdout).expect("UTF-8");
+    let info = String::from_utf8(fixture.run(&["cluster", "info"]).stdout).expect("the text is valid UTF-8");
     assert!(info.contains("not started"), "{info}");
     let removed = fixture.ctl(&["member", "remove", &id]);
     assert!(removed.starts_with(&format!("Member {id} removed from cluster ")), "{removed}");
-    assert!(fixture.fails(&["member", "remove", &id]).contains("member not found"));
+    assert!(fixture.ctl_error(&["member", "remove", &id]).contains("member not found"));
     assert_eq!(fixture.run(&["ctl", "member", "remove", "m2"]).status.code(), Some(2));
 }
 
@@ -374,7 +383,7 @@ fn members_are_added_changed_and_removed() {
 fn row(fixture: &CtlFixture, name: &str) -> String {
     let output = fixture.run(&["cluster", "info"]);
     assert!(output.status.success(), "{output:?}");
-    let table = String::from_utf8(output.stdout).expect("UTF-8");
+    let table = String::from_utf8(output.stdout).expect("the text is valid UTF-8");
     let row = table.lines().find(|line| line.starts_with(&format!("| {name} "))).expect("the row exists");
     row.to_owned()
 }
@@ -386,7 +395,7 @@ fn cluster_info_and_watch_follow_a_leader_failover() {
     let other = (leader + 1) % 3;
     let names: Vec<String> = fixture.cluster.members.iter().map(|member| member.name.clone()).collect();
     let output = fixture.run(&["cluster", "info"]);
-    let table = String::from_utf8(output.stdout).expect("UTF-8");
+    let table = String::from_utf8(output.stdout).expect("the text is valid UTF-8");
     let head: Vec<&str> = table
         .lines()
         .nth(1)
@@ -399,7 +408,7 @@ fn cluster_info_and_watch_follow_a_leader_failover() {
         .client
         .split(':')
         .next_back()
-        .expect("a port is available")
+        .expect("the address has a port")
         .to_owned();
     let leading = row(&fixture, &names[leader]);
     assert!(leading.contains("127.0.0.1") && leading.contains(&port), "{leading}");
@@ -413,8 +422,10 @@ fn cluster_info_and_watch_follow_a_leader_failover() {
     let hashes = json(&fixture.ctl(&["endpoint", "hashkv", "-w", "json"]));
     assert_eq!(hashes[0]["HashKV"]["hash"], hashes[2]["HashKV"]["hash"], "{hashes}");
 
-    let info =
-        json(&String::from_utf8(fixture.run(&["cluster", "info", "-w", "json"]).stdout).expect("UTF-8"));
+    let info = json(
+        &String::from_utf8(fixture.run(&["cluster", "info", "-w", "json"]).stdout)
+            .expect("the text is valid UTF-8"),
+    );
     let id = |number: usize| info["members"][number]["id"].as_str().expect("an ID is present").to_owned();
     let moved = fixture.ctl(&["move-leader", &id(other)]);
     assert_eq!(moved, format!("Leadership transferred from {} to {}\n", id(leader), id(other)));
@@ -455,7 +466,7 @@ fn a_watch_runs_a_command_for_each_event() {
     let expected = "PUT\na\n1\n\"PUT\" \"a\" \"1\"\nDELETE\na\n1\na\n\n\"DELETE\" \"a\" \"\"\n";
     assert_eq!(watch.output(), expected);
     fixture.ctl(&["compaction", "3"]);
-    assert!(fixture.fails(&["watch", "a", "--rev", "1"]).contains("compacted"));
+    assert!(fixture.ctl_error(&["watch", "a", "--rev", "1"]).contains("compacted"));
 }
 
 #[test]
@@ -501,7 +512,7 @@ fn every_command_has_completions_and_a_man_page() {
     assert!(script.status.success(), "{script:?}");
     let (_guard, dir) = scratch();
     let file = dir.join("quorate.bash");
-    std::fs::write(&file, &script.stdout).expect("written");
+    std::fs::write(&file, &script.stdout).expect("the file can be written");
     let check = format!(
         ". {}; COMP_WORDS=(quorate ctl le); COMP_CWORD=2; _quorate quorate le ctl; echo ${{COMPREPLY[@]}}",
         file.display()
@@ -525,7 +536,7 @@ fn every_command_has_completions_and_a_man_page() {
     ] {
         assert!(pages.join(page).is_file(), "{page}");
     }
-    let page = |path: &Path| std::fs::read_to_string(path).expect("readable");
+    let page = |path: &Path| std::fs::read_to_string(path).expect("the file is readable");
     assert!(page(&pages.join("quorate-server.1")).contains("initial\\-cluster\\-state"));
     let printed = quorate(&["man", "ctl", "get"], &[]);
     assert!(String::from_utf8_lossy(&printed.stdout).contains("\\-\\-from\\-key"), "{printed:?}");

@@ -57,7 +57,7 @@ fn a_busy_port_an_expired_certificate_and_an_old_backup_are_found() {
 #[test]
 fn dead_members_and_lost_quorum_are_reported() {
     let (_guard, dir) = scratch();
-    let mut cluster = Cluster::start(binary(), &dir, 3).expect("members");
+    let mut cluster = Cluster::start(binary(), &dir, 3).expect("the members start");
     let leader = cluster.leader().expect("a leader is elected");
     let endpoint = format!("--endpoints={}", cluster.members[leader].client);
     for (dead, quorum) in [(1, "ok quorum"), (2, "problem quorum")] {
@@ -83,7 +83,7 @@ fn eventstore_nodes_are_checked_through_gossip_and_metrics() {
             port + 1
         );
         let mut command = std::process::Command::new(binary());
-        Process::start(command.args(line.split(' ')).env_clear(), &dir.join(port.to_string())).expect("started")
+        Process::start(command.args(line.split(' ')).env_clear(), &dir.join(port.to_string())).expect("the process starts")
     }));
     nodes
         .iter_mut()

@@ -9,7 +9,7 @@ use quorate_interop::{Ca, Cluster, Process, WAIT_MAX, free_port, http_get, http_
 use super::tls;
 use super::{binary, quorate, scratch};
 
-const READY: &str = "ready to serve client requests";
+const READY_MESSAGE: &str = "ready to serve client requests";
 
 /// The configuration of an etcd 0.4 machine, and its process while it is running.
 struct Etcd2Machine {
@@ -43,12 +43,12 @@ impl Etcd2Machine {
         command.env_clear().args(["-name", &self.name, "-addr", &self.client, "-peer-addr", &self.peer]);
         command.args(["-bind-addr", "127.0.0.1", "-peer-bind-addr", "127.0.0.1"]);
         command.arg("-data-dir").arg(&self.data_dir).args(flags);
-        let process = Process::start(&mut command, &self.log).expect("started");
+        let process = Process::start(&mut command, &self.log).expect("the process starts");
         self.process.insert(process)
     }
 
-    fn run(&mut self, flags: &[&str]) {
-        self.start(flags).wait_for_output(READY).expect("ready");
+    fn start_and_wait(&mut self, flags: &[&str]) {
+        self.start(flags).wait_for_output(READY_MESSAGE).expect("the member becomes ready");
     }
 
     fn process(&mut self) -> &mut Process {
@@ -61,7 +61,7 @@ impl Etcd2Machine {
 
     fn stop(&mut self) {
         let mut process = self.process.take().expect("the process was started");
-        process.signal("INT").expect("sent");
+        process.signal("INT").expect("the signal can be sent");
         assert_eq!(process.wait(WAIT_MAX).expect("the process stops within the timeout").code(), Some(0));
     }
 
@@ -74,21 +74,21 @@ impl Etcd2Machine {
         http_get(&self.client, path).expect("a response arrives")
     }
 
-    fn holds(&self, key: &str, value: &str) -> bool {
+    fn has_value(&self, key: &str, value: &str) -> bool {
         http_get(&self.client, &format!("/v2/keys/{key}"))
             .is_ok_and(|(status, body)| status == 200 && body.contains(&format!("\"value\":\"{value}\"")))
     }
 }
 
 /// Runs a command that is expected to fail, and returns its standard error and exit status.
-fn failure(arguments: &[&str]) -> (String, Option<i32>) {
+fn run_expecting_failure(arguments: &[&str]) -> (String, Option<i32>) {
     let output = quorate(arguments, &[]);
     (String::from_utf8_lossy(&output.stderr).into_owned(), output.status.code())
 }
 
 #[test]
 fn command_line_errors_explain_the_problem() {
-    let (logged, status) = failure(&["etcd2", "-no-such-flag"]);
+    let (logged, status) = run_expecting_failure(&["etcd2", "-no-such-flag"]);
     assert!(
         logged.contains("Usage:") && logged.contains("flag provided but not defined: -no-such-flag"),
         "{logged}"
@@ -106,7 +106,7 @@ fn command_line_errors_explain_the_problem() {
         (&["-peers-file", "/no/such/file"], "-peers-file: cannot read /no/such/file"),
         (&["-name", "a/b"], "-name: \"a/b\" must not contain"),
     ] {
-        let (logged, status) = failure(&[&["etcd2", "-data-dir", "/no/such"], flags].concat());
+        let (logged, status) = run_expecting_failure(&[&["etcd2", "-data-dir", "/no/such"], flags].concat());
         assert!(logged.contains(expected), "{flags:?}: {logged}");
         assert_eq!(status, Some(1), "{flags:?}");
     }
@@ -129,10 +129,10 @@ fn unreachable_peers_fail_startup_with_an_explanation() {
 fn invoked_as_etcd_the_flags_and_data_dir_select_the_version() {
     let (_guard, dir) = scratch();
     let etcd = dir.join("etcd");
-    std::os::unix::fs::symlink(binary(), &etcd).expect("linked");
+    std::os::unix::fs::symlink(binary(), &etcd).expect("the link can be created");
     let mut machine = Etcd2Machine::new(&dir, "m1");
     machine.program = etcd.clone();
-    machine.run(&[]);
+    machine.start_and_wait(&[]);
     let logged = machine.process().output();
     assert!(logged.contains("running 'quorate etcd2', because -"), "{logged}");
     assert_eq!(machine.get("/version"), (200, "etcd 0.3.0+git".to_owned()));
@@ -150,7 +150,7 @@ fn invoked_as_etcd_the_flags_and_data_dir_select_the_version() {
     let logged = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(logged.contains("flag provided but not defined: -listen-client-urls"), "{logged}");
     // 'quorate server' does not accept etcd 0.4 flags.
-    let (logged, _) = failure(&["server", "-peer-addr", "127.0.0.1:1"]);
+    let (logged, _) = run_expecting_failure(&["server", "-peer-addr", "127.0.0.1:1"]);
     assert!(logged.contains("flag provided but not defined: -peer-addr"), "{logged}");
 }
 
@@ -158,12 +158,12 @@ fn invoked_as_etcd_the_flags_and_data_dir_select_the_version() {
 fn data_dir_of_the_other_command_is_not_modified() {
     let (_guard, dir) = scratch();
     let mut machine = Etcd2Machine::new(&dir, "m1");
-    machine.run(&[]);
+    machine.start_and_wait(&[]);
     assert_eq!(machine.put("foo", "bar").0, 201);
     machine.stop();
     let mut server = Cluster::configure(binary(), &dir, 1, &[]).expect("plan the cluster");
     assert_eq!(server.members[0].data_dir, machine.data_dir);
-    let process = server.members[0].start().expect("started");
+    let process = server.members[0].start().expect("the process starts");
     assert_eq!(process.wait(WAIT_MAX).expect("the process exits").code(), Some(1));
     let logged = process.output();
     let path = machine.data_dir.display();
@@ -171,8 +171,8 @@ fn data_dir_of_the_other_command_is_not_modified() {
         logged.contains(&format!("the directory {path} belongs to 'quorate etcd2', not to 'quorate server'")),
         "{logged}"
     );
-    machine.run(&[]);
-    assert!(machine.holds("foo", "bar"), "the data is unchanged");
+    machine.start_and_wait(&[]);
+    assert!(machine.has_value("foo", "bar"), "the data is unchanged");
     machine.stop();
 
     let mut cluster = Cluster::configure(binary(), &dir.join("server"), 1, &[]).expect("plan the cluster");
@@ -193,15 +193,15 @@ fn data_dir_of_the_other_command_is_not_modified() {
 fn machine_keeps_its_data_unless_started_with_force() {
     let (_guard, dir) = scratch();
     let mut machine = Etcd2Machine::new(&dir, "m1");
-    machine.run(&[]);
+    machine.start_and_wait(&[]);
     let (status, body) = machine.put("foo", "bar");
     assert_eq!(status, 201, "{body}");
     assert!(body.contains("\"modifiedIndex\":2"), "the machine's own join is index 1: {body}");
     machine.kill();
-    machine.run(&["-peers", "127.0.0.1:1"]);
-    assert!(machine.holds("foo", "bar"));
+    machine.start_and_wait(&["-peers", "127.0.0.1:1"]);
+    assert!(machine.has_value("foo", "bar"));
     machine.stop();
-    machine.run(&["-f"]);
+    machine.start_and_wait(&["-f"]);
     let (status, body) = machine.get("/v2/keys/foo");
     assert_eq!(status, 404, "{body}");
     machine.stop();
@@ -217,14 +217,15 @@ fn machine_keeps_its_data_unless_started_with_force() {
 fn machines_find_each_other_through_discovery() {
     let (_guard, dir) = scratch();
     let mut service = Etcd2Machine::new(&dir, "service");
-    service.run(&[]);
+    service.start_and_wait(&[]);
     let url = format!("http://{}/v2/keys/_etcd/registry/token", service.client);
     let mut first = Etcd2Machine::new(&dir, "m1");
-    first.run(&["-discovery", &url]);
+    first.start_and_wait(&["-discovery", &url]);
     let mut second = Etcd2Machine::new(&dir, "m2");
-    second.run(&["-discovery", &url]);
+    second.start_and_wait(&["-discovery", &url]);
     assert_eq!(first.put("foo", "bar").0, 201);
-    wait_until("the second machine has the key", || second.holds("foo", "bar")).expect("replicated");
+    wait_until("the second machine has the key", || second.has_value("foo", "bar"))
+        .expect("the write is replicated");
     let (_, listed) = service.get("/v2/keys/_etcd/registry/token");
     assert!(listed.contains(&first.peer) && listed.contains(&second.peer), "{listed}");
     // The discovery service is unreachable, and no peers are configured as a fallback.
@@ -248,25 +249,27 @@ fn restart_at_new_addresses_consumes_one_index() {
         machine.stop();
         machine.client = format!("127.0.0.1:{}", free_port());
         machine.peer = format!("127.0.0.1:{}", free_port());
-        machine.run(&[]);
+        machine.start_and_wait(&[]);
     };
     let is_listed = |by: &Etcd2Machine, machine: &Etcd2Machine| {
-        let port = |address: &str| address.rsplit(':').next().expect("a port is available").to_owned();
+        let port = |address: &str| address.rsplit(':').next().expect("the address has a port").to_owned();
         let (_, listed) = by.get(&format!("/v2/keys/_etcd/machines/{}", machine.name));
         listed.contains(&port(&machine.client)) && listed.contains(&port(&machine.peer))
     };
     let mut first = Etcd2Machine::new(&dir, "m1");
-    first.run(&[]);
+    first.start_and_wait(&[]);
     assert_eq!(index(&first, "alone"), 2);
     move_to_new_ports(&mut first);
-    wait_until("the machine is listed at its new addresses", || is_listed(&first, &first)).expect("listed");
+    wait_until("the machine is listed at its new addresses", || is_listed(&first, &first))
+        .expect("the machine is listed");
     assert_eq!(index(&first, "moved"), 4);
     let (mut second, mut third) = (Etcd2Machine::new(&dir, "m2"), Etcd2Machine::new(&dir, "m3"));
-    second.run(&["-peers", &first.peer]);
-    third.run(&["-peers", &first.peer]);
+    second.start_and_wait(&["-peers", &first.peer]);
+    third.start_and_wait(&["-peers", &first.peer]);
     assert_eq!(index(&first, "three"), 7);
     move_to_new_ports(&mut third);
-    wait_until("the machine is listed at its new addresses", || is_listed(&first, &third)).expect("listed");
+    wait_until("the machine is listed at its new addresses", || is_listed(&first, &third))
+        .expect("the machine is listed");
     assert_eq!(index(&first, "three-moved"), 9);
 }
 
@@ -274,9 +277,9 @@ fn restart_at_new_addresses_consumes_one_index() {
 fn a_removed_machine_leaves_with_status_0_and_joins_again_as_a_new_one() {
     let (_guard, dir) = scratch();
     let mut first = Etcd2Machine::new(&dir, "m1");
-    first.run(&[]);
+    first.start_and_wait(&[]);
     let mut second = Etcd2Machine::new(&dir, "m2");
-    second.run(&["-peers", &first.peer]);
+    second.start_and_wait(&["-peers", &first.peer]);
     let id = |machine: &mut Etcd2Machine| {
         let logged = machine.process().output();
         logged
@@ -292,14 +295,15 @@ fn a_removed_machine_leaves_with_status_0_and_joins_again_as_a_new_one() {
     assert_eq!(status, 200, "{body}");
     assert_eq!(second.process().wait(WAIT_MAX).expect("the removed machine exits").code(), Some(0));
     wait_until("the machine is removed from the list", || first.get("/v2/keys/_etcd/machines/m2").0 == 404)
-        .expect("unlisted");
+        .expect("the machine leaves the list");
     let (status, body) = http_send(&first.peer, "DELETE", "/remove/m2", "").expect("a response arrives");
     assert_eq!(status, 404, "{body}");
     // The machine remembers the addresses of its former peers.
-    second.run(&[]);
+    second.start_and_wait(&[]);
     assert_ne!(id(&mut second), before);
     assert_eq!(first.put("foo", "bar").0, 201);
-    wait_until("the rejoined machine has the key", || second.holds("foo", "bar")).expect("replicated");
+    wait_until("the rejoined machine has the key", || second.has_value("foo", "bar"))
+        .expect("the write is replicated");
 }
 
 #[test]
@@ -308,9 +312,9 @@ fn machines_beyond_the_active_size_are_standbys_until_a_slot_is_free() {
     let mut machines: Vec<Etcd2Machine> =
         (1..=4).map(|n| Etcd2Machine::new(&dir, &format!("m{n}"))).collect();
     let peer = machines[0].peer.clone();
-    machines[0].run(&["-cluster-active-size", "3"]);
+    machines[0].start_and_wait(&["-cluster-active-size", "3"]);
     for machine in &mut machines[1..] {
-        machine.run(&["-peers", &peer]);
+        machine.start_and_wait(&["-peers", &peer]);
     }
     let modes = |peer: &str| http_get(peer, "/v2/admin/machines").expect("a response arrives").1;
     // Under heavy load one machine too many may be promoted, and is then demoted again.
@@ -325,25 +329,25 @@ fn machines_beyond_the_active_size_are_standbys_until_a_slot_is_free() {
         machines[0].get("/v2/keys/_etcd/standbys/m4").0 == 200
             && machines[0].get("/v2/keys/_etcd/machines/m4").0 == 404
     })
-    .expect("listed");
+    .expect("the machine is listed");
     // Removing a machine frees a voter slot.
     assert_eq!(http_send(&peer, "DELETE", "/v2/admin/machines/m3", "").expect("a response arrives").0, 200);
     wait_until("the standby is promoted", || machines[0].get("/v2/keys/_etcd/machines/m4").0 == 200)
-        .expect("promoted");
+        .expect("the promotion happens");
     wait_until("the machine is removed from the standby list", || {
         machines[0].get("/v2/keys/_etcd/standbys/m4").0 == 404
     })
-    .expect("unlisted");
+    .expect("the machine leaves the list");
     machines[2].process().wait(WAIT_MAX).expect("a removed machine exits");
     // Raising the active size also promotes a standby.
-    machines[2].run(&["-peers", &peer]);
+    machines[2].start_and_wait(&["-peers", &peer]);
     wait_until("the machine is a standby", || machines[0].get("/v2/keys/_etcd/standbys/m3").0 == 200)
         .expect("the machine becomes a standby");
     let (status, body) = http_send(&machines[1].peer, "PUT", "/v2/admin/config", "{\"activeSize\":5}")
         .expect("a response arrives");
     assert_eq!((status, body.contains("\"activeSize\":5")), (200, true), "{body}");
     wait_until("the standby is promoted", || machines[0].get("/v2/keys/_etcd/machines/m3").0 == 200)
-        .expect("promoted");
+        .expect("the promotion happens");
 }
 
 #[test]
@@ -363,10 +367,10 @@ fn both_ports_use_tls_and_plain_text_gets_an_explanation() {
         flags.extend([format!("-{prefix}key-file"), path(&files.1)]);
     }
     let mut first = Etcd2Machine::new(&dir, "m1");
-    first.run(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+    first.start_and_wait(&flags.iter().map(String::as_str).collect::<Vec<_>>());
     let mut second = Etcd2Machine::new(&dir, "m2");
     flags.extend(["-peers".to_owned(), first.peer.clone()]);
-    second.run(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+    second.start_and_wait(&flags.iter().map(String::as_str).collect::<Vec<_>>());
     let machines =
         tls::get(&second.client, "/v2/machines", &ca.file, Some(&files)).expect("a response arrives");
     assert!(machines.contains(&format!("https://{}", first.client)), "{machines}");

@@ -17,7 +17,7 @@ const OTHER_VERSIONS: [(u32, &str); 2] = [(1, "unreleased build"), (99, "newer v
 /// Returns every path below `dir` with its content; a directory has none.
 fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     let mut tree = BTreeMap::new();
-    for entry in std::fs::read_dir(dir).expect("a directory") {
+    for entry in std::fs::read_dir(dir).expect("the directory is readable") {
         let path = entry.expect("read the directory entry").path();
         if path.is_dir() {
             tree.extend(read_tree(&path));
@@ -32,7 +32,7 @@ fn create_data_and_backup(dir: &Path) {
     let port = free_ports(26);
     let mut command = Command::new(binary());
     command.args(["dev", &format!("--port-base={port}"), "--data-dir"]).arg(dir.join("data"));
-    let mut cluster = Process::start(&mut command, &dir.join("log")).expect("started");
+    let mut cluster = Process::start(&mut command, &dir.join("log")).expect("the process starts");
     cluster.wait_for_output("colonies.env").expect("the cluster starts serving");
     let backup = dir.join("backup").display().to_string();
     let output = quorate(&["backup", &backup, "--from", &format!("http://127.0.0.1:{port}")], &[]);
@@ -45,7 +45,7 @@ fn set_versions(dir: &Path, magic: &[u8], version: u32, update_checksum: fn(&mut
         if let Some(mut bytes) = bytes.filter(|bytes| bytes.starts_with(magic)) {
             bytes[VERSION_FIELD].copy_from_slice(&version.to_le_bytes());
             update_checksum(&mut bytes);
-            std::fs::write(path, bytes).expect("written");
+            std::fs::write(path, bytes).expect("the file can be written");
         }
     }
 }
@@ -75,7 +75,7 @@ fn a_data_directory_of_another_format_version_is_refused_and_left_unchanged() {
     let (_guard, dir) = scratch();
     create_data_and_backup(&dir);
     // A start would create this file again.
-    std::fs::remove_file(dir.join("data/m1/lock")).expect("removed");
+    std::fs::remove_file(dir.join("data/m1/lock")).expect("the removal succeeds");
     let [data, member, backup] =
         ["data", "data/m1", "backup"].map(|name| dir.join(name).display().to_string());
     let assert_all_refused = |file: &str, version: u32, advice: &str| {

@@ -17,13 +17,13 @@ use super::{binary, scratch};
 
 /// The variable that marks the re-executed test and names its working directory.
 const INNER_DIR_VARIABLE: &str = "QUORATE_TEST_SMALL_DISKS";
-const TEST: &str = "full_disk::members_that_were_killed_with_full_disks_are_emptied_and_take_puts_again";
-const DISK: &str = "size=192m";
+const TEST_NAME: &str = "full_disk::members_that_were_killed_with_full_disks_are_emptied_and_take_puts_again";
+const MOUNT_OPTIONS: &str = "size=192m";
 const TIMEOUT: Duration = Duration::from_secs(120);
 const LARGE_BYTES: usize = 1 << 20;
 
 /// Returns a command that runs in a new mount namespace, or `None` if that is not permitted.
-fn unshared() -> Option<Command> {
+fn unshare_command() -> Option<Command> {
     let flag_sets: [&[&str]; 2] = [&["--mount"], &["--mount", "--map-root-user"]];
     let allowed = |flags: &&&[&str]| {
         let probe =
@@ -40,10 +40,10 @@ fn unshared() -> Option<Command> {
 #[test]
 fn members_that_were_killed_with_full_disks_are_emptied_and_take_puts_again() {
     if let Some(dir) = std::env::var_os(INNER_DIR_VARIABLE) {
-        on_small_disks(Path::new(&dir));
+        run_on_small_disks(Path::new(&dir));
         return;
     }
-    let Some(mut command) = unshared() else {
+    let Some(mut command) = unshare_command() else {
         let message =
             "skipped: full disks need 'unshare --mount' and 'mount', as root or with user namespaces";
         // Write to stderr directly, to bypass the test runner's output capture.
@@ -54,7 +54,7 @@ fn members_that_were_killed_with_full_disks_are_emptied_and_take_puts_again() {
     let test_binary = std::env::current_exe().expect("the test binary has a path");
     let output = command
         .arg(test_binary)
-        .args(["--exact", TEST, "--nocapture"])
+        .args(["--exact", TEST_NAME, "--nocapture"])
         .env(INNER_DIR_VARIABLE, &dir)
         .output();
     let output = output.expect("the command runs");
@@ -62,19 +62,20 @@ fn members_that_were_killed_with_full_disks_are_emptied_and_take_puts_again() {
     assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}{output:?}");
 }
 
-fn disk(dir: &Path, name: &str) -> PathBuf {
+fn mount_small_disk(dir: &Path, name: &str) -> PathBuf {
     let mount_point = dir.join(name);
     std::fs::create_dir(&mount_point).expect("the directory is accessible");
-    let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", DISK, "none"]).arg(&mount_point).output();
+    let mounted =
+        Command::new("mount").args(["-t", "tmpfs", "-o", MOUNT_OPTIONS, "none"]).arg(&mount_point).output();
     let mounted = mounted.expect("mount runs");
     assert!(mounted.status.success(), "{mounted:?}");
     mount_point
 }
 
-fn on_small_disks(dir: &Path) {
-    let homes =
-        ["disk1", "disk2", "disk3"].map(|name| MemberPlacement::on_free_ports(disk(dir, name).join("data")));
-    let mut cluster = Cluster::configure_at(binary(), dir, &homes, &[]).expect("plan the cluster");
+fn run_on_small_disks(dir: &Path) {
+    let placements = ["disk1", "disk2", "disk3"]
+        .map(|name| MemberPlacement::on_free_ports(mount_small_disk(dir, name).join("data")));
+    let mut cluster = Cluster::configure_at(binary(), dir, &placements, &[]).expect("plan the cluster");
     cluster.start_all().expect("the three members start");
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime");
@@ -82,13 +83,14 @@ fn on_small_disks(dir: &Path) {
     cluster.members.iter_mut().for_each(quorate_interop::Member::kill);
     cluster.start_all().expect("a full disk does not prevent startup");
     runtime.block_on(async {
-        let all = client(&cluster.endpoints());
+        let cluster_client = client(&cluster.endpoints());
         // The checkpoint written at startup releases WAL segments, which may free some space.
-        let written = fill(&all, written).await;
-        let deleted = eventually("a delete", async || all.delete(Keys::prefix("large/")).await).await;
+        let written = fill(&cluster_client, written).await;
+        let deleted =
+            eventually("a delete", async || cluster_client.delete(Keys::prefix("large/")).await).await;
         let revision = deleted.header.expect("the response has a header").revision;
-        eventually("a compaction", async || all.compact(revision, false).await).await;
-        eventually("puts are accepted again", async || all.put("late", "").await).await;
+        eventually("a compaction", async || cluster_client.compact(revision, false).await).await;
+        eventually("puts are accepted again", async || cluster_client.put("late", "").await).await;
         for member in &cluster.members {
             let member_client = client(&member.client);
             for number in 0..written {

@@ -9,7 +9,7 @@ use super::{binary, scratch};
 
 /// A graceful shutdown allows seven seconds for requests and two election timeouts for the leadership
 /// transfer. A busy host needs more.
-const STOP_MAX: Duration = Duration::from_secs(60);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn three_members_serve_stop_cleanly_and_restart() {
@@ -21,7 +21,8 @@ fn three_members_serve_stop_cleanly_and_restart() {
         let (_, version) = http_get(&member.client, "/version").expect("a response arrives");
         assert!(version.contains("\"etcdserver\":\"3.7.1\""), "{version}");
     }
-    let status = cluster.members[leader].terminate(STOP_MAX).expect("the member stops within the timeout");
+    let status =
+        cluster.members[leader].terminate(EXIT_TIMEOUT).expect("the member stops within the timeout");
     assert_eq!(status.code(), Some(0));
     let next = cluster.leader().expect("leadership was transferred");
     assert_ne!(next, leader);
@@ -36,8 +37,12 @@ fn three_members_serve_stop_cleanly_and_restart() {
 fn a_member_without_a_majority_stops_in_bounded_time() {
     let (_guard, dir) = scratch();
     let mut cluster = Cluster::configure(binary(), &dir, 3, &[]).expect("plan the cluster");
-    cluster.members[0].start().expect("started").wait_for_output("member started").expect("started");
-    let status = cluster.members[0].terminate(STOP_MAX).expect("the member stops within the timeout");
+    cluster.members[0]
+        .start()
+        .expect("the process starts")
+        .wait_for_output("member started")
+        .expect("the member logs its start");
+    let status = cluster.members[0].terminate(EXIT_TIMEOUT).expect("the member stops within the timeout");
     assert_eq!(status.code(), Some(0));
 }
 
@@ -53,15 +58,15 @@ fn single_member_is_configured_by_a_file() {
          log-outputs: [stderr]\nlog-level: info\n",
         dir.join("data").display()
     );
-    std::fs::write(&file, text).expect("written");
+    std::fs::write(&file, text).expect("the file can be written");
     let mut command = Command::new(binary());
     command.arg("server").arg("--config-file").arg(&file).arg("--name=ignored").env_clear();
-    let mut process = Process::start(&mut command, &dir.join("log")).expect("started");
-    process.wait_for_output("ready to serve client requests").expect("ready");
+    let mut process = Process::start(&mut command, &dir.join("log")).expect("the process starts");
+    process.wait_for_output("ready to serve client requests").expect("the member becomes ready");
     assert!(process.output().contains("other flags and variables are ignored"), "{}", process.output());
     wait_healthy(client);
-    process.signal("INT").expect("sent");
-    assert_eq!(process.wait(STOP_MAX).expect("the member stops within the timeout").code(), Some(0));
+    process.signal("INT").expect("the signal can be sent");
+    assert_eq!(process.wait(EXIT_TIMEOUT).expect("the member stops within the timeout").code(), Some(0));
 }
 
 #[test]
@@ -76,7 +81,7 @@ fn dev_prints_its_endpoints_and_keeps_its_data_across_restarts() {
             .arg("--data-dir")
             .arg(dir.join("data"))
             .env_clear();
-        let mut process = Process::start(&mut command, &dir.join("log")).expect("started");
+        let mut process = Process::start(&mut command, &dir.join("log")).expect("the process starts");
         process.wait_for_output("Press Ctrl-C to stop").expect("the welcome message is printed");
         process
     };
@@ -86,14 +91,14 @@ fn dev_prints_its_endpoints_and_keeps_its_data_across_restarts() {
         wait_healthy(port);
     }
     assert_example_commands_work(&first.output());
-    a_process_is_submitted_run_and_closed(&dir.join("data/colonies.env"));
+    assert_colonies_example_works(&dir.join("data/colonies.env"));
     let cluster = server_id_line(base);
-    first.signal("INT").expect("sent");
-    assert_eq!(first.wait(STOP_MAX).expect("the cluster stops within the timeout").code(), Some(0));
+    first.signal("INT").expect("the signal can be sent");
+    assert_eq!(first.wait(EXIT_TIMEOUT).expect("the cluster stops within the timeout").code(), Some(0));
     let mut second = start();
     assert_eq!(server_id_line(base), cluster, "the restarted cluster has the same identity");
-    second.signal("TERM").expect("sent");
-    assert_eq!(second.wait(STOP_MAX).expect("the cluster stops within the timeout").code(), Some(0));
+    second.signal("TERM").expect("the signal can be sent");
+    assert_eq!(second.wait(EXIT_TIMEOUT).expect("the cluster stops within the timeout").code(), Some(0));
 }
 
 #[test]
@@ -104,20 +109,26 @@ fn the_log_goes_to_a_file_that_is_rotated() {
     let rotation = r#"--log-rotation-config-json={"maxsize": 1, "maxbackups": 2}"#;
     let flags = [&log_outputs, "--enable-log-rotation", rotation];
     // Start with a 1 MiB log file, so that the next line triggers a rotation.
-    std::fs::write(&log, vec![b'x'; 1 << 20]).expect("written");
+    std::fs::write(&log, vec![b'x'; 1 << 20]).expect("the file can be written");
     let mut cluster = Cluster::configure(binary(), &dir, 1, &flags).expect("plan the cluster");
-    cluster.members[0].start().expect("started");
+    cluster.members[0].start().expect("the process starts");
     cluster.members[0].wait_healthy().expect("the server starts serving");
     let names = |dir: &std::path::Path| -> Vec<String> {
         let entries = std::fs::read_dir(dir).expect("the directory is accessible");
         entries
-            .map(|entry| entry.expect("read the directory entry").file_name().into_string().expect("UTF-8"))
+            .map(|entry| {
+                entry
+                    .expect("read the directory entry")
+                    .file_name()
+                    .into_string()
+                    .expect("the text is valid UTF-8")
+            })
             .collect()
     };
     let old: Vec<String> = names(&dir).into_iter().filter(|name| name.starts_with("member-2")).collect();
     assert_eq!(old.len(), 1, "{old:?}");
-    assert_eq!(std::fs::metadata(dir.join(&old[0])).expect("there").len(), 1 << 20);
-    let text = std::fs::read_to_string(&log).expect("readable");
+    assert_eq!(std::fs::metadata(dir.join(&old[0])).expect("the rotated file exists").len(), 1 << 20);
+    let text = std::fs::read_to_string(&log).expect("the file is readable");
     assert!(text.contains("\"member started\"") && !text.contains("xxxx"), "{text}");
     cluster.terminate().expect("the member stops cleanly");
 }
@@ -148,9 +159,10 @@ fn assert_example_commands_work(welcome: &str) {
             assert!(sh(&put).status.success(), "{put}");
             continue;
         }
-        let ran = sh(command);
-        let (stdout, stderr) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-        assert!(ran.status.success(), "{command}: {stdout}{stderr}");
+        let output = sh(command);
+        let (stdout, stderr) =
+            (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        assert!(output.status.success(), "{command}: {stdout}{stderr}");
         let expected = match name {
             "etcd 3" => "OK",
             "etcd 0.4" => "\"value\":\"hello\"",
@@ -165,7 +177,7 @@ fn assert_example_commands_work(welcome: &str) {
 }
 
 /// Runs the Colonies example from the README.
-fn a_process_is_submitted_run_and_closed(env: &std::path::Path) {
+fn assert_colonies_example_works(env: &std::path::Path) {
     let lines = [
         "function exec --func hello --args world --targettype cli",
         "process assign",
@@ -174,14 +186,17 @@ fn a_process_is_submitted_run_and_closed(env: &std::path::Path) {
     ];
     let lines = lines.map(|line| format!("{} colonies {line}", binary().display()));
     let script = format!("set -e; . {}; {}", env.display(), lines.join("; "));
-    let ran = Command::new("sh").args(["-c", &script]).output().expect("sh is installed");
-    let (stdout, stderr) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-    assert!(ran.status.success() && stdout.contains("hello") && stdout.contains("world"), "{stdout}{stderr}");
+    let output = Command::new("sh").args(["-c", &script]).output().expect("sh is installed");
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success() && stdout.contains("hello") && stdout.contains("world"),
+        "{stdout}{stderr}"
+    );
 }
 
 /// Returns the `etcd_server_id` metric line, which identifies the member across restarts.
 fn server_id_line(base: u16) -> String {
-    let (_, page) = http_get(&format!("127.0.0.1:{base}"), "/metrics").expect("metrics");
+    let (_, page) = http_get(&format!("127.0.0.1:{base}"), "/metrics").expect("the member serves metrics");
     page.lines().find(|line| line.starts_with("etcd_server_id")).unwrap_or("no etcd_server_id").to_owned()
 }
 

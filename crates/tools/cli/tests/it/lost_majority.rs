@@ -13,12 +13,12 @@ fn ctl(endpoint: &str, arguments: &[&str]) -> String {
     let arguments = [&["ctl"], arguments].concat();
     let output = quorate(&arguments, &[("QUORATE_ENDPOINTS", endpoint)]);
     assert!(output.status.success(), "{arguments:?}: {output:?}");
-    String::from_utf8(output.stdout).expect("UTF-8")
+    String::from_utf8(output.stdout).expect("the text is valid UTF-8")
 }
 
 fn lose_data_dir(member: &mut Member) {
     member.kill();
-    std::fs::remove_dir_all(&member.data_dir).expect("removed");
+    std::fs::remove_dir_all(&member.data_dir).expect("the removal succeeds");
 }
 
 /// Asserts that the process exits with an error whose output contains `reason`, and returns the output.
@@ -34,7 +34,7 @@ fn assert_exits_with(member: &mut Member, reason: &str) -> String {
 #[test]
 fn two_wiped_initial_members_exit_and_the_member_with_data_recovers() {
     let (_guard, dir) = scratch();
-    let mut cluster = Cluster::start(binary(), &dir, 3).expect("members");
+    let mut cluster = Cluster::start(binary(), &dir, 3).expect("the members start");
     ctl(&cluster.endpoints(), &["put", "key", "value"]);
     for member in &cluster.members {
         // A linearizable read guarantees that this member has the key.
@@ -45,12 +45,12 @@ fn two_wiped_initial_members_exit_and_the_member_with_data_recovers() {
     lose_data_dir(&mut cluster.members[1]);
     // No running member can tell these two that they have lost their data.
     for member in &mut cluster.members[..2] {
-        member.start().expect("started");
+        member.start().expect("the process starts");
     }
     for member in &mut cluster.members[..2] {
         member.wait_ready().expect("the two members bootstrap a cluster");
     }
-    cluster.members[2].start().expect("started");
+    cluster.members[2].start().expect("the process starts");
     for member in &mut cluster.members[..2] {
         assert_exits_with(member, "lost its data directory");
     }
@@ -61,7 +61,7 @@ fn two_wiped_initial_members_exit_and_the_member_with_data_recovers() {
     .expect("the message is logged");
     // With the remaining member running, the two exit before they serve any request.
     for member in &mut cluster.members[..2] {
-        member.start().expect("started");
+        member.start().expect("the process starts");
     }
     for member in &mut cluster.members[..2] {
         let logged = assert_exits_with(member, "lost its data directory");
@@ -72,21 +72,21 @@ fn two_wiped_initial_members_exit_and_the_member_with_data_recovers() {
         unreachable!("the cluster has three members")
     };
     remaining.kill();
-    remaining.start_with(&["--force-new-cluster"]).expect("started");
+    remaining.start_with(&["--force-new-cluster"]).expect("the process starts");
     remaining.wait_ready().expect("the member serves as a single-member cluster");
     assert!(ctl(&remaining.client, &["get", "key"]).contains("value"));
     assert_eq!(ctl(&remaining.client, &["member", "list"]).lines().count(), 1);
     // The member remains a single-member cluster without the flag, and accepts new members.
     remaining.kill();
-    remaining.start().expect("started");
+    remaining.start().expect("the process starts");
     remaining.wait_ready().expect("the member serves as a single-member cluster");
     let peer = format!("http://{}", first.peer);
     ctl(&remaining.client, &["member", "add", "m1", &format!("--peer-urls={peer}")]);
-    std::fs::remove_dir_all(&first.data_dir).expect("removed");
+    std::fs::remove_dir_all(&first.data_dir).expect("the removal succeeds");
     let members = format!("m1={peer},m3=http://{}", remaining.peer);
     first
         .start_with(&["--initial-cluster-state", "existing", "--initial-cluster", &members])
-        .expect("started");
+        .expect("the process starts");
     first.wait_ready().expect("the new member joins");
     assert!(ctl(&first.client, &["get", "key"]).contains("value"));
 }
@@ -94,18 +94,18 @@ fn two_wiped_initial_members_exit_and_the_member_with_data_recovers() {
 #[test]
 fn members_returning_after_force_new_cluster_exit_without_effect() {
     let (_guard, dir) = scratch();
-    let mut cluster = Cluster::start(binary(), &dir, 3).expect("members");
+    let mut cluster = Cluster::start(binary(), &dir, 3).expect("the members start");
     ctl(&cluster.endpoints(), &["put", "key", "old"]);
     assert!(ctl(&cluster.members[2].client, &["get", "key"]).contains("old"));
     for member in &mut cluster.members {
         member.kill();
     }
     let recovered = &mut cluster.members[2];
-    recovered.start_with(&["--force-new-cluster"]).expect("started");
+    recovered.start_with(&["--force-new-cluster"]).expect("the process starts");
     recovered.wait_ready().expect("the member serves as a single-member cluster");
     ctl(&recovered.client, &["put", "key", "new"]);
     for member in &mut cluster.members[..2] {
-        member.start().expect("started");
+        member.start().expect("the process starts");
     }
     for member in &mut cluster.members[..2] {
         let process = member.process();
@@ -119,16 +119,16 @@ fn members_returning_after_force_new_cluster_exit_without_effect() {
 #[test]
 fn force_new_cluster_on_a_stale_member_does_not_remove_a_running_majority() {
     let (_guard, dir) = scratch();
-    let mut cluster = Cluster::start(binary(), &dir, 3).expect("members");
+    let mut cluster = Cluster::start(binary(), &dir, 3).expect("the members start");
     let [first, second, stale] = &mut cluster.members[..] else {
         unreachable!("the cluster has three members")
     };
     stale.kill();
     second.wait_healthy().expect("the two have a leader");
     ctl(&first.client, &["put", "key", "value"]);
-    stale.start_with(&["--force-new-cluster"]).expect("started");
+    stale.start_with(&["--force-new-cluster"]).expect("the process starts");
     assert_exits_with(stale, "would remove a majority that is still running");
-    stale.start().expect("started");
+    stale.start().expect("the process starts");
     stale.wait_healthy().expect("the server starts serving");
     assert!(ctl(&stale.client, &["get", "key"]).contains("value"));
     assert_eq!(ctl(&first.client, &["member", "list"]).lines().count(), 3);
@@ -139,7 +139,7 @@ fn force_new_cluster_requires_data() {
     let (_guard, dir) = scratch();
     let mut cluster =
         Cluster::configure(binary(), &dir, 1, &["--force-new-cluster"]).expect("plan the cluster");
-    cluster.members[0].start().expect("started");
+    cluster.members[0].start().expect("the process starts");
     assert_exits_with(&mut cluster.members[0], "this data directory has none");
 }
 
@@ -148,14 +148,14 @@ fn force_new_cluster_requires_data() {
 #[test]
 fn moved_or_removed_member_logs_the_remedy() {
     let (_guard, dir) = scratch();
-    let mut cluster = Cluster::start(binary(), &dir, 3).expect("members");
+    let mut cluster = Cluster::start(binary(), &dir, 3).expect("the members start");
     let [first, _, last] = &mut cluster.members[..] else { panic!("the cluster has three members") };
     last.kill();
     let moved = format!("http://127.0.0.1:{}", free_port());
     let others = format!("m3={moved},m1={}", first.peer_url());
     let flags =
         ["--listen-peer-urls", &moved, "--initial-advertise-peer-urls", &moved, "--initial-cluster", &others];
-    let process = last.start_with(&flags).expect("started");
+    let process = last.start_with(&flags).expect("the process starts");
     process.wait_for_output("'member update ").expect("the message is logged");
     let logged = process.output();
     let id = logged

@@ -15,8 +15,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::{binary, scratch};
 
 /// The HTTP/2 client preface followed by an empty SETTINGS frame.
-const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-const SETTINGS: u8 = 4;
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+const SETTINGS_FRAME_TYPE: u8 = 4;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Opens an HTTP/2 connection that completes the handshake and stays idle. Returns `None` if the member
@@ -29,7 +29,7 @@ fn open_idle(addr: &str) -> Option<TcpStream> {
 fn send_preface(addr: &str) -> Option<TcpStream> {
     let mut stream = TcpStream::connect(addr).expect("the port accepts connections");
     stream.set_read_timeout(Some(TIMEOUT)).expect("set the read timeout");
-    stream.write_all(HTTP2).ok()?;
+    stream.write_all(HTTP2_PREFACE).ok()?;
     Some(stream)
 }
 
@@ -37,7 +37,7 @@ fn send_preface(addr: &str) -> Option<TcpStream> {
 fn await_settings(mut stream: TcpStream) -> Option<TcpStream> {
     let mut head = [0; 9];
     match stream.read_exact(&mut head) {
-        Ok(()) => assert_eq!(head[3], SETTINGS, "{head:?}"),
+        Ok(()) => assert_eq!(head[3], SETTINGS_FRAME_TYPE, "{head:?}"),
         Err(error) => {
             assert_ne!(
                 error.kind(),
@@ -84,13 +84,13 @@ fn low_open_file_limit_restricts_clients_but_not_peers_or_storage() {
     const OPEN_FILES_MAX: usize = 160;
     let (_guard, dir) = scratch();
     let limited = ["sh", "-c", &format!("ulimit -n {OPEN_FILES_MAX}; exec \"$0\" \"$@\"")].map(str::to_owned);
-    let homes: Vec<MemberPlacement> = (0..3)
+    let placements: Vec<MemberPlacement> = (0..3)
         .map(|number| {
-            let home = MemberPlacement::on_free_ports(dir.join(format!("data{number}")));
-            MemberPlacement { launcher: limited.to_vec(), ..home }
+            let placement = MemberPlacement::on_free_ports(dir.join(format!("data{number}")));
+            MemberPlacement { launcher: limited.to_vec(), ..placement }
         })
         .collect();
-    let mut cluster = Cluster::configure_at(binary(), &dir, &homes, &[]).expect("plan the cluster");
+    let mut cluster = Cluster::configure_at(binary(), &dir, &placements, &[]).expect("plan the cluster");
     cluster.start_all().expect("the three members start");
     let runtime = runtime();
     let (existing_client, other) = (client(&cluster.members[0]), client(&cluster.members[1]));
@@ -99,7 +99,7 @@ fn low_open_file_limit_restricts_clients_but_not_peers_or_storage() {
             existing_client.put("earlier", "1").await?;
             existing_client.watch("through another", WatchOptions::new()).await
         })
-        .expect("the server starts serving");
+        .expect("the put and the watch succeed");
 
     let full = &cluster.members[0];
     let connections: Vec<TcpStream> = (0..OPEN_FILES_MAX).filter_map(|_| open_idle(&full.client)).collect();
@@ -118,9 +118,9 @@ fn low_open_file_limit_restricts_clients_but_not_peers_or_storage() {
     // Restart one member and kill another. The member at its limit is then needed for a quorum, and must
     // connect to the restarted one.
     cluster.members[2].kill();
-    cluster.members[2].start().expect("started");
-    cluster.members[2].wait_ready().expect("ready");
-    cluster.members[2].wait_healthy().expect("healthy");
+    cluster.members[2].start().expect("the process starts");
+    cluster.members[2].wait_ready().expect("the member becomes ready");
+    cluster.members[2].wait_healthy().expect("the member becomes healthy");
     cluster.members[1].kill();
     wait_until("the member at its limit commits a write with the restarted member", || {
         runtime.block_on(existing_client.put("of two", "4")).is_ok()
@@ -131,8 +131,8 @@ fn low_open_file_limit_restricts_clients_but_not_peers_or_storage() {
     drop(connections);
     wait_until("new clients are served again", || is_healthy(&cluster.members[0]))
         .expect("the member recovers");
-    cluster.members[1].start().expect("started");
-    cluster.members[1].wait_ready().expect("ready");
+    cluster.members[1].start().expect("the process starts");
+    cluster.members[1].wait_ready().expect("the member becomes ready");
     cluster.terminate().expect("shutdown is clean");
 }
 
@@ -176,7 +176,7 @@ fn thousands_of_idle_connections_and_watches_are_served_and_released() {
     let mut cluster = Cluster::start(binary(), &dir, 1).expect("the member starts");
     let runtime = runtime();
     let client = client(&cluster.members[0]);
-    runtime.block_on(client.put("key", "0")).expect("the server starts serving");
+    runtime.block_on(client.put("key", "0")).expect("the put succeeds");
     let files_before = open_files(&cluster.members[0]);
     let memory_before = cluster.members[0].process().memory_kib().expect("read the memory usage");
 
@@ -189,8 +189,13 @@ fn thousands_of_idle_connections_and_watches_are_served_and_released() {
     };
     let connections: Vec<TcpStream> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(burst)).collect();
-        let each = threads.into_iter().map(|thread| thread.join().expect("the thread does not panic"));
-        each.collect::<Option<Vec<_>>>().expect("no connection is closed").into_iter().flatten().collect()
+        let per_thread = threads.into_iter().map(|thread| thread.join().expect("the thread does not panic"));
+        per_thread
+            .collect::<Option<Vec<_>>>()
+            .expect("no connection is closed")
+            .into_iter()
+            .flatten()
+            .collect()
     });
     let mut watches = runtime.block_on(async {
         let mut watches = Vec::new();
@@ -207,7 +212,7 @@ fn thousands_of_idle_connections_and_watches_are_served_and_released() {
     runtime.block_on(async {
         for number in (0..WATCHES).step_by(97) {
             let key = format!("watched/{number}");
-            client.put(&key, "1").await.expect("the server starts serving");
+            client.put(&key, "1").await.expect("the put succeeds");
             let response =
                 watches[number].next().await.expect("the watch continues").expect("an event arrives");
             assert_eq!(
@@ -228,7 +233,7 @@ fn thousands_of_idle_connections_and_watches_are_served_and_released() {
     drop((connections, watches));
     wait_until("the file descriptors are released", || open_files(&cluster.members[0]) <= files_before + 8)
         .expect("nothing stays open");
-    runtime.block_on(client.put("key", "2")).expect("the server starts serving");
+    runtime.block_on(client.put("key", "2")).expect("the put succeeds");
     cluster.terminate().expect("shutdown is clean");
 }
 
@@ -290,7 +295,7 @@ fn sustained_large_writes_neither_starve_small_ones_nor_exhaust_memory() {
                 }
                 client.get("small").await.expect("reads continue")
             });
-            assert_eq!(read.expect("it exists").value, value.as_bytes());
+            assert_eq!(read.expect("the key exists").value, value.as_bytes());
             max_bytes_between = max_bytes_between.max(written.load(Ordering::Relaxed) - before);
             peak_memory = peak_memory.max(member.process().memory_kib().expect("read the memory usage"));
             rounds += 1;

@@ -33,9 +33,9 @@ fn write_etcd04(dir: &Path) {
         set("/foo", "baz", NEVER),
     ];
     let log = commands.iter().zip(1..).map(|((name, json), index)| goraft_entry(index, 1, name, json));
-    std::fs::create_dir_all(dir).expect("made");
-    std::fs::write(dir.join("log"), log.collect::<Vec<_>>().concat()).expect("written");
-    std::fs::write(dir.join("conf"), "{\"commitIndex\":2,\"peers\":[]}").expect("written");
+    std::fs::create_dir_all(dir).expect("the directory can be created");
+    std::fs::write(dir.join("log"), log.collect::<Vec<_>>().concat()).expect("the file can be written");
+    std::fs::write(dir.join("conf"), "{\"commitIndex\":2,\"peers\":[]}").expect("the file can be written");
 }
 
 /// Runs `quorate migrate`, and returns whether it succeeded and its output.
@@ -59,7 +59,7 @@ fn migrated_etcd04_machine_keeps_keys_indexes_and_ttls_and_accepts_joins() {
         printed.contains("quorate etcd2 -data-dir"),
         "the output shows how to start the member: {printed}"
     );
-    first.run(&[]).expect("ready");
+    first.run(&[]).expect("the member becomes ready");
     let (status, body) = first.get("/v2/keys/foo").expect("a response arrives");
     assert_eq!(status, 200);
     assert!(body.contains("\"value\":\"baz\",\"modifiedIndex\":5,\"createdIndex\":5"), "{body}");
@@ -71,15 +71,15 @@ fn migrated_etcd04_machine_keeps_keys_indexes_and_ttls_and_accepts_joins() {
     wait_until("the machine is listed", || {
         first.get("/v2/keys/_etcd/machines/machine1").is_ok_and(|(s, _)| s == 200)
     })
-    .expect("listed");
+    .expect("the machine is listed");
     let (status, body) = first.put("/foo", "after").expect("a response arrives");
     assert_eq!(status, 200);
     assert!(body.contains("\"modifiedIndex\":7") && body.contains("\"prevNode\""), "{body}");
     let mut second = Machine::new(binary(), &dir, "machine2");
     let peer = first.peer.clone();
-    second.run(&["-peers", &peer]).expect("ready");
+    second.run(&["-peers", &peer]).expect("the member becomes ready");
     wait_until("the second machine has the data", || second.has_value("/dir/file", "in it"))
-        .expect("replicated");
+        .expect("the write is replicated");
     // The etcd directory is unchanged, and a second migration to the same target is rejected.
     let (succeeded, printed) = migrate(&from, &first.data_dir, &["--name", "machine1"]);
     assert!(!succeeded && printed.contains("is not empty and was left unchanged"), "{printed}");
@@ -104,8 +104,9 @@ fn tree_is_imported_as_v3_keys() {
     command.arg(format!("--listen-client-urls=http://{client}"));
     command.arg(format!("--advertise-client-urls=http://{client}"));
     command.arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"));
-    let mut process = quorate_interop::Process::start(&mut command, &dir.join("log")).expect("started");
-    process.wait_for_output("ready to serve client requests").expect("ready");
+    let mut process =
+        quorate_interop::Process::start(&mut command, &dir.join("log")).expect("the process starts");
+    process.wait_for_output("ready to serve client requests").expect("the member becomes ready");
     let ctl = |arguments: &[&str]| {
         let output = quorate(&[&["ctl", "--endpoints", &client], arguments].concat(), &[]);
         String::from_utf8_lossy(&output.stdout).into_owned()
@@ -115,7 +116,7 @@ fn tree_is_imported_as_v3_keys() {
     let (status, body) = http_send(&client, "PUT", "/v2/keys/new", "value=x").expect("a response arrives");
     assert_eq!(status, 201);
     assert!(body.contains("\"modifiedIndex\":6"), "the v2 tree was imported too: {body}");
-    process.signal("TERM").expect("sent");
+    process.signal("TERM").expect("the signal can be sent");
     process.wait(WAIT_MAX).expect("the member stops within the timeout");
 }
 
@@ -123,18 +124,18 @@ fn tree_is_imported_as_v3_keys() {
 fn failed_migration_reports_the_reason_and_creates_no_dir() {
     let (_guard, dir) = scratch();
     let (from, to) = (dir.join("etcd"), dir.join("to/be/made"));
-    std::fs::create_dir(&from).expect("made");
+    std::fs::create_dir(&from).expect("the directory can be created");
     let (succeeded, printed) = migrate(&from, &to, &[]);
     assert!(!succeeded && printed.contains("contains no etcd data"), "{printed}");
     write_etcd04(&from);
     let log = from.join("log");
-    let intact = std::fs::read(&log).expect("read");
+    let intact = std::fs::read(&log).expect("the log is readable");
     let mut corrupt = intact.clone();
     corrupt[20] ^= 0xff;
-    std::fs::write(&log, &corrupt).expect("written");
+    std::fs::write(&log, &corrupt).expect("the file can be written");
     let (succeeded, printed) = migrate(&from, &to, &["--name", "m"]);
     assert!(!succeeded && printed.contains(&format!("{} is corrupt at byte", log.display())), "{printed}");
-    std::fs::write(&log, &intact).expect("written");
+    std::fs::write(&log, &intact).expect("the file can be written");
     for (flags, expected) in [
         (&["--name", "a/b"][..], "invalid name \"a/b\""),
         (&["--name", "m", "--peer-url", "h:1"], "the peer URL \"h:1\" is invalid"),
@@ -145,11 +146,11 @@ fn failed_migration_reports_the_reason_and_creates_no_dir() {
     // A staging directory left by an interrupted migration is replaced; one created by anything else is not
     // touched.
     let staging = dir.join("to/be/made.migrating");
-    std::fs::create_dir_all(&staging).expect("made");
-    std::fs::write(staging.join("precious"), "x").expect("written");
+    std::fs::create_dir_all(&staging).expect("the directory can be created");
+    std::fs::write(staging.join("precious"), "x").expect("the file can be written");
     let (succeeded, printed) = migrate(&from, &to, &["--name", "m"]);
     assert!(!succeeded && printed.contains("was not left by a migration"), "{printed}");
-    std::fs::write(staging.join("migrating"), "").expect("written");
+    std::fs::write(staging.join("migrating"), "").expect("the file can be written");
     let (succeeded, printed) = migrate(&from, &to, &["--name", "m"]);
     assert!(succeeded, "{printed}");
     assert!(to.join("protocol").is_file() && !staging.exists() && !to.join("precious").exists());

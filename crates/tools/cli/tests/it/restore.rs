@@ -36,7 +36,7 @@ fn restored_snapshot_keeps_its_revisions_and_corrupt_files_are_rejected() {
     ctl(&client, &["compaction", "3"]);
     let everything = |client: &str, extra: &[&str]| {
         let printed = ctl(client, &[&["get", "", "--from-key", "-w", "json"], extra].concat());
-        printed.split_once("\"kvs\"").expect("keys").1.to_owned()
+        printed.split_once("\"kvs\"").expect("the response contains keys").1.to_owned()
     };
     ctl(&client, &["role", "add", "colors"]);
     ctl(&client, &["role", "grant-permission", "colors", "readwrite", "color/", "--prefix"]);
@@ -50,24 +50,28 @@ fn restored_snapshot_keeps_its_revisions_and_corrupt_files_are_rejected() {
     assert!(ctl(&client, &["snapshot", "save", &name]).contains("Snapshot saved at"));
     let status = ctl(&client, &["snapshot", "status", &name]);
     let (now, before) = (everything(&client, &[]), everything(&client, &["--rev", "3"]));
-    first.terminate().expect("stopped");
+    first.terminate().expect("the process stops");
 
-    let home = MemberPlacement::on_free_ports(dir.join("second"));
-    let (succeeded, printed) = restore(&file, &home.data_dir, &[]);
+    let placement = MemberPlacement::on_free_ports(dir.join("second"));
+    let (succeeded, printed) = restore(&file, &placement.data_dir, &[]);
     assert!(succeeded && printed.contains("at revision 6, compacted at 3"), "{printed}");
     assert!(printed.contains("1 users and 1 roles; authentication is disabled"), "{printed}");
-    let mut second = Cluster::configure_at(binary(), &dir.join("logs"), std::slice::from_ref(&home), &[])
-        .expect("plan the cluster");
+    let mut second =
+        Cluster::configure_at(binary(), &dir.join("logs"), std::slice::from_ref(&placement), &[])
+            .expect("plan the cluster");
     second.start_all().expect("the server starts serving");
-    assert_eq!((everything(&home.client, &[]), everything(&home.client, &["--rev", "3"])), (now, before));
-    assert_eq!(access(&home.client), allowed);
+    assert_eq!(
+        (everything(&placement.client, &[]), everything(&placement.client, &["--rev", "3"])),
+        (now, before)
+    );
+    assert_eq!(access(&placement.client), allowed);
     let again = dir.join("again.db").display().to_string();
-    ctl(&home.client, &["snapshot", "save", &again]);
+    ctl(&placement.client, &["snapshot", "save", &again]);
     let hash = |status: &str| status.split(", ").skip(1).map(str::to_owned).collect::<Vec<_>>();
-    assert_eq!(hash(&ctl(&home.client, &["snapshot", "status", &again])), hash(&status));
-    second.terminate().expect("stopped");
+    assert_eq!(hash(&ctl(&placement.client, &["snapshot", "status", &again])), hash(&status));
+    second.terminate().expect("the process stops");
 
-    let (succeeded, printed) = restore(&file, &home.data_dir, &[]);
+    let (succeeded, printed) = restore(&file, &placement.data_dir, &[]);
     assert!(!succeeded && printed.contains("is not empty and was left unchanged"), "{printed}");
     // The command is also available under etcdctl's name.
     let (name, other) = (file.display().to_string(), dir.join("other").display().to_string());
@@ -76,7 +80,7 @@ fn restored_snapshot_keeps_its_revisions_and_corrupt_files_are_rejected() {
     let bytes = std::fs::read(&file).expect("read the backup");
     let assert_rejected = |bytes: &[u8], extra: &[&str], expected: &str| {
         let (corrupt, to) = (dir.join("corrupt.db"), dir.join("never"));
-        std::fs::write(&corrupt, bytes).expect("written");
+        std::fs::write(&corrupt, bytes).expect("the file can be written");
         let (succeeded, printed) = restore(&corrupt, &to, extra);
         assert!(!succeeded && printed.contains(expected) && !to.exists(), "{printed}");
     };

@@ -8,11 +8,11 @@ use quorate_interop::{Process, free_port, http_get, wait_until};
 
 use super::{binary, quorate, scratch};
 
-const STOP_MAX: Duration = Duration::from_secs(60);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn configuration(dir: &Path, text: &str) -> PathBuf {
+fn write_configuration(dir: &Path, text: &str) -> PathBuf {
     let path = dir.join("snetd.config.json");
-    std::fs::write(&path, text).expect("written");
+    std::fs::write(&path, text).expect("the file can be written");
     path
 }
 
@@ -20,7 +20,7 @@ fn configuration(dir: &Path, text: &str) -> PathBuf {
 fn member_runs_from_a_daemon_configuration_and_is_silent_at_level_error() {
     let (_guard, dir) = scratch();
     let client = free_port();
-    let file = configuration(
+    let file = write_configuration(
         &dir,
         &format!(
             r#"{{"payment_channel_storage_server": {{
@@ -44,7 +44,7 @@ fn member_runs_from_a_daemon_configuration_and_is_silent_at_level_error() {
     })
     .expect("the server starts serving");
     process.signal("TERM").expect("send the signal");
-    assert_eq!(process.wait(STOP_MAX).expect("the member stops cleanly").code(), Some(0));
+    assert_eq!(process.wait(EXIT_TIMEOUT).expect("the member stops cleanly").code(), Some(0));
     assert_eq!(process.output(), "", "a healthy server at level error is silent");
 }
 
@@ -52,7 +52,7 @@ fn member_runs_from_a_daemon_configuration_and_is_silent_at_level_error() {
 fn invalid_configuration_is_reported_and_exits_with_1() {
     let (_guard, dir) = scratch();
     let run = |text: &str, extra: &[&str]| {
-        let file = configuration(&dir, text).display().to_string();
+        let file = write_configuration(&dir, text).display().to_string();
         let output = quorate(&[&["server", "--snet-config", &file], extra].concat(), &[]);
         assert_eq!(output.status.code(), Some(1), "{text}");
         String::from_utf8_lossy(&output.stderr).into_owned()

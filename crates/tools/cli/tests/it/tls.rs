@@ -14,7 +14,7 @@ use super::{binary, quorate, scratch};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the flags that switch a member's URLs to `https://`.
-fn https(cluster: &Cluster, number: usize) -> Vec<String> {
+fn https_flags(cluster: &Cluster, number: usize) -> Vec<String> {
     cluster.members[number].https_flags(&cluster.members)
 }
 
@@ -30,7 +30,7 @@ fn mutual_tls_flags(prefix: &str, ca: &Ca, (cert, key): &(PathBuf, PathBuf)) -> 
 }
 
 fn start(member: &mut Member, flags: &[String]) {
-    member.start_with(&flags.iter().map(String::as_str).collect::<Vec<_>>()).expect("started");
+    member.start_with(&flags.iter().map(String::as_str).collect::<Vec<_>>()).expect("the process starts");
 }
 
 fn wait_for_log(member: &mut Member, text: &str) {
@@ -71,9 +71,9 @@ fn send_request(
         ..TlsSettings::default()
     };
     let identity = settings.identity(PortKind::Client, None, &[]).expect("load the client identity");
-    let tls =
-        TlsConnector::new(PortKind::Client, &settings, identity.as_ref(), &[b"http/1.1"]).expect("usable");
-    let addr: SocketAddr = addr.parse().expect("the listener has an address");
+    let tls = TlsConnector::new(PortKind::Client, &settings, identity.as_ref(), &[b"http/1.1"])
+        .expect("the TLS settings are valid");
+    let addr: SocketAddr = addr.parse().expect("the address is valid");
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime");
     runtime.block_on(async {
@@ -97,7 +97,7 @@ fn members_require_client_and_peer_certificates_and_reload_them() {
     let server = ca.sign(&dir, "server");
     let foreign = other.sign(&dir, "m3-peer");
     for number in 0..3 {
-        let mut flags = https(&cluster, number);
+        let mut flags = https_flags(&cluster, number);
         flags.extend(mutual_tls_flags("", &ca, &server));
         flags.extend(mutual_tls_flags("peer-", &ca, if number == 2 { &foreign } else { &server }));
         start(&mut cluster.members[number], &flags);
@@ -139,11 +139,11 @@ fn tls_and_plain_text_members_both_log_the_mismatch() {
     let (_guard, dir) = scratch();
     let mut cluster = Cluster::configure(binary(), &dir, 2, &[]).expect("plan the cluster");
     let ca = Ca::new(&dir, "ca");
-    let mut flags = https(&cluster, 0);
+    let mut flags = https_flags(&cluster, 0);
     flags.extend(mutual_tls_flags("", &ca, &ca.sign(&dir, "server")));
     flags.extend(mutual_tls_flags("peer-", &ca, &ca.sign(&dir, "peer")));
     start(&mut cluster.members[0], &flags);
-    cluster.members[1].start().expect("started");
+    cluster.members[1].start().expect("the process starts");
     wait_for_log(&mut cluster.members[0], "it uses plain text, but this member's peer port has TLS");
     wait_for_log(&mut cluster.members[0], "it may not be using TLS");
     wait_for_log(&mut cluster.members[1], "it uses TLS, but this member's peer port is plain text");
@@ -156,7 +156,7 @@ fn auto_tls_certificates_are_served_and_reused_after_restart() {
     let mut cluster = Cluster::configure(binary(), &dir, 3, &[]).expect("plan the cluster");
     let flags: Vec<Vec<String>> = (0..3)
         .map(|number| {
-            let mut flags = https(&cluster, number);
+            let mut flags = https_flags(&cluster, number);
             flags.extend(["--auto-tls".to_owned(), "--peer-auto-tls".to_owned()]);
             flags
         })
@@ -165,16 +165,16 @@ fn auto_tls_certificates_are_served_and_reused_after_restart() {
         start(member, flags);
     }
     for member in &mut cluster.members {
-        member.wait_ready().expect("ready");
+        member.wait_ready().expect("the member becomes ready");
     }
     let member = &mut cluster.members[0];
     let cert = member.data_dir.join("fixtures").join("client").join("cert.pem");
-    let made = std::fs::read(&cert).expect("made");
+    let original_cert = std::fs::read(&cert).expect("the certificate was generated");
     assert!(health(&member.client, &cert, None).expect("a response arrives").starts_with("HTTP/1.1 200"));
-    member.terminate(WAIT_MAX).expect("stopped");
+    member.terminate(WAIT_MAX).expect("the process stops");
     start(member, &flags[0]);
     member.wait_ready().expect("ready again");
-    assert_eq!(std::fs::read(&cert).expect("kept"), made);
+    assert_eq!(std::fs::read(&cert).expect("the certificate still exists"), original_cert);
     assert!(health(&member.client, &cert, None).expect("a response arrives").starts_with("HTTP/1.1 200"));
 }
 
@@ -231,11 +231,11 @@ fn ctl_presents_its_certificate_and_verifies_the_member() {
     let (cert, key) = ca.sign(&dir, "client");
     let untrusted = Ca::new(&dir, "other-ca");
     let mut cluster = Cluster::configure(binary(), &dir, 1, &[]).expect("plan the cluster");
-    let mut flags = https(&cluster, 0);
+    let mut flags = https_flags(&cluster, 0);
     flags.extend(mutual_tls_flags("", &ca, &server));
     flags.extend(mutual_tls_flags("peer-", &ca, &server));
     start(&mut cluster.members[0], &flags);
-    cluster.members[0].wait_ready().expect("ready");
+    cluster.members[0].wait_ready().expect("the member becomes ready");
     let endpoint = format!("https://{}", cluster.members[0].client);
     let text = |path: &Path| path.display().to_string();
     let ctl = |ca: &Path, extra: &[&str]| {
@@ -284,13 +284,13 @@ fn client_is_rejected_once_its_certificate_is_added_to_the_crl() {
     let crl = dir.join("crl.pem");
     ca.revoke(&crl, &[1]);
     let mut cluster = Cluster::configure(binary(), &dir, 1, &[]).expect("plan the cluster");
-    let mut flags = https(&cluster, 0);
+    let mut flags = https_flags(&cluster, 0);
     flags.extend(mutual_tls_flags("", &ca, &server));
     flags.extend(mutual_tls_flags("peer-", &ca, &server));
     flags.push(format!("--client-crl-file={}", crl.display()));
     flags.push("--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384".to_owned());
     start(&mut cluster.members[0], &flags);
-    cluster.members[0].wait_ready().expect("ready");
+    cluster.members[0].wait_ready().expect("the member becomes ready");
     let text = |path: &Path| path.display().to_string();
     let variables = [
         ("QUORATE_ENDPOINTS", format!("https://{}", cluster.members[0].client)),
@@ -322,7 +322,7 @@ fn peer_with_wrong_san_or_expired_certificate_is_rejected_until_renewed() {
     // The third member serves a valid certificate, but presents this one when it dials.
     let (cert, key) = ca.sign_for_host(&dir, "dials", "192.0.2.7");
     for number in 0..3 {
-        let mut flags = https(&cluster, number);
+        let mut flags = https_flags(&cluster, number);
         flags.extend(mutual_tls_flags("", &ca, &server));
         flags.extend(mutual_tls_flags("peer-", &ca, &server));
         if number == 2 {
@@ -353,7 +353,7 @@ fn peer_san_verification_can_be_disabled() {
     let server = ca.sign(&dir, "server");
     let (cert, key) = ca.sign_for_host(&dir, "dials", "192.0.2.7");
     for number in 0..2 {
-        let mut flags = https(&cluster, number);
+        let mut flags = https_flags(&cluster, number);
         flags.extend(mutual_tls_flags("", &ca, &server));
         flags.extend(mutual_tls_flags("peer-", &ca, &server));
         flags.push(format!("--peer-client-cert-file={}", cert.display()));
@@ -373,16 +373,17 @@ fn expired_or_wrong_host_certificates_are_reported_on_both_sides() {
     let server = ca.sign(&dir, "server");
     let mut cluster = Cluster::configure(binary(), &dir, 1, &["--client-cert-allowed-hostname=127.0.0.1"])
         .expect("plan the cluster");
-    let mut flags = https(&cluster, 0);
+    let mut flags = https_flags(&cluster, 0);
     flags.extend(mutual_tls_flags("", &ca, &server));
     flags.extend(mutual_tls_flags("peer-", &ca, &server));
     start(&mut cluster.members[0], &flags);
     let member = &mut cluster.members[0];
-    member.wait_ready().expect("ready");
+    member.wait_ready().expect("the member becomes ready");
     let good = ca.sign(&dir, "client");
     health(&member.client, &ca.file, Some(&good)).expect("a valid certificate is accepted");
     let expired = ca.sign_expired(&dir, "expired");
-    let rejection = health(&member.client, &ca.file, Some(&expired)).expect_err("expired");
+    let rejection =
+        health(&member.client, &ca.file, Some(&expired)).expect_err("an expired certificate is rejected");
     assert!(rejection.contains("expired, or a clock is wrong"), "{rejection}");
     wait_for_log(member, "its certificate has expired");
     let elsewhere = ca.sign_for_host(&dir, "elsewhere", "db.example");
@@ -415,9 +416,12 @@ fn v2_api_user_is_taken_from_the_client_certificate() {
     let ca = Ca::new(&dir, "ca");
     let [server, root, alice, nobody] = ["m0", "root", "alice", "nobody"].map(|name| ca.sign(&dir, name));
     let mut cluster = Cluster::configure(binary(), &dir, 1, &["--enable-v2"]).expect("plan the cluster");
-    let flags =
-        [https(&cluster, 0), mutual_tls_flags("", &ca, &server), mutual_tls_flags("peer-", &ca, &server)]
-            .concat();
+    let flags = [
+        https_flags(&cluster, 0),
+        mutual_tls_flags("", &ca, &server),
+        mutual_tls_flags("peer-", &ca, &server),
+    ]
+    .concat();
     start(&mut cluster.members[0], &flags);
     wait_for_log(&mut cluster.members[0], "ready to serve client requests");
     let addr = cluster.members[0].client.clone();
@@ -482,8 +486,9 @@ fn kubeadm_manifest_starts_a_member_that_passes_its_probes() {
         &format!("--peer-key-file={key}"),
         &format!("--peer-trusted-ca-file={ca}"),
     ]);
-    let mut process = quorate_interop::Process::start(&mut command, &dir.join("log")).expect("started");
-    process.wait_for_output("ready to serve client requests").expect("ready");
+    let mut process =
+        quorate_interop::Process::start(&mut command, &dir.join("log")).expect("the process starts");
+    process.wait_for_output("ready to serve client requests").expect("the member becomes ready");
     for path in ["/readyz", "/livez", "/health?serializable=true&exclude=NOSPACE", "/metrics"] {
         let (status, _) =
             quorate_interop::http_get(&format!("127.0.0.1:{metrics}"), path).expect("a response arrives");

@@ -14,7 +14,7 @@ use quorate_interop::{Cluster, http_get, http_send};
 
 use super::{binary, scratch};
 
-const SOURCE: &str = r#"
+const CLOCK_LIBRARY_SOURCE: &str = r#"
 #include <fcntl.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -35,7 +35,7 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
     return failed;
 }
 "#;
-const HOUR: i64 = 3600;
+const HOUR_SECS: i64 = 3600;
 const TTL: Duration = Duration::from_secs(6);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -50,21 +50,27 @@ impl WallClock {
         let variables = [("LD_PRELOAD", library), ("SECONDS_AHEAD", &file)]
             .map(|(name, path)| (name.to_owned(), path.display().to_string()));
         let clock = Self { file, variables };
-        std::fs::write(&clock.file, 0_i64.to_ne_bytes()).expect("written");
+        std::fs::write(&clock.file, 0_i64.to_ne_bytes()).expect("the file can be written");
         clock
     }
 
     /// Sets the clock `seconds` ahead of the host's clock.
     fn set(&self, seconds: i64) {
         // Overwrite in place, so that processes that have mapped the file see the change immediately.
-        let mut file = std::fs::OpenOptions::new().write(true).open(&self.file).expect("it exists");
-        std::io::Write::write_all(&mut file, &seconds.to_ne_bytes()).expect("written");
-        let observed =
-            Command::new("date").arg("+%s").envs(self.variables.iter().cloned()).output().expect("date");
-        let observed: i64 = String::from_utf8_lossy(&observed.stdout).trim().parse().expect("seconds");
-        let actual = std::time::SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_secs() as i64;
+        let mut file =
+            std::fs::OpenOptions::new().write(true).open(&self.file).expect("the clock file exists");
+        std::io::Write::write_all(&mut file, &seconds.to_ne_bytes()).expect("the file can be written");
+        let observed = Command::new("date")
+            .arg("+%s")
+            .envs(self.variables.iter().cloned())
+            .output()
+            .expect("date is installed");
+        let observed: i64 =
+            String::from_utf8_lossy(&observed.stdout).trim().parse().expect("date prints a number");
+        let actual =
+            std::time::SystemTime::UNIX_EPOCH.elapsed().expect("the clock is after 1970").as_secs() as i64;
         assert!(
-            (observed - actual - seconds).abs() < HOUR / 2,
+            (observed - actual - seconds).abs() < HOUR_SECS / 2,
             "a child process sees the time {observed}, but the real time is {actual}"
         );
     }
@@ -72,7 +78,7 @@ impl WallClock {
 
 fn library(dir: &Path) -> PathBuf {
     let (source, library) = (dir.join("clock.c"), dir.join("clock.so"));
-    std::fs::write(&source, SOURCE).expect("written");
+    std::fs::write(&source, CLOCK_LIBRARY_SOURCE).expect("the file can be written");
     let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).output();
     let compiled = compiled.expect("a C compiler is installed");
     assert!(compiled.status.success(), "{compiled:?}");
@@ -81,7 +87,7 @@ fn library(dir: &Path) -> PathBuf {
 
 /// Returns whether the leased v3 key and the v2 key with a TTL still exist.
 async fn keys_exist(client: &Client, leader: &str) -> [bool; 2] {
-    let leased = client.get("leased").await.expect("the server starts serving").is_some();
+    let leased = client.get("leased").await.expect("the read succeeds").is_some();
     let (status, body) = http_get(leader, "/v2/keys/timed?quorum=true").expect("a response arrives");
     assert!(status == 200 || status == 404, "{status} {body}");
     [leased, status == 200]
@@ -107,9 +113,9 @@ fn ttls_are_unaffected_by_jumps_of_the_leaders_wall_clock() {
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime");
     runtime.block_on(async {
         // Jump once in each direction: forward and back, then backward and back.
-        for jump in [HOUR, -HOUR] {
+        for jump in [HOUR_SECS, -HOUR_SECS] {
             let started = Instant::now();
-            let lease = client.lease_grant(TTL.as_secs() as i64).await.expect("a lease exists").id;
+            let lease = client.lease_grant(TTL.as_secs() as i64).await.expect("the lease is granted").id;
             client.put_with("leased", "", PutOptions::new().lease(lease)).await.expect("the put succeeds");
             let form = format!("value=v&ttl={}", TTL.as_secs());
             let (status, body) =

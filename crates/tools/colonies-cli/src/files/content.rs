@@ -37,10 +37,10 @@ impl FileClient {
         self.session.request(kind, &self.key, message).await
     }
 
-    /// Returns the latest revision of each file under the label `top` and its sub-labels, together with its
+    /// Returns the latest revision of each file under `root_label` and its sub-labels, together with its
     /// label.
-    pub async fn list_recursive(&self, top: &str) -> anyhow::Result<Vec<(String, FileData)>> {
-        let message = json!({ "name": top.trim_end_matches('/'), "exact": true });
+    pub async fn list_recursive(&self, root_label: &str) -> anyhow::Result<Vec<(String, FileData)>> {
+        let message = json!({ "name": root_label.trim_end_matches('/'), "exact": true });
         let mut all = Vec::new();
         for label in self.request::<Vec<objects::Label>>("getfilelabelsmsg", message).await? {
             let files: Vec<FileData> = self.request("getfilesmsg", json!({ "label": label.name })).await?;
@@ -70,19 +70,19 @@ impl FileClient {
         self.session.send("addfilemsg", &self.key, json!({ "file": file })).await
     }
 
-    /// Downloads the latest revision that matches `selector`, unless an identical local file exists. If `top`
-    /// is set, its sub-labels become subdirectories.
+    /// Downloads the latest revision that matches `selector`, unless an identical local file exists. If
+    /// `root_label` is set, its sub-labels become subdirectories.
     pub async fn fetch(
         &self,
         store: &S3Store,
         selector: Value,
         dir: &Path,
-        top: Option<&str>,
+        root_label: Option<&str>,
     ) -> anyhow::Result<()> {
         let revisions: Vec<objects::File> = self.request("getfilemsg", selector).await?;
         let objects::File { label, name, size, checksum: sum, reference, .. } =
             revisions.into_iter().next().context("the file does not exist")?;
-        let path = relative(top.unwrap_or(&label), &label, &name)?;
+        let path = relative(root_label.unwrap_or(&label), &label, &name)?;
         if checksum(&dir.join(&path)).is_ok_and(|local| local == sum) {
             return Ok(());
         }
@@ -129,9 +129,9 @@ pub fn checksum(path: &Path) -> anyhow::Result<String> {
     Ok(hex::encode(hash.finalize()))
 }
 
-/// Returns the path of a file relative to the directory that corresponds to the label `top`.
-pub fn relative(top: &str, label: &str, name: &str) -> anyhow::Result<PathBuf> {
-    let sub_label = label.strip_prefix(top.trim_end_matches('/')).unwrap_or(label);
+/// Returns the path of a file relative to the directory that corresponds to `root_label`.
+pub fn relative(root_label: &str, label: &str, name: &str) -> anyhow::Result<PathBuf> {
+    let sub_label = label.strip_prefix(root_label.trim_end_matches('/')).unwrap_or(label);
     let components = sub_label.split('/').filter(|component| !component.is_empty()).chain([name]);
     let escapes = |component: &str| matches!(component, "" | "." | "..") || component.contains('/');
     ensure!(
@@ -175,8 +175,11 @@ mod tests {
 
     #[test]
     fn names_cannot_escape_the_directory() {
-        assert_eq!(relative("/a", "/a//b", "c").expect("within"), Path::new("b/c"));
-        assert_eq!(relative("/", "/a", "c").expect("within"), Path::new("a/c"));
+        assert_eq!(
+            relative("/a", "/a//b", "c").expect("the path stays inside the directory"),
+            Path::new("b/c")
+        );
+        assert_eq!(relative("/", "/a", "c").expect("the path stays inside the directory"), Path::new("a/c"));
         for (label, name) in [("/a/..", "c"), ("/a", "../c"), ("/a", "/c"), ("/a", ".."), ("/a", "")] {
             assert!(relative("/a", label, name).is_err(), "{label} {name}");
         }

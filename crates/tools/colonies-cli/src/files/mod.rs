@@ -236,7 +236,7 @@ async fn remove_label(files: &FileClient, label: &str, yes: bool) -> anyhow::Res
     for (label, file) in &all {
         files.remove(store.as_ref(), json!({ "label": label, "name": file.name })).await?;
     }
-    info!(FileClient = all.len(), "Label removed");
+    info!(Files = all.len(), "Label removed");
     Ok(())
 }
 
@@ -261,7 +261,7 @@ impl SnapshotCommand {
                         files.fetch(&store, json!({ "fileid": id }), &dir, Some(&snapshot.label)).await;
                     fetched.with_context(|| format!("cannot download file {id} of the snapshot"))?;
                 }
-                info!(FileClient = snapshot.fileids.len(), "Snapshot downloaded to {}", dir.display());
+                info!(Files = snapshot.fileids.len(), "Snapshot downloaded to {}", dir.display());
                 Ok(())
             }
             Self::Ls => {

@@ -71,33 +71,36 @@ impl S3Store {
     /// Creates the bucket if the server reports that it does not exist.
     pub async fn ensure_bucket(&self) -> anyhow::Result<()> {
         if self.send(&self.bucket.head_bucket(Some(&self.credentials)), Vec::new()).await?.status() == 404 {
-            self.call(&self.bucket.create_bucket(&self.credentials), Vec::new()).await?;
+            self.send_checked(&self.bucket.create_bucket(&self.credentials), Vec::new()).await?;
         }
         Ok(())
     }
 
     /// Uploads the next `size` bytes of `from` as `object`.
     pub async fn put(&self, object: &str, from: &mut impl Read, size: u64) -> anyhow::Result<()> {
-        let (bucket, keys) = (&self.bucket, Some(&self.credentials));
+        let (bucket, credentials) = (&self.bucket, Some(&self.credentials));
         let mut read = |bytes: u64| -> anyhow::Result<Vec<u8>> {
             let mut part = vec![0; usize::try_from(bytes)?];
             from.read_exact(&mut part)?;
             Ok(part)
         };
         if size <= PART_BYTES {
-            return self.call(&bucket.put_object(keys, object), read(size)?).await.map(drop);
+            return self.send_checked(&bucket.put_object(credentials, object), read(size)?).await.map(drop);
         }
-        let created =
-            read_text(self.call(&bucket.create_multipart_upload(keys, object), Vec::new()).await?).await?;
+        let created = read_text(
+            self.send_checked(&bucket.create_multipart_upload(credentials, object), Vec::new()).await?,
+        )
+        .await?;
         let created =
             CreateMultipartUpload::parse_response(&created).context("cannot start the multipart upload")?;
         let (upload, part_bytes) = (created.upload_id(), PART_BYTES.max(size.div_ceil(PARTS_MAX.into())));
         let uploading = async {
-            let mut tags = Vec::new();
+            let mut etags = Vec::new();
             for (number, start) in (1..=PARTS_MAX).zip((0..size).step_by(usize::try_from(part_bytes)?)) {
                 let part = read(part_bytes.min(size - start))?;
-                let stored = self.call(&bucket.upload_part(keys, object, number, upload), part).await?;
-                tags.push(
+                let stored =
+                    self.send_checked(&bucket.upload_part(credentials, object, number, upload), part).await?;
+                etags.push(
                     stored
                         .headers()
                         .get(header::ETAG)
@@ -106,10 +109,17 @@ impl S3Store {
                         .to_owned(),
                 );
             }
-            let complete =
-                || bucket.complete_multipart_upload(keys, object, upload, tags.iter().map(String::as_str));
+            let complete = || {
+                bucket.complete_multipart_upload(
+                    credentials,
+                    object,
+                    upload,
+                    etags.iter().map(String::as_str),
+                )
+            };
             // This request can report an error in the body of a 200 response.
-            let response_body = read_text(self.call(&complete(), complete().body().into()).await?).await?;
+            let response_body =
+                read_text(self.send_checked(&complete(), complete().body().into()).await?).await?;
             ensure!(
                 !response_body.contains("<Error"),
                 "cannot complete the multipart upload: {}",
@@ -120,14 +130,20 @@ impl S3Store {
         let uploaded = uploading.await;
         if uploaded.is_err() {
             // Report the original error even if the abort fails too.
-            drop(self.call(&bucket.abort_multipart_upload(keys, object, upload), Vec::new()).await);
+            drop(
+                self.send_checked(&bucket.abort_multipart_upload(credentials, object, upload), Vec::new())
+                    .await,
+            );
         }
         uploaded
     }
 
     pub async fn get(&self, object: &str, to: &mut impl Write) -> anyhow::Result<()> {
         let mut body = self
-            .call(&self.bucket.get_object(Some(&self.credentials), validate_object_name(object)?), Vec::new())
+            .send_checked(
+                &self.bucket.get_object(Some(&self.credentials), validate_object_name(object)?),
+                Vec::new(),
+            )
             .await?
             .into_body();
         while let Some(frame) = tokio::time::timeout(TIMEOUT, body.frame())
@@ -140,7 +156,7 @@ impl S3Store {
     }
 
     pub async fn remove(&self, object: &str) -> anyhow::Result<()> {
-        self.call(
+        self.send_checked(
             &self.bucket.delete_object(Some(&self.credentials), validate_object_name(object)?),
             Vec::new(),
         )
@@ -148,7 +164,7 @@ impl S3Store {
         .map(drop)
     }
 
-    async fn call<'a>(
+    async fn send_checked<'a>(
         &self,
         action: &impl S3Action<'a>,
         body: Vec<u8>,

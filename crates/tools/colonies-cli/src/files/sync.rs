@@ -68,8 +68,8 @@ pub fn confirm(question: &str) -> anyhow::Result<()> {
 
 impl SyncDirArgs {
     pub async fn sync(&self, files: &FileClient, keep_local: bool, show_plan: bool) -> anyhow::Result<()> {
-        let (top, mut local, mut plan) = (self.label()?, self.local()?, Vec::new());
-        for (file, remote) in remote(files, &top).await? {
+        let (root_label, mut local, mut plan) = (self.label()?, self.list_local_files()?, Vec::new());
+        for (file, remote) in remote(files, &root_label).await? {
             match local.remove(&file) {
                 true if checksum(&self.dir.join(&file))? == remote.checksum => {}
                 true if keep_local => plan.push(SyncAction { action: "replace remote", file, remote: None }),
@@ -85,10 +85,10 @@ impl SyncDirArgs {
         if plan.iter().any(|step| step.remote.is_none()) {
             store.ensure_bucket().await?;
         }
-        write_label_file(&self.dir, &top)?;
+        write_label_file(&self.dir, &root_label)?;
         for SyncAction { action, file, remote } in &plan {
             let (subdir, name) = (file.parent().unwrap_or(file), file.file_name().unwrap_or_default());
-            let label = normalize_label(&format!("{top}/{}", subdir.display()));
+            let label = normalize_label(&format!("{root_label}/{}", subdir.display()));
             let result = match remote {
                 Some(remote) => download(&store, remote, &self.dir, file).await,
                 None => files.upload(&store, &self.dir.join(file), &label, &name.to_string_lossy()).await,
@@ -103,10 +103,13 @@ impl SyncDirArgs {
     }
 
     pub async fn clean(&self, files: &FileClient, show_plan: bool) -> anyhow::Result<()> {
-        let top = self.label()?;
-        let remote = remote(files, &top).await?;
-        ensure!(!remote.is_empty(), "the label {top} has no files, so cleaning would empty the directory");
-        let surplus = self.local()?.into_iter().filter(|file| !remote.contains_key(file));
+        let root_label = self.label()?;
+        let remote = remote(files, &root_label).await?;
+        ensure!(
+            !remote.is_empty(),
+            "the label {root_label} has no files, so cleaning would empty the directory"
+        );
+        let surplus = self.list_local_files()?.into_iter().filter(|file| !remote.contains_key(file));
         let plan: Vec<SyncAction> =
             surplus.map(|file| SyncAction { action: "remove", file, remote: None }).collect();
         if !self.confirm_plan(files, &plan, show_plan)? {
@@ -155,7 +158,7 @@ impl SyncDirArgs {
 
     /// Lists the files in the directory recursively. Symbolic links to files are included; links to
     /// directories are not followed.
-    fn local(&self) -> anyhow::Result<BTreeSet<PathBuf>> {
+    fn list_local_files(&self) -> anyhow::Result<BTreeSet<PathBuf>> {
         let (mut paths, mut pending) =
             (BTreeSet::new(), Vec::from_iter(self.dir.exists().then(PathBuf::new)));
         while let Some(subdir) = pending.pop() {
@@ -182,9 +185,10 @@ fn is_internal_file(name: &str) -> bool {
     name == LABEL_FILE || name.starts_with(PARTIAL_PREFIX)
 }
 
-async fn remote(files: &FileClient, top: &str) -> anyhow::Result<BTreeMap<PathBuf, FileData>> {
-    let all = files.list_recursive(top).await?.into_iter().filter(|(_, file)| !is_internal_file(&file.name));
-    all.map(|(label, file)| Ok((relative(top, &label, &file.name)?, file))).collect()
+async fn remote(files: &FileClient, root_label: &str) -> anyhow::Result<BTreeMap<PathBuf, FileData>> {
+    let all =
+        files.list_recursive(root_label).await?.into_iter().filter(|(_, file)| !is_internal_file(&file.name));
+    all.map(|(label, file)| Ok((relative(root_label, &label, &file.name)?, file))).collect()
 }
 
 fn write_label_file(dir: &Path, label: &str) -> anyhow::Result<()> {

@@ -30,8 +30,8 @@ struct KeyCommand {
 }
 
 impl KeyCommand {
-    fn write(&self) -> Result<WriteArgs, Corruption> {
-        let expires = self.expire_time.as_deref().map_or(Ok(None), expiration)?;
+    fn write_args(&self) -> Result<WriteArgs, Corruption> {
+        let expires = self.expire_time.as_deref().map_or(Ok(None), parse_expiration)?;
         Ok(WriteArgs { value: self.value.clone().into_bytes(), dir: self.dir, expires, refresh: false })
     }
 
@@ -66,11 +66,11 @@ pub(crate) struct LegacyClusterConfig {
     active_size: Option<u64>,
 }
 
-fn read<T: DeserializeOwned>(command: &[u8]) -> Result<T, Corruption> {
+fn parse_command<T: DeserializeOwned>(command: &[u8]) -> Result<T, Corruption> {
     serde_json::from_slice(command).map_err(|error| Corruption::malformed("a command", error))
 }
 
-fn expiration(text: &str) -> Result<Option<u64>, Corruption> {
+fn parse_expiration(text: &str) -> Result<Option<u64>, Corruption> {
     timestamp::parse(text).map_err(|reason| Corruption::malformed("a timestamp", reason))
 }
 
@@ -84,24 +84,24 @@ pub(crate) fn apply(
     match name {
         "raft:nop" | "raft:join" | "raft:leave" | "etcd:get" => {}
         "etcd:sync" => {
-            if let Some(until) = expiration(&read::<SyncCommand>(command)?.time)? {
+            if let Some(until) = parse_expiration(&parse_command::<SyncCommand>(command)?.time)? {
                 store.expire(until);
             }
         }
-        "etcd:join" => join(store, legacy_config, &read(command)?, false),
-        "etcd:v2:join" => join(store, legacy_config, &read(command)?, true),
+        "etcd:join" => join(store, legacy_config, &parse_command(command)?, false),
+        "etcd:v2:join" => join(store, legacy_config, &parse_command(command)?, true),
         "etcd:remove" | "etcd:v2:remove" => {
-            let path = child_path(MACHINES, &read::<MachineCommand>(command)?.name);
+            let path = child_path(MACHINES, &parse_command::<MachineCommand>(command)?.name);
             store.delete(&path, false, false);
         }
-        "etcd:demote" => demote(store, &read::<MachineCommand>(command)?.name),
+        "etcd:demote" => demote(store, &parse_command::<MachineCommand>(command)?.name),
         "etcd:setClusterConfig" => set_config(store, legacy_config, command)?,
         "etcd:set"
         | "etcd:create"
         | "etcd:update"
         | "etcd:delete"
         | "etcd:compareAndSwap"
-        | "etcd:compareAndDelete" => change(store, name, &read(command)?)?,
+        | "etcd:compareAndDelete" => change(store, name, &parse_command(command)?)?,
         _ => return Err(Corruption::UnknownCommand { name: name.to_owned() }),
     }
     Ok(())
@@ -110,11 +110,13 @@ pub(crate) fn apply(
 fn change(store: &mut V2Store, name: &str, change: &KeyCommand) -> Result<(), Corruption> {
     let path = normalize_path(change.key.as_bytes());
     match name {
-        "etcd:set" => store.set(path, change.write()?),
-        "etcd:create" if change.unique => store.create_in_order(&path, NameStyle::Plain, change.write()?),
-        "etcd:create" => store.create(path, change.write()?),
-        "etcd:update" => store.update(&path, change.write()?),
-        "etcd:compareAndSwap" => store.compare_and_swap(&path, &change.conditions(), change.write()?),
+        "etcd:set" => store.set(path, change.write_args()?),
+        "etcd:create" if change.unique => {
+            store.create_in_order(&path, NameStyle::Plain, change.write_args()?)
+        }
+        "etcd:create" => store.create(path, change.write_args()?),
+        "etcd:update" => store.update(&path, change.write_args()?),
+        "etcd:compareAndSwap" => store.compare_and_swap(&path, &change.conditions(), change.write_args()?),
         "etcd:compareAndDelete" => store.compare_and_delete(&path, &change.conditions()),
         _ => store.delete(&path, change.dir || change.recursive, change.recursive),
     };
@@ -143,7 +145,7 @@ fn join(
     store: &mut V2Store,
     legacy_config: &LegacyClusterConfig,
     member: &MachineCommand,
-    may_stand_by: bool,
+    may_become_standby: bool,
 ) {
     let path = child_path(MACHINES, &member.name);
     let write = registration(member);
@@ -167,12 +169,12 @@ fn join(
     let active_size =
         legacy_config.active_size.or_else(|| configured_active_size(store)).unwrap_or(ACTIVE_SIZE_DEFAULT);
     if !others.is_empty() && others.len() as u64 >= active_size {
-        if may_stand_by {
+        if may_become_standby {
             store.create(child_path(STANDBYS, &member.name), write);
         }
         return;
     }
-    if may_stand_by {
+    if may_become_standby {
         store.delete(&child_path(STANDBYS, &member.name), false, false);
     }
     store.create(path, write);
@@ -197,7 +199,7 @@ fn set_config(
     legacy_config: &mut LegacyClusterConfig,
     command: &[u8],
 ) -> Result<(), Corruption> {
-    let SetConfigCommand { config } = read(command)?;
+    let SetConfigCommand { config } = parse_command(command)?;
     if config.contains_key("promoteDelay") {
         let size = config.get("activeSize").and_then(serde_json::Value::as_u64);
         legacy_config.active_size = size.map(|size| size.max(ACTIVE_SIZE_MIN));

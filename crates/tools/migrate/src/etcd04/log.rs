@@ -75,11 +75,11 @@ pub(crate) fn read(file: &Path, notes: &mut Vec<String>) -> Result<Vec<Etcd04Ent
 /// Returns the data of the entry at the start of `rest`, or `None` if the file ends within that entry.
 fn complete_entry(rest: &[u8]) -> Result<Option<&[u8]>, Corruption> {
     let Some((length, rest)) = rest.split_at_checked(LENGTH_BYTES) else { return Ok(None) };
-    Ok(rest.get(..hex_line(length, "an entry's length")? as usize))
+    Ok(rest.get(..parse_hex_line(length, "an entry's length")? as usize))
 }
 
 /// Parses a number written as eight hexadecimal digits and a newline.
-pub(super) fn hex_line(line: &[u8], what: &'static str) -> Result<u32, Corruption> {
+pub(super) fn parse_hex_line(line: &[u8], what: &'static str) -> Result<u32, Corruption> {
     let digits = std::str::from_utf8(line).ok().and_then(|text| text.strip_suffix('\n'));
     let number = digits.and_then(|digits| u32::from_str_radix(digits.trim_start(), 16).ok());
     number.ok_or_else(|| Corruption::malformed(what, "expected eight hexadecimal digits and a newline"))

@@ -25,7 +25,7 @@ struct Conf {
 
 pub(crate) fn read(dir: &Path) -> Result<ImportedTree, Error> {
     let mut notes = Vec::new();
-    let loaded = snapshot::newest(&dir.join("snapshot"), &mut notes)?;
+    let loaded = snapshot::load_newest(&dir.join("snapshot"), &mut notes)?;
     let mut extent = LogExtent { committed: committed(&dir.join("conf"))?, ..LogExtent::default() };
     let mut store = match loaded {
         None => V2Store::new(&[]),
@@ -46,9 +46,9 @@ pub(crate) fn read(dir: &Path) -> Result<ImportedTree, Error> {
         );
         return Err(Error::Incomplete { what: "its beginning", detail });
     }
-    let mut machines = LegacyClusterConfig::default();
+    let mut legacy_config = LegacyClusterConfig::default();
     for entry in entries.into_iter().filter(|entry| entry.index > extent.snapshot) {
-        commands::apply(&mut store, &mut machines, &entry.name, &entry.command)
+        commands::apply(&mut store, &mut legacy_config, &entry.name, &entry.command)
             .map_err(|fault| fault.at(&file, entry.offset))?;
         (extent.term, extent.index) = (entry.term, entry.index);
     }
@@ -58,7 +58,7 @@ pub(crate) fn read(dir: &Path) -> Result<ImportedTree, Error> {
             .any(|prefix| path.strip_prefix(*prefix).is_some_and(|rest| rest.is_empty() || rest[0] == b'/'))
     };
     let nodes = store.nodes(b"", is_membership);
-    Ok(ImportedTree { kind: EtcdVersion::V04, nodes, index: store.index, log: extent, notes })
+    Ok(ImportedTree { version: EtcdVersion::V04, nodes, index: store.index, log: extent, notes })
 }
 
 /// Returns the commit index that the machine had recorded, which it did only occasionally.

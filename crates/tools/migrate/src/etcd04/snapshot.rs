@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
-use super::log::hex_line;
+use super::log::parse_hex_line;
 use crate::error::{Corruption, Error};
 use crate::json;
 use crate::replay::LoadedSnapshot;
@@ -26,7 +26,7 @@ const CHECKSUM_BYTES: usize = 9;
 
 /// Loads the newest valid snapshot in `dir`. It is an error if snapshots exist but none is valid, because the
 /// log before them may have been deleted.
-pub(crate) fn newest(dir: &Path, notes: &mut Vec<String>) -> Result<Option<LoadedSnapshot>, Error> {
+pub(crate) fn load_newest(dir: &Path, notes: &mut Vec<String>) -> Result<Option<LoadedSnapshot>, Error> {
     let listed = match std::fs::read_dir(dir) {
         Ok(listed) => listed,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -68,7 +68,7 @@ fn load(file: &Path) -> Result<LoadedSnapshot, Error> {
     let Some((checksum, json)) = bytes.split_at_checked(CHECKSUM_BYTES) else {
         return Err(corrupt_at(0)(Corruption::Truncated { what: "the snapshot" }));
     };
-    let expected = hex_line(checksum, "the checksum").map_err(corrupt_at(0))?;
+    let expected = parse_hex_line(checksum, "the checksum").map_err(corrupt_at(0))?;
     let actual = crc32fast::hash(json);
     if actual != expected {
         return Err(corrupt_at(CHECKSUM_BYTES)(Corruption::Checksum { actual, expected }));

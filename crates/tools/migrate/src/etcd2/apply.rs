@@ -10,12 +10,12 @@ use super::wal::WalEntry;
 use crate::error::Corruption;
 use crate::replay::{NameStyle, Preconditions, V2Store, WriteArgs, normalize_path};
 
-const COMMAND: i32 = 0;
-const MEMBERS: i32 = 1;
+const ENTRY_NORMAL: i32 = 0;
+const ENTRY_CONF_CHANGE: i32 = 1;
 
 const METHODS: [&[u8]; 7] = [b"GET", b"QGET", b"HEAD", b"POST", b"PUT", b"DELETE", b"SYNC"];
 /// The first version that pads the names of in-order keys.
-const PADS_SINCE: (u64, u64) = (2, 2);
+const PADDED_NAMES_SINCE: (u64, u64) = (2, 2);
 
 /// The context of a membership change, which describes the added or updated member.
 #[derive(Deserialize, Default)]
@@ -47,8 +47,8 @@ fn version_key() -> Vec<u8> {
 
 /// The request in a command entry.
 enum LoggedRequest {
-    Tree(Request),
-    Other(InternalRequest),
+    V2(Request),
+    Internal(InternalRequest),
 }
 
 /// Decodes a command. A v2 API request is stored either directly or wrapped in a 3.x internal request.
@@ -56,11 +56,11 @@ fn decode_request(data: &[u8]) -> Result<LoggedRequest, Corruption> {
     if let Ok(request) = Request::decode(data)
         && METHODS.contains(&&request.method[..])
     {
-        return Ok(LoggedRequest::Tree(request));
+        return Ok(LoggedRequest::V2(request));
     }
     let mut request =
         InternalRequest::decode(data).map_err(|error| Corruption::malformed("a request", error))?;
-    Ok(request.v2.take().map_or(LoggedRequest::Other(request), LoggedRequest::Tree))
+    Ok(request.v2.take().map_or(LoggedRequest::Internal(request), LoggedRequest::V2))
 }
 
 impl V2Applier {
@@ -69,14 +69,16 @@ impl V2Applier {
     }
 
     /// Finds the first cluster version that the entries set.
-    pub fn look_ahead<'a>(&mut self, entries: impl Iterator<Item = &'a WalEntry>) {
-        self.upcoming_version = entries.filter(|entry| entry.kind == COMMAND).find_map(|entry| {
+    pub fn find_upcoming_version<'a>(&mut self, entries: impl Iterator<Item = &'a WalEntry>) {
+        self.upcoming_version = entries.filter(|entry| entry.kind == ENTRY_NORMAL).find_map(|entry| {
             match decode_request(&entry.data).ok()? {
-                LoggedRequest::Tree(request) if normalize_path(&request.path) == version_key() => {
+                LoggedRequest::V2(request) if normalize_path(&request.path) == version_key() => {
                     parse_version(&request.value)
                 }
-                LoggedRequest::Tree(_) => None,
-                LoggedRequest::Other(request) => parse_version(request.cluster_version?.version.as_bytes()),
+                LoggedRequest::V2(_) => None,
+                LoggedRequest::Internal(request) => {
+                    parse_version(request.cluster_version?.version.as_bytes())
+                }
             }
         });
     }
@@ -91,25 +93,29 @@ impl V2Applier {
 
     pub fn apply(&mut self, entry: &WalEntry) -> Result<(), Corruption> {
         match entry.kind {
-            COMMAND if entry.data.is_empty() => Ok(()),
-            COMMAND => match decode_request(&entry.data)? {
-                LoggedRequest::Tree(request) => self.request(request),
-                LoggedRequest::Other(request) => {
-                    self.other(&request);
+            ENTRY_NORMAL if entry.data.is_empty() => Ok(()),
+            ENTRY_NORMAL => match decode_request(&entry.data)? {
+                LoggedRequest::V2(request) => self.apply_v2_request(request),
+                LoggedRequest::Internal(request) => {
+                    self.apply_internal_request(&request);
                     Ok(())
                 }
             },
-            MEMBERS => self.members(&entry.data),
+            ENTRY_CONF_CHANGE => self.apply_conf_change(&entry.data),
             other => Err(Corruption::malformed("an entry", format!("unknown type {other}"))),
         }
     }
 
-    fn style(&self) -> NameStyle {
+    fn name_style(&self) -> NameStyle {
         let version = self.store.value(&version_key()).and_then(parse_version).or(self.upcoming_version);
-        if version.is_none_or(|version| version >= PADS_SINCE) { NameStyle::Padded } else { NameStyle::Plain }
+        if version.is_none_or(|version| version >= PADDED_NAMES_SINCE) {
+            NameStyle::Padded
+        } else {
+            NameStyle::Plain
+        }
     }
 
-    fn request(&mut self, request: Request) -> Result<(), Corruption> {
+    fn apply_v2_request(&mut self, request: Request) -> Result<(), Corruption> {
         let path = normalize_path(&request.path);
         let to_timestamp = |nanos: i64| u64::try_from(nanos).unwrap_or(0);
         let conditions =
@@ -121,7 +127,7 @@ impl V2Applier {
             expires: (request.expiration != 0).then(|| to_timestamp(request.expiration)),
             refresh: request.refresh.unwrap_or(false),
         };
-        let style = self.style();
+        let style = self.name_style();
         let store = &mut self.store;
         match &request.method[..] {
             b"POST" => store.create_in_order(&path, style, write),
@@ -145,7 +151,7 @@ impl V2Applier {
         Ok(())
     }
 
-    fn other(&mut self, request: &InternalRequest) {
+    fn apply_internal_request(&mut self, request: &InternalRequest) {
         self.v3_write_count += u64::from(request.put.is_some() || request.txn.is_some());
         if let Some(set) = &request.cluster_version {
             let value = set.version.clone().into_bytes();
@@ -159,7 +165,7 @@ impl V2Applier {
         }
     }
 
-    fn members(&mut self, data: &[u8]) -> Result<(), Corruption> {
+    fn apply_conf_change(&mut self, data: &[u8]) -> Result<(), Corruption> {
         let malformed = |error: &dyn std::fmt::Display| Corruption::malformed("a membership change", error);
         let change = ConfChange::decode(data).map_err(|error| malformed(&error))?;
         let context: ConfChangeContext = match change.context.as_deref() {

@@ -10,7 +10,7 @@ use super::wal::files;
 use crate::error::Error;
 
 /// Fails if an etcd process is using this WAL.
-pub(crate) fn check(wal: &Path) -> Result<(), Error> {
+pub(crate) fn ensure_not_in_use(wal: &Path) -> Result<(), Error> {
     for (_, _, path) in files(wal)? {
         let in_use = || Error::InUse { file: path.clone() };
         let file = File::open(&path).map_err(Error::io("opening", &path))?;

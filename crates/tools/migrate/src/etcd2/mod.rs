@@ -19,17 +19,17 @@ use crate::{EtcdVersion, ImportedTree, LogExtent};
 const CLUSTER: &[u8] = b"/0";
 const CLIENT_TREE: &[u8] = b"/1";
 const AUTH: &[u8] = b"/2";
-const FIXED: [&[u8]; 2] = [CLUSTER, CLIENT_TREE];
+const FIXED_DIRS: [&[u8]; 2] = [CLUSTER, CLIENT_TREE];
 
 /// Reads the directory that contains `wal` and `snap`. `wal` is the WAL directory, if it is elsewhere.
 pub(crate) fn read(dir: &Path, wal: Option<&Path>) -> Result<ImportedTree, Error> {
     let mut notes = Vec::new();
     let default_wal = dir.join("wal");
     let wal = wal.unwrap_or(&default_wal);
-    in_use::check(wal)?;
-    let loaded = snapshot::newest(&dir.join("snap"), &mut notes)?;
+    in_use::ensure_not_in_use(wal)?;
+    let loaded = snapshot::load_newest(&dir.join("snap"), &mut notes)?;
     let (mut extent, store) = match loaded {
-        None => (LogExtent::default(), V2Store::new(&FIXED)),
+        None => (LogExtent::default(), V2Store::new(&FIXED_DIRS)),
         Some(loaded) => (
             LogExtent { snapshot: loaded.index, term: loaded.term, index: loaded.index, committed: 0 },
             loaded.store,
@@ -38,7 +38,7 @@ pub(crate) fn read(dir: &Path, wal: Option<&Path>) -> Result<ImportedTree, Error
     let log = wal::read(wal, extent.snapshot, &mut notes)?;
     extent.committed = log.committed.max(extent.snapshot);
     let mut applier = V2Applier::new(store);
-    applier.look_ahead(log.entries.iter().filter(|entry| entry.index > extent.snapshot));
+    applier.find_upcoming_version(log.entries.iter().filter(|entry| entry.index > extent.snapshot));
     let mut last = extent.snapshot;
     for entry in log.entries.iter().filter(|entry| entry.index > extent.snapshot) {
         if entry.index != last + 1 {
@@ -59,5 +59,5 @@ pub(crate) fn read(dir: &Path, wal: Option<&Path>) -> Result<ImportedTree, Error
         notes.push("users and roles of the v2 API are not imported; create them again".to_owned());
     }
     let nodes = store.nodes(CLIENT_TREE, |_| false);
-    Ok(ImportedTree { kind: EtcdVersion::V2, nodes, index: store.index, log: extent, notes })
+    Ok(ImportedTree { version: EtcdVersion::V2, nodes, index: store.index, log: extent, notes })
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use prost::Message;
 
-use super::FIXED;
+use super::FIXED_DIRS;
 use super::records::{Snapshot, SnapshotFile};
 use crate::error::{Corruption, Error};
 use crate::json;
@@ -13,7 +13,7 @@ use crate::replay::LoadedSnapshot;
 
 /// Loads the newest valid snapshot in `dir`. Like etcd, it falls back to the previous snapshot if a crash
 /// truncated the newest. Reading the log later verifies that it continues from there.
-pub(crate) fn newest(dir: &Path, notes: &mut Vec<String>) -> Result<Option<LoadedSnapshot>, Error> {
+pub(crate) fn load_newest(dir: &Path, notes: &mut Vec<String>) -> Result<Option<LoadedSnapshot>, Error> {
     let listed = match std::fs::read_dir(dir) {
         Ok(listed) => listed,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -53,6 +53,6 @@ fn load(file: &Path) -> Result<LoadedSnapshot, Error> {
     }
     let snapshot = Snapshot::decode(&data[..]).map_err(malformed)?;
     let metadata = snapshot.metadata.unwrap_or_default();
-    let store = json::store(&snapshot.data.unwrap_or_default(), &FIXED).map_err(corrupt)?;
+    let store = json::store(&snapshot.data.unwrap_or_default(), &FIXED_DIRS).map_err(corrupt)?;
     Ok(LoadedSnapshot { index: metadata.index, term: metadata.term, store })
 }

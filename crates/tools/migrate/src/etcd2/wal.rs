@@ -67,11 +67,11 @@ pub(crate) fn files(dir: &Path) -> Result<Vec<(u64, u64, PathBuf)>, Error> {
 /// Reads the WAL files that hold the entries after index `from`. A torn record at the end is skipped, with a
 /// warning in `notes`.
 pub(crate) fn read(dir: &Path, from: u64, notes: &mut Vec<String>) -> Result<WalContents, Error> {
-    let all = files(dir)?;
+    let wal_files = files(dir)?;
     // Start at the newest file that begins at or before the entry after `from`.
-    let first = all.iter().rposition(|(_, index, _)| *index <= from + 1);
+    let first = wal_files.iter().rposition(|(_, index, _)| *index <= from + 1);
     let Some(first) = first else {
-        let detail = match all.first() {
+        let detail = match wal_files.first() {
             None => format!("{} contains no WAL file", dir.display()),
             Some((_, index, file)) => {
                 format!("{} begins at entry {index}, after entry {from}", file.display())
@@ -79,19 +79,19 @@ pub(crate) fn read(dir: &Path, from: u64, notes: &mut Vec<String>) -> Result<Wal
         };
         return Err(Error::Incomplete { what: "its beginning", detail });
     };
-    let all = &all[first..];
-    for pair in all.windows(2) {
+    let wal_files = &wal_files[first..];
+    for pair in wal_files.windows(2) {
         if pair[1].0 != pair[0].0 + 1 {
             let detail = format!("{} does not directly follow {}", pair[1].2.display(), pair[0].2.display());
             return Err(Error::Incomplete { what: "a file", detail });
         }
     }
     let mut reader = WalReader { log: WalContents::default(), crc: 0 };
-    for (file_index, (_, _, path)) in all.iter().enumerate() {
+    for (file_index, (_, _, path)) in wal_files.iter().enumerate() {
         let bytes = std::fs::read(path).map_err(Error::io("reading", path))?;
         reader.log.files.push(path.clone());
-        let is_last = file_index + 1 == all.len();
-        if let Some(position) = reader.file(&bytes, path, is_last)? {
+        let is_last = file_index + 1 == wal_files.len();
+        if let Some(position) = reader.read_file(&bytes, path, is_last)? {
             notes.push(format!(
                 "the last record of {} is truncated at byte {position}: the member stopped while writing it",
                 path.display()
@@ -120,7 +120,7 @@ enum WalFrame<'a> {
     Truncated,
 }
 
-fn frame(bytes: &[u8], position: usize) -> WalFrame<'_> {
+fn read_frame(bytes: &[u8], position: usize) -> WalFrame<'_> {
     let Some(length) = bytes.get(position..position + LENGTH_BYTES) else {
         let rest = bytes.get(position..).unwrap_or_default();
         return if rest.iter().all(|byte| *byte == 0) { WalFrame::End } else { WalFrame::Truncated };
@@ -168,7 +168,7 @@ fn record_len(record: &Record) -> usize {
 /// Returns whether two consecutive records with a valid CRC chain follow `from`, in which case the invalid
 /// data is not the end of the log.
 fn has_later_records(bytes: &[u8], from: usize) -> bool {
-    let record = |position: usize| match frame(bytes, position) {
+    let record = |position: usize| match read_frame(bytes, position) {
         WalFrame::Record { data, end } => Record::decode(data).ok().map(|record| (record, end)),
         WalFrame::End | WalFrame::Truncated => None,
     };
@@ -186,14 +186,14 @@ fn has_later_records(bytes: &[u8], from: usize) -> bool {
 
 impl WalReader {
     /// Reads one file. Returns the offset of a torn final record, if there is one.
-    fn file(&mut self, bytes: &[u8], path: &Path, is_last: bool) -> Result<Option<usize>, Error> {
+    fn read_file(&mut self, bytes: &[u8], path: &Path, is_last: bool) -> Result<Option<usize>, Error> {
         let mut position = 0;
         loop {
             let corrupt = |fault: Corruption| fault.at(path, position as u64);
-            let (fault, may_be_torn) = match frame(bytes, position) {
+            let (fault, may_be_torn) = match read_frame(bytes, position) {
                 WalFrame::End => return Ok(None),
                 WalFrame::Truncated => (Corruption::Truncated { what: "a record" }, may_be_truncated(bytes)),
-                WalFrame::Record { data, end } => match self.record(data, position) {
+                WalFrame::Record { data, end } => match self.read_record(data, position) {
                     Ok(()) => {
                         position = end;
                         continue;
@@ -209,7 +209,7 @@ impl WalReader {
         }
     }
 
-    fn record(&mut self, bytes: &[u8], position: usize) -> Result<(), Corruption> {
+    fn read_record(&mut self, bytes: &[u8], position: usize) -> Result<(), Corruption> {
         let record = Record::decode(bytes).map_err(|error| Corruption::malformed("a record", error))?;
         if record_len(&record) != bytes.len() {
             return Err(Corruption::malformed("a record", "its length does not match its frame"));
@@ -228,7 +228,7 @@ impl WalReader {
         }
         self.crc = crc;
         match record.kind {
-            kind::ENTRY => self.entry(&data, position),
+            kind::ENTRY => self.read_entry(&data, position),
             kind::STATE => {
                 let state = HardState::decode(&data[..])
                     .map_err(|error| Corruption::malformed("a hard state record", error))?;
@@ -246,7 +246,7 @@ impl WalReader {
         }
     }
 
-    fn entry(&mut self, data: &[u8], position: usize) -> Result<(), Corruption> {
+    fn read_entry(&mut self, data: &[u8], position: usize) -> Result<(), Corruption> {
         let entry = records::Entry::decode(data).map_err(|error| Corruption::malformed("an entry", error))?;
         let entries = &mut self.log.entries;
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {

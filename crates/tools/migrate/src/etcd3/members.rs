@@ -9,7 +9,7 @@ use quorate_bolt::read::{Database, FileSource};
 use quorate_bolt::snapshot;
 use serde::Deserialize;
 
-use super::{database_path, values};
+use super::{database_path, decode_bucket_values};
 use crate::error::{Corruption, Error};
 use crate::etcd2::wal;
 
@@ -36,7 +36,7 @@ pub struct WalOwner {
 /// Returns all members, sorted by name.
 pub(super) fn members(database: &Database<FileSource>, file: &Path) -> Result<Vec<Etcd3Member>, Error> {
     let mut members: Vec<Etcd3Member> =
-        values(database, file, MEMBERS, "a member", |json| serde_json::from_slice(&json))?;
+        decode_bucket_values(database, file, MEMBERS, "a member", |json| serde_json::from_slice(&json))?;
     members.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
     Ok(members)
 }
@@ -51,8 +51,8 @@ pub fn last_revision(dir: &Path) -> Result<Option<u64>, Error> {
     let to_error = Error::database(&file);
     let database = snapshot::open(&file, false).map_err(&to_error)?;
     let Some(keys) = database.bucket(KEYS.as_bytes()).map_err(&to_error)? else { return Ok(Some(0)) };
-    let Some(last) = database.last(&keys).map_err(&to_error)? else { return Ok(Some(0)) };
-    let revision = RevisionKey::read(&last.key).ok_or_else(|| {
+    let Some(last) = database.last_entry(&keys).map_err(&to_error)? else { return Ok(Some(0)) };
+    let revision = RevisionKey::decode(&last.key).ok_or_else(|| {
         Corruption::malformed("a revision", format!("it has {} bytes", last.key.len())).at(&file, 0)
     })?;
     Ok(Some(revision.main))

@@ -33,8 +33,8 @@ fn write_log(dir: &Path, first: u64, commands: &[(&str, String)]) -> Vec<u8> {
     let entries =
         commands.iter().zip(first + 1..).map(|((name, json), index)| goraft_entry(index, 3, name, json));
     let log = entries.collect::<Vec<_>>().concat();
-    std::fs::write(dir.join("log"), &log).expect("written");
-    std::fs::write(dir.join("conf"), "{\"commitIndex\":2,\"peers\":[]}").expect("written");
+    std::fs::write(dir.join("log"), &log).expect("the file can be written");
+    std::fs::write(dir.join("conf"), "{\"commitIndex\":2,\"peers\":[]}").expect("the file can be written");
     log
 }
 
@@ -44,8 +44,8 @@ fn write_snapshot(dir: &Path, term: u64, index: u64, state: &str) -> Vec<u8> {
         STANDARD.encode(state)
     );
     let bytes = [format!("{:08x}\n", crc32fast::hash(json.as_bytes())).as_bytes(), json.as_bytes()].concat();
-    std::fs::create_dir_all(dir.join("snapshot")).expect("made");
-    std::fs::write(dir.join(format!("snapshot/{term}_{index}.ss")), &bytes).expect("written");
+    std::fs::create_dir_all(dir.join("snapshot")).expect("the directory can be created");
+    std::fs::write(dir.join(format!("snapshot/{term}_{index}.ss")), &bytes).expect("the file can be written");
     bytes
 }
 
@@ -86,7 +86,7 @@ fn log_is_replayed_as_in_etcd() {
         ],
     );
     let source = read_ok(temp_dir.path());
-    assert_eq!((source.kind, source.index), (EtcdVersion::V04, 10));
+    assert_eq!((source.version, source.index), (EtcdVersion::V04, 10));
     let config = "{\"activeSize\":9,\"removeDelay\":1800,\"syncInterval\":5}";
     assert_eq!(
         source.nodes,
@@ -176,7 +176,7 @@ fn corruption_is_reported_with_file_and_offset() {
     let change = |position: usize, with: &[u8]| {
         let mut log = log.clone();
         log.splice(position..position + with.len(), with.iter().copied());
-        std::fs::write(path.join("log"), log).expect("written");
+        std::fs::write(path.join("log"), log).expect("the file can be written");
         read_corruption(path)
     };
     let (file, offset, fault) = change(second, b"zz");
@@ -191,7 +191,7 @@ fn corruption_is_reported_with_file_and_offset() {
     let (_, offset, fault) = change(second, b"    ffff");
     assert_eq!((offset, fault), (second as u64, Corruption::Truncated { what: "an entry" }));
     // A truncated last entry is expected after a crash.
-    std::fs::write(path.join("log"), &log[..log.len() - 3]).expect("written");
+    std::fs::write(path.join("log"), &log[..log.len() - 3]).expect("the file can be written");
     let source = read_ok(path);
     assert_eq!((source.index, source.log.index, source.notes.len()), (2, 2, 1), "{:?}", source.notes);
     // Write a log whose beginning is missing.
@@ -201,11 +201,11 @@ fn corruption_is_reported_with_file_and_offset() {
     let mut snapshot = write_snapshot(path, 1, 4, &store_json("", 3));
     assert_eq!(read_ok(path).index, 6);
     snapshot[40] ^= 1;
-    std::fs::write(path.join("snapshot/1_4.ss"), &snapshot).expect("written");
+    std::fs::write(path.join("snapshot/1_4.ss"), &snapshot).expect("the file can be written");
     let (file, offset, fault) = read_corruption(path);
     assert_eq!((&file[..], offset), ("1_4.ss", 9));
     assert!(matches!(fault, Corruption::Checksum { .. }), "{fault}");
-    std::fs::write(path.join("conf"), "{").expect("written");
+    std::fs::write(path.join("conf"), "{").expect("the file can be written");
     assert_eq!(
         read_corruption(path).0,
         "1_4.ss",
@@ -222,14 +222,14 @@ fn no_single_byte_corruption_causes_a_panic() {
     for position in 0..log.len() {
         let mut changed = log.clone();
         changed[position] ^= 1 << (position % 8);
-        std::fs::write(path.join("log"), &changed).expect("written");
+        std::fs::write(path.join("log"), &changed).expect("the file can be written");
         let _ = read(path, None);
     }
-    std::fs::write(path.join("log"), &log).expect("written");
+    std::fs::write(path.join("log"), &log).expect("the file can be written");
     for position in 0..snapshot.len() {
         let mut changed = snapshot.clone();
         changed[position] ^= 1 << (position % 8);
-        std::fs::write(path.join("snapshot/1_2.ss"), &changed).expect("written");
+        std::fs::write(path.join("snapshot/1_2.ss"), &changed).expect("the file can be written");
         assert!(read(path, None).is_err(), "byte {position} of a snapshot");
     }
 }

@@ -61,7 +61,7 @@ fn log_is_replayed_as_in_etcd() {
     ]);
     write_log(temp_dir.path(), &commands).end_file(4096);
     let source = read_ok(temp_dir.path());
-    assert_eq!((source.kind, source.index), (EtcdVersion::V2, 13));
+    assert_eq!((source.version, source.index), (EtcdVersion::V2, 13));
     assert_eq!(
         source.nodes,
         [
@@ -105,7 +105,7 @@ fn tree_combines_the_snapshot_and_several_wal_files() {
     wal.entry(7, 3, 0, &put("/1/bar", "seven").bytes());
     wal.end_file(64);
     let snap = path.join("member/snap");
-    std::fs::create_dir_all(&snap).expect("made");
+    std::fs::create_dir_all(&snap).expect("the directory can be created");
     let users = node_json(0, 0, NEVER, "", &format!("{{\"foo\":{}}}", file_json(9, 30, "old")));
     let write = |name: &str, index: u64, json: &str| {
         let metadata = message(&[(2, ProtoField::Number(index)), (3, ProtoField::Number(1))]);
@@ -114,7 +114,7 @@ fn tree_combines_the_snapshot_and_several_wal_files() {
             (1, ProtoField::Number(u64::from(crc32c::crc32c(&data)))),
             (2, ProtoField::Bytes(&data)),
         ]);
-        std::fs::write(snap.join(name), &file).expect("written");
+        std::fs::write(snap.join(name), &file).expect("the file can be written");
         file
     };
     write("0000000000000001-0000000000000004.snap", 4, &store_json(&format!("\"1\":{users}"), 40));
@@ -125,12 +125,13 @@ fn tree_combines_the_snapshot_and_several_wal_files() {
     let newest = "0000000000000003-0000000000000006.snap";
     let intact = write(newest, 6, &store_json(&format!("\"1\":{users}"), 42));
     assert_eq!(read_ok(path).log.snapshot, 6);
-    std::fs::write(snap.join(newest), &intact[..intact.len() / 2]).expect("written");
+    std::fs::write(snap.join(newest), &intact[..intact.len() / 2]).expect("the file can be written");
     let source = read_ok(path);
     assert_eq!((source.log.snapshot, source.index), (4, 43));
     assert!(source.notes[0].contains(newest), "{:?}", source.notes);
     // A missing WAL file is an error; the reader does not guess.
-    std::fs::remove_file(path.join("member/wal/0000000000000001-0000000000000005.wal")).expect("removed");
+    std::fs::remove_file(path.join("member/wal/0000000000000001-0000000000000005.wal"))
+        .expect("the removal succeeds");
     assert!(matches!(read(path, None), Err(Error::Incomplete { .. })));
 }
 
@@ -185,7 +186,7 @@ fn corruption_is_reported_with_file_and_offset() {
     // Corrupt one byte in the middle.
     let mut flipped = intact.clone();
     flipped[before - 100] ^= 1;
-    std::fs::write(&file, &flipped).expect("written");
+    std::fs::write(&file, &flipped).expect("the file can be written");
     let (name, offset, fault) = read_corruption(path);
     assert_eq!(name, file.file_name().expect("the path has a file name").to_string_lossy());
     assert!(offset > 0 && offset < before as u64, "{offset}");
@@ -196,21 +197,21 @@ fn corruption_is_reported_with_file_and_offset() {
         8 + u64::from_le_bytes(intact[..8].try_into().expect("the slice is eight bytes long")) as usize % 256;
     let second = second.next_multiple_of(8);
     long[second + 3] = 0x7f;
-    std::fs::write(&file, &long).expect("written");
+    std::fs::write(&file, &long).expect("the file can be written");
     assert_eq!(read_corruption(path).1, second as u64);
     // A last record that is truncated or partly unwritten is expected after a crash.
-    std::fs::write(&file, &intact[..intact.len() - 700]).expect("written");
+    std::fs::write(&file, &intact[..intact.len() - 700]).expect("the file can be written");
     let source = read_ok(path);
     assert_eq!((source.index, source.notes.len()), (5, 1), "{:?}", source.notes);
     let mut torn = intact.clone();
     torn[intact.len() - 1100..].fill(0);
-    std::fs::write(&file, &torn).expect("written");
+    std::fs::write(&file, &torn).expect("the file can be written");
     assert_eq!(read_ok(path).index, 5);
     // The same truncation in a file that is not the last one is corruption.
     let mut wal = write_log(path, &commands);
     wal.begin_file(6);
     wal.end_file(0);
-    std::fs::write(&file, &intact[..before - 9]).expect("written");
+    std::fs::write(&file, &intact[..before - 9]).expect("the file can be written");
     assert!(matches!(read_corruption(path).2, Corruption::Truncated { .. }));
 }
 
@@ -219,8 +220,8 @@ fn data_dir_of_a_running_etcd_is_rejected() {
     let temp_dir = tempfile::tempdir().expect("the directory is accessible");
     write_log(temp_dir.path(), &with_member_startup(&[])).end_file(0);
     let file = temp_dir.path().join("member/wal/0000000000000000-0000000000000000.wal");
-    let locked_file = std::fs::File::options().write(true).open(&file).expect("opened");
-    locked_file.lock().expect("locked");
+    let locked_file = std::fs::File::options().write(true).open(&file).expect("the WAL file can be opened");
+    locked_file.lock().expect("the WAL file can be locked");
     assert!(matches!(read(temp_dir.path(), None), Err(Error::InUse { .. })));
     drop(locked_file);
     assert_eq!(read_ok(temp_dir.path()).index, 3);
@@ -245,7 +246,7 @@ fn single_byte_corruption_is_reported_or_harmless() {
         let mut changed = intact.clone();
         changed[position] ^= 1 << (position % 8);
         changed.resize(intact.len() + 64, 0);
-        std::fs::write(&file, &changed).expect("written");
+        std::fs::write(&file, &changed).expect("the file can be written");
         match read(path, None) {
             // A corrupt padding length is detected only at the next record.
             Err(Error::Corrupt { offset, .. }) => {

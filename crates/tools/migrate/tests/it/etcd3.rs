@@ -26,7 +26,7 @@ fn write_database(dir: &Path, auth_enabled: bool) {
     let entries = |name| match name {
         KEYS => {
             let key = RevisionKey { main: 2, sub: 0, is_delete: false };
-            vec![(key.bytes(), b"\x0a\x01a\x10\x02\x18\x02\x20\x01\x2a\x01x".to_vec())]
+            vec![(key.to_bytes(), b"\x0a\x01a\x10\x02\x18\x02\x20\x01\x2a\x01x".to_vec())]
         }
         META => vec![(CONSISTENT_INDEX.to_vec(), 1u64.to_be_bytes().to_vec())],
         AUTH => vec![(AUTH_ENABLED.to_vec(), vec![u8::from(auth_enabled)])],
@@ -38,8 +38,8 @@ fn write_database(dir: &Path, auth_enabled: bool) {
     while let Some(ImageChunk::Bytes(bytes)) = image.next_chunk() {
         file.extend(bytes);
     }
-    std::fs::create_dir_all(dir).expect("made");
-    std::fs::write(dir.join("db"), file).expect("written");
+    std::fs::create_dir_all(dir).expect("the directory can be created");
+    std::fs::write(dir.join("db"), file).expect("the file can be written");
 }
 
 #[test]
@@ -69,7 +69,10 @@ fn read_only_entries_do_not_count_as_missing() {
         V2Request { method: "PUT", path: "/0/members/a/attributes", value: "{}", ..V2Request::default() };
     for request in reads.into_iter().chain([v2.bytes()]) {
         let mut keys = open_with_entry(&request, false).expect("nothing is missing");
-        assert_eq!(keys.next_change().expect("readable").expect("the database has one change").revision, 2);
+        assert_eq!(
+            keys.next_change().expect("the file is readable").expect("the database has one change").revision,
+            2
+        );
     }
 }
 
@@ -79,7 +82,7 @@ fn changes_reflected_in_the_database_do_not_count_as_missing() {
     let [lease_revoke, auth_enable, auth_disable] = [9, 1000, 1011];
     let request = |tag| message(&[(tag, ProtoField::Bytes(b""))]);
     for tag in [lease_revoke, auth_enable] {
-        assert!(open_with_entry(&request(tag), true).expect("nothing is missing").access.enabled);
+        assert!(open_with_entry(&request(tag), true).expect("nothing is missing").auth.enabled);
     }
     assert!(matches!(
         open_with_entry(&request(auth_disable), true),

@@ -20,7 +20,7 @@ fn node(path: &str, value: Option<&str>, created: u64, modified: u64) -> TreeNod
 }
 
 fn read_ok(dir: &Path) -> ImportedTree {
-    read(dir, None).expect("readable")
+    read(dir, None).expect("the file is readable")
 }
 
 /// Reads a corrupt directory, and returns the file name, offset and kind of the corruption.
@@ -39,6 +39,6 @@ fn read_corruption(dir: &Path) -> (String, u64, Corruption) {
 fn empty_dir_and_quorate_dir_give_distinct_errors() {
     let dir = tempfile::tempdir().expect("the directory is accessible");
     assert!(matches!(read(dir.path(), None), Err(Error::NoData { .. })));
-    std::fs::write(dir.path().join("protocol"), "protocol etcd2\n").expect("written");
+    std::fs::write(dir.path().join("protocol"), "protocol etcd2\n").expect("the file can be written");
     assert!(matches!(read(dir.path(), None), Err(Error::AlreadyMigrated { .. })));
 }

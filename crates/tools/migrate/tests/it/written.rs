@@ -76,7 +76,7 @@ pub struct WalWriter {
 
 impl WalWriter {
     pub fn new(dir: &Path) -> Self {
-        std::fs::create_dir_all(dir).expect("made");
+        std::fs::create_dir_all(dir).expect("the directory can be created");
         let mut wal = Self { dir: dir.to_owned(), crc: 0, files: 0, file: Vec::new(), name: String::new() };
         wal.begin_file(0);
         wal
@@ -94,7 +94,7 @@ impl WalWriter {
     pub fn end_file(&mut self, unused: usize) {
         if !self.name.is_empty() {
             self.file.resize(self.file.len() + unused, 0);
-            std::fs::write(self.dir.join(&self.name), &self.file).expect("written");
+            std::fs::write(self.dir.join(&self.name), &self.file).expect("the file can be written");
             self.file.clear();
         }
     }

@@ -71,14 +71,16 @@ struct GatewayStartArgs {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    command_line::command("quorate gateway", arguments, |GatewayArgs { command: Command::Start(start) }| {
-        run(&start)
-    })
+    command_line::parse_and_run(
+        "quorate gateway",
+        arguments,
+        |GatewayArgs { command: Command::Start(start) }| run(&start),
+    )
 }
 
 fn run(start: &GatewayStartArgs) -> anyhow::Result<ExitCode> {
-    logging::install(&logging::on_stderr(LevelFilter::INFO, Format::Json))?;
-    process::raise_open_files();
+    logging::install(&logging::stderr_settings(LevelFilter::INFO, Format::Json))?;
+    process::raise_open_file_limit();
     process::runtime()?.block_on(async {
         let mut signals = StopSignals::install()?;
         let members = members(start).await?;
@@ -90,8 +92,13 @@ fn run(start: &GatewayStartArgs) -> anyhow::Result<ExitCode> {
             let addrs = tokio::net::lookup_host((member.host.as_str(), member.port))
                 .await
                 .with_context(|| format!("failed to resolve endpoint host: {}", member.host))?;
-            let is_own = addrs.into_iter().any(|addr| addr == local_addr);
-            ensure!(!is_own, "the endpoint {}:{} is the gateway's own address", member.host, member.port);
+            let is_gateway_address = addrs.into_iter().any(|addr| addr == local_addr);
+            ensure!(
+                !is_gateway_address,
+                "the endpoint {}:{} is the gateway's own address",
+                member.host,
+                member.port
+            );
         }
         let endpoints: Vec<String> =
             members.iter().map(|member| format!("{}:{}", member.host, member.port)).collect();
@@ -122,10 +129,10 @@ async fn members(start: &GatewayStartArgs) -> anyhow::Result<Vec<SrvRecord>> {
         );
         return Ok(discovered);
     }
-    start.endpoints.iter().map(|text| endpoint(text)).collect()
+    start.endpoints.iter().map(|text| parse_endpoint(text)).collect()
 }
 
-fn endpoint(text: &str) -> anyhow::Result<SrvRecord> {
+fn parse_endpoint(text: &str) -> anyhow::Result<SrvRecord> {
     let bare = text.trim().split_once("://").map_or(text.trim(), |(_, rest)| rest).trim_end_matches('/');
     let (host, port) = match bare.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => {
@@ -150,11 +157,11 @@ mod tests {
             ("[::1]:1", "::1", 1),
             ("http://[::1]", "::1", 2379),
         ] {
-            let record = endpoint(text).expect(text);
+            let record = parse_endpoint(text).expect(text);
             assert_eq!((record.host.as_str(), record.port), (host, port), "{text}");
         }
         for bad in ["", ":1", "h:x"] {
-            assert!(endpoint(bad).is_err(), "{bad:?}");
+            assert!(parse_endpoint(bad).is_err(), "{bad:?}");
         }
     }
 }

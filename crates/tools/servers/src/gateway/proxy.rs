@@ -20,7 +20,7 @@ const CONNECTIONS_MAX: usize = 8192;
 /// The timeout for connecting to a member before the next one is tried.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a failed accept, which usually means that no file descriptors are left.
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A member to which connections are forwarded.
 struct Backend {
@@ -57,13 +57,13 @@ impl TcpProxy {
 
     /// Serves connections until the future is dropped.
     pub async fn run(self: &Arc<Self>, listener: TcpListener) {
-        let open = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let connection_permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         // Dropping the set closes all connections together with the proxy.
         let mut connections = tokio::task::JoinSet::new();
         connections.spawn(Arc::clone(self).retry_unreachable());
         loop {
             while connections.try_join_next().is_some() {}
-            let Ok(permit) = Arc::clone(&open).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&connection_permits).acquire_owned().await else { return };
             match listener.accept().await {
                 Ok((stream, from)) => {
                     let proxy = Arc::clone(self);
@@ -76,7 +76,7 @@ impl TcpProxy {
                 }
                 Err(error) => {
                     warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_RETRY).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -85,7 +85,7 @@ impl TcpProxy {
     async fn forward(&self, mut client: TcpStream) -> std::io::Result<()> {
         let _ = client.set_nodelay(true);
         let sequence = self.next.fetch_add(1, Ordering::Relaxed);
-        for index in order(&self.backends, sequence) {
+        for index in dial_order(&self.backends, sequence) {
             let backend = &self.backends[index];
             match backend.dial().await {
                 Ok(mut member) => {
@@ -125,7 +125,7 @@ impl TcpProxy {
 
 /// Returns the indexes of all backends in the order in which connection number `sequence` tries them:
 /// reachable ones first, then by ascending priority, and within one priority by weighted round robin.
-fn order(backends: &[Backend], sequence: usize) -> Vec<usize> {
+fn dial_order(backends: &[Backend], sequence: usize) -> Vec<usize> {
     let group =
         |index: usize| (backends[index].is_down.load(Ordering::Relaxed), backends[index].record.priority);
     let mut indexes: Vec<usize> = (0..backends.len()).collect();
@@ -168,11 +168,11 @@ mod tests {
     #[test]
     fn members_are_balanced_by_priority_and_weight() {
         let equal = backends(&[(0, 0), (0, 0), (9, 0)]);
-        assert_eq!([order(&equal, 0), order(&equal, 1)], [vec![0, 1, 2], vec![1, 0, 2]]);
+        assert_eq!([dial_order(&equal, 0), dial_order(&equal, 1)], [vec![0, 1, 2], vec![1, 0, 2]]);
         equal[0].is_down.store(true, Ordering::Relaxed);
-        assert_eq!(order(&equal, 0), [1, 2, 0], "an unreachable member is tried last");
+        assert_eq!(dial_order(&equal, 0), [1, 2, 0], "an unreachable member is tried last");
         let weighted = backends(&[(0, 1), (0, 3)]);
-        let first: Vec<usize> = (0..8).map(|sequence| order(&weighted, sequence)[0]).collect();
+        let first: Vec<usize> = (0..8).map(|sequence| dial_order(&weighted, sequence)[0]).collect();
         assert_eq!(first, [0, 1, 1, 1, 0, 1, 1, 1]);
     }
 
@@ -200,7 +200,7 @@ mod tests {
         let addr = listener.local_addr().expect("the listener is bound");
         let running = tokio::spawn(async move { proxy.run(listener).await });
         let reply = || async {
-            let mut stream = TcpStream::connect(addr).await.expect("connected");
+            let mut stream = TcpStream::connect(addr).await.expect("the connection is established");
             let mut reply = String::new();
             stream.read_to_string(&mut reply).await.expect("the stream is read to its end");
             reply

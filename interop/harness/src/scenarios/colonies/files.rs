@@ -13,13 +13,14 @@ use super::{ColoniesCluster, SERVER_KEY, original_colonies};
 use crate::tools::{Tools, output};
 
 /// Starts SeaweedFS, which verifies signatures, and returns it with its S3 endpoint.
-fn store(tools: &Tools, dir: &Path) -> anyhow::Result<(Process, String)> {
+fn start_s3(tools: &Tools, dir: &Path) -> anyhow::Result<(Process, String)> {
     fs::create_dir(dir)?;
     let keys = json!([{ "accessKey": "access", "secretKey": "secret" }]);
     let users = json!({ "identities": [{ "name": "all", "credentials": keys, "actions": ["Admin"] }] });
     fs::write(dir.join("users.json"), users.to_string())?;
     let first = free_ports(8);
-    let mut command = Command::new(fs::canonicalize(tools.s3.as_ref().context("no SeaweedFS")?)?);
+    let mut command =
+        Command::new(fs::canonicalize(tools.s3.as_ref().context("SeaweedFS is not available")?)?);
     command.current_dir(dir).args("server -s3 -dir=. -ip=127.0.0.1 -s3.config=users.json".split(' '));
     command.args([
         "-master.volumeSizeLimitMB=64",
@@ -39,7 +40,7 @@ fn store(tools: &Tools, dir: &Path) -> anyhow::Result<(Process, String)> {
 }
 
 pub fn round_trip(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
-    let (_store, endpoint) = store(tools, &scratch.join("s3"))?;
+    let (_store, endpoint) = start_s3(tools, &scratch.join("s3"))?;
     let servers = ColoniesCluster::start(tools, scratch, Vec::new())?;
     let run = |command: &mut Command, secret: &str, line: &str| {
         command.envs(
@@ -56,7 +57,7 @@ pub fn round_trip(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     };
     let program = std::path::absolute(&servers.colonies)?;
     let signing = |secret, line: &str| {
-        run(Command::new(&program).env("COLONIES_SERVER_HOST", servers.apis()), secret, line)
+        run(Command::new(&program).env("COLONIES_SERVER_HOST", servers.api_addresses()), secret, line)
     };
     let quorate_cli = |line: &str| signing("secret", line);
     let original_cli = |line| run(&mut original_colonies(tools, servers.port(1, 0))?, "secret", line);

@@ -60,7 +60,7 @@ struct ColoniesCluster {
     first_port: u16,
     owner: String,
     variables: Vec<(&'static str, String)>,
-    all: Vec<ColoniesServer>,
+    servers: Vec<ColoniesServer>,
 }
 
 impl ColoniesCluster {
@@ -74,7 +74,7 @@ impl ColoniesCluster {
             first_port: free_ports(4 * CLUSTER_SIZE as u16),
             variables,
             owner: owner.trim().to_owned(),
-            all: (0..CLUSTER_SIZE).map(|number| ColoniesServer { number, process: None }).collect(),
+            servers: (0..CLUSTER_SIZE).map(|number| ColoniesServer { number, process: None }).collect(),
         };
         (0..CLUSTER_SIZE).try_for_each(|number| servers.start_one(number))?;
         for number in 0..CLUSTER_SIZE {
@@ -110,11 +110,11 @@ impl ColoniesCluster {
             .env("TZ", "Europe/Stockholm")
             .envs(self.variables.clone());
         let log = self.dir.join(format!("server{}.log", number + 1));
-        self.all[number].process = Some(Process::start(&mut command, &log)?);
+        self.servers[number].process = Some(Process::start(&mut command, &log)?);
         Ok(())
     }
 
-    fn apis(&self) -> String {
+    fn api_addresses(&self) -> String {
         (0..CLUSTER_SIZE)
             .map(|number| format!("localhost:{}", self.port(number, 0)))
             .collect::<Vec<_>>()
@@ -124,16 +124,16 @@ impl ColoniesCluster {
     /// Returns the output of `colonies cluster info`, from whichever server responds.
     fn info(&self, extra: &[&str]) -> anyhow::Result<String> {
         let mut command = Command::new(&self.colonies);
-        command.args(["cluster", "info", "--insecure", "--host", &self.apis()]).args(extra);
+        command.args(["cluster", "info", "--insecure", "--host", &self.api_addresses()]).args(extra);
         output(command.env("COLONIES_SERVER_PRVKEY", SERVER_KEY))
     }
 
     /// Kills the leader, and restarts it once another server has been elected.
     fn kill_leader(&mut self) -> anyhow::Result<()> {
         let mut leader = 0;
-        wait_until("a leader", || self.leader().inspect(|current| leader = *current).is_some())?;
-        self.all[leader].process = None;
-        wait_until("another leader", || self.leader().is_some_and(|now| now != leader))?;
+        wait_until("a leader is elected", || self.leader().inspect(|current| leader = *current).is_some())?;
+        self.servers[leader].process = None;
+        wait_until("another leader is elected", || self.leader().is_some_and(|now| now != leader))?;
         self.start_one(leader)
     }
 
@@ -141,7 +141,7 @@ impl ColoniesCluster {
         let servers_json: Value = serde_json::from_str(&self.info(&["--json"]).ok()?).ok()?;
         let leader = servers_json.as_array()?.iter().find(|server| server["leader"] == true)?;
         let name = leader["name"].as_str()?;
-        self.all.iter().map(|server| server.number).find(|number| name == format!("server{}", number + 1))
+        self.servers.iter().map(|server| server.number).find(|number| name == format!("server{}", number + 1))
     }
 }
 
@@ -149,9 +149,9 @@ pub fn pycolonies(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let mut servers = ColoniesCluster::start(tools, scratch, Vec::new())?;
     let table = servers.info(&[])?;
     ensure!(table.matches("| True ").count() == 1 && table.contains("| server3 | localhost |"), "{table}");
-    let mut command = Command::new(tools.colonies.as_ref().context("no pycolonies")?);
+    let mut command = Command::new(tools.colonies.as_ref().context("pycolonies is not available")?);
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../python/colonies.py"));
-    command.args([&servers.apis(), SERVER_KEY, PROCESSES]);
+    command.args([&servers.api_addresses(), SERVER_KEY, PROCESSES]);
     let mut client = Process::start(&mut command, &scratch.join("pycolonies.log"))?;
     client.wait_for_output("features work")?;
     for _ in 0..KILLS {
@@ -167,12 +167,14 @@ pub fn pycolonies(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         let process = server.process.as_ref();
         process.is_some_and(|process| process.output().contains("Colonies server came leader"))
     };
-    ensure!(servers.all.iter().any(logged_leadership), "no server logged that it became the leader");
+    ensure!(servers.servers.iter().any(logged_leadership), "no server logged that it became the leader");
     Ok(())
 }
 
 fn go_program(tools: &Tools, name: &str) -> anyhow::Result<Command> {
-    Ok(Command::new(std::path::absolute(tools.colonies_go.as_ref().context("no Go")?.join(name))?))
+    Ok(Command::new(std::path::absolute(
+        tools.colonies_go.as_ref().context("the Colonies Go programs are not available")?.join(name),
+    )?))
 }
 
 fn go_client(tools: &Tools, apis: &str) -> anyhow::Result<Command> {
@@ -194,13 +196,14 @@ fn go(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let servers = ColoniesCluster::start(tools, scratch, Vec::new())?;
     ["furnish", "show", "go-on"]
         .into_iter()
-        .try_for_each(|step| output(go_client(tools, &servers.apis())?.arg(step)).map(drop))
+        .try_for_each(|step| output(go_client(tools, &servers.api_addresses())?.arg(step)).map(drop))
 }
 
 fn rust(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let servers = ColoniesCluster::start(tools, scratch, Vec::new())?;
     output(
-        Command::new(tools.colonies_rust.as_ref().context("no client")?).args([&servers.apis(), SERVER_KEY]),
+        Command::new(tools.colonies_rust.as_ref().context("the Colonies Rust client is not available")?)
+            .args([&servers.api_addresses(), SERVER_KEY]),
     )
     .map(drop)
 }

@@ -15,6 +15,7 @@ use crate::tools::{Tools, output};
 
 const PASSWORD: &str = "never-in-a-log";
 
+/// A PostgreSQL server that can be crashed and restarted.
 struct Postgres<'a> {
     programs: &'a Path,
     dir: &'a Path,
@@ -25,7 +26,7 @@ struct Postgres<'a> {
 
 impl<'a> Postgres<'a> {
     fn new(tools: &'a Tools, dir: &'a Path) -> anyhow::Result<Self> {
-        let programs = tools.postgresql.as_ref().context("no PostgreSQL")?;
+        let programs = tools.postgresql.as_ref().context("PostgreSQL is not available")?;
         let mut postgres = Self { programs, dir, port: free_port().to_string(), process: None };
         std::fs::write(dir.join("password"), PASSWORD)?;
         let flags = "-U postgres -A scram-sha-256 -E UTF8 --no-sync --pwfile".split(' ');
@@ -64,7 +65,7 @@ impl<'a> Postgres<'a> {
         all.map(|(name, value)| (name, value.to_owned())).into()
     }
 
-    fn for_history(&self) -> Vec<(&'static str, String)> {
+    fn history_variables(&self) -> Vec<(&'static str, String)> {
         [self.variables(), vec![("COLONIES_STORE", "postgres".to_owned())]].concat()
     }
 
@@ -87,10 +88,10 @@ pub fn history(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let mut postgres = Postgres::new(tools, scratch)?;
     // Retain so few processes that most soon exist only in the history.
     let variables =
-        [postgres.for_history(), vec![("COLONIES_RETENTION_PROCESSES", "100".to_owned())]].concat();
+        [postgres.history_variables(), vec![("COLONIES_RETENTION_PROCESSES", "100".to_owned())]].concat();
     let mut servers = ColoniesCluster::start(tools, scratch, variables)?;
     let mut client = Process::start(
-        go_client(tools, &servers.apis())?.args(["work", "10000"]),
+        go_client(tools, &servers.api_addresses())?.args(["work", "10000"]),
         &scratch.join("client.log"),
     )?;
     for tenth in 1..=8 {
@@ -149,7 +150,7 @@ pub fn migration(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
          INSERT INTO prod_generators VALUES ('bad', 'interop', 'never', '{}', 0, 0, now(), now(), '', '')",
     )?;
     let mut migrate = Command::new(&tools.binary);
-    migrate.args(["migrate", "colonies", "--host", &servers.apis()]);
+    migrate.args(["migrate", "colonies", "--host", &servers.api_addresses()]);
     migrate.envs(postgres.variables()).env("COLONIES_SERVER_PRVKEY", SERVER_KEY);
     let log = scratch.join("migrate.log");
     Process::start(&mut migrate, &log)?.wait_for_output("imported 5 of 5 processes")?;
@@ -170,22 +171,26 @@ pub fn migration(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     );
 
     // Reuse the same database for the history.
-    servers.variables = postgres.for_history();
+    servers.variables = postgres.history_variables();
     for number in 0..CLUSTER_SIZE {
-        servers.all[number].process = None;
+        servers.servers[number].process = None;
         servers.start_one(number)?;
-        servers.all[number].process.as_mut().context("started")?.wait_for_output("server is ready")?;
+        servers.servers[number]
+            .process
+            .as_mut()
+            .context("the server is not running")?
+            .wait_for_output("server is ready")?;
     }
     let mut differences = Vec::new();
-    compare("", &before, &show(tools, &servers.apis())?, &mut differences);
+    collect_differences("", &before, &read_all_data(tools, &servers.api_addresses())?, &mut differences);
     ensure!(differences.is_empty(), "{}", differences.join("\n"));
-    output(go_client(tools, &servers.apis())?.arg("go-on"))?;
+    output(go_client(tools, &servers.api_addresses())?.arg("go-on"))?;
     postgres.wait_until_true(
         "count(*) = 3 AND bool_and(state = 2) FROM prod_processes WHERE funcname IN ('a', 'b', 'c')",
     )
 }
 
-fn show(tools: &Tools, apis: &str) -> anyhow::Result<Value> {
+fn read_all_data(tools: &Tools, apis: &str) -> anyhow::Result<Value> {
     Ok(serde_json::from_str(&output(go_client(tools, apis)?.arg("show"))?)?)
 }
 
@@ -205,7 +210,7 @@ fn populate_original(tools: &Tools, postgres: &Postgres<'_>, owner: &str) -> any
         !server.is_running() || http_get(&api, "/health").is_ok()
     })?;
     output(go_client(tools, &api)?.arg("furnish")).with_context(|| server.output())?;
-    show(tools, &api)
+    read_all_data(tools, &api)
 }
 
 /// The fields that may differ after an import.
@@ -229,7 +234,7 @@ const IGNORED_FIELDS: &[&str] = &[
     "/waiting/spec/maxwaittime",
 ];
 
-fn compare(path: &str, original: &Value, imported: &Value, differences: &mut Vec<String>) {
+fn collect_differences(path: &str, original: &Value, imported: &Value, differences: &mut Vec<String>) {
     let is_empty = |value: &Value| ["null", "[]", "{}"].contains(&value.to_string().as_str());
     match (original, imported) {
         _ if IGNORED_FIELDS.iter().any(|field| path.ends_with(field))
@@ -240,13 +245,13 @@ fn compare(path: &str, original: &Value, imported: &Value, differences: &mut Vec
                 && original.len() == imported.len()
                 && original.iter().all(|id| imported.contains(id)) => {}
         (Value::Object(fields), _) => fields.iter().for_each(|(name, value)| {
-            compare(&format!("{path}/{name}"), value, &imported[name], differences)
+            collect_differences(&format!("{path}/{name}"), value, &imported[name], differences)
         }),
         (Value::Array(original), Value::Array(imported)) if original.len() == imported.len() => {
             original
                 .iter()
                 .zip(imported)
-                .for_each(|(original, imported)| compare(path, original, imported, differences));
+                .for_each(|(original, imported)| collect_differences(path, original, imported, differences));
         }
         _ if original != imported => differences.push(format!("{path} was {original}, but is {imported}")),
         _ => {}

@@ -19,7 +19,7 @@ impl EventStoreCluster {
         format!("kdb://admin:changeit@127.0.0.1:{}?{tls}", self.port(number, 3))
     }
 
-    fn wait_for(&self, number: usize) -> anyhow::Result<()> {
+    fn wait_until_serving(&self, number: usize) -> anyhow::Result<()> {
         wait_until("the node serves requests", || self.admin_request(number, "GET", "/subscriptions").is_ok())
     }
 }
@@ -54,8 +54,8 @@ pub fn migration(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let mut second =
         EventStoreCluster::new(tools, &scratch.join("second"), Some(Certificates::sign(scratch)?))?;
     second.start_node(1, &["--cluster-size=1"])?;
-    (0..3).try_for_each(|number| first.wait_for(number))?;
-    second.wait_for(1)?;
+    (0..3).try_for_each(|number| first.wait_until_serving(number))?;
+    second.wait_until_serving(1)?;
 
     let (from, to) = (first.url(0), second.url(1));
     client(tools, &from, "fill")?;
@@ -77,10 +77,15 @@ pub fn migration(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     first.admin_request(1, "DELETE", &format!("/admin/node/127.0.0.1:{}", first.port(0, 3)))?;
     wait_until("the read-only replica is removed", || matches!(has_replica(), Ok(false)))?;
     drop(first);
-    restored(tools, scratch, second, &expected)
+    check_backup_and_restore(tools, scratch, second, &expected)
 }
 
-fn restored(tools: &Tools, scratch: &Path, from: EventStoreCluster, expected: &str) -> anyhow::Result<()> {
+fn check_backup_and_restore(
+    tools: &Tools,
+    scratch: &Path,
+    from: EventStoreCluster,
+    expected: &str,
+) -> anyhow::Result<()> {
     let file = scratch.join("backup").display().to_string();
     for (right, wrong) in [("admin", "ops"), ("changeit", "other"), ("admin:changeit@", "")] {
         assert_fails(
@@ -96,7 +101,7 @@ fn restored(tools: &Tools, scratch: &Path, from: EventStoreCluster, expected: &s
         (nodes.dir.join("data1").display().to_string(), format!("https://127.0.0.1:{}", nodes.port(1, 0)));
     quorate(tools, &["restore", &file, "--data-dir", &dir, "--initial-advertise-peer-urls", &peer])?;
     nodes.start_node(1, &[])?;
-    nodes.wait_for(1)?;
+    nodes.wait_until_serving(1)?;
     nodes.start_node(0, &[])?;
     nodes.start_node(2, &["--node-priority=1"])?;
     wait_until("the node with the highest priority is the leader", || nodes.leader() == Some(2))?;

@@ -35,7 +35,9 @@ pub fn projections(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     client.wait_for_output("features work")?;
     for is_killed in [true, false, true] {
         let mut leader = 0;
-        wait_until("all nodes", || nodes.leader().map(|current| leader = current).is_some())?;
+        wait_until("all nodes agree on the leader", || {
+            nodes.leader().map(|current| leader = current).is_some()
+        })?;
         wait_for_progress(&nodes, leader)?;
         let other = (leader + 1) % CLUSTER_SIZE;
         if is_killed {
@@ -50,7 +52,7 @@ pub fn projections(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
             process.signal("CONT")?;
         }
     }
-    wait_until("all nodes", || nodes.leader().is_some())?;
+    wait_until("all nodes agree on the leader", || nodes.leader().is_some())?;
     std::fs::write(stop, "")?;
     wait_for_success(client)
 }

@@ -1,4 +1,4 @@
-//! The keys that tokens are signed and checked with, from the files that openssl makes.
+//! Loads the keys that sign and verify tokens, from files in the formats that openssl generates.
 //!
 //! `jsonwebtoken` cannot read SEC 1 keys, derive a public key from a private key, or validate a key before
 //! its first use. This module does those things, and passes the keys to the library as DER.
@@ -27,8 +27,8 @@ pub(super) struct JwtKeys {
 
 /// A validated private key and the public key that belongs to it.
 struct SigningKeyPair {
-    parse_private_key: EncodingKey,
-    parse_public_key: Vec<u8>,
+    private_key: EncodingKey,
+    public_key: Vec<u8>,
 }
 
 fn read_key_file(path: &Path) -> Result<Vec<u8>, JwtError> {
@@ -36,7 +36,7 @@ fn read_key_file(path: &Path) -> Result<Vec<u8>, JwtError> {
 }
 
 /// Loads the keys named in `settings`. Without a private key, tokens can only be verified.
-pub(super) fn read(settings: &JwtSettings) -> Result<JwtKeys, JwtError> {
+pub(super) fn load(settings: &JwtSettings) -> Result<JwtKeys, JwtError> {
     let algorithm = settings.algorithm;
     let decoding_key = match algorithm {
         Algorithm::Hs256 | Algorithm::Hs384 | Algorithm::Hs512 => return read_secret(settings),
@@ -73,13 +73,13 @@ pub(super) fn read(settings: &JwtSettings) -> Result<JwtKeys, JwtError> {
     };
     let key = match (&signing, public) {
         (None, None) => return Err(JwtError::NoKey),
-        (Some(signing), Some(public)) if signing.parse_public_key != public => {
+        (Some(signing), Some(public)) if signing.public_key != public => {
             return Err(JwtError::Mismatch);
         }
-        (Some(signing), _) => signing.parse_public_key.clone(),
+        (Some(signing), _) => signing.public_key.clone(),
         (None, Some(public)) => public,
     };
-    Ok(JwtKeys { signing: signing.map(|pair| pair.parse_private_key), verifying: decoding_key(&key) })
+    Ok(JwtKeys { signing: signing.map(|pair| pair.private_key), verifying: decoding_key(&key) })
 }
 
 /// Reads the shared secret of an HMAC algorithm.
@@ -104,8 +104,8 @@ fn parse_private_key(algorithm: Algorithm, pem: &[u8]) -> Option<SigningKeyPair>
         };
         let pair = EcdsaKeyPair::from_pkcs8(curve, &pkcs8, &SystemRandom::new()).ok()?;
         Some(SigningKeyPair {
-            parse_private_key: EncodingKey::from_ec_der(&pkcs8),
-            parse_public_key: pair.public_key().as_ref().to_vec(),
+            private_key: EncodingKey::from_ec_der(&pkcs8),
+            public_key: pair.public_key().as_ref().to_vec(),
         })
     };
     match algorithm {
@@ -113,8 +113,8 @@ fn parse_private_key(algorithm: Algorithm, pem: &[u8]) -> Option<SigningKeyPair>
         Algorithm::Es384 => ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING, OID_P384),
         Algorithm::EdDsa => {
             let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(key.secret_der()).ok()?;
-            let parse_private_key = EncodingKey::from_ed_der(key.secret_der());
-            Some(SigningKeyPair { parse_private_key, parse_public_key: pair.public_key().as_ref().to_vec() })
+            let private_key = EncodingKey::from_ed_der(key.secret_der());
+            Some(SigningKeyPair { private_key, public_key: pair.public_key().as_ref().to_vec() })
         }
         _ => {
             let pkcs1 = match &key {
@@ -123,8 +123,8 @@ fn parse_private_key(algorithm: Algorithm, pem: &[u8]) -> Option<SigningKeyPair>
             };
             let pair = RsaKeyPair::from_der(pkcs1).ok()?;
             Some(SigningKeyPair {
-                parse_private_key: EncodingKey::from_rsa_der(pkcs1),
-                parse_public_key: pair.public_key().as_ref().to_vec(),
+                private_key: EncodingKey::from_rsa_der(pkcs1),
+                public_key: pair.public_key().as_ref().to_vec(),
             })
         }
     }

@@ -8,7 +8,7 @@ use crate::settings::ValueKind::{self, Bool, Choice, Duration, Int, Text, Uint};
 const fn experimental(name: &'static str, kind: ValueKind, default: &'static str) -> Flag {
     let (_, current) = name.split_at("experimental-".len());
     let flag = Legacy.flag(name, kind, default, "Deprecated alias of the flag without experimental-.");
-    Flag { status: Renamed(current), ..flag }
+    Flag { support: Renamed(current), ..flag }
 }
 
 const IGNORED_BY_ETCD: &str = "etcd has also ignored it for years";

@@ -31,12 +31,12 @@ mod tests {
             assert!(names.insert(flag.name), "--{} is defined twice", flag.name);
             let _ = flag.default_value();
             assert!(!flag.help.is_empty(), "--{} has no help", flag.name);
-            if let FlagSupport::Renamed(target) = flag.status {
+            if let FlagSupport::Renamed(target) = flag.support {
                 let target =
                     find(target).unwrap_or_else(|| panic!("the target of --{} does not exist", flag.name));
                 assert_eq!(target.kind, flag.kind, "--{}", flag.name);
                 assert!(
-                    !matches!(target.status, FlagSupport::Renamed(_)),
+                    !matches!(target.support, FlagSupport::Renamed(_)),
                     "the target of --{} is itself an alias",
                     flag.name
                 );

@@ -51,6 +51,7 @@ pub(in super::super) enum ConnectionError {
     KeepAliveTimeout,
 }
 
+/// A session together with its socket and I/O buffers.
 struct Http2Connection<S> {
     stream: S,
     session: Http2Session,

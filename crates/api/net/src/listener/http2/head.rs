@@ -105,11 +105,11 @@ impl RequestHeadBuilder {
         if let Some(authority) = self.authority {
             self.headers.entry(HOST).or_insert(authority);
         }
-        let mut build = Request::new(body);
-        *build.method_mut() = method;
-        *build.uri_mut() = Uri::from(path);
-        *build.version_mut() = Version::HTTP_2;
-        *build.headers_mut() = self.headers;
-        Ok(build)
+        let mut request = Request::new(body);
+        *request.method_mut() = method;
+        *request.uri_mut() = Uri::from(path);
+        *request.version_mut() = Version::HTTP_2;
+        *request.headers_mut() = self.headers;
+        Ok(request)
     }
 }

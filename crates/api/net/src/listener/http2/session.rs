@@ -7,7 +7,7 @@
 //! - Incomplete requests are charged to the body budget, beyond a small allowance per connection. When the
 //!   budget is exhausted, new streams are refused, which clients treat as retryable.
 //! - A client that does not read its responses gets no new ones (see [`UNSENT_BYTES_MAX`]). It is no longer
-//!   read from once its pending control frames alone exceed a limit (see `drive`).
+//!   read from once its pending control frames alone exceed a limit (see `driver`).
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -172,13 +172,13 @@ impl Http2Session {
 
     /// Processes the complete frames at the start of `bytes`, and returns the number of bytes consumed.
     pub(super) fn receive(&mut self, bytes: &[u8]) -> Result<usize, (ErrorCode, &'static str)> {
-        let mut park = bytes;
+        let mut rest = bytes;
         loop {
-            let error = match Frame::parse(park) {
-                Ok(None) => return Ok(bytes.len() - park.len()),
+            let error = match Frame::parse(rest) {
+                Ok(None) => return Ok(bytes.len() - rest.len()),
                 Ok(Some((frame, tail))) => {
-                    park = tail;
-                    self.frame(&frame).err()
+                    rest = tail;
+                    self.handle_frame(&frame).err()
                 }
                 Err(error) => Some(error),
             };
@@ -190,7 +190,7 @@ impl Http2Session {
         }
     }
 
-    fn frame(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
+    fn handle_frame(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
         let protocol_error = |message| Err(ProtocolError::Connection(ErrorCode::Protocol, message));
         if self.block.is_some() && frame.kind != CONTINUATION {
             return protocol_error("a header block was interrupted by another frame");
@@ -204,17 +204,17 @@ impl Http2Session {
                 protocol_error("stream-level frame on stream 0")
             }
             (SETTINGS | PING | GOAWAY, 1..) => protocol_error("connection-level frame on a nonzero stream"),
-            (DATA, _) => self.data(frame),
+            (DATA, _) => self.handle_data(frame),
             (HEADERS, _) => {
                 let (ends_stream, block) = (frame.has(END_STREAM), frame.header_block()?);
                 if frame.has(END_HEADERS) {
-                    return self.headers(frame.stream, ends_stream, block);
+                    return self.handle_headers(frame.stream, ends_stream, block);
                 }
                 let bytes = block.to_vec();
                 self.block = Some(PartialHeaderBlock { stream: frame.stream, ends_stream, bytes, frames: 1 });
                 Ok(())
             }
-            (CONTINUATION, _) => self.continuation(frame),
+            (CONTINUATION, _) => self.handle_continuation(frame),
             (PRIORITY, _) => frame.check_priority(),
             (RST_STREAM, stream) => {
                 frame.u32_payload()?;
@@ -225,17 +225,17 @@ impl Http2Session {
                 self.remove(stream);
                 Ok(())
             }
-            (SETTINGS, _) => self.settings(frame),
+            (SETTINGS, _) => self.handle_settings(frame),
             (PUSH_PROMISE, _) => protocol_error("a client must not send PUSH_PROMISE"),
-            (PING, _) => self.ping(frame),
-            (WINDOW_UPDATE, stream) => self.window_update(stream, frame.u32_payload()?),
+            (PING, _) => self.handle_ping(frame),
+            (WINDOW_UPDATE, stream) => self.handle_window_update(stream, frame.u32_payload()?),
             // Ignore unknown frame types, and GOAWAY, after which the client closes the connection once it
             // has its responses.
             _ => Ok(()),
         }
     }
 
-    fn data(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
+    fn handle_data(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
         let len = frame.payload.len() as u32;
         let data = frame.unpadded()?;
         self.received_bytes += len;
@@ -269,8 +269,8 @@ impl Http2Session {
             return Err(ProtocolError::Stream(frame.stream, ErrorCode::FlowControl));
         }
         if let Some(remaining) = &mut stream.remaining_bytes {
-            let park = remaining.checked_sub(data.len() as u64);
-            *remaining = park.ok_or(ProtocolError::Stream(frame.stream, ErrorCode::Protocol))?;
+            let rest = remaining.checked_sub(data.len() as u64);
+            *remaining = rest.ok_or(ProtocolError::Stream(frame.stream, ErrorCode::Protocol))?;
         }
         if len > 0 && !stream.shared.push(data, len - data.len() as u32, &self.service.config.bodies) {
             return Err(ProtocolError::Stream(frame.stream, ErrorCode::EnhanceYourCalm));
@@ -292,7 +292,7 @@ impl Http2Session {
         Ok(())
     }
 
-    fn continuation(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
+    fn handle_continuation(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
         let block = self.block.take().filter(|block| block.stream == frame.stream);
         let Some(mut block) = block else {
             return Err(ProtocolError::Connection(
@@ -303,7 +303,7 @@ impl Http2Session {
         block.bytes.extend_from_slice(frame.payload);
         block.frames += 1;
         if frame.has(END_HEADERS) {
-            return self.headers(block.stream, block.ends_stream, &block.bytes);
+            return self.handle_headers(block.stream, block.ends_stream, &block.bytes);
         }
         if block.bytes.len() > self.service.config.header_bytes_max || block.frames > HEADER_FRAMES_MAX {
             return Err(ProtocolError::Connection(
@@ -316,7 +316,7 @@ impl Http2Session {
     }
 
     /// Handles a complete header block, which either starts a request or contains its trailers.
-    fn headers(&mut self, id: u32, ends_stream: bool, block: &[u8]) -> Result<(), ProtocolError> {
+    fn handle_headers(&mut self, id: u32, ends_stream: bool, block: &[u8]) -> Result<(), ProtocolError> {
         let mut head = RequestHeadBuilder::new(self.service.config.header_bytes_max);
         // Always decode the block, because the HPACK tables of both sides must stay in sync.
         self.decoder.decode(block, |field, bytes| head.add_field(field, bytes)).map_err(|_| {
@@ -394,7 +394,7 @@ impl Http2Session {
         Ok(())
     }
 
-    fn settings(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
+    fn handle_settings(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
         for (name, value) in frame.settings()? {
             match (name, value) {
                 (frames::SETTING_TABLE_BYTES, bytes_max) => self.encoder.set_table_bytes_max(bytes_max),
@@ -429,7 +429,7 @@ impl Http2Session {
         Ok(())
     }
 
-    fn ping(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
+    fn handle_ping(&mut self, frame: &Frame<'_>) -> Result<(), ProtocolError> {
         let payload: &[u8; 8] = frame.payload.try_into().map_err(|_| {
             ProtocolError::Connection(ErrorCode::FrameSize, "PING frame has an invalid length")
         })?;
@@ -442,7 +442,7 @@ impl Http2Session {
         Ok(())
     }
 
-    fn window_update(&mut self, id: u32, bytes: u32) -> Result<(), ProtocolError> {
+    fn handle_window_update(&mut self, id: u32, bytes: u32) -> Result<(), ProtocolError> {
         let bytes = i64::from(bytes & 0x7fff_ffff);
         if id == 0 {
             self.window_out += bytes;

@@ -36,8 +36,8 @@ impl ApiHandler for TestApi {
 
     fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         self.calls_started.fetch_add(1, Ordering::Relaxed);
-        let hosts = request.headers().get(HOST).map_or("", |hosts| hosts.to_str().expect("text"));
-        self.hosts.lock().expect("the lock is not poisoned").push(hosts.to_owned());
+        let host = request.headers().get(HOST).map_or("", |host| host.to_str().expect("the header is ASCII"));
+        self.hosts.lock().expect("the lock is not poisoned").push(host.to_owned());
         let (bytes, never_responds, pending_call) =
             (self.response_bytes, self.never_responds, Arc::clone(&self.pending_calls));
         Box::pin(async move {
@@ -62,7 +62,7 @@ fn session(api: &Arc<TestApi>, budget: &BodyBudget) -> Http2Session {
 fn drain_output(session: &mut Http2Session) -> Vec<(u8, u8, u32)> {
     let out = std::mem::take(&mut session.out);
     let (mut rest, mut frames) = (&out[..], Vec::new());
-    while let Some((frame, remaining)) = Frame::parse(rest).expect("frames") {
+    while let Some((frame, remaining)) = Frame::parse(rest).expect("the output consists of valid frames") {
         frames.push((frame.kind, frame.flags, frame.stream));
         rest = remaining;
     }
@@ -135,7 +135,7 @@ fn mass_cancellation_drops_only_the_canceled_calls() {
     let mut sent = Vec::new();
     put_client_settings(&mut sent, &[]);
     (0..10_000).for_each(|number| put_request(&mut sent, 2 * number + 1, "a", true));
-    session.receive(&sent).expect("requests");
+    session.receive(&sent).expect("the requests are valid");
     session.run();
     assert_eq!(Arc::strong_count(&api.pending_calls), 10_001);
     sent.clear();
@@ -151,7 +151,7 @@ fn early_response_to_short_body_is_not_followed_by_reset() {
     let (mut sent, mut streams) = (Vec::new(), (1..).step_by(2));
     put_client_settings(&mut sent, &[]);
     let mut resets = |length: &str, send_body: bool| {
-        let stream = streams.next().expect("endless");
+        let stream = streams.next().expect("the stream IDs never run out");
         // The header block encodes `:method: POST`, `:scheme: http`, `:path: /` and a `content-length`.
         let block = [&[0x83, 0x86, 0x84, 0x0f, 0x0d, length.len() as u8], length.as_bytes()].concat();
         frames::put_frame_header(&mut sent, block.len(), HEADERS, frames::END_HEADERS, stream);
@@ -203,7 +203,7 @@ fn closed_window_pauses_calls_until_it_opens() {
     let mut sent = Vec::new();
     put_client_settings(&mut sent, &[(SETTING_WINDOW_BYTES, 0)]);
     (0..REQUESTS).for_each(|number| put_request(&mut sent, 2 * number + 1, "a", true));
-    session.receive(&sent).expect("requests");
+    session.receive(&sent).expect("the requests are valid");
     session.run();
     let calls_started = api.calls_started.load(Ordering::Relaxed);
     assert!(calls_started * RESPONSE_BYTES <= 5 << 20, "{calls_started} responses are buffered");
@@ -211,7 +211,7 @@ fn closed_window_pauses_calls_until_it_opens() {
     sent.clear();
     frames::put_settings(&mut sent, &[(SETTING_WINDOW_BYTES, 1 << 20)]);
     frames::put_window_update(&mut sent, 0, 1 << 30);
-    session.receive(&sent).expect("windows");
+    session.receive(&sent).expect("the window updates are valid");
     let mut ended = 0;
     loop {
         session.run();
@@ -239,7 +239,7 @@ fn incomplete_bodies_share_one_budget_across_connections() {
             put_request(&mut sent, 2 * number + 1, "a", false);
             put_data(&mut sent, 2 * number + 1, &[0; 16_000], false);
         }
-        session.receive(&sent).expect("requests");
+        session.receive(&sent).expect("the requests are valid");
         session.run();
         rejected += count(&drain_output(session), RST_STREAM);
     }

@@ -186,8 +186,8 @@ pub struct WebSocketSender(Arc<Mutex<WebSocketWrite<WriteHalf<Stream>>>>);
 
 impl WebSocketSender {
     /// Sends a text message and waits until it has been written to the connection.
-    pub async fn send_text(&self, send_text: &[u8]) -> Result<(), ClientDisconnected> {
-        self.send(Frame::text(Payload::Borrowed(send_text))).await.map_err(|_| ClientDisconnected)
+    pub async fn send_text(&self, text: &[u8]) -> Result<(), ClientDisconnected> {
+        self.send(Frame::text(Payload::Borrowed(text))).await.map_err(|_| ClientDisconnected)
     }
 
     /// Sends a close frame that indicates a normal shutdown.

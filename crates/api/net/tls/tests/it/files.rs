@@ -11,10 +11,10 @@ fn unusable_files_are_reported_with_their_setting() {
     let (good, other) = (ca.sign_default("good"), ca.sign_default("other"));
     let missing = dir.path().join("missing.pem");
     let garbage = dir.path().join("garbage.pem");
-    std::fs::write(&garbage, b"not PEM at all").expect("written");
+    std::fs::write(&garbage, b"not PEM at all").expect("the file can be written");
     let broken = dir.path().join("broken.pem");
     std::fs::write(&broken, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
-        .expect("written");
+        .expect("the file can be written");
     let text = |path: &Path| path.display().to_string();
     for (settings, expected) in [
         (
@@ -109,7 +109,8 @@ fn conflicting_or_incomplete_settings_are_rejected() {
 fn connector_requires_a_ca_unless_auto_tls_is_enabled() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let good = TestCa::new(dir.path(), "ca").sign_default("good");
-    let error = connector(&server_settings(&good)).expect_err("refused").to_string();
+    let error =
+        connector(&server_settings(&good)).expect_err("a connector without a CA is rejected").to_string();
     assert!(error.starts_with("connecting to an https:// URL requires peer-trusted-ca-file"), "{error}");
     assert!(connector(&TlsSettings { auto_tls: true, ..TlsSettings::default() }).is_ok());
 }

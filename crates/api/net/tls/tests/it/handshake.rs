@@ -23,9 +23,9 @@ async fn mutual_tls_succeeds_with_a_shared_ca() {
     )
     .await
     .assert_ok();
-    for only in [TlsVersion::Tls12, TlsVersion::Tls13] {
+    for version in [TlsVersion::Tls12, TlsVersion::Tls13] {
         let settings = TlsSettings {
-            versions: TlsVersionRange { min: only, max: only },
+            versions: TlsVersionRange { min: version, max: version },
             ..client_settings(&ca, Some(&client))
         };
         connect_pair(&acceptor, &connector(&settings).expect("the settings are valid")).await.assert_ok();
@@ -202,8 +202,8 @@ async fn auto_tls_certificate_works_and_is_reused() {
 async fn expired_auto_tls_certificate_is_replaced() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let (cert, key) = TestCa::new(dir.path(), "ca").sign("old", expired);
-    std::fs::rename(cert, dir.path().join("cert.pem")).expect("moved");
-    std::fs::rename(key, dir.path().join("key.pem")).expect("moved");
+    std::fs::rename(cert, dir.path().join("cert.pem")).expect("the certificate can be moved");
+    std::fs::rename(key, dir.path().join("key.pem")).expect("the key can be moved");
     let settings = TlsSettings { auto_tls: true, ..TlsSettings::default() };
     let generated = settings.identity(PortKind::Client, Some(dir.path()), &["127.0.0.1".to_owned()]);
     let acceptor = TlsAcceptor::new(
@@ -231,7 +231,7 @@ async fn silence_plain_text_and_a_closed_connection_end_the_handshake() {
     let (_silent, server_pipe) = tokio::io::duplex(1024);
     assert!(matches!(acceptor.accept(server_pipe, short_timeout).await, Err(HandshakeError::Timeout(_))));
     let (mut plain, server_pipe) = tokio::io::duplex(1024);
-    plain.write_all(b"GET / HTTP/1.1\r\n\r\n").await.expect("sent");
+    plain.write_all(b"GET / HTTP/1.1\r\n\r\n").await.expect("the request can be sent");
     let error = acceptor.accept(server_pipe, TIMEOUT).await.expect_err("plaintext is rejected");
     assert!(error.to_string().contains("is not using TLS"), "{error}");
     let (closed, server_pipe) = tokio::io::duplex(1024);
@@ -275,14 +275,16 @@ fn certificate_without_common_name_matches_no_allowed_name() {
 
 /// Creates a self-signed CA certificate for 127.0.0.1, as `openssl req -x509` does.
 fn self_signed(dir: &Path, name: &str, customize: impl FnOnce(&mut CertificateParams)) -> (PathBuf, PathBuf) {
-    let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("parameters");
+    let mut params =
+        CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("the certificate parameters are valid");
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     customize(&mut params);
     let key = KeyPair::generate().expect("a key can be generated");
     let (cert_file, key_file) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}-key.pem")));
-    std::fs::write(&cert_file, params.self_signed(&key).expect("signed").pem()).expect("written");
-    std::fs::write(&key_file, key.serialize_pem()).expect("written");
+    std::fs::write(&cert_file, params.self_signed(&key).expect("the certificate can be signed").pem())
+        .expect("the certificate file can be written");
+    std::fs::write(&key_file, key.serialize_pem()).expect("the key file can be written");
     (cert_file, key_file)
 }
 
@@ -295,11 +297,11 @@ async fn ca_certificate_is_accepted_as_end_entity_only_on_exact_match() {
     let trust = |files: &[&PathBuf]| {
         let all: Vec<u8> =
             files.iter().flat_map(|file| std::fs::read(file).expect("the file exists")).collect();
-        std::fs::write(&trusted, all).expect("written");
+        std::fs::write(&trusted, all).expect("the CA file can be written");
     };
-    let settings = |own: &(PathBuf, PathBuf)| TlsSettings {
+    let settings = |certificate: &(PathBuf, PathBuf)| TlsSettings {
         trusted_ca_file: Some(trusted.clone()),
-        ..server_settings(own)
+        ..server_settings(certificate)
     };
     let connect = async |server: &(PathBuf, PathBuf), client: &(PathBuf, PathBuf)| {
         let acceptor = acceptor(&settings(server)).expect("the settings are valid");

@@ -23,12 +23,13 @@ struct TestCa {
 
 impl TestCa {
     fn new(dir: &Path, name: &str) -> Self {
-        let mut params = CertificateParams::new(Vec::new()).expect("parameters");
+        let mut params = CertificateParams::new(Vec::new()).expect("the certificate parameters are valid");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate().expect("a key can be generated");
         let file = dir.join(format!("{name}.pem"));
-        std::fs::write(&file, params.self_signed(&key).expect("signed").pem()).expect("written");
+        std::fs::write(&file, params.self_signed(&key).expect("the certificate can be signed").pem())
+            .expect("the CA file can be written");
         Self { issuer: Issuer::new(params, key), file, dir: dir.to_owned() }
     }
 
@@ -36,17 +37,17 @@ impl TestCa {
     /// it to `<name>.pem` and its key to `<name>-key.pem`.
     fn sign(&self, name: &str, customize: impl FnOnce(&mut CertificateParams)) -> (PathBuf, PathBuf) {
         let hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-        let mut params = CertificateParams::new(hosts).expect("parameters");
+        let mut params = CertificateParams::new(hosts).expect("the certificate parameters are valid");
         params.distinguished_name.push(DnType::CommonName, name);
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         customize(&mut params);
         let key = KeyPair::generate().expect("a key can be generated");
-        let cert = params.signed_by(&key, &self.issuer).expect("signed");
+        let cert = params.signed_by(&key, &self.issuer).expect("the certificate can be signed");
         let (cert_file, key_file) =
             (self.dir.join(format!("{name}.pem")), self.dir.join(format!("{name}-key.pem")));
-        std::fs::write(&key_file, key.serialize_pem()).expect("written");
-        std::fs::write(&cert_file, cert.pem()).expect("written");
+        std::fs::write(&key_file, key.serialize_pem()).expect("the key file can be written");
+        std::fs::write(&cert_file, cert.pem()).expect("the certificate file can be written");
         (cert_file, key_file)
     }
 
@@ -103,7 +104,10 @@ impl ConnectionResult {
 
     #[track_caller]
     fn assert_rejected(self, server_message: &str, client_message: &str) {
-        let (server, client) = (self.server.expect_err("server"), self.client.expect_err("client"));
+        let (server, client) = (
+            self.server.expect_err("the server reports an error"),
+            self.client.expect_err("the client reports an error"),
+        );
         assert!(server.contains(server_message), "server error: {server}");
         assert!(client.contains(client_message), "client error: {client}");
     }

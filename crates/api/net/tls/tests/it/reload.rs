@@ -51,7 +51,7 @@ async fn new_ca_file_takes_effect_on_both_sides_without_restart() {
     let connector = connector(&client_settings(&ca, Some(&client))).expect("the settings are valid");
     connect_pair(&acceptor, &connector).await.assert_ok();
     // Replace all three files: the CA and the two certificates that it signed.
-    std::fs::copy(&next.file, &ca.file).expect("copied");
+    std::fs::copy(&next.file, &ca.file).expect("the CA file can be copied");
     next.sign_default("server");
     next.sign_default("client");
     connect_until(&acceptor, &connector, "the new CA is trusted", is_ok).await;
@@ -65,7 +65,7 @@ async fn invalid_files_are_ignored_until_fixed() {
     let acceptor = acceptor(&server_settings(&server)).expect("the settings are valid");
     let old = connector(&client_settings(&ca, None)).expect("the settings are valid");
     let new = connector(&client_settings(&next, None)).expect("the settings are valid");
-    std::fs::write(&server.0, b"half a certifi").expect("written");
+    std::fs::write(&server.0, b"half a certifi").expect("the file can be written");
     // Wait for longer than the check interval, so that the broken file is noticed. The previous certificate
     // stays in use.
     let deadline = Instant::now() + quorate_tls::RELOAD_CHECK_INTERVAL + Duration::from_millis(200);
@@ -75,12 +75,12 @@ async fn invalid_files_are_ignored_until_fixed() {
     }
     // The same holds for a new certificate whose key has not been written yet.
     let (cert, key) = next.sign_default("replacement");
-    std::fs::copy(cert, &server.0).expect("copied");
+    std::fs::copy(cert, &server.0).expect("the certificate can be copied");
     let deadline = Instant::now() + quorate_tls::RELOAD_CHECK_INTERVAL + Duration::from_millis(200);
     while Instant::now() < deadline {
         connect_pair(&acceptor, &old).await.assert_ok();
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    std::fs::copy(key, &server.1).expect("copied");
+    std::fs::copy(key, &server.1).expect("the key can be copied");
     connect_until(&acceptor, &new, "the pair is complete", is_ok).await;
 }

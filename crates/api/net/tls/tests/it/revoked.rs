@@ -23,7 +23,7 @@ fn revocation_list(ca: &TestCa, serials: &[u64]) -> rcgen::CertificateRevocation
         revoked_certs: serials.iter().map(revoked).collect(),
         key_identifier_method: KeyIdMethod::Sha256,
     };
-    params.signed_by(&ca.issuer).expect("signed")
+    params.signed_by(&ca.issuer).expect("the revocation list can be signed")
 }
 
 fn with_serial(ca: &TestCa, name: &str, serial: u64) -> (PathBuf, PathBuf) {
@@ -36,8 +36,9 @@ async fn only_revoked_certificates_are_rejected_on_both_sides() {
     let ca = TestCa::new(dir.path(), "ca");
     let (revoked, good) = (with_serial(&ca, "revoked", REVOKED), with_serial(&ca, "good", REVOKED + 1));
     let (pem, der) = (dir.path().join("crl.pem"), dir.path().join("crl.der"));
-    std::fs::write(&pem, revocation_list(&ca, &[REVOKED, 5]).pem().expect("PEM")).expect("written");
-    std::fs::write(&der, revocation_list(&ca, &[REVOKED]).der()).expect("written");
+    std::fs::write(&pem, revocation_list(&ca, &[REVOKED, 5]).pem().expect("the list can be encoded as PEM"))
+        .expect("the file can be written");
+    std::fs::write(&der, revocation_list(&ca, &[REVOKED]).der()).expect("the file can be written");
     for crl in [&pem, &der] {
         let settings = TlsSettings {
             trusted_ca_file: Some(ca.file.clone()),
@@ -72,7 +73,8 @@ async fn revocation_list_applies_only_to_its_own_ca() {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let (ca, other) = (TestCa::new(dir.path(), "ca"), TestCa::new(dir.path(), "other"));
     let crl = dir.path().join("crl.pem");
-    std::fs::write(&crl, revocation_list(&other, &[REVOKED]).pem().expect("PEM")).expect("written");
+    std::fs::write(&crl, revocation_list(&other, &[REVOKED]).pem().expect("the list can be encoded as PEM"))
+        .expect("the file can be written");
     let certificate = with_serial(&ca, "same-serial", REVOKED);
     let settings = TlsSettings {
         trusted_ca_file: Some(ca.file.clone()),
@@ -90,14 +92,14 @@ fn unusable_revocation_lists_are_reported() {
     let server = ca.sign_default("server");
     let crl = dir.path().join("crl.pem");
     let check = |text: &[u8], ca_file: Option<PathBuf>| {
-        std::fs::write(&crl, text).expect("written");
+        std::fs::write(&crl, text).expect("the file can be written");
         let settings =
             TlsSettings { trusted_ca_file: ca_file, crl_file: Some(crl.clone()), ..server_settings(&server) };
-        settings.check(PortKind::Peer).expect_err("refused").to_string()
+        settings.check(PortKind::Peer).expect_err("the settings are rejected").to_string()
     };
     let trusted = Some(ca.file.clone());
     let name = format!("peer-crl-file: {}: ", crl.display());
-    let certificate = std::fs::read(&server.0).expect("readable");
+    let certificate = std::fs::read(&server.0).expect("the certificate file is readable");
     let error = check(&certificate, trusted.clone());
     assert_eq!(error, format!("{name}it contains no certificate revocation list (BEGIN X509 CRL)"));
     let error = check(b"no list at all", trusted);
@@ -144,8 +146,9 @@ fn cipher_suite_names_are_validated() {
     };
     let valid = ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"];
     assert_eq!(check(&valid, TlsVersion::Tls12), Ok(()));
-    let unknown =
-        check(&["TLS_RSA_WITH_AES_128_CBC_SHA"], TlsVersion::Tls12).expect_err("refused").to_string();
+    let unknown = check(&["TLS_RSA_WITH_AES_128_CBC_SHA"], TlsVersion::Tls12)
+        .expect_err("the cipher suite is rejected")
+        .to_string();
     assert!(
         unknown.contains("\"TLS_RSA_WITH_AES_128_CBC_SHA\" is not a supported cipher suite"),
         "{unknown}"

@@ -36,7 +36,7 @@ pub(super) async fn keep_connected(
     while !frames.is_closed() {
         match dial_once(&state, &peer, priority).await {
             Ok((stream, _)) => {
-                reachability.connected();
+                reachability.record_connected();
                 if priority == Priority::Control {
                     state.metrics.peer_connected(state.identity.member, peer.id);
                 }
@@ -49,18 +49,20 @@ pub(super) async fn keep_connected(
                 if ended.is_none() {
                     return;
                 }
-                reachability.lost();
+                reachability.record_lost();
             }
             Err(error) => {
                 if priority == Priority::Control && matches!(error, LinkError::RejectedByPeer(_)) {
-                    state.log.inbox.force_push(LogInput::RejectedByPeer { by: peer.id });
+                    state.log.inbox.force_push(LogInput::RejectedByPeer { peer: peer.id });
                 }
                 let is_unreachable =
                     matches!(error, LinkError::Io(_) | LinkError::Closed | LinkError::Timeout(_));
                 // A peer that is shutting down may also close the connection during the TLS handshake.
                 let hung_up = matches!(error, LinkError::Tls(quorate_tls::HandshakeError::Closed));
-                reachability
-                    .failed(&error.to_string(), is_unreachable || (hung_up && reachability.was_connected()));
+                reachability.record_failure(
+                    &error.to_string(),
+                    is_unreachable || (hung_up && reachability.was_connected()),
+                );
             }
         }
         // Frames that were queued for the lost connection are stale. Raft retransmits whatever is still
@@ -86,22 +88,22 @@ pub(super) async fn keep_probing(
 ) {
     let removed = async { while inbound_watch.changed().await.is_ok() {} };
     let probing = async {
-        let (me, mut is_silent) = (state.identity.member, false);
+        let (local_id, mut is_silent) = (state.identity.member, false);
         loop {
             // An unreachable peer has no round-trip time. The connection tasks report that it is down.
             let pause = match dial_once(&state, &peer, Priority::Control).await {
                 Ok((_, round_trip)) => {
                     state.metrics.observe_round_trip(peer.id, round_trip);
                     if std::mem::take(&mut is_silent) {
-                        state.metrics.peer_connected(me, peer.id);
-                        reachability.connected();
+                        state.metrics.peer_connected(local_id, peer.id);
+                        reachability.record_connected();
                     }
                     PROBE_INTERVAL
                 }
-                Err(LinkError::Timeout(_)) if state.metrics.is_peer_connected(me, peer.id) => {
+                Err(LinkError::Timeout(_)) if state.metrics.is_peer_connected(local_id, peer.id) => {
                     is_silent = true;
-                    state.metrics.peer_lost(me, peer.id);
-                    reachability.lost();
+                    state.metrics.peer_lost(local_id, peer.id);
+                    reachability.record_lost();
                     REDIAL_PAUSE_MAX
                 }
                 Err(_) => REDIAL_PAUSE_MAX,
@@ -126,8 +128,8 @@ async fn dial_once(
     let hello = Hello::new(state.identity, priority, peer.id);
     let round_trip = with_handshake_timeout(async {
         // Send both frames in one write, because the receiver only waits briefly for the second.
-        let pass = locked(&state.passes).issued_for(peer.id, || PeerToken(quorate_tls::random()));
-        let opening_frames = [Frame::Hello(hello).encode(), Frame::Pass(pass).encode()].concat();
+        let token = locked(&state.peer_tokens).issued_for(peer.id, || PeerToken(quorate_tls::random()));
+        let opening_frames = [Frame::Hello(hello).encode(), Frame::Token(token).encode()].concat();
         let sent_at = tokio::time::Instant::now();
         write(&mut stream, &opening_frames).await?;
         let mut buffer = BytesMut::new();

@@ -37,7 +37,7 @@ pub enum LinkError {
     #[error("rejected: {0}")]
     Handshake(#[from] HandshakeRejection),
     #[error("closed to make room for newer connections: too many connections have not completed a handshake")]
-    Displaced,
+    Evicted,
     #[error("no response within {0:?}")]
     Timeout(Duration),
     #[error("the peer closed the connection")]

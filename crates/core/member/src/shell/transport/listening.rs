@@ -42,7 +42,7 @@ pub(super) async fn accept(state: Arc<TransportState>, peer_listener: PeerListen
     };
     let slots = Arc::new(Semaphore::new(AUTHENTICATED_CONNECTIONS_MAX));
     loop {
-        match async_listener.next().await {
+        match async_listener.accept().await {
             Ok((stream, from)) => {
                 let (state, tls, slots) = (state.clone(), tls.clone(), slots.clone());
                 tokio::spawn(async move {
@@ -140,7 +140,7 @@ async fn serve_connection(
     let mut pending_slot = state.unauthenticated.acquire(from.ip());
     let authenticated = tokio::select! {
         authenticated = authenticate(state, stream, from, tls) => authenticated?,
-        () = pending_slot.evicted() => return Err(LinkError::Displaced),
+        () = pending_slot.evicted() => return Err(LinkError::Evicted),
     };
     let Some(AuthenticatedConnection { mut stream, mut buffer, hello }) = authenticated else {
         return Ok(());
@@ -222,17 +222,17 @@ async fn verify_identity(
     stream: &mut MaybeTlsStream<Socket>,
     buffer: &mut BytesMut,
 ) -> Result<(), LinkError> {
-    let Frame::Pass(pass) = Frame::decode(with_handshake_timeout(read_first_frame(stream, buffer)).await?)?
+    let Frame::Token(token) = Frame::decode(with_handshake_timeout(read_first_frame(stream, buffer)).await?)?
     else {
         return Err(LinkError::Rejected(
-            "the handshake is incomplete: a pass must follow the hello".to_owned(),
+            "the handshake is incomplete: a token must follow the hello".to_owned(),
         ));
     };
-    if locked(&state.passes).is_verified(member, pass) {
+    if locked(&state.peer_tokens).is_verified(member, token) {
         return Ok(());
     }
-    requests::confirm_token(state, member, pass).await?;
-    locked(&state.passes).mark_verified(member, pass);
+    requests::confirm_token(state, member, token).await?;
+    locked(&state.peer_tokens).mark_verified(member, token);
     Ok(())
 }
 
@@ -384,7 +384,7 @@ impl AsyncListener {
         })
     }
 
-    async fn next(&self) -> std::io::Result<(Socket, RemoteAddress)> {
+    async fn accept(&self) -> std::io::Result<(Socket, RemoteAddress)> {
         match self {
             Self::Tcp(listener) => {
                 let (stream, from) = listener.accept().await?;

@@ -66,6 +66,7 @@ struct PeerQueues {
     inbound_connections: watch::Sender<u64>,
 }
 
+/// The state that the transport shares with its connection tasks.
 struct TransportState {
     identity: MemberIdentity,
     registry: PeerRegistry,
@@ -76,7 +77,7 @@ struct TransportState {
     log: Arc<LogQueue>,
     metrics: Arc<Metrics>,
     members: Mutex<MemberList>,
-    passes: Arc<Mutex<PeerTokens>>,
+    peer_tokens: Arc<Mutex<PeerTokens>>,
     unauthenticated: UnauthenticatedSlots,
     /// Rate-limits the log lines that any caller can trigger.
     log_limiter: LogRateLimiter,
@@ -126,7 +127,7 @@ impl Transport {
             log,
             metrics,
             members: Mutex::new(stages.members.clone()),
-            passes: Arc::default(),
+            peer_tokens: Arc::default(),
             unauthenticated: UnauthenticatedSlots::default(),
             log_limiter: LogRateLimiter::default(),
             provisional_peers: Mutex::new(BTreeMap::new()),
@@ -153,8 +154,8 @@ impl Transport {
         Ok(Self { state, runtime: handle, stop: Some(stop), thread: Some(thread) })
     }
 
-    pub fn passes(&self) -> Arc<Mutex<PeerTokens>> {
-        self.state.passes.clone()
+    pub fn peer_tokens(&self) -> Arc<Mutex<PeerTokens>> {
+        self.state.peer_tokens.clone()
     }
 
     /// Starts serving join requests through `handle`.
@@ -173,7 +174,7 @@ impl Transport {
 
     /// Sends a membership offer to a joining member, at the first of `urls` that responds. A rejection is
     /// reported to the log loop.
-    pub fn invite(&self, urls: Vec<String>, offer: MembershipOffer) {
+    pub fn send_offer(&self, urls: Vec<String>, offer: MembershipOffer) {
         let state = self.state.clone();
         self.runtime.spawn(async move {
             let member = offer.member;
@@ -204,15 +205,15 @@ impl Transport {
 
     /// Updates the member list. The transport connects to new members and disconnects from removed ones.
     pub fn set_members(&self, list: &MemberList) {
-        let me = self.state.identity.member;
+        let local_id = self.state.identity.member;
         let before = std::mem::replace(&mut *locked(&self.state.members), list.clone());
         for peer in before.iter().filter(|peer| list.get(peer.id).is_none()) {
-            self.state.metrics.set_peer_known(me, peer.id, false);
+            self.state.metrics.set_peer_known(local_id, peer.id, false);
         }
-        for peer in list.iter().filter(|peer| peer.id != me) {
-            self.state.metrics.set_peer_known(me, peer.id, true);
+        for peer in list.iter().filter(|peer| peer.id != local_id) {
+            self.state.metrics.set_peer_known(local_id, peer.id, true);
         }
-        locked(&self.state.passes).forget_removed(list);
+        locked(&self.state.peer_tokens).forget_removed(list);
         self.dial_all();
     }
 

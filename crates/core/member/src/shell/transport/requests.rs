@@ -61,11 +61,11 @@ pub(super) async fn serve_request(
     request: &Bytes,
 ) -> Result<(), LinkError> {
     let reply = match JoinRequest::decode(request) {
-        Ok(JoinRequest::Admit(joiner)) => admit(state, &joiner).await,
-        Ok(JoinRequest::VerifyToken { by, token: pass }) => {
-            JoinResponse::TokenVerified(locked(&state.passes).is_own(by, pass))
+        Ok(JoinRequest::Admit(joining_member)) => admit(state, &joining_member).await,
+        Ok(JoinRequest::VerifyToken { requester: by, token }) => {
+            JoinResponse::TokenVerified(locked(&state.peer_tokens).is_own(by, token))
         }
-        Ok(JoinRequest::Status { by, token: pass }) => member_status(state, by, pass).await,
+        Ok(JoinRequest::Status { requester: by, token }) => member_status(state, by, token).await,
         Ok(request) => forward_to_log_loop(state, request).await?,
         Err(error) => {
             let rejection = Frame::Rejected { reason: error.to_string() };
@@ -76,18 +76,18 @@ pub(super) async fn serve_request(
     with_handshake_timeout(write(&mut stream, &Frame::JoinResponse(reply.encode()).encode())).await
 }
 
-/// Asks a member, at its addresses in the member list, whether `pass` is the token that it presents to this
+/// Asks a member, at its addresses in the member list, whether `token` is the one that it presents to this
 /// member.
 pub(super) async fn confirm_token(
     state: &TransportState,
     member: MemberId,
-    pass: PeerToken,
+    token: PeerToken,
 ) -> Result<(), HandshakeRejection> {
     let peer = locked(&state.members).get(member).cloned();
     let peer = peer.or_else(|| locked(&state.provisional_peers).get(&member).cloned());
     let mut failure = "it has no peer URL".to_owned();
     for url in peer.iter().flat_map(|member| &member.peer_urls) {
-        let request = JoinRequest::VerifyToken { by: state.identity.member, token: pass };
+        let request = JoinRequest::VerifyToken { requester: state.identity.member, token };
         match with_handshake_timeout(send_request(url, state.tls.as_deref(), &request)).await {
             Ok(JoinResponse::TokenVerified(true)) => return Ok(()),
             Ok(JoinResponse::TokenVerified(false)) => return Err(HandshakeRejection::Impostor { member }),
@@ -99,19 +99,19 @@ pub(super) async fn confirm_token(
 }
 
 /// Returns this member's status, but only to an authenticated member.
-async fn member_status(state: &TransportState, by: MemberId, pass: PeerToken) -> JoinResponse {
-    let is_member = locked(&state.passes).is_verified(by, pass);
+async fn member_status(state: &TransportState, requester: MemberId, token: PeerToken) -> JoinResponse {
+    let is_member = locked(&state.peer_tokens).is_verified(requester, token);
     match state.handle.get().filter(|_| is_member) {
         Some(handle) => JoinResponse::Status(handle.status_report().await),
         None => JoinResponse::RetryLater { reason: "the requester has not connected as a member".to_owned() },
     }
 }
 
-async fn admit(state: &TransportState, joiner: &JoiningMember) -> JoinResponse {
+async fn admit(state: &TransportState, joining_member: &JoiningMember) -> JoinResponse {
     let Some(handle) = state.handle.get() else {
         return JoinResponse::RetryLater { reason: "the member is starting".to_owned() };
     };
-    handle.join(joiner).await.into()
+    handle.join(joining_member).await.into()
 }
 
 async fn forward_to_log_loop(
@@ -139,12 +139,12 @@ pub(super) async fn request_member_list(state: &TransportState, peer: Member) {
         let round_trip = send_request(url, state.tls.as_deref(), &JoinRequest::Members);
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, round_trip).await {
             Ok(Ok(JoinResponse::Members(response)))
-                if response.cluster == state.identity.cluster && response.by == peer.id =>
+                if response.cluster == state.identity.cluster && response.reporter == peer.id =>
             {
-                state
-                    .log
-                    .inbox
-                    .force_push(LogInput::MembersReported { by: response.by, members: response.members });
+                state.log.inbox.force_push(LogInput::MembersReported {
+                    reporter: response.reporter,
+                    members: response.members,
+                });
                 return;
             }
             Ok(Ok(_)) => tracing::debug!(member = %peer.id, url, "a different member responded at this URL"),

@@ -21,6 +21,7 @@ const UNAUTHENTICATED_MAX: usize = 256;
 /// member list.
 pub(super) const FIRST_FRAME_BYTES_MAX: usize = 64 * 1024;
 
+/// The occupied slots, ordered by age. Dropping a slot's sender evicts its connection.
 #[derive(Default)]
 struct SlotTable {
     next_id: u64,

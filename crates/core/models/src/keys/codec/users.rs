@@ -47,7 +47,7 @@ pub(super) fn encode_change(out: &mut Vec<u8>, change: &UsersChange) {
 impl KeysReader<'_> {
     /// Decodes an authorization, followed by the command that it wraps.
     pub(super) fn authorized(&mut self) -> Result<Command, DecodeError> {
-        let authority = self.authority()?;
+        let authorization = self.authorization()?;
         let rest = self.rest();
         let what = "the inner command of an authorized command";
         let kind = *rest.first().ok_or(DecodeError::Truncated { what })?;
@@ -55,7 +55,7 @@ impl KeysReader<'_> {
         if matches!(kind, kind::AUTHORIZED | kind::CHANGE_USERS | kind::LEASE_EXPIRE) {
             return Err(DecodeError::InvalidValue { what, value: u64::from(kind) });
         }
-        Ok(Command::Authorized { authority, command: Box::new(super::decode(&rest)?) })
+        Ok(Command::Authorized { authorization, command: Box::new(super::decode(&rest)?) })
     }
 
     pub(super) fn change_users(&mut self) -> Result<Command, DecodeError> {

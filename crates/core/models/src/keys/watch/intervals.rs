@@ -84,20 +84,20 @@ impl IntervalTree {
     }
 
     /// Calls `visit` with the watchers of each range that contains `key`.
-    pub(super) fn covering(&self, key: &[u8], visit: &mut dyn FnMut(&[WatchId])) {
-        covering(&self.root, key, visit);
+    pub(super) fn visit_covering(&self, key: &[u8], visit: &mut dyn FnMut(&[WatchId])) {
+        visit_covering(&self.root, key, visit);
     }
 }
 
-fn covering(tree: &Subtree, key: &[u8], visit: &mut dyn FnMut(&[WatchId])) {
+fn visit_covering(tree: &Subtree, key: &[u8], visit: &mut dyn FnMut(&[WatchId])) {
     let Some(node) = tree.as_ref().filter(|node| node.max_end.is_above(key)) else { return };
-    covering(&node.left, key, visit);
+    visit_covering(&node.left, key, visit);
     let (start, end) = &node.range;
     if &start[..] <= key {
         if end.is_above(key) {
             visit(&node.watchers);
         }
-        covering(&node.right, key, visit);
+        visit_covering(&node.right, key, visit);
     }
 }
 

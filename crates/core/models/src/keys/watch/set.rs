@@ -69,7 +69,7 @@ pub struct WatchSet {
     unsynced: BTreeSet<(Revision, WatchId)>,
     next_revision: Revision,
     next_id: u64,
-    part: Option<PartialRevision>,
+    partial_revision: Option<PartialRevision>,
 }
 
 /// The watchers to which each event of a revision must be delivered.
@@ -105,7 +105,7 @@ impl WatchSet {
             unsynced: BTreeSet::new(),
             next_revision,
             next_id: 0,
-            part: None,
+            partial_revision: None,
         }
     }
 
@@ -152,10 +152,10 @@ impl WatchSet {
         } else {
             self.unsynced.remove(&(watcher.next_revision, id));
         }
-        if let Some(part) = &mut self.part {
-            part.watchers.remove(&id);
-            if part.watchers.is_empty() {
-                self.part = None;
+        if let Some(partial_revision) = &mut self.partial_revision {
+            partial_revision.watchers.remove(&id);
+            if partial_revision.watchers.is_empty() {
+                self.partial_revision = None;
             }
         }
         let was_indexed = if watcher.end == RangeEnd::Single {
@@ -210,8 +210,8 @@ impl WatchSet {
     /// Returns the history position of the watchers that are furthest behind, or `None` if all are synced.
     #[must_use]
     pub fn oldest_unsynced_position(&self) -> Option<HistoryResume> {
-        match &self.part {
-            Some(part) => Some(part.resume),
+        match &self.partial_revision {
+            Some(partial_revision) => Some(partial_revision.resume),
             None => self.unsynced.first().map(|(revision, _)| HistoryResume::from(*revision)),
         }
     }
@@ -225,14 +225,14 @@ impl WatchSet {
         revisions: impl IntoIterator<Item = &'a RevisionEvents>,
         next: HistoryResume,
     ) -> Vec<WatchMatches> {
-        let part = self.part.take();
+        let partial_revision = self.partial_revision.take();
         // Skip watchers that were added in the meantime with an earlier start, or after the first part of a
         // split revision. A later call delivers everything to them.
         let is_eligible = |id: WatchId, state: &WatcherState| {
             let needed_revision = state.watcher.next_revision;
-            let joined_late = part
-                .as_ref()
-                .is_some_and(|part| needed_revision <= part.revision && !part.watchers.contains(&id));
+            let joined_late = partial_revision.as_ref().is_some_and(|partial_revision| {
+                needed_revision <= partial_revision.revision && !partial_revision.watchers.contains(&id)
+            });
             !state.synced && needed_revision >= from.revision() && !joined_late
         };
         let mut matches = Vec::new();
@@ -264,7 +264,7 @@ impl WatchSet {
                 state.watcher.next_revision = revision;
             }
             let watchers: BTreeSet<_> = reached.into_iter().map(|(_, id)| id).collect();
-            self.part =
+            self.partial_revision =
                 (!watchers.is_empty()).then_some(PartialRevision { revision, watchers, resume: next });
         }
         matches
@@ -313,6 +313,6 @@ impl WatchSet {
         if let Some(ids) = self.exact.get(key) {
             ids.iter().for_each(|id| visit(*id));
         }
-        self.ranges.covering(key, &mut |ids| ids.iter().for_each(|id| visit(*id)));
+        self.ranges.visit_covering(key, &mut |ids| ids.iter().for_each(|id| visit(*id)));
     }
 }

@@ -271,7 +271,7 @@ impl<'a> Appender<'a> {
             let position = match self.recent(row, event) {
                 Some(recent) if recent.revision == revision => Some(recent.position),
                 _ => find_by_revision(self.tables, row, revision)?
-                    .filter(|(_, duplicate_prefix)| duplicate_prefix.id == event.id)
+                    .filter(|(_, stored)| stored.id == event.id)
                     .map(|(position, _)| position),
             };
             match position {
@@ -321,10 +321,10 @@ impl<'a> Appender<'a> {
     /// Permanently deletes a stream by appending its tombstone.
     fn append_tombstone(&mut self, name: &Bytes, event: &NewEvent) {
         self.meta.position += 1;
-        let own = self.entry(name);
-        own.is_tombstoned = true;
-        let links = StreamLink { stream: own.number, revision: TOMBSTONE, ..StreamLink::default() };
-        self.put(name, event, vec![links]);
+        let row = self.entry(name);
+        row.is_tombstoned = true;
+        let link = StreamLink { stream: row.number, revision: TOMBSTONE, ..StreamLink::default() };
+        self.put(name, event, vec![link]);
     }
 
     fn put(&mut self, stream: &Bytes, event: &NewEvent, links: Vec<StreamLink>) {

@@ -53,7 +53,9 @@ impl SubscriptionContext<'_> {
                 self.connect(subscription, *session, *capacity, description)
             }
             SubscriptionCommand::Leave { consumers } => {
-                consumers.iter().for_each(|(subscription, consumer)| self.leave(*subscription, *consumer));
+                consumers
+                    .iter()
+                    .for_each(|(subscription, consumer)| self.remove_consumer(*subscription, *consumer));
                 SubscriptionResult::Done
             }
             SubscriptionCommand::Renew { session } => match self.renew(session, false) {
@@ -67,7 +69,9 @@ impl SubscriptionContext<'_> {
             SubscriptionCommand::Parked { subscription, positions } => {
                 self.mark_parked(*subscription, positions)
             }
-            SubscriptionCommand::Replay { subscription, until } => self.replay(subscription, *until),
+            SubscriptionCommand::Replay { subscription, until: deadline } => {
+                self.replay(subscription, *deadline)
+            }
             SubscriptionCommand::Expire { term } if *term == self.timestamps.term.0 => self.expire(),
             SubscriptionCommand::Expire { .. } => SubscriptionResult::Stale,
         }
@@ -160,7 +164,7 @@ impl SubscriptionContext<'_> {
 
     fn disconnect_all(&mut self, subscription: u64) {
         for (consumer, _) in consumers(self.tables, subscription) {
-            self.leave(subscription, consumer);
+            self.remove_consumer(subscription, consumer);
         }
     }
 
@@ -197,9 +201,9 @@ impl SubscriptionContext<'_> {
         if before.is_none() && !create {
             return false;
         }
-        let until = self.timestamps.cluster_time.0 + SESSION_NANOS;
-        put(self.tables, SUBSCRIPTIONS_SESSIONS, session, &until);
-        self.deadlines.reschedule(DeadlineOwner::Session(*session), before, Some(until));
+        let deadline = self.timestamps.cluster_time.0 + SESSION_NANOS;
+        put(self.tables, SUBSCRIPTIONS_SESSIONS, session, &deadline);
+        self.deadlines.reschedule(DeadlineOwner::Session(*session), before, Some(deadline));
         true
     }
 
@@ -213,12 +217,12 @@ impl SubscriptionContext<'_> {
     }
 
     /// Removes a consumer and queues its in-flight events for redelivery.
-    fn leave(&mut self, subscription: u64, number: u64) {
+    fn remove_consumer(&mut self, subscription: u64, number: u64) {
         let Some(consumer) = consumer_of(self.tables, subscription, number) else { return };
-        for held in &consumer.in_flight {
+        for event in &consumer.in_flight {
             let waiting =
-                WaitingEvent { retries: held.retries, park_reason: None, since: self.timestamps.index.0 };
-            put(self.tables, SUBSCRIPTIONS_WAITING, &waiting_key(subscription, held.position), &waiting);
+                WaitingEvent { retries: event.retries, park_reason: None, since: self.timestamps.index.0 };
+            put(self.tables, SUBSCRIPTIONS_WAITING, &waiting_key(subscription, event.position), &waiting);
         }
         self.deadlines.reschedule(
             DeadlineOwner::Consumer(subscription, number),
@@ -240,7 +244,7 @@ impl SubscriptionContext<'_> {
         // Validate the entire dispatch before changing anything.
         let mut recipients: Vec<(u64, Consumer, Option<u64>)> = Vec::new();
         let mut seen = std::collections::BTreeSet::new();
-        let until = match subscription.settings.timeout_nanos {
+        let deadline = match subscription.settings.timeout_nanos {
             0 => 0,
             timeout => self.timestamps.cluster_time.0.saturating_add(timeout),
         };
@@ -275,7 +279,7 @@ impl SubscriptionContext<'_> {
             consumer.in_flight.push(InFlightEvent {
                 position,
                 retries: waiting_row.map_or(0, |waiting_row| waiting_row.retries),
-                deadline: until,
+                deadline,
             });
             redelivered_keys.extend((!is_new).then_some(key));
         }
@@ -295,14 +299,14 @@ impl SubscriptionContext<'_> {
         &mut self,
         subscription: u64,
         settings: &SubscriptionSettings,
-        held: InFlightEvent,
+        event: InFlightEvent,
         park_reason: Option<String>,
     ) {
-        let tries = held.retries.saturating_add(1);
+        let retries = event.retries.saturating_add(1);
         let park_reason =
-            park_reason.or_else(|| (tries > settings.retries_max).then(|| "given too often".to_owned()));
-        let waiting = WaitingEvent { retries: tries, park_reason, since: self.timestamps.index.0 };
-        put(self.tables, SUBSCRIPTIONS_WAITING, &waiting_key(subscription, held.position), &waiting);
+            park_reason.or_else(|| (retries > settings.retries_max).then(|| "given too often".to_owned()));
+        let waiting = WaitingEvent { retries, park_reason, since: self.timestamps.index.0 };
+        put(self.tables, SUBSCRIPTIONS_WAITING, &waiting_key(subscription, event.position), &waiting);
     }
 
     fn settle(&mut self, number: u64, consumer: u64, settled: &[Settlement]) -> SubscriptionResult {
@@ -313,10 +317,10 @@ impl SubscriptionContext<'_> {
         let before = row.as_ref().and_then(Consumer::next_deadline);
         for Settlement { position, outcome } in settled {
             let in_flight = row.as_mut().and_then(|row| {
-                let index = row.in_flight.iter().position(|held| held.position == *position)?;
+                let index = row.in_flight.iter().position(|event| event.position == *position)?;
                 Some(row.in_flight.remove(index))
             });
-            let Some(held) = in_flight else {
+            let Some(event) = in_flight else {
                 // The event timed out but has not been redelivered yet, so the late acknowledgement still
                 // counts.
                 let key = waiting_key(number, *position);
@@ -332,12 +336,12 @@ impl SubscriptionContext<'_> {
                         row.settled += 1;
                     }
                     if planted!(GiveSettledAgain) && position.offset % 8 == 3 {
-                        self.requeue(number, &subscription.settings, held, None);
+                        self.requeue(number, &subscription.settings, event, None);
                     }
                 }
-                DeliveryOutcome::Retry => self.requeue(number, &subscription.settings, held, None),
+                DeliveryOutcome::Retry => self.requeue(number, &subscription.settings, event, None),
                 DeliveryOutcome::Park(reason) => {
-                    self.requeue(number, &subscription.settings, held, Some(reason.clone()))
+                    self.requeue(number, &subscription.settings, event, Some(reason.clone()))
                 }
             }
         }
@@ -389,27 +393,27 @@ impl SubscriptionContext<'_> {
             return;
         };
         let before = row.next_deadline();
-        let is_late = |held: &InFlightEvent| held.deadline > 0 && held.deadline <= now;
-        let (late, held): (Vec<InFlightEvent>, Vec<InFlightEvent>) =
+        let is_late = |in_flight: &InFlightEvent| in_flight.deadline > 0 && in_flight.deadline <= now;
+        let (late, in_flight): (Vec<InFlightEvent>, Vec<InFlightEvent>) =
             row.in_flight.iter().copied().partition(is_late);
-        row.in_flight = held;
-        for held in late {
-            self.requeue(number, &subscription.settings, held, None);
+        row.in_flight = in_flight;
+        for in_flight in late {
+            self.requeue(number, &subscription.settings, in_flight, None);
         }
         self.put_consumer((number, consumer), before, &row);
     }
 
     fn end_session(&mut self, session: NodeSession) {
-        let until: Option<u64> = get(self.tables, SUBSCRIPTIONS_SESSIONS, &session);
+        let deadline: Option<u64> = get(self.tables, SUBSCRIPTIONS_SESSIONS, &session);
         let mut session_consumers = Vec::new();
         rows::scan(self.tables, SUBSCRIPTIONS_CONSUMERS, (b"", None), &mut |key, consumer: Consumer| {
             session_consumers.extend((consumer.session == session).then(|| decode_consumer_key(key)));
             std::ops::ControlFlow::Continue(())
         });
         for (subscription, consumer) in session_consumers {
-            self.leave(subscription, consumer);
+            self.remove_consumer(subscription, consumer);
         }
         remove(self.tables, SUBSCRIPTIONS_SESSIONS, &session);
-        self.deadlines.reschedule(DeadlineOwner::Session(session), until, None);
+        self.deadlines.reschedule(DeadlineOwner::Session(session), deadline, None);
     }
 }

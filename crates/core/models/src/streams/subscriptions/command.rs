@@ -143,6 +143,7 @@ pub enum SubscriptionCommand {
     },
 }
 
+/// The result of a persistent subscription command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubscriptionResult {
     Done,

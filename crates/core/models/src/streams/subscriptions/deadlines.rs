@@ -28,12 +28,14 @@ impl SubscriptionDeadlines {
         rows::scan(tables, SUBSCRIPTIONS_CONSUMERS, (b"", None), &mut |key, consumer: Consumer| {
             let (subscription, number) = decode_consumer_key(key);
             deadlines.extend(
-                consumer.next_deadline().map(|until| (until, DeadlineOwner::Consumer(subscription, number))),
+                consumer
+                    .next_deadline()
+                    .map(|deadline| (deadline, DeadlineOwner::Consumer(subscription, number))),
             );
             ControlFlow::Continue(())
         });
-        rows::scan(tables, SUBSCRIPTIONS_SESSIONS, (b"", None), &mut |session, until| {
-            deadlines.insert((until, DeadlineOwner::Session(session)));
+        rows::scan(tables, SUBSCRIPTIONS_SESSIONS, (b"", None), &mut |session, deadline| {
+            deadlines.insert((deadline, DeadlineOwner::Session(session)));
             ControlFlow::Continue(())
         });
         Self(deadlines)
@@ -48,10 +50,10 @@ impl SubscriptionDeadlines {
 
     /// Returns the owner of the earliest deadline, if it has passed by `time`.
     pub(super) fn first_expired(&self, time: u64) -> Option<DeadlineOwner> {
-        self.0.first().filter(|(until, _)| *until <= time).map(|(_, owner)| *owner)
+        self.0.first().filter(|(deadline, _)| *deadline <= time).map(|(_, owner)| *owner)
     }
 
     pub fn first(&self) -> Option<ClusterTime> {
-        self.0.first().map(|(until, _)| ClusterTime(*until))
+        self.0.first().map(|(deadline, _)| ClusterTime(*deadline))
     }
 }

@@ -91,10 +91,10 @@ pub fn waiting(tables: &Tables, subscription: u64, max: usize) -> Vec<(DeliveryP
 /// Returns the offset of the first event that is not settled.
 #[must_use]
 pub fn checkpoint(tables: &Tables, number: u64, subscription: &PersistentSubscription) -> u64 {
-    let held = consumers(tables, number).into_iter().flat_map(|(_, consumer)| consumer.in_flight);
+    let in_flight = consumers(tables, number).into_iter().flat_map(|(_, consumer)| consumer.in_flight);
     let waiting = waiting(tables, number, 1).into_iter().map(|(position, _)| position);
-    let unsettled = held
-        .map(|held| held.position)
+    let unsettled = in_flight
+        .map(|in_flight| in_flight.position)
         .chain(waiting)
         .filter(|position| position.source == DeliverySource::Subscribed);
     unsettled.map(|position| position.offset).chain([subscription.next[0]]).min().unwrap_or(0)

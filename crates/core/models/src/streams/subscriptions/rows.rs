@@ -71,7 +71,7 @@ pub struct WaitingEvent {
 impl Consumer {
     /// Returns the earliest deadline of the consumer's in-flight events.
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.in_flight.iter().map(|event| event.deadline).filter(|until| *until > 0).min()
+        self.in_flight.iter().map(|event| event.deadline).filter(|deadline| *deadline > 0).min()
     }
 
     #[must_use]

@@ -29,7 +29,7 @@ impl TestTree {
             wall_time: WallTime(self.log_index * 1_000_000_000),
         };
         let mut tables = self.store.write();
-        tables.begin(timestamps.index);
+        tables.begin_command(timestamps.index);
         let mut cursor = ApplyCursor::default();
         while self.tree.apply(&mut tables, command, &timestamps, &mut cursor) == ApplyStep::More {}
     }

@@ -33,7 +33,7 @@ fn run(machine: &mut JobsMachine, logs: usize) -> ObjectNumber {
     process
 }
 
-fn closed(machine: &mut JobsMachine, logs: usize) -> ObjectNumber {
+fn submit_and_run(machine: &mut JobsMachine, logs: usize) -> ObjectNumber {
     machine.submit(job("worker"));
     run(machine, logs)
 }
@@ -46,11 +46,11 @@ fn exist<const N: usize>(machine: &JobsMachine, processes: [ObjectNumber; N]) ->
 fn oldest_history_is_removed_until_the_rest_fits() {
     let mut machine = JobsMachine::new(1);
     let [waiting, cancelled] = [(); 2].map(|()| machine.submit(job("other")));
-    let first = closed(&mut machine, SLICE_RECORDS_MAX + 1);
+    let first = submit_and_run(&mut machine, SLICE_RECORDS_MAX + 1);
     machine.checkpoint();
     assert!(set_space_limit(&mut machine, u64::MAX) > 500_000, "existing history is counted");
     machine.apply_ok(USER, JobsAction::Cancel { process: cancelled });
-    let [second, third, fourth] = [(); 3].map(|()| closed(&mut machine, 1));
+    let [second, third, fourth] = [(); 3].map(|()| submit_and_run(&mut machine, 1));
     let bytes = set_space_limit(&mut machine, 50_000);
     assert!((40_000..50_000).contains(&bytes), "{bytes}");
     assert_eq!(exist(&machine, [first, cancelled, second]), [false; 3]);
@@ -75,7 +75,7 @@ fn space_limit_spares_open_workflows_and_unwritten_history() {
     );
     let needed = run(&mut machine, 0);
     machine.apply_ok(SERVER, JobsAction::SetPolicy(JobsPolicy { backlog_max: 10, ..JobsPolicy::default() }));
-    let unwritten = closed(&mut machine, 1);
+    let unwritten = submit_and_run(&mut machine, 1);
     set_space_limit(&mut machine, 1);
     assert_eq!((exist(&machine, [needed, unwritten]), machine.store.read().len(JOBS_LOGS)), ([true; 2], 2));
     machine.apply_ok(SERVER, JobsAction::MarkWritten { through: u64::MAX });

@@ -104,7 +104,7 @@ impl JobsMachine {
         self.log_index += 1;
         let timestamps = self.timestamps();
         let mut cursor = ApplyCursor::default();
-        self.store.write().begin(timestamps.index);
+        self.store.write().begin_command(timestamps.index);
         let result = loop {
             let step = self.jobs.apply(&mut self.store.write(), &command, &timestamps, &mut cursor);
             match step {

@@ -111,8 +111,10 @@ fn imported_workflow_continues_with_its_ids_and_is_imported_once() {
     let import_progress = progress(&machine.store.read());
     assert_eq!((import_progress.processed, import_progress.skipped), (2, 1));
 
-    let [last, running] =
-        [1, 2].map(|id| jobs::number_by_alias(&machine.store.read(), ObjectId([id; 32])).expect("there"));
+    let [last, running] = [1, 2].map(|id| {
+        jobs::number_by_alias(&machine.store.read(), ObjectId([id; 32]))
+            .expect("the imported ID has an alias")
+    });
     assert_eq!(machine.assign(1), None);
     machine.succeed(0, running, "[]");
     assert_eq!(machine.assign(1), Some(last));

@@ -17,7 +17,7 @@ fn diamond(machine: &mut JobsMachine) -> (ObjectNumber, [ObjectNumber; 4]) {
     let jobs = vec![after(&[]), after(&[0]), after(&[0]), after(&[1, 2])];
     let graph = machine.apply_stored(USER, JobsAction::SubmitGraph { colony: name(COLONY), jobs });
     let members = members_of_graph(&machine.store.read(), graph);
-    (graph, members.try_into().expect("four"))
+    (graph, members.try_into().expect("the workflow has four processes"))
 }
 
 fn state(machine: &JobsMachine, graph: ObjectNumber) -> ProcessState {
@@ -49,7 +49,7 @@ fn failure_fails_waiting_processes_and_keeps_finished_ones() {
     let (graph, [a, b, c, d]) = diamond(&mut machine);
     machine.assign(0).expect("the root is ready");
     machine.succeed(0, a, "");
-    machine.assign(0).expect("b");
+    machine.assign(0).expect("process b is ready");
     machine.fail(0, b);
     assert_eq!(state(&machine, graph), ProcessState::Failed);
     assert_eq!(

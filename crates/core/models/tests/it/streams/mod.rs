@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterId, ClusterTime, Incarnation, LogIndex, MemberId, Term, WallTime};
 use quorate_models::streams::subscriptions::{
-    self, Delivery, DeliveryOutcome, DeliveryPosition as Slot, DeliverySource, Dispatch, Settlement,
+    self, Delivery, DeliveryOutcome, DeliveryPosition, DeliverySource, Dispatch, Settlement,
     SubscriptionCommand, SubscriptionName, SubscriptionResult, SubscriptionSettings, SubscriptionStart,
 };
 use quorate_models::streams::{
@@ -87,7 +87,7 @@ impl StreamsMachine {
             cluster_time: ClusterTime(self.now),
             ..EntryTimestamps::default()
         };
-        self.store.write().begin(timestamps.index);
+        self.store.write().begin_command(timestamps.index);
         let (mut cursor, mut loads) = (ApplyCursor::default(), 0);
         let result = loop {
             let step = self.streams.apply(&mut self.store.write(), command, &timestamps, &mut cursor);
@@ -98,7 +98,7 @@ impl StreamsMachine {
                     loads += 1;
                     assert!(loads < 10_000, "the command does not terminate");
                     if loads % self.cached_leaves_max == 0 {
-                        self.store.write().begin(timestamps.index);
+                        self.store.write().begin_command(timestamps.index);
                     }
                     for location in leaves {
                         self.store.load(location).expect("the leaf is readable");
@@ -358,8 +358,8 @@ fn unreadable_events_are_reclaimed_permanently() {
     machine.assert_matches_reference();
 }
 
-fn source_position(at: u64) -> Slot {
-    Slot { source: DeliverySource::Subscribed, offset: at }
+fn source_position(at: u64) -> DeliveryPosition {
+    DeliveryPosition { source: DeliverySource::Subscribed, offset: at }
 }
 
 fn subscription(name: &str) -> SubscriptionName {

@@ -157,7 +157,7 @@ impl ReferenceSubscriptions {
                 }
             }
             SubscriptionCommand::Renew { session } => match self.sessions.get_mut(session) {
-                Some(until) => *until = now + SESSION_NANOS,
+                Some(deadline) => *deadline = now + SESSION_NANOS,
                 None => return SubscriptionResult::NotFound,
             },
             SubscriptionCommand::Dispatch(dispatch) => return self.dispatch(dispatch, now),
@@ -224,7 +224,7 @@ impl ReferenceSubscriptions {
         {
             return SubscriptionResult::Stale;
         }
-        let until = if subscription.settings.timeout_nanos == 0 {
+        let deadline = if subscription.settings.timeout_nanos == 0 {
             0
         } else {
             now + subscription.settings.timeout_nanos
@@ -248,9 +248,10 @@ impl ReferenceSubscriptions {
             if updated.in_flight_count(item.consumer) >= consumer.capacity as usize {
                 return SubscriptionResult::Stale;
             }
-            updated
-                .events
-                .insert(item.position, DeliveryState::InFlight { holder: item.consumer, retries, until });
+            updated.events.insert(
+                item.position,
+                DeliveryState::InFlight { holder: item.consumer, retries, until: deadline },
+            );
         }
         *subscription = updated;
         SubscriptionResult::Done
@@ -262,16 +263,16 @@ impl ReferenceSubscriptions {
             let mut deadlines = Vec::new();
             for (number, subscription) in &self.subscriptions {
                 for state in subscription.events.values() {
-                    if let DeliveryState::InFlight { holder, until, .. } = state
-                        && *until > 0
+                    if let DeliveryState::InFlight { holder, until: deadline, .. } = state
+                        && *deadline > 0
                     {
-                        deadlines.push((*until, 0, *number, *holder, [0; 16]));
+                        deadlines.push((*deadline, 0, *number, *holder, [0; 16]));
                     }
                 }
             }
-            deadlines.extend(self.sessions.iter().map(|(session, until)| (*until, 1, 0, 0, *session)));
+            deadlines.extend(self.sessions.iter().map(|(session, deadline)| (*deadline, 1, 0, 0, *session)));
             let Some((_, kind, subscription, consumer, session)) =
-                deadlines.into_iter().min().filter(|(until, ..)| *until <= now)
+                deadlines.into_iter().min().filter(|(deadline, ..)| *deadline <= now)
             else {
                 return;
             };
@@ -286,10 +287,10 @@ impl ReferenceSubscriptions {
             let subscription =
                 self.subscriptions.get_mut(&subscription).expect("a subscription with events exists");
             for (position, state) in subscription.events.clone() {
-                if let DeliveryState::InFlight { holder, retries, until } = state
+                if let DeliveryState::InFlight { holder, retries, until: deadline } = state
                     && holder == consumer
-                    && until > 0
-                    && until <= now
+                    && deadline > 0
+                    && deadline <= now
                 {
                     subscription.requeue(position, retries, false);
                 }

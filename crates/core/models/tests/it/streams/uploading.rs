@@ -67,9 +67,9 @@ fn rejected_incomplete_aborted_or_idle_upload_leaves_nothing() {
     assert!(matches!(machine.apply(&rejected), StreamsResult::Rejected { .. }));
     let incomplete = upload(&mut machine, ExpectedState::Any, 1);
     assert_eq!(machine.apply(&incomplete), LOST);
-    let name = LogIndex(machine.index + 1);
+    let upload_id = LogIndex(machine.index + 1);
     upload(&mut machine, ExpectedState::Any, 0);
-    machine.apply(&Command::Upload(UploadCommand::abort(name)));
+    machine.apply(&Command::Upload(UploadCommand::abort(upload_id)));
     let late = upload(&mut machine, ExpectedState::Any, 0);
     for (now, expected) in [(IDLE_TIMEOUT_NANOS - 1, (1, 2 * EVENTS)), (IDLE_TIMEOUT_NANOS, (0, 0))] {
         machine.now = now;

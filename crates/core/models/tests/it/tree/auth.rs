@@ -19,8 +19,8 @@ fn user(name: &str, roles: &[&str]) -> AuthChange {
 }
 
 fn authorized(revision: u64, user: Option<&str>, command: Command) -> Command {
-    let authority = Authorization { revision: AuthRevision(revision), user: user.map(str::to_owned) };
-    Command::Authorized { authority, command: Box::new(command) }
+    let authorization = Authorization { revision: AuthRevision(revision), user: user.map(str::to_owned) };
+    Command::Authorized { authorization, command: Box::new(command) }
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn command_with_stale_auth_revision_is_rejected_and_not_counted() {
     assert_eq!(machine.reference.statistics, before);
     let reauthorized = machine.apply(&authorized(1, Some("u"), set("4")));
     assert!(matches!(reauthorized, TreeResult::Changed(_)), "{reauthorized:?}");
-    machine.compare();
+    machine.assert_matches_reference();
 }
 
 #[test]
@@ -58,15 +58,16 @@ fn records_survive_a_restart_and_are_replaced_entirely() {
     machine.apply(&change(2, AuthChange::Enable { role: None }));
     machine.checkpoint();
     machine.restart();
-    machine.compare();
+    machine.assert_matches_reference();
     let tables = machine.store.read();
-    let read = tree::user(&tables, "u").expect("the user exists").roles.expect("roles");
+    let read =
+        tree::user(&tables, "u").expect("the user exists").roles.expect("the user has a list of roles");
     assert_eq!(read, ["b", "a", "b"], "the order of roles is preserved");
     drop(tables);
     machine.apply(&change(3, role(patterns(&[]), patterns(&["/w"]))));
     machine.apply(&change(4, AuthChange::RemoveUser("u".to_owned())));
     machine.apply(&change(5, AuthChange::RemoveUser("u".to_owned())));
-    machine.compare();
+    machine.assert_matches_reference();
     let tables = machine.store.read();
     assert_eq!(
         tables.len(quorate_models::tree::tables::TREE_AUTH),

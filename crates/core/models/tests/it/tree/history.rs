@@ -37,7 +37,7 @@ fn last_thousand_events_are_retained_and_older_ones_reported_as_cleared() {
     machine.checkpoint();
     machine.restart();
     assert_eq!(index_of(first_match_from(&machine, "/foo", false, 8)), 8, "the history survives a restart");
-    machine.compare();
+    machine.assert_matches_reference();
 }
 
 #[test]

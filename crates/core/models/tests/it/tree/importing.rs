@@ -47,10 +47,14 @@ fn imported_nodes_appear_atomically_and_indexes_continue_after_them() {
     machine.checkpoint();
     machine.restart();
     assert_eq!(machine.apply(&end(40)), TreeResult::Imported { index: TreeIndex(40) });
-    let (index, old, _) = machine.get("/dir/old", false).expect("imported");
+    let (index, old, _) = machine.get("/dir/old", false).expect("the file was imported");
     assert_eq!((index, old.created, old.modified), (TreeIndex(40), TreeIndex(5), TreeIndex(9)));
     assert_eq!(old.value, Value::Inline("x".into()));
-    assert_eq!(machine.get("/dir", true).expect("imported").2.len(), 1, "hidden nodes stay hidden");
+    assert_eq!(
+        machine.get("/dir", true).expect("the directory was imported").2.len(),
+        1,
+        "hidden nodes stay hidden"
+    );
     // After the import, they behave like any other nodes.
     let conditions = Conditions { value: Some("x".into()), index: Some(TreeIndex(9)) };
     let swap = Command::CompareAndSwap { write: file("/dir/old", "y"), conditions };
@@ -62,7 +66,7 @@ fn imported_nodes_appear_atomically_and_indexes_continue_after_them() {
     machine.apply(&in_order);
     assert!(machine.get("/queue/00000000000000000042", false).is_ok());
     machine.apply(&Command::Delete { path: path_of("/dir"), dir: true, recursive: true });
-    machine.compare();
+    machine.assert_matches_reference();
 }
 
 #[test]
@@ -77,7 +81,7 @@ fn only_a_tree_that_never_changed_imports_and_only_once() {
     fresh.apply(&end(9));
     assert_eq!(import_error(fresh.apply(&import(&nodes))), TreeImportError::Changed);
     assert_eq!(import_error(fresh.apply(&end(9))), TreeImportError::Changed);
-    fresh.compare();
+    fresh.assert_matches_reference();
 }
 
 #[test]
@@ -102,7 +106,7 @@ fn import_blocks_other_changes() {
         TreeResult::Expired { index: TreeIndex(7), nodes: 1 },
         "the node expired during the import"
     );
-    machine.compare();
+    machine.assert_matches_reference();
 }
 
 #[test]
@@ -112,10 +116,10 @@ fn imported_node_keeps_its_remaining_ttl_and_expiration() {
     let expiration = WallTime((1_700_000_000 + 130) * 1_000_000_000);
     machine.apply(&import(&[ImportedNode { expiration: Some(expiration), ..node("/foo", Some("1"), 1, 2) }]));
     machine.apply(&end(2));
-    assert_eq!(machine.get("/foo", false).expect("imported").1.expiration, Some(expiration));
+    assert_eq!(machine.get("/foo", false).expect("the file was imported").1.expiration, Some(expiration));
     let deadline = machine.tree.next_deadline().expect("the node has a deadline");
     assert_eq!(deadline, quorate_ids::ClusterTime(130 * 1_000_000_000));
-    machine.compare();
+    machine.assert_matches_reference();
 }
 
 #[test]
@@ -151,7 +155,7 @@ fn batch_with_an_invalid_node_is_rejected_entirely() {
         2,
         "rejected batches leave no nodes"
     );
-    machine.compare();
+    machine.assert_matches_reference();
 }
 
 #[test]
@@ -167,5 +171,5 @@ fn large_import_ends_in_slices_that_are_invisible_to_readers() {
     });
     assert!(machine.slices > 15, "{} slices", machine.slices);
     assert_eq!(machine.get("/", true).expect("the root exists").2.len(), nodes.len());
-    machine.compare();
+    machine.assert_matches_reference();
 }

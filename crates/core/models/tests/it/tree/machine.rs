@@ -90,7 +90,7 @@ impl TreeMachine {
         let timestamps = self.timestamps();
         let expected = self.reference.apply(command, &timestamps);
         let mut cursor = ApplyCursor::default();
-        self.store.write().begin(timestamps.index);
+        self.store.write().begin_command(timestamps.index);
         self.slices = 0;
         self.tree.slice_records(self.slice_records);
         let result = loop {
@@ -124,9 +124,9 @@ impl TreeMachine {
 
     fn with_loaded_values(&self, result: TreeResult) -> TreeResult {
         match result {
-            TreeResult::Changed(event) => {
-                TreeResult::Changed(Arc::new(load_event(&self.store, &event).expect("values")))
-            }
+            TreeResult::Changed(event) => TreeResult::Changed(Arc::new(
+                load_event(&self.store, &event).expect("the event's values are readable"),
+            )),
             other => other,
         }
     }
@@ -136,8 +136,8 @@ impl TreeMachine {
     }
 
     /// Checks that everything visible to clients matches the reference.
-    pub fn compare(&self) {
-        compare(&self.store, &self.reference);
+    pub fn assert_matches_reference(&self) {
+        assert_store_matches(&self.store, &self.reference);
         let tables = self.store.read();
         assert_eq!(tables.len(quorate_models::tree::tables::TREE_ORPHANS), 0, "no detached nodes may remain");
         for table in tree::Tree::TABLES {
@@ -161,13 +161,13 @@ impl TreeMachine {
     /// Moves the live records out of mostly dead segments, and deletes those segments.
     pub fn rewrite(&mut self) {
         for _ in 0..20 {
-            match self.store.rewrite_step(8 << 10).expect("rewriting") {
+            match self.store.rewrite_step(8 << 10).expect("the rewrite step succeeds") {
                 RewriteStep::Idle => break,
                 RewriteStep::Corrupt { .. } => panic!("unexpected corruption"),
                 RewriteStep::Full | RewriteStep::More | RewriteStep::Vacated { .. } => self.checkpoint(),
             }
         }
-        self.store.collect_garbage().expect("collected");
+        self.store.collect_garbage().expect("garbage collection succeeds");
     }
 }
 
@@ -185,7 +185,7 @@ pub fn read(store: &Store, path: &Path, recursive: bool) -> Result<(TreeIndex, N
 }
 
 /// Checks that readers of `store` see the same as the reference.
-pub fn compare(store: &Store, reference: &ReferenceTree) {
+pub fn assert_store_matches(store: &Store, reference: &ReferenceTree) {
     let (index, node, descendants) = read(store, &Path::root(), true).expect("the root exists");
     assert_eq!(index, reference.index());
     assert_eq!((node, descendants), reference.get(&Path::root(), true).expect("the root exists"));
@@ -197,15 +197,17 @@ pub fn compare(store: &Store, reference: &ReferenceTree) {
         (start, tree::events(&tables, start, usize::MAX).expect("the history is readable from its start"))
     };
     assert_eq!(start, reference.history_start());
-    compare_users(store, reference);
-    let events: Vec<TreeEvent> =
-        events.iter().map(|event| load_event(store, event).expect("values")).collect();
+    assert_users_match(store, reference);
+    let events: Vec<TreeEvent> = events
+        .iter()
+        .map(|event| load_event(store, event).expect("the event's values are readable"))
+        .collect();
     let expected: Vec<TreeEvent> =
         reference.events.range(start.0..).map(|(_, event)| event.clone()).collect();
     assert_eq!(events, expected);
 }
 
-fn compare_users(store: &Store, reference: &ReferenceTree) {
+fn assert_users_match(store: &Store, reference: &ReferenceTree) {
     let tables = store.read();
     let state = tree::auth_state(&tables);
     let auth = &reference.auth;

@@ -9,7 +9,7 @@ use quorate_models::tree::{
     Path, Role, User,
 };
 
-use super::machine::{TreeMachine, compare, read};
+use super::machine::{TreeMachine, assert_store_matches, read};
 
 #[derive(Clone, Debug)]
 enum TestAction {
@@ -120,7 +120,7 @@ fn with_auth_revision() -> impl Strategy<Value = Command> {
             .prop_map(|(auth_revision, change)| Command::ChangeAuth { auth_revision, change }),
         (revision(), prop::option::of("[a-c]{1,2}"), write()).prop_map(|(revision, user, write)| {
             let command = Box::new(Command::Set(write));
-            Command::Authorized { authority: Authorization { revision, user }, command }
+            Command::Authorized { authorization: Authorization { revision, user }, command }
         }),
     ]
 }
@@ -214,9 +214,9 @@ fn check(actions: Vec<TestAction>, slice_records: usize, restarts: bool) {
             }
             TestAction::Rewrite => machine.rewrite(),
         }
-        compare(&machine.store, &machine.reference);
+        assert_store_matches(&machine.store, &machine.reference);
     }
-    machine.compare();
+    machine.assert_matches_reference();
     let events: Vec<_> = machine.events.iter().map(|event| event.index.0).collect();
     let expected: Vec<_> = machine.reference.events.keys().copied().collect();
     assert_eq!(events, expected, "each change is published once, in order");

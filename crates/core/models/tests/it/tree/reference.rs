@@ -158,7 +158,7 @@ impl ReferenceTree {
 
     pub fn apply(&mut self, command: &Command, timestamps: &EntryTimestamps) -> TreeResult {
         let authorized_at = match command {
-            Command::Authorized { authority, .. } => Some(authority.revision),
+            Command::Authorized { authorization: authority, .. } => Some(authority.revision),
             Command::ChangeAuth { auth_revision, .. } => Some(*auth_revision),
             _ => None,
         };
@@ -414,7 +414,7 @@ impl ReferenceTree {
         let index = self.index + 1;
         match &old {
             Some(old) if old.dir => {
-                self.nodes.get_mut(path).expect("found").expiry = expiry;
+                self.nodes.get_mut(path).expect("the directory was just looked up").expiry = expiry;
             }
             _ => {
                 for parts in 1..path.depth() {

@@ -55,7 +55,7 @@ fn initial_index_is_set_once_and_first_write_follows_it() {
     assert_eq!(expect_event(machine.apply(&Command::Set(file("/foo", "bar")))).index, TreeIndex(4));
     machine.apply(&Command::Begin { index: TreeIndex(90) });
     assert_eq!(expect_event(machine.apply(&Command::Set(file("/foo", "baz")))).index, TreeIndex(5));
-    machine.compare();
+    machine.assert_matches_reference();
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn rejected_command_consumes_no_index() {
     let late = NodeWrite { ttl_seconds: Some(1 << 40), ..file("/x", "x") };
     assert_eq!(twice(&Command::Set(late)), TreeError::TtlTooLong { seconds: 1 << 40 });
     assert_eq!(machine.reference.statistics.set_fail, 10);
-    machine.compare();
+    machine.assert_matches_reference();
 }
 
 #[test]
@@ -160,12 +160,12 @@ fn a_directorys_update_changes_its_ttl_and_not_its_index() {
     let update = NodeWrite { ttl_seconds: Some(10), ..directory("/dir") };
     let event = expect_event(machine.apply(&Command::Update(update)));
     assert_eq!((event.index, event.node.modified), (TreeIndex(2), TreeIndex(2)));
-    let (_, node, _) = machine.get("/dir", false).expect("there");
+    let (_, node, _) = machine.get("/dir", false).expect("the directory exists");
     assert_eq!(node.modified, TreeIndex(1));
     assert_eq!(node.expiration, Some(WallTime(1_700_000_010_000_000_000)));
     machine.apply(&Command::Update(NodeWrite { ttl_seconds: None, ..directory("/dir") }));
     assert_eq!(
-        machine.get("/dir", false).expect("there").1.expiration,
+        machine.get("/dir", false).expect("the directory exists").1.expiration,
         None,
         "an update without a TTL clears it"
     );
@@ -232,7 +232,7 @@ fn expiring_directory_removes_its_contents_in_one_event() {
     machine.seconds = 10;
     machine.slice_records = 1;
     assert_eq!(machine.apply(&expire(1)), TreeResult::Expired { index: TreeIndex(5), nodes: 1 });
-    machine.compare();
+    machine.assert_matches_reference();
     assert_eq!(machine.tree.next_deadline(), None);
 }
 
@@ -253,7 +253,7 @@ fn deep_long_and_binary_paths_work_normally() {
     let mut machine = TreeMachine::new();
     let deep = "/d".repeat(quorate_models::tree::DEPTH_MAX);
     machine.apply(&Command::Set(file(&deep, "deep")));
-    assert_eq!(machine.get(&deep, false).expect("there").1.value, text("deep"));
+    assert_eq!(machine.get(&deep, false).expect("the file exists").1.value, text("deep"));
     let long = format!("/{}", "x".repeat(quorate_models::tree::PATH_BYTES_MAX - 1));
     machine.apply(&Command::Set(NodeWrite { ttl_seconds: Some(1), ..file(&long, "long") }));
     machine.seconds = 2;
@@ -262,7 +262,7 @@ fn deep_long_and_binary_paths_work_normally() {
     let odd = Path::clean(&[b'/', 0, b'/', 0xff, 1]).expect("the path is valid");
     machine.apply(&Command::Set(NodeWrite::file(odd.clone(), "odd".into())));
     machine.apply(&delete("/d", false, true));
-    machine.compare();
+    machine.assert_matches_reference();
     let in_order = Command::CreateInOrder { write: file(&long, ""), style: NameStyle::Plain };
     assert!(matches!(expect_error(machine.apply(&in_order)), TreeError::Path(_)));
 }

@@ -26,7 +26,7 @@ fn large_directory_disappears_atomically_and_is_removed_in_slices() {
         assert!(read(store, &path_of("/big/3"), true).is_err());
     });
     assert!(pauses >= 1, "the delete must take more than one slice");
-    machine.compare();
+    machine.assert_matches_reference();
 }
 
 #[test]
@@ -49,8 +49,8 @@ fn recreated_directory_has_none_of_the_old_contents() {
     machine.apply(&Command::Set(file("/big/3/new", "x")));
     let result =
         get(&machine.store, &GetQuery { path: path_of("/big"), recursive: true, bytes_max: 1 << 20 });
-    assert_eq!(result.expect("there").descendants.len(), 2);
-    machine.compare();
+    assert_eq!(result.expect("the directory exists").descendants.len(), 2);
+    machine.assert_matches_reference();
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn shrinking_the_window_trims_history_in_slices() {
     let result = machine.apply(&Command::SetHistoryWindow { events: 3 });
     assert!(matches!(result, TreeResult::HistoryWindow { events: 3, .. }));
     assert!(machine.slices > 20, "{} slices", machine.slices);
-    machine.compare();
+    machine.assert_matches_reference();
 }
 
 #[test]

@@ -16,8 +16,9 @@ pub struct LogLoopConfig {
     /// How long a message may be delayed in case a later one supersedes it. A request waits up to three times
     /// as long for a batch.
     pub linger_nanos: u64,
-    /// Commit notifications are delayed only after this many batches in quick succession, so that a client
-    /// that writes a little and then reads from a follower sees no delay.
+    /// Commit notices (appends that only carry a new commit index) are delayed only after this many batches
+    /// in quick succession, so that a client that writes a little and then reads from a follower sees no
+    /// delay.
     pub linger_after_batches: u32,
     /// After this many ticks with nothing but heartbeats, up to three ticks are processed together, with one
     /// heartbeat.

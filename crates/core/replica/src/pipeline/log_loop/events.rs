@@ -43,23 +43,23 @@ pub(super) fn publish_observations(
 
 fn to_event(observation: Observation, members: &MemberList) -> MemberEvent {
     use Observation::*;
-    let named = |id| describe_peer(members, id);
+    let describe = |id| describe_peer(members, id);
     MemberEvent::Consensus(match observation {
         ElectionTimeout { last_leader, again } => {
-            ElectionTimeout { last_leader: last_leader.map(named), again }
+            ElectionTimeout { last_leader: last_leader.map(describe), again }
         }
         Candidate { term } => Candidate { term },
         VotesNeeded { needed } => VotesNeeded { needed },
-        VoteGranted { from, term, tally } => VoteGranted { from: named(from), term, tally },
-        VoteRejected { from, term } => VoteRejected { from: named(from), term },
+        VoteGranted { from, term, tally } => VoteGranted { from: describe(from), term, tally },
+        VoteRejected { from, term } => VoteRejected { from: describe(from), term },
         ElectionWon { tally } => ElectionWon { tally },
         Leader { term } => Leader { term },
-        Follower { leader } => Follower { leader: leader.map(named) },
-        AppendRejected { peer, next } => AppendRejected { peer: named(peer), next },
-        Pipelining { peer } => Pipelining { peer: named(peer) },
+        Follower { leader } => Follower { leader: leader.map(describe) },
+        AppendRejected { peer, next } => AppendRejected { peer: describe(peer), next },
+        Pipelining { peer } => Pipelining { peer: describe(peer) },
         PreviousMissing { previous, last } => PreviousMissing { previous, last },
-        PreviousDiffers { previous, local_term: ours, leader_term: theirs } => {
-            PreviousDiffers { previous, local_term: ours, leader_term: theirs }
+        PreviousDiffers { previous, local_term, leader_term } => {
+            PreviousDiffers { previous, local_term, leader_term }
         }
         Lost { count } => return MemberEvent::Lost { count },
     })
@@ -113,14 +113,16 @@ pub(super) fn publish_applied_change(
 ) {
     publish_observations(consensus, membership_state, out);
     if consensus.is_observed() && is_leader(consensus) {
-        let me = membership_state.identity.member;
+        let local_id = membership_state.identity.member;
         match (request, removed) {
-            (MembershipRequest::Add { id, .. } | MembershipRequest::Join { id, .. }, _) if *id != me => {
+            (MembershipRequest::Add { id, .. } | MembershipRequest::Join { id, .. }, _)
+                if *id != local_id =>
+            {
                 out.push(Effect::Event(MemberEvent::AddedPeer {
                     peer: describe_peer(&membership_state.members, *id),
                 }));
             }
-            (_, Some(peer)) if peer.id != me => {
+            (_, Some(peer)) if peer.id != local_id => {
                 out.push(Effect::Event(MemberEvent::RemovedPeer { peer, last: last_index }))
             }
             _ => {}

@@ -17,7 +17,7 @@ use crate::pipeline::Effect;
 /// - A member that is shutting down reports that it may stop only if it does not lead or has no possible
 ///   successor.
 pub(super) struct LeadershipHandover {
-    me: MemberId,
+    local_id: MemberId,
     election_timeout_nanos: u64,
     last_attempt: Option<Monotonic>,
     shutting_down: bool,
@@ -26,7 +26,7 @@ pub(super) struct LeadershipHandover {
 impl LeadershipHandover {
     pub fn new(config: &LogLoopConfig) -> Self {
         Self {
-            me: config.identity.member,
+            local_id: config.identity.member,
             election_timeout_nanos: config.election_timeout_nanos,
             last_attempt: None,
             shutting_down: false,
@@ -42,7 +42,13 @@ impl LeadershipHandover {
     }
 
     /// Handles a request to make `to` the leader. A follower passes the request to its leader.
-    pub fn request(&mut self, to: MemberId, consensus: &mut Consensus, now: Monotonic, out: &mut Outbox) {
+    pub fn request_transfer(
+        &mut self,
+        to: MemberId,
+        consensus: &mut Consensus,
+        now: Monotonic,
+        out: &mut Outbox,
+    ) {
         match consensus.leadership() {
             (Role::Leader, _, _) => self.transfer(to, consensus, now),
             (Role::Follower, Some(leader), term) => {
@@ -75,7 +81,7 @@ impl LeadershipHandover {
         }
         let status = consensus.status();
         let candidates = status.progress.iter().filter(|&(&id, follower)| {
-            id != self.me
+            id != self.local_id
                 && membership.is_voter(id)
                 && follower.recent_active
                 && (!full || space.has_enough(id))

@@ -13,8 +13,8 @@ use crate::peering::MembershipState;
 use crate::pipeline::Effect;
 use crate::request::RequestError;
 
-/// An unused cluster's log has an empty entry per start and a few publications. A longer log is not even
-/// scanned.
+/// The maximum log length of a cluster that can count as unused. Such a log has one empty entry per start and
+/// a few `Publish` requests. A longer log is not scanned.
 const UNUSED_LOG_ENTRIES_MAX: u64 = 10_000;
 
 /// An accepted offer to join another cluster, and the ID of the request that made it.
@@ -23,6 +23,7 @@ pub(super) struct AcceptedMerge {
     pub offer: MembershipOffer,
 }
 
+/// The progress of a merge into another cluster.
 #[derive(Default)]
 enum MergeState {
     #[default]
@@ -94,13 +95,13 @@ impl Lifecycle {
     pub fn check_available_for_merge(
         &self,
         membership_state: &MembershipState,
-        admits: JoinPolicy,
+        join_policy: JoinPolicy,
         is_shutting_down: bool,
         is_admitting: bool,
     ) -> Result<(), MergeRejection> {
         if self.has_failed() || membership_state.is_removed() || is_shutting_down {
             Err(MergeRejection::NotServing)
-        } else if admits.allows(JoinPolicy::Anyone).is_err() {
+        } else if join_policy.allows(JoinPolicy::Anyone).is_err() {
             Err(MergeRejection::JoinNotAllowed)
         } else if self.is_merging() {
             Err(MergeRejection::AlreadyMerging)
@@ -126,11 +127,11 @@ impl Lifecycle {
         let MergeState::Draining(merge) = std::mem::take(&mut self.merge) else {
             unreachable!("the caller has checked that the member is draining")
         };
-        if let Err(refusal) = unused {
-            tracing::warn!(reason = %refusal, "cancelled the merge into another cluster");
+        if let Err(rejection) = unused {
+            tracing::warn!(reason = %rejection, "cancelled the merge into another cluster");
             out.push(Effect::JoinResponse {
                 request_id: merge.request_id,
-                response: JoinResponse::Rejected(refusal.into()),
+                response: JoinResponse::Rejected(rejection.into()),
             });
             return None;
         }
@@ -145,14 +146,16 @@ pub(super) fn removed_error() -> RequestError {
 }
 
 /// Checks that the cluster has never had another member, and that its log holds only empty entries and this
-/// member's own publications.
+/// member's own `Publish` and `RecordIncarnation` requests.
 pub(super) fn check_cluster_unused(
     membership_state: &MembershipState,
     consensus: &Consensus,
     last_index: LogIndex,
 ) -> Result<(), MergeRejection> {
-    let me = membership_state.identity.member;
-    if !membership_state.members.has_only_ever_had(me) || membership_state.membership.voters != [me] {
+    let local_id = membership_state.identity.member;
+    if !membership_state.members.has_only_ever_had(local_id)
+        || membership_state.membership.voters != [local_id]
+    {
         return Err(MergeRejection::HadOtherMembers);
     }
     if last_index.0 > UNUSED_LOG_ENTRIES_MAX {
@@ -160,20 +163,21 @@ pub(super) fn check_cluster_unused(
     }
     let (compacted, entries) = consensus.log();
     // A log that was compacted since the bootstrap does not show what it held.
-    if compacted != BOOTSTRAP_INDEX || !entries.iter().all(|entry| is_bootstrap_entry(entry, me)) {
+    if compacted != BOOTSTRAP_INDEX || !entries.iter().all(|entry| is_bootstrap_entry(entry, local_id)) {
         return Err(MergeRejection::HasUserData);
     }
     Ok(())
 }
 
-fn is_bootstrap_entry(entry: &Entry, me: MemberId) -> bool {
+fn is_bootstrap_entry(entry: &Entry, local_id: MemberId) -> bool {
     use MembershipRequest::{Publish, RecordIncarnation};
     match envelope_of(entry) {
         None => true,
         Some(Err(_)) => false,
         Some(Ok(envelope)) => {
             let request = MembershipRequest::decode(&envelope.command);
-            let is_own = matches!(request, Ok(Publish { id, .. } | RecordIncarnation { id, .. }) if id == me);
+            let is_own =
+                matches!(request, Ok(Publish { id, .. } | RecordIncarnation { id, .. }) if id == local_id);
             envelope.model == ModelId::MEMBER && is_own
         }
     }

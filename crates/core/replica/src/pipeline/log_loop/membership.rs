@@ -37,8 +37,8 @@ pub(super) enum LearnerAction {
 pub(super) struct MembershipManager {
     membership_state: MembershipState,
     election_timeout_nanos: u64,
-    checks_bootstrap: bool,
-    promotes_all_learners: bool,
+    verify_bootstrap: bool,
+    promote_learners: bool,
 }
 
 impl MembershipManager {
@@ -52,8 +52,8 @@ impl MembershipManager {
         let manager = Self {
             membership_state: MembershipState::new(config.identity, members, membership),
             election_timeout_nanos: config.election_timeout_nanos,
-            checks_bootstrap: config.verify_bootstrap,
-            promotes_all_learners: config.promote_learners,
+            verify_bootstrap: config.verify_bootstrap,
+            promote_learners: config.promote_learners,
         };
         let members = manager.publish(out);
         out.push(Effect::MembersDurable(members));
@@ -103,14 +103,14 @@ impl MembershipManager {
     pub fn mark_durable(&mut self, members: Arc<MemberList>, out: &mut Outbox) {
         self.membership_state.durable_members = members.clone();
         let peers = members.iter().filter(|member| member.id != self.membership_state.identity.member);
-        peers.for_each(|peer| self.introduce_to(peer.id, out));
+        peers.for_each(|peer| self.send_member_list(peer.id, out));
         out.push(Effect::MembersDurable(members));
     }
 
     /// Sends the durable member list, which `peer` checks before it accepts Raft messages. See
     /// [`crate::peering::introductions`].
-    pub fn introduce_to(&self, peer: MemberId, out: &mut Outbox) {
-        if self.checks_bootstrap {
+    pub fn send_member_list(&self, peer: MemberId, out: &mut Outbox) {
+        if self.verify_bootstrap {
             let frame = Frame::Members {
                 cluster: self.membership_state.identity.cluster,
                 list: self.membership_state.durable_members.encode(),
@@ -129,7 +129,7 @@ impl MembershipManager {
     }
 
     pub fn record_contact(&mut self, peer: MemberId, now: Monotonic) {
-        self.membership_state.joins.heard_from(peer, now);
+        self.membership_state.joins.record_contact(peer, now);
     }
 
     /// On the leader, decides which learners to promote, and which interrupted joins to resume or roll back.
@@ -146,7 +146,7 @@ impl MembershipManager {
             let id = learner.id;
             let is_ready =
                 status.progress.get(&id).is_some_and(|progress| has_caught_up(progress, status.last_index));
-            if is_ready && (learner.auto_promote || self.promotes_all_learners) {
+            if is_ready && (learner.auto_promote || self.promote_learners) {
                 actions.push(LearnerAction::Propose(MembershipRequest::Promote { id }));
             }
             if !learner.is_joining {
@@ -155,7 +155,7 @@ impl MembershipManager {
             match self.membership_state.joins.next_action(learner, now) {
                 JoinAction::Wait => {}
                 JoinAction::Invite => {
-                    let offer = self.offer_to(learner, self.membership_state.members.clone());
+                    let offer = self.build_offer(learner, self.membership_state.members.clone());
                     actions.push(LearnerAction::Invite { urls: learner.peer_urls.clone(), offer });
                 }
                 JoinAction::Remove => {
@@ -167,7 +167,7 @@ impl MembershipManager {
         actions
     }
 
-    fn offer_to(&self, member: &Member, members: MemberList) -> MembershipOffer {
+    fn build_offer(&self, member: &Member, members: MemberList) -> MembershipOffer {
         MembershipOffer {
             cluster: self.membership_state.identity.cluster,
             member: member.id,
@@ -219,7 +219,7 @@ impl MembershipManager {
     ///
     /// The peer is also sent the local list: it may have been down while all the members that it knew were
     /// replaced.
-    pub fn rejected_by(&mut self, peer: MemberId, now: Monotonic, out: &mut Outbox) {
+    pub fn on_rejected_by_peer(&mut self, peer: MemberId, now: Monotonic, out: &mut Outbox) {
         let interval_nanos = self.election_timeout_nanos / 4;
         let asked_recently = self
             .membership_state
@@ -234,7 +234,7 @@ impl MembershipManager {
         let has_joined =
             self.membership_state.durable_members.get(self.membership_state.identity.member).is_some();
         if has_joined && member.incarnation != Incarnation::ZERO && !member.is_joining {
-            let offer = self.offer_to(&member, self.membership_state.member_list_report().members);
+            let offer = self.build_offer(&member, self.membership_state.member_list_report().members);
             out.push(Effect::SendOffer { urls: member.peer_urls.clone(), offer });
         }
         out.push(Effect::RequestMembers(vec![member]));
@@ -345,7 +345,7 @@ impl MembershipManager {
     /// While leaving, records whether the list of `peer` confirms the removal.
     pub fn record_removal_confirmation(&mut self, peer: MemberId, reported: &MemberList, out: &mut Outbox) {
         if let Some(leaving) = &mut self.membership_state.leaving {
-            leaving.reported(self.membership_state.identity.member, peer, reported);
+            leaving.record_report(self.membership_state.identity.member, peer, reported);
             self.finish_leaving_if_confirmed(out);
         }
     }
@@ -382,31 +382,31 @@ impl MembershipManager {
 
     // Join requests from other clusters.
 
-    /// Describes this member to a cluster that considers merging with it. `refuses` is the reason why it
-    /// can't merge.
-    pub fn describe_self(&self, refuses: Option<MergeRejection>) -> MemberDescription {
+    /// Describes this member to a cluster that considers merging with it. `merge_rejection` is the reason why
+    /// it cannot merge, if any.
+    pub fn describe_self(&self, merge_rejection: Option<MergeRejection>) -> MemberDescription {
         let identity = self.membership_state.identity;
-        let me = self.membership_state.members.get(identity.member).cloned().unwrap_or_default();
+        let local_member = self.membership_state.members.get(identity.member).cloned().unwrap_or_default();
         MemberDescription {
             cluster: identity.cluster,
             member: identity.member,
             incarnation: identity.incarnation,
-            name: me.name,
-            peer_urls: me.peer_urls,
-            client_urls: me.client_urls,
-            merge_rejection: refuses,
+            name: local_member.name,
+            peer_urls: local_member.peer_urls,
+            client_urls: local_member.client_urls,
+            merge_rejection,
         }
     }
 
     /// Returns true if this member already has the identity in `offer`, and false if the offer is from
     /// another cluster. Fails if the offer can't apply to this member.
     pub fn has_offered_identity(&self, offer: &MembershipOffer) -> Result<bool, MergeRejection> {
-        let me = self.membership_state.identity;
-        if offer.incarnation != me.incarnation {
+        let identity = self.membership_state.identity;
+        if offer.incarnation != identity.incarnation {
             Err(MergeRejection::IncarnationChanged)
-        } else if offer.cluster != me.cluster {
+        } else if offer.cluster != identity.cluster {
             Ok(false)
-        } else if offer.member == me.member && !self.membership_state.is_removed() {
+        } else if offer.member == identity.member && !self.membership_state.is_removed() {
             Ok(true)
         } else {
             Err(MergeRejection::NotServing)

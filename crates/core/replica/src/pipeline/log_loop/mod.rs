@@ -201,14 +201,14 @@ impl LogLoop {
                 self.accept_write(seq, ProposalRequest::Membership(request), now)
             }
             LogInput::Read { seq } => self.accept_read(PendingRead::Read { seq }),
-            LogInput::Query { seq, query: question } => {
+            LogInput::Query { seq, query } => {
                 self.accept_read(PendingRead::LeaderQuery(LeaderQuery {
                     origin: self.config.origin(seq),
-                    query: question,
+                    query,
                 }));
             }
             LogInput::TransferLeadership { to } => {
-                self.handover.request(to, &mut self.consensus, now.monotonic, out)
+                self.handover.request_transfer(to, &mut self.consensus, now.monotonic, out)
             }
             LogInput::ReadLog { seq, from, entries_max } => self.read_log(seq, from, entries_max),
             LogInput::Statistics { seq } => {
@@ -224,7 +224,9 @@ impl LogLoop {
             LogInput::Frame { from, frame } => self.receive_frame(from, frame, now),
             LogInput::Reachable { peer } => self.peer_connected(peer, now),
             LogInput::Unreachable { to } => self.peer_disconnected(to),
-            LogInput::RejectedByPeer { by } => self.membership.rejected_by(by, now.monotonic, out),
+            LogInput::RejectedByPeer { peer: by } => {
+                self.membership.on_rejected_by_peer(by, now.monotonic, out)
+            }
             LogInput::PeerWasWiped { member } => self.membership.record_wiped_peer(member),
             LogInput::PeerSeen { member, incarnation } => {
                 self.membership.record_handshake(member, incarnation)
@@ -232,11 +234,11 @@ impl LogLoop {
             LogInput::UnknownPeer { member, incarnation } => {
                 self.membership.unknown_peer_connected(member, incarnation, now.monotonic, out);
             }
-            LogInput::MembersReported { by, members } => self.receive_member_list(by, &members),
-            LogInput::JoinRequest { request_id, request: question, is_admitting } => {
-                self.answer_join_query(request_id, question, is_admitting, now)
+            LogInput::MembersReported { reporter: by, members } => self.receive_member_list(by, &members),
+            LogInput::JoinRequest { request_id, request, is_admitting } => {
+                self.respond_to_join_request(request_id, request, is_admitting, now)
             }
-            LogInput::OfferRejected { member } => self.invitation_declined(member, now),
+            LogInput::OfferRejected { member } => self.on_offer_rejected(member, now),
 
             // The other stages.
             LogInput::Written { number } => self.batch_written(number, now),

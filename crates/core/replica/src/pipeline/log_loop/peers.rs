@@ -1,4 +1,4 @@
-//! Routes what other members send to the parts of the log loop: frames, connection changes and join queries.
+//! Routes what other members send to the parts of the log loop: frames, connection changes and join requests.
 
 use bytes::Bytes;
 use quorate_consensus::{Message, MessageKind, StepError};
@@ -63,7 +63,7 @@ impl LogLoop {
                 self.compare_table_hash(from, index, hash);
             }
             Frame::Transfer { term, to } if term == self.consensus.leadership().2 => {
-                self.handover.request(to, &mut self.consensus, now.monotonic, &mut self.out);
+                self.handover.request_transfer(to, &mut self.consensus, now.monotonic, &mut self.out);
             }
             Frame::FeatureVersion(version) => self.versions.record_announcement(from, version, &mut self.out),
             Frame::Queries { queries } => {
@@ -94,7 +94,7 @@ impl LogLoop {
             Frame::Members { list, .. } => self.receive_introduction(from, &list, now),
             Frame::Hello(_)
             | Frame::Rejected { .. }
-            | Frame::Pass(_)
+            | Frame::Token(_)
             | Frame::JoinRequest(_)
             | Frame::JoinResponse(_) => {
                 tracing::warn!(peer = %from, "dropped an unexpected frame from a peer");
@@ -165,8 +165,8 @@ impl LogLoop {
 
     pub(super) fn peer_connected(&mut self, peer: MemberId, now: CurrentTime) {
         self.versions.announce_to(peer, &mut self.out);
-        self.membership.introduce_to(peer, &mut self.out);
-        self.consensus.ping();
+        self.membership.send_member_list(peer, &mut self.out);
+        self.consensus.send_heartbeats();
         self.transport.require_heartbeats();
         if self.consensus.leadership().1 == Some(peer) {
             // The request for the open round may have been lost with the previous connection.
@@ -233,24 +233,24 @@ impl LogLoop {
 
     // Joining and merging.
 
-    /// Removes a joining member that has declined its invitation.
-    pub(super) fn invitation_declined(&mut self, id: MemberId, now: CurrentTime) {
+    /// Removes a joining member that has rejected its membership offer.
+    pub(super) fn on_offer_rejected(&mut self, id: MemberId, now: CurrentTime) {
         if self.is_leader() && self.membership.members().get(id).is_some_and(|member| member.is_joining) {
             tracing::warn!(member = %id, "a joining member rejected its membership; removing it");
             self.proposer().propose_internal(MembershipRequest::Remove { id }, now);
         }
     }
 
-    /// Responds to a join query. `is_admitting` means that this member is in the middle of admitting another
-    /// one.
-    pub(super) fn answer_join_query(
+    /// Responds to a join request. `is_admitting` means that this member is in the middle of admitting
+    /// another one.
+    pub(super) fn respond_to_join_request(
         &mut self,
         request_id: u64,
-        query: JoinRequest,
+        request: JoinRequest,
         is_admitting: bool,
         now: CurrentTime,
     ) {
-        let reply = match query {
+        let response = match request {
             JoinRequest::Identify => JoinResponse::Identity(
                 self.membership.describe_self(self.check_may_merge(is_admitting).err()),
             ),
@@ -266,9 +266,9 @@ impl LogLoop {
                 Ok(false) => match self.check_may_merge(is_admitting) {
                     // The response follows when the member has drained.
                     Ok(()) => return self.lifecycle.begin_merge(AcceptedMerge { request_id, offer }),
-                    Err(refusal) => JoinResponse::Rejected(refusal.into()),
+                    Err(rejection) => JoinResponse::Rejected(rejection.into()),
                 },
-                Err(refusal) => JoinResponse::Rejected(refusal.into()),
+                Err(rejection) => JoinResponse::Rejected(rejection.into()),
             },
             JoinRequest::Members => {
                 JoinResponse::Members(self.membership.membership_state().member_list_report())
@@ -277,7 +277,7 @@ impl LogLoop {
                 JoinResponse::RetryLater { reason: "the log loop does not handle this request".to_owned() }
             }
         };
-        self.out.push(Effect::JoinResponse { request_id, response: reply });
+        self.out.push(Effect::JoinResponse { request_id, response });
     }
 
     fn check_may_merge(&self, is_admitting: bool) -> Result<(), MergeRejection> {

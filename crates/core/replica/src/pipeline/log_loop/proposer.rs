@@ -97,8 +97,8 @@ impl Proposer<'_> {
     /// retries it.
     pub fn propose_internal(&mut self, request: MembershipRequest, now: CurrentTime) -> bool {
         let proposed = self.propose(self.config.origin(0), ProposalRequest::Membership(request), now);
-        if let Err(refusal) = &proposed {
-            tracing::debug!(reason = ?refusal, "an automatic membership change was postponed");
+        if let Err(rejection) = &proposed {
+            tracing::debug!(reason = ?rejection, "an automatic membership change was postponed");
         }
         proposed.is_ok()
     }
@@ -111,7 +111,7 @@ impl Proposer<'_> {
             return;
         }
         let consensus = &*self.consensus;
-        self.clock.lead(term, now, || {
+        self.clock.begin_term(term, now, || {
             let (_, entries) = consensus.log();
             let last = entries.iter().rev().find_map(|entry| envelope_of(entry)?.ok());
             last.map(|envelope| (envelope.cluster_time, envelope.wall_time))
@@ -124,13 +124,16 @@ impl Proposer<'_> {
         request: MembershipRequest,
         now: Monotonic,
     ) -> Result<MembershipRequest, MembershipRejection> {
-        let me = self.config.identity.member;
+        let local_id = self.config.identity.member;
         let timeout_nanos = DEAD_AFTER_ELECTION_TIMEOUTS * self.config.election_timeout_nanos;
-        let is_alive = |id| id == me || self.membership_state.joins.is_responsive(id, now, timeout_nanos);
+        let is_alive =
+            |id| id == local_id || self.membership_state.joins.is_responsive(id, now, timeout_nanos);
         let could_vote = |id| is_alive(id) && !self.versions.is_older_than_log(id);
         match &request {
             MembershipRequest::Join { .. } => self.config.join_policy.allows(JoinPolicy::Named)?,
-            MembershipRequest::Demote { id, .. } if *id == me => return Err(MembershipRejection::IsLeader),
+            MembershipRequest::Demote { id, .. } if *id == local_id => {
+                return Err(MembershipRejection::IsLeader);
+            }
             MembershipRequest::Demote { id, silent_nanos } if *silent_nanos > 0 => {
                 if self.membership_state.joins.is_responsive(*id, now, *silent_nanos) {
                     return Err(MembershipRejection::StillResponding);

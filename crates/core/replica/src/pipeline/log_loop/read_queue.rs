@@ -22,7 +22,7 @@ pub(super) enum PendingRead {
 /// Invariants: one round is open at a time, and a read is served only by a round that began after the read
 /// arrived.
 pub(super) struct ReadQueue {
-    me: MemberId,
+    local_id: MemberId,
     round_timeout_nanos: u64,
     pending: ReadIndexBatcher<PendingRead>,
 }
@@ -30,7 +30,7 @@ pub(super) struct ReadQueue {
 impl ReadQueue {
     pub fn new(config: &LogLoopConfig) -> Self {
         Self {
-            me: config.identity.member,
+            local_id: config.identity.member,
             round_timeout_nanos: config.election_timeout_nanos / 2,
             pending: ReadIndexBatcher::new(config.start, config.reads_max),
         }
@@ -50,8 +50,8 @@ impl ReadQueue {
     pub fn reject(&self, read: PendingRead, error: RequestError, out: &mut Outbox) {
         match read {
             PendingRead::Read { seq } => out.push(Effect::RespondRead { seq, outcome: Err(error) }),
-            PendingRead::LeaderQuery(LeaderQuery { origin: asker, .. }) if asker.member == self.me => {
-                out.push(Effect::RespondQuery { seq: asker.seq, outcome: Err(error) });
+            PendingRead::LeaderQuery(LeaderQuery { origin, .. }) if origin.member == self.local_id => {
+                out.push(Effect::RespondQuery { seq: origin.seq, outcome: Err(error) });
             }
             // The peer that sent the query will retry it.
             PendingRead::LeaderQuery(_) => {}
@@ -72,7 +72,7 @@ impl ReadQueue {
     pub fn start_round(&mut self, consensus: &mut Consensus, now: Monotonic) {
         self.pending.abandon_round(Some(Monotonic(now.0.saturating_sub(self.round_timeout_nanos))));
         if self.needs_round() {
-            let token = self.pending.begin(now);
+            let token = self.pending.begin_round(now);
             if consensus.read_index(token) != ReadOutcome::Started {
                 self.abandon_round();
             }
@@ -103,11 +103,10 @@ impl ReadQueue {
         match consensus.leadership() {
             (Role::Leader, _, term) => out.push(ApplyInput::Queries { queries, index, term }),
             (_, Some(leader), _) => {
-                let local = queries.iter().filter(|query| query.origin.member == self.me);
-                let asked = local
-                    .map(|LeaderQuery { origin: asker, query: question }| (asker.start, asker.seq, *question))
-                    .collect();
-                out.send(leader, Priority::Control, &Frame::Queries { queries: asked });
+                let local = queries.iter().filter(|query| query.origin.member == self.local_id);
+                let forwarded =
+                    local.map(|LeaderQuery { origin, query }| (origin.start, origin.seq, *query)).collect();
+                out.send(leader, Priority::Control, &Frame::Queries { queries: forwarded });
             }
             (_, None, _) => {}
         }

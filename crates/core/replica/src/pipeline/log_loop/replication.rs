@@ -81,7 +81,7 @@ impl LogLoop {
         self.space.set_wal_blocked(false);
         if !self.is_leader() && self.participates_in_raft() {
             // Forward requests ahead of the acknowledgement, on which the leader starts its next batch.
-            self.writes.leader_batch_due(now.monotonic);
+            self.writes.on_wal_write_completed(now.monotonic);
             self.dispatch_writes(now);
         }
         self.run_after_write(after, now);
@@ -90,7 +90,7 @@ impl LogLoop {
     fn run_after_write(&mut self, after: AfterWrite, now: CurrentTime) {
         assert!(!self.wal.is_writing(), "an acknowledgement never overtakes an earlier write");
         if let Some(number) = after.ready_number {
-            self.consensus.persisted(number);
+            self.consensus.report_persisted(number);
         }
         self.transport.send(after.messages, now.monotonic, &mut self.out);
         if let Some(members) = after.members {
@@ -189,8 +189,8 @@ impl LogLoop {
         let outcome = self.membership.apply(request);
         if entry.kind == EntryKind::Membership {
             let change = membership_change_of(request).filter(|_| outcome.is_ok());
-            let on_applied = self.consensus.apply_membership(entry.index, change.as_ref());
-            self.membership.set_raft_membership(on_applied.map_err(|error| apply_error(entry, error))?);
+            let raft_membership = self.consensus.apply_membership(entry.index, change.as_ref());
+            self.membership.set_raft_membership(raft_membership.map_err(|error| apply_error(entry, error))?);
         }
         if outcome.is_ok() {
             self.transport.retain_members(self.membership.members());
@@ -217,7 +217,7 @@ impl LogLoop {
 
     pub(super) fn entries_applied(&mut self, index: LogIndex) {
         self.backlog.mark_applied(index);
-        self.consensus.applied(self.backlog.applied());
+        self.consensus.report_applied(self.backlog.applied());
         if planted!(FreeLogEarly) {
             self.wal.release_through(self.backlog.applied());
         }
@@ -230,7 +230,8 @@ impl LogLoop {
 
     pub(super) fn on_snapshot_offered(&mut self, point: SnapshotId, message: Message) {
         self.consensus.record_peer_commit(point.index);
-        if let Some(stale) = self.snapshots.offered(point, message, self.backlog.committed(), &mut self.out) {
+        if let Some(stale) = self.snapshots.on_offer(point, message, self.backlog.committed(), &mut self.out)
+        {
             self.step_consensus(stale);
         }
     }
@@ -271,7 +272,7 @@ impl LogLoop {
             self.fail(reason);
         }
         self.backlog.mark_snapshot_applied(point.index);
-        self.consensus.applied(point.index);
+        self.consensus.report_applied(point.index);
         self.snapshots.finish_install(&mut self.out);
         self.table_hashes.clear();
         self.membership.restore(members);

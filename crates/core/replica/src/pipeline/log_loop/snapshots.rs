@@ -62,7 +62,7 @@ impl SnapshotTracker {
     /// Returns the message of a stale offer. Raft must receive it, so that it responds with this member's
     /// position.
     #[must_use]
-    pub fn offered(
+    pub fn on_offer(
         &mut self,
         point: SnapshotId,
         message: Message,
@@ -145,7 +145,7 @@ impl SnapshotTracker {
 
     /// Records that `follower` requested a part of the snapshot that it was offered.
     pub fn record_follower_progress(&mut self, follower: MemberId, now: Monotonic) {
-        self.offers.last_activity(follower, now);
+        self.offers.record_activity(follower, now);
     }
 
     /// On the leader, fails the offers that followers have stopped fetching, so that Raft repeats them.

@@ -1,4 +1,4 @@
-//! Decides which writes to reject when disks fill up, so that there is always room to free space.
+//! Decides which writes to reject when disks fill up, so that the operations that free space can always run.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ struct SpaceReport {
 /// Invariant: a write that frees space is rejected only if nothing at all can be written.
 #[derive(Default)]
 pub(super) struct DiskSpaceTracker {
-    me: MemberId,
+    local_id: MemberId,
     election_timeout_nanos: u64,
     wal: DiskSpace,
     store: DiskSpace,
@@ -61,7 +61,7 @@ pub(super) struct DiskSpaceTracker {
 impl DiskSpaceTracker {
     pub fn new(config: &LogLoopConfig) -> Self {
         Self {
-            me: config.identity.member,
+            local_id: config.identity.member,
             election_timeout_nanos: config.election_timeout_nanos,
             ..Self::default()
         }
@@ -159,7 +159,7 @@ impl DiskSpaceTracker {
     }
 
     fn report_to(&mut self, leader: MemberId, now: Monotonic, out: &mut Outbox) {
-        let space = self.local();
+        let space = self.local_space();
         let must_report = match self.last_sent {
             Some(last) if last.peer == leader => {
                 let is_due = now.since(last.at) >= self.election_timeout_nanos;
@@ -208,7 +208,7 @@ impl DiskSpaceTracker {
     ///
     /// A member that can't store the snapshot it needs also counts as full. The others continue without it,
     /// but they do not fill up while deleting data could still help it.
-    fn local(&self) -> DiskSpace {
+    fn local_space(&self) -> DiskSpace {
         self.fullest_disk().max(if self.oversized_snapshot.is_some() {
             DiskSpace::Full
         } else {
@@ -226,11 +226,11 @@ impl DiskSpaceTracker {
 
     fn full_members(&self) -> impl Iterator<Item = MemberId> + '_ {
         let peers = self.received.values().filter(|report| report.space.is_full());
-        self.is_full().then_some(self.me).into_iter().chain(peers.map(|report| report.peer))
+        self.is_full().then_some(self.local_id).into_iter().chain(peers.map(|report| report.peer))
     }
 
     pub fn is_full(&self) -> bool {
-        self.local().is_full()
+        self.local_space().is_full()
     }
 
     /// Returns whether nothing can be written: the WAL can't grow, or a checkpoint can't and the memtables
@@ -242,14 +242,14 @@ impl DiskSpaceTracker {
     /// Returns whether `member` has enough space. A peer without a current report is assumed to have enough.
     pub fn has_enough(&self, member: MemberId) -> bool {
         let reported = self.received.get(&member).map_or(DiskSpace::Enough, |report| report.space);
-        let space = if member == self.me { self.local() } else { reported };
+        let space = if member == self.local_id { self.local_space() } else { reported };
         space == DiskSpace::Enough
     }
 
     pub fn majority_has_space(&self, consensus: &Consensus, voters: &[MemberId]) -> bool {
         let status = consensus.status();
         let is_active = |id: MemberId| {
-            id == self.me || status.progress.get(&id).is_some_and(|follower| follower.recent_active)
+            id == self.local_id || status.progress.get(&id).is_some_and(|follower| follower.recent_active)
         };
         voters.iter().filter(|id| is_active(**id) && self.has_enough(**id)).count() >= quorum(voters.len())
     }
@@ -265,7 +265,7 @@ impl DiskSpaceTracker {
     /// Returns whether `request` must be rejected for lack of space.
     pub fn rejects(&self, request: &ProposalRequest, backlog: &ApplyBacklog) -> bool {
         // A member that has used up its reserve might not be able to apply the write.
-        let rejects_growth = self.rejects_writes || self.local() == DiskSpace::Critical;
+        let rejects_growth = self.rejects_writes || self.local_space() == DiskSpace::Critical;
         self.is_exhausted(backlog) || (rejects_growth && consumes_space(request))
     }
 
@@ -273,7 +273,7 @@ impl DiskSpaceTracker {
     /// without it, to save the rest of its reserve for votes and for writes that free space.
     pub fn drops_entries_of(&self, message: &Message, now: Monotonic) -> bool {
         self.exempted_at.is_some_and(|at| now.since(at) < self.report_lifetime_nanos())
-            && self.local() == DiskSpace::Critical
+            && self.local_space() == DiskSpace::Critical
             && message.entries().any(|entry| match envelope_of(&entry) {
                 Some(Ok(envelope)) if envelope.model != ModelId::MEMBER => {
                     consumes_space(&ProposalRequest::Command {

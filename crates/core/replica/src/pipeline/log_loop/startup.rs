@@ -24,10 +24,10 @@ use crate::peering::quorums::quorum;
 /// - Raft receives no message from a peer whose member list shows that it belongs to another bootstrap of the
 ///   cluster.
 pub(super) struct Startup {
-    me: MemberId,
+    local_id: MemberId,
     election_timeout_nanos: u64,
-    checks_bootstrap: bool,
-    elects_early: bool,
+    verify_bootstrap: bool,
+    early_first_election: bool,
     /// The wait for initial members, while it lasts. See [`crate::peering::initial_members`].
     bootstrap_wait: Option<BootstrapCheck>,
     introductions: Introductions,
@@ -38,20 +38,20 @@ pub(super) struct Startup {
 impl Startup {
     pub fn new(
         config: &LogLoopConfig,
-        peering: &MembershipState,
+        membership_state: &MembershipState,
         consensus: &Consensus,
         now: Monotonic,
     ) -> Self {
         let identity = config.identity.member;
-        let bootstrap_wait = (config.verify_bootstrap && peering.membership.is_voter(identity))
-            .then(|| unmet_initial_members(peering, consensus))
+        let bootstrap_wait = (config.verify_bootstrap && membership_state.membership.is_voter(identity))
+            .then(|| unmet_initial_members(membership_state, consensus))
             .filter(|unmet| !unmet.is_empty())
             .map(|unmet| BootstrapCheck::new(unmet, now.plus(config.election_timeout_nanos)));
         Self {
-            me: identity,
+            local_id: identity,
             election_timeout_nanos: config.election_timeout_nanos,
-            checks_bootstrap: config.verify_bootstrap,
-            elects_early: config.early_first_election,
+            verify_bootstrap: config.verify_bootstrap,
+            early_first_election: config.early_first_election,
             bootstrap_wait,
             introductions: Introductions::default(),
             connected: Some(BTreeSet::new()),
@@ -81,7 +81,7 @@ impl Startup {
             wait.hold(from, message);
             return false;
         }
-        !self.checks_bootstrap
+        !self.verify_bootstrap
             || planted!(IgnoreBootstrapMismatch)
             || self.introductions.may_deliver(from, message, now, self.election_timeout_nanos)
     }
@@ -122,11 +122,11 @@ impl Startup {
     pub fn elect_early_if_ready(&mut self, membership: &Membership, consensus: &mut Consensus) {
         let Some(connected) = self.connected.as_ref().filter(|_| !self.is_waiting()) else { return };
         let voters = &membership.voters;
-        let has_lowest_id = voters.iter().all(|id| *id >= self.me || !connected.contains(id));
-        let reachable = voters.iter().filter(|id| **id == self.me || connected.contains(id)).count();
-        if membership.is_voter(self.me) && reachable >= quorum(voters.len()) {
+        let has_lowest_id = voters.iter().all(|id| *id >= self.local_id || !connected.contains(id));
+        let reachable = voters.iter().filter(|id| **id == self.local_id || connected.contains(id)).count();
+        if membership.is_voter(self.local_id) && reachable >= quorum(voters.len()) {
             self.connected = None;
-            if self.elects_early {
+            if self.early_first_election {
                 consensus.shorten_election_timeout(has_lowest_id);
             }
         }

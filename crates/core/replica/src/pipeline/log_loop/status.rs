@@ -27,12 +27,12 @@ impl StatusPublisher {
 
     /// Records that the log was overwritten from index `first` on.
     pub fn log_replaced_from(&mut self, first: LogIndex) {
-        self.replay.replaced_from(first);
+        self.replay.on_log_overwritten(first);
     }
 
     /// Records that a snapshot at `index` has replaced the log.
     pub fn log_replaced_by_snapshot(&mut self, index: LogIndex) {
-        self.replay.replaced_by(index);
+        self.replay.on_snapshot_installed(index);
     }
 
     /// Advances the replay state and returns whether replay has finished.

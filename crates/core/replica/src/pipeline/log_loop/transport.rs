@@ -23,7 +23,8 @@ use crate::statistics::ReplicationStatistics;
 pub(super) struct RaftTransport {
     delayed: MessageDelayer,
     traffic: TrafficTracker,
-    /// Every follower needs the heartbeats of this iteration. Otherwise they only serve a read round.
+    /// Whether every follower needs this iteration's heartbeats immediately. Otherwise they only confirm
+    /// leadership for a read round (ReadIndex), and some of them may be delayed.
     heartbeats_required: bool,
 }
 
@@ -65,7 +66,7 @@ impl RaftTransport {
 
     /// Sends the delayed messages whose deadline has passed.
     pub fn send_due(&mut self, now: Monotonic, out: &mut Outbox) {
-        self.delayed.due(now).iter().for_each(|message| self.send_now(message, now, out));
+        self.delayed.take_due(now).iter().for_each(|message| self.send_now(message, now, out));
     }
 
     /// Sends all delayed messages and resets the heuristics that delay them.
@@ -91,7 +92,7 @@ impl RaftTransport {
         self.delayed.await_commit(follower, index);
     }
 
-    /// Records that `follower` answered a heartbeat during a read round.
+    /// Records that `follower` responded to a heartbeat during a read round.
     pub fn record_read_confirmation(&mut self, follower: MemberId, completed_all_rounds: bool) {
         self.delayed.on_heartbeat_response(follower, completed_all_rounds);
     }

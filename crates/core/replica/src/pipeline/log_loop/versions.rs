@@ -28,7 +28,7 @@ const ANNOUNCE_INTERVAL_TIMEOUTS: u64 = 1;
 ///   requires it.
 /// - Every change to the peers' versions is passed to the transfer stage, which persists it.
 pub(super) struct VersionGate {
-    me: MemberId,
+    local_id: MemberId,
     election_timeout_nanos: u64,
     supported: CommandKinds,
     cluster: FeatureVersions,
@@ -38,7 +38,7 @@ pub(super) struct VersionGate {
 impl VersionGate {
     pub fn new(config: &LogLoopConfig, cluster: FeatureVersions) -> Self {
         Self {
-            me: config.identity.member,
+            local_id: config.identity.member,
             election_timeout_nanos: config.election_timeout_nanos,
             supported: config.kinds,
             cluster,
@@ -59,7 +59,7 @@ impl VersionGate {
     }
 
     pub fn record_announcement(&mut self, peer: MemberId, version: FeatureVersion, out: &mut Outbox) {
-        if self.cluster.reported(peer, version) {
+        if self.cluster.record_reported(peer, version) {
             self.persist(out);
         }
     }
@@ -118,7 +118,8 @@ impl VersionGate {
         }
     }
 
-    /// Checks whether `leader` supports `request`. A leader that does not could not even reject it.
+    /// Checks whether `leader` supports `request`. A leader that does not support it would be unable even to
+    /// reject it.
     pub fn check_forwarding(&self, leader: MemberId, request: &ProposalRequest) -> VersionSupport {
         let required = match request {
             ProposalRequest::Command { model, command } => self.supported.required_version(*model, command),
@@ -129,7 +130,7 @@ impl VersionGate {
         match required {
             _ if planted!(IgnoreFeatureVersions) => VersionSupport::Supported,
             Some(required) => self.cluster.check_support(required, std::iter::once(leader)),
-            None => VersionSupport::TooNewFor(self.me),
+            None => VersionSupport::TooNewFor(self.local_id),
         }
     }
 
@@ -137,7 +138,7 @@ impl VersionGate {
     pub fn record_committed(&mut self, index: LogIndex, envelope: &Envelope) -> Result<(), String> {
         match self.supported.required_version(envelope.model, &envelope.command) {
             Some(required) => {
-                self.cluster.logged(required);
+                self.cluster.record_logged(required);
                 Ok(())
             }
             None if planted!(IgnoreFeatureVersions) => Ok(()),
@@ -155,7 +156,7 @@ impl VersionGate {
             .supported
             .version_implied_by(tables)
             .map_err(|table| format!("a snapshot contains {table}"))?;
-        self.cluster.logged(required);
+        self.cluster.record_logged(required);
         Ok(())
     }
 

@@ -23,6 +23,7 @@ pub(super) struct AfterWrite {
     pub members: Option<Arc<MemberList>>,
 }
 
+/// The batch that the log writer is writing, and the actions that wait for it.
 struct InFlightWrite {
     number: u64,
     started_at: Monotonic,

@@ -23,7 +23,7 @@ const FRAME_REQUESTS_MAX: usize = 1024;
 /// A frame of forwarded requests is closed once it holds this many bytes.
 const FRAME_REQUEST_BYTES: usize = 1024 * 1024;
 
-/// A command that ends something whose time ran out while this member led `term`, such as a lease.
+/// A command that expires something, such as a lease, whose deadline passed while this member led `term`.
 pub(super) struct Expiry {
     pub term: Term,
     pub model: ModelId,
@@ -253,7 +253,7 @@ impl WriteQueue {
     }
 
     /// On a follower, records a completed WAL write, whose acknowledgement starts the leader's next batch.
-    pub fn leader_batch_due(&mut self, now: Monotonic) {
+    pub fn on_wal_write_completed(&mut self, now: Monotonic) {
         self.batching.on_completed(now);
     }
 

@@ -21,7 +21,7 @@ impl Script {
 
     /// Starts a stopped member, after the disk operations of its previous process have finished.
     pub fn start(&mut self, member: usize) -> CheckResult {
-        let quiet_at = self.world.nodes[member].disk.quiet_at();
+        let quiet_at = self.world.nodes[member].disk.process_exits_at();
         self.advance(quiet_at.saturating_sub(self.now()))?;
         self.world.nodes[member].restart_pending = false;
         self.world.start(member)
@@ -106,7 +106,7 @@ impl Script {
 
     /// Adds `nanos` to the latency of each frame from `from` to `to`.
     pub fn slow_link(&mut self, from: usize, to: usize, nanos: u64) {
-        self.world.network.slow(from, to, nanos);
+        self.world.network.set_extra_delay(from, to, nanos);
     }
 
     /// Makes a member write a checkpoint that covers everything it has applied so far.
@@ -120,7 +120,7 @@ impl Script {
             })
         };
         if !is_durable(self) {
-            self.world.push(member, StageInput::Log(LogInput::Checkpoint))?;
+            self.world.enqueue_input(member, StageInput::Log(LogInput::Checkpoint))?;
         }
         self.wait_until("the checkpoint is durable", is_durable)
     }

@@ -18,7 +18,7 @@ impl Script {
     /// Returns the member that the committed log lists at a node's address.
     #[must_use]
     pub fn listed_member(&self, node: usize) -> Option<MemberId> {
-        self.world.oracle.members.with_url(&url(node))
+        self.world.oracle.members.find_by_url(&url(node))
     }
 
     /// Sends one membership change request to the member `via`, and returns whether the change was made.

@@ -76,6 +76,9 @@ impl Script {
     pub fn deliver(&mut self, captured: &CapturedMessage) -> CheckResult {
         self.trace(|| format!("m{} receives {:?}", captured.to, captured.message));
         let from = self.world.id_of(captured.from);
-        self.world.push(captured.to, StageInput::Log(LogInput::Frame { from, frame: captured.frame.clone() }))
+        self.world.enqueue_input(
+            captured.to,
+            StageInput::Log(LogInput::Frame { from, frame: captured.frame.clone() }),
+        )
     }
 }

@@ -49,8 +49,9 @@ const RETRY_NANOS: u64 = 20 * MILLI;
 #[derive(Clone, Copy)]
 pub struct ScriptConfig {
     pub kind: WorldKind,
-    /// The number of initial members. The next field is the total number of nodes.
+    /// The number of initial members.
     pub initial_members: usize,
+    /// The total number of nodes.
     pub nodes: usize,
     /// Whether the initial members are running when the script begins.
     pub starts_initial_members: bool,
@@ -59,7 +60,7 @@ pub struct ScriptConfig {
     /// How nodes join, in worlds where they join by request.
     pub join_method: JoinMethod,
     /// Which joining nodes the members admit.
-    pub admission: JoinPolicy,
+    pub join_policy: JoinPolicy,
     /// Adjusts the randomly generated plan and settings.
     pub tune: fn(&mut FaultPlan, &mut MemberSettings),
 }
@@ -80,8 +81,8 @@ pub enum RequestOutcome {
 }
 
 impl RequestOutcome {
-    pub(super) fn from_delivery(delivery: &ClientResponse) -> Option<Self> {
-        Some(match delivery {
+    pub(super) fn from_response(response: &ClientResponse) -> Option<Self> {
+        Some(match response {
             ClientResponse::Applied(applied) => {
                 Self::Applied { index: applied.index, reply: applied.reply.clone() }
             }
@@ -144,14 +145,14 @@ impl Script {
         world.lock_clients = None;
         if let Some(joiners) = &mut world.joiners {
             joiners.method = config.join_method;
-            joiners.admission = config.admission;
+            joiners.join_policy = config.join_policy;
         }
         Self { world, starts_initial_members: config.starts_initial_members }
     }
 
     fn run(&mut self, steps: fn(&mut Self) -> CheckResult) -> CheckResult {
         if self.world.joiners.is_some() {
-            self.world.events.at(0, WorldEvent::Maintenance);
+            self.world.events.schedule_at(0, WorldEvent::Maintenance);
         }
         if self.starts_initial_members {
             for member in 0..self.world.plan.initial_members {
@@ -172,7 +173,7 @@ impl Script {
             self.start(member)?;
         }
         if self.world.operator.is_some() {
-            self.world.events.after(0, WorldEvent::Operator);
+            self.world.events.schedule_after(0, WorldEvent::Operator);
         }
         while !self.world.draining {
             let is_expected = |member: &usize| self.world.operator.is_none() || self.world.is_member(*member);
@@ -189,7 +190,7 @@ impl Script {
 
     // ---- Time ----
 
-    /// Runs the world until `condition` is true. On timeout, the violation includes the description `what`.
+    /// Runs the world until `condition` is true. On timeout, the violation includes `description`.
     pub fn wait_until(&mut self, description: &str, mut condition: impl FnMut(&Self) -> bool) -> CheckResult {
         let deadline = self.now() + WAIT_NANOS_MAX;
         while !condition(self) {
@@ -206,9 +207,9 @@ impl Script {
 
     /// Advances virtual time by `nanos`. Use this only if elapsed time itself matters.
     pub fn advance(&mut self, nanos: u64) -> CheckResult {
-        let wait_until = self.now() + nanos;
-        self.world.events.at(wait_until, WorldEvent::ScriptTimer);
-        while self.now() < wait_until && self.world.step()? {}
+        let deadline = self.now() + nanos;
+        self.world.events.schedule_at(deadline, WorldEvent::ScriptTimer);
+        while self.now() < deadline && self.world.step()? {}
         Ok(())
     }
 
@@ -222,7 +223,7 @@ impl Script {
         self.world.settings.tick_nanos * self.world.settings.election_ticks as u64
     }
 
-    /// Returns a seeded random number less than `below`.
+    /// Returns a seeded random number less than `bound`.
     pub fn random_below(&mut self, bound: u64) -> u64 {
         self.world.rng.below(bound)
     }
@@ -268,12 +269,12 @@ impl Script {
 
     /// Waits until a member is the leader of the newest term and has applied an entry of that term, and
     /// returns that member.
-    pub fn leader(&mut self) -> CheckResult<usize> {
-        self.leader_among(&(0..self.members()).collect::<Vec<_>>())
+    pub fn wait_for_leader(&mut self) -> CheckResult<usize> {
+        self.wait_for_leader_among(&(0..self.members()).collect::<Vec<_>>())
     }
 
-    /// Like [`Self::leader`], but considers only `members`.
-    pub fn leader_among(&mut self, members: &[usize]) -> CheckResult<usize> {
+    /// Like [`Self::wait_for_leader`], but considers only `members`.
+    pub fn wait_for_leader_among(&mut self, members: &[usize]) -> CheckResult<usize> {
         let find_leader = |script: &Self| {
             let leader = script.world.leader().filter(|leader| members.contains(leader))?;
             let status = script.status(leader)?;
@@ -290,7 +291,7 @@ impl Script {
     /// Makes `member` the leader and waits until it has applied an entry of its term.
     pub fn elect(&mut self, member: usize) -> CheckResult {
         for _ in 0..100 {
-            if self.leader()? == member {
+            if self.wait_for_leader()? == member {
                 return Ok(());
             }
             self.request_leadership_transfer(member)?;
@@ -312,7 +313,7 @@ impl Script {
     fn request_leadership_transfer(&mut self, member: usize) -> CheckResult {
         let to = self.world.id_of(member);
         for at in 0..self.members() {
-            self.world.push(at, StageInput::Log(LogInput::TransferLeadership { to }))?;
+            self.world.enqueue_input(at, StageInput::Log(LogInput::TransferLeadership { to }))?;
         }
         let deadline = self.now() + self.election_timeout_nanos();
         while self.now() < deadline && !self.is_leader(member) {

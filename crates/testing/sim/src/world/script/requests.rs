@@ -8,30 +8,29 @@ use crate::world::clients::keep_alive;
 impl Script {
     /// Returns an idle scripted client, creating one if necessary.
     pub(super) fn idle_client(&mut self) -> usize {
-        let idle = |idle_client: &SimClient| {
-            idle_client.pending.is_none()
-                && idle_client.script.as_ref().is_some_and(|script| !script.is_awaited)
+        let idle = |client: &SimClient| {
+            client.pending.is_none() && client.script.as_ref().is_some_and(|script| !script.is_awaited)
         };
-        if let Some(idle_client) = self.world.clients.iter().position(idle) {
-            return idle_client;
+        if let Some(client) = self.world.clients.iter().position(idle) {
+            return client;
         }
-        let idle_client = self.world.clients.len();
-        let rng = Rng::new(self.world.options.seed ^ 0x7363_7269).fork(idle_client as u64);
-        let execute_tree = TreeClient::new(self.world.options.seed, idle_client, TreeMix::none());
+        let client = self.world.clients.len();
+        let rng = Rng::new(self.world.options.seed ^ 0x7363_7269).fork(client as u64);
+        let tree_client = TreeClient::new(self.world.options.seed, client, TreeMix::none());
         let mut new_client =
-            SimClient::new(rng, idle_client, WorkloadMix::leases_only(), self.members(), execute_tree);
+            SimClient::new(rng, client, WorkloadMix::leases_only(), self.members(), tree_client);
         new_client.script = Some(ScriptedClient::default());
         self.world.clients.push(new_client);
-        idle_client
+        client
     }
 
     fn begin_request(&mut self, member: usize) -> (usize, u64) {
-        let idle_client = self.idle_client();
-        let state = &mut self.world.clients[idle_client];
+        let client = self.idle_client();
+        let state = &mut self.world.clients[client];
         state.member = member;
         state.operation += 1;
         state.script = Some(ScriptedClient { outcome: None, is_awaited: true });
-        (idle_client, state.operation)
+        (client, state.operation)
     }
 
     /// Sends a command to a running member.
@@ -45,9 +44,9 @@ impl Script {
         model: ModelId,
         command: Bytes,
     ) -> CheckResult<PendingRequest> {
-        let (idle_client, operation) = self.begin_request(member);
-        self.world.propose(idle_client, operation, member, model, command)?;
-        Ok(PendingRequest(idle_client))
+        let (client, operation) = self.begin_request(member);
+        self.world.propose(client, operation, member, model, command)?;
+        Ok(PendingRequest(client))
     }
 
     /// Sends a linearizable read of one key.
@@ -57,24 +56,24 @@ impl Script {
 
     /// Sends a linearizable range query.
     pub fn send_query(&mut self, member: usize, query: RangeQuery) -> CheckResult<PendingRequest> {
-        let (idle_client, operation) = self.begin_request(member);
+        let (client, operation) = self.begin_request(member);
         let (seq, _) = self.world.next_seq(member);
         let floor = self.world.oracle.floor();
-        self.world.clients[idle_client].pending = Some(PendingOperation::Read { query, floor });
-        self.world.track_request(idle_client, operation, member, seq);
-        self.world.push(member, StageInput::Log(LogInput::Read { seq }))?;
-        Ok(PendingRequest(idle_client))
+        self.world.clients[client].pending = Some(PendingOperation::Read { query, floor });
+        self.world.track_request(client, operation, member, seq);
+        self.world.enqueue_input(member, StageInput::Log(LogInput::Read { seq }))?;
+        Ok(PendingRequest(client))
     }
 
     /// Sends a lease keep-alive to a member.
     pub fn send_keep_alive(&mut self, member: usize, lease: i64) -> CheckResult<PendingRequest> {
-        let (idle_client, operation) = self.begin_request(member);
+        let (client, operation) = self.begin_request(member);
         let (seq, _) = self.world.next_seq(member);
-        self.world.clients[idle_client].pending =
-            Some(PendingOperation::Lease { id: lease, since: self.now() });
-        self.world.track_request(idle_client, operation, member, seq);
-        self.world.push(member, StageInput::Log(LogInput::Query { seq, query: keep_alive(lease) }))?;
-        Ok(PendingRequest(idle_client))
+        self.world.clients[client].pending = Some(PendingOperation::Lease { id: lease, since: self.now() });
+        self.world.track_request(client, operation, member, seq);
+        self.world
+            .enqueue_input(member, StageInput::Log(LogInput::Query { seq, query: keep_alive(lease) }))?;
+        Ok(PendingRequest(client))
     }
 
     /// Returns the outcome of a request, if it has finished.

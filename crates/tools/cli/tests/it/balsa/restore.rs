@@ -34,24 +34,29 @@ fn restore(address: &str, body: &[u8]) -> u16 {
 fn snapshot_label(node: &BalsaNode) -> String {
     let (status, body) = post(&node.address(), "/snapshot?op=download", b"");
     assert_eq!(status, 200, "{body}\n{}", node.output());
-    let lines: Vec<serde_json::Value> =
-        body.lines().skip(1).map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    let lines: Vec<serde_json::Value> = body
+        .lines()
+        .skip(1)
+        .map(|line| serde_json::from_str(line).expect("the text is valid JSON"))
+        .collect();
     let (last, pairs) = lines.split_last().expect("the snapshot has a trailer line");
-    let starts: std::collections::BTreeSet<&str> =
-        pairs.iter().map(|pair| pair["value"].as_str().expect("text").trim_end_matches('x')).collect();
+    let labels: std::collections::BTreeSet<&str> = pairs
+        .iter()
+        .map(|pair| pair["value"].as_str().expect("the value is a string").trim_end_matches('x'))
+        .collect();
     assert_eq!(
-        (starts.len(), pairs.len()),
+        (labels.len(), pairs.len()),
         (1, KEYS),
-        "{} holds a mixture of snapshots: {starts:?} {last}",
+        "{} holds a mixture of snapshots: {labels:?} {last}",
         node.name
     );
-    starts.into_iter().next().map(str::to_owned).expect("one")
+    labels.into_iter().next().map(str::to_owned).expect("there is exactly one label")
 }
 
 #[test]
 fn restore_is_atomic_while_nodes_are_killed() {
     let (_guard, dir) = scratch();
-    let mut nodes = ["n1", "n2", "n3"].map(|name| BalsaNode::plan(&dir, name));
+    let mut nodes = ["n1", "n2", "n3"].map(|name| BalsaNode::new(&dir, name));
     nodes.iter_mut().for_each(BalsaNode::start);
     nodes[0].curl_join(&nodes[1]);
     nodes[0].curl_join(&nodes[2]);
@@ -64,20 +69,29 @@ fn restore_is_atomic_while_nodes_are_killed() {
         let target_index = if send_to_leader { leader_index } else { (leader_index + 1) % 3 };
         let address = nodes[target_index].address();
         let body = snapshot(round);
-        let before =
-            nodes[leader_index].json("/status")["last_log_index"].as_u64().expect("the value is a number");
+        let before = nodes[leader_index].get_json("/status")["last_log_index"]
+            .as_u64()
+            .expect("the value is a number");
         let sending = std::thread::spawn(move || restore(&address, &body));
         wait_until("part of the restore is in the log", || {
-            nodes[leader_index].json("/status")["last_log_index"].as_u64() > Some(before + 10)
+            nodes[leader_index].get_json("/status")["last_log_index"].as_u64() > Some(before + 10)
         })
         .expect("the condition becomes true");
         nodes[leader_index].kill();
         let status = sending.join().expect("the thread does not panic");
         nodes[leader_index].start();
         for node in &nodes {
-            let now = snapshot_label(node);
-            assert!(now == current || now == round, "{} holds {now} after {current} and {round}", node.name);
-            assert!(status != 200 || now == round, "{} holds {now}, and {round} was acknowledged", node.name);
+            let label = snapshot_label(node);
+            assert!(
+                label == current || label == round,
+                "{} holds {label} after {current} and {round}",
+                node.name
+            );
+            assert!(
+                status != 200 || label == round,
+                "{} holds {label}, and {round} was acknowledged",
+                node.name
+            );
         }
         current = snapshot_label(&nodes[0]);
         assert!(

@@ -143,9 +143,7 @@ impl HpackDecoder {
         index: usize,
         on_field: &mut impl FnMut(&HeaderField, usize),
     ) -> Result<(), MalformedHeaderBlock> {
-        if let Some((name, value)) =
-            index.checked_sub(1).and_then(|decode_indexed| STATIC_TABLE.get(decode_indexed))
-        {
+        if let Some((name, value)) = index.checked_sub(1).and_then(|offset| STATIC_TABLE.get(offset)) {
             let field = match index {
                 2 => HeaderField::Method(Method::GET),
                 3 => HeaderField::Method(Method::POST),
@@ -162,7 +160,7 @@ impl HpackDecoder {
     fn entry(&self, index: usize) -> Result<&TableEntry, MalformedHeaderBlock> {
         index
             .checked_sub(STATIC_TABLE.len() + 1)
-            .and_then(|decode_indexed| self.table.get(decode_indexed))
+            .and_then(|offset| self.table.get(offset))
             .ok_or(MalformedHeaderBlock)
     }
 
