@@ -31,7 +31,7 @@ const LEARNERS_MAX: usize = 16;
 /// How long a node retries its join request while no peer responds.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The file in the volume that holds the token that distinguishes this bootstrap from any other.
-const TOKEN_FILE: &str = "founding";
+const TOKEN_FILE: &str = "bootstrap-token";
 
 /// The settings of a balsa node. [`Settings::new`] provides the defaults.
 #[derive(Clone, Debug)]

@@ -317,10 +317,10 @@ impl Etcd2Thread {
         command: &tree::Command,
     ) -> Result<AppliedResult<tree::TreeEvent>, Error> {
         let applied = self.propose(command).await?;
-        self.into_change_event(applied).await
+        self.change_event_of(applied).await
     }
 
-    async fn into_change_event(
+    async fn change_event_of(
         &self,
         applied: AppliedResult<tree::TreeResult>,
     ) -> Result<AppliedResult<tree::TreeEvent>, Error> {
@@ -374,7 +374,7 @@ impl Etcd2Thread {
             let authorized = tree::Command::Authorized { authorization, command };
             let applied = self.propose(&authorized).await?;
             if !matches!(applied.reply, tree::TreeResult::StaleAuth { .. }) {
-                return self.into_change_event(applied).await;
+                return self.change_event_of(applied).await;
             }
             let tree::Command::Authorized { command: inner, .. } = authorized else {
                 unreachable!("the command was wrapped in Authorized above")

@@ -40,7 +40,6 @@ pub struct BootstrapVote {
     /// Distinguishes a proposal from earlier ones with the same members.
     pub id: u64,
     /// The proposed initial members. The serialized name is part of the gossip format and of the stored vote.
-    #[serde(rename = "founders")]
     pub initial_members: BTreeSet<String>,
 }
 
@@ -58,7 +57,7 @@ pub struct BootstrapState {
     pub serves: bool,
     /// The node's current vote, if it has one. The field name is part of the gossip format.
     #[serde(default)]
-    pub pledge: Option<BootstrapVote>,
+    pub vote: Option<BootstrapVote>,
     /// A read-only node never bootstraps and does not count toward a majority.
     #[serde(default)]
     pub is_read_only: bool,
@@ -117,18 +116,18 @@ impl BootstrapState {
             .collect();
         self.peers = others.keys().copied().chain([&self.own]).cloned().collect();
         self.rounds = self.rounds.saturating_add(1);
-        let vote = match &self.pledge {
+        let vote = match &self.vote {
             _ if self.is_read_only => None,
             None => self.choose_vote(&others, size, random),
             Some(own_vote) if own_vote.proposer != self.own => {
                 let is_abandoned =
-                    others.get(&own_vote.proposer).is_some_and(|published| published.pledge != self.pledge);
+                    others.get(&own_vote.proposer).is_some_and(|published| published.vote != self.vote);
                 (!is_abandoned).then(|| own_vote.clone())
             }
             Some(own_vote) => {
                 let rest =
                     own_vote.initial_members.iter().filter(|initial_member| **initial_member != self.own);
-                let mut votes = rest.map(|initial_member| others.get(initial_member)?.pledge.as_ref());
+                let mut votes = rest.map(|initial_member| others.get(initial_member)?.vote.as_ref());
                 if votes.clone().all(|vote| vote == Some(own_vote)) {
                     return Ok(BootstrapStep::Bootstrap(own_vote.initial_members.clone()));
                 }
@@ -136,8 +135,8 @@ impl BootstrapState {
                 (!yields && self.rounds < VOTE_ROUNDS).then(|| own_vote.clone())
             }
         };
-        if vote != self.pledge {
-            (self.pledge, self.rounds) = (vote, 0);
+        if vote != self.vote {
+            (self.vote, self.rounds) = (vote, 0);
         }
         Ok(BootstrapStep::Poll)
     }
@@ -152,14 +151,13 @@ impl BootstrapState {
     ) -> Option<BootstrapVote> {
         let is_majority = |nodes: &BTreeSet<String>| nodes.len() > size / 2;
         let mut proposals =
-            others.values().filter_map(|peer| peer.pledge.as_ref().filter(|vote| vote.proposer == peer.own));
+            others.values().filter_map(|peer| peer.vote.as_ref().filter(|vote| vote.proposer == peer.own));
         if let Some(proposal) = proposals.find(|candidate| {
             candidate.initial_members.contains(&self.own) && is_majority(&candidate.initial_members)
         }) {
             return Some(proposal.clone());
         }
-        let unvoted =
-            || others.values().filter(|peer| peer.pledge.is_none() && peer.peers.contains(&self.own));
+        let unvoted = || others.values().filter(|peer| peer.vote.is_none() && peer.peers.contains(&self.own));
         let initial_members =
             std::iter::once(&self.own).chain(unvoted().map(|peer| &peer.own)).take(size).cloned().collect();
         if !is_majority(&initial_members) {
@@ -255,7 +253,7 @@ mod tests {
             }
             if has_faults && draw(60) == 0 {
                 (nodes[me], received[me]) =
-                    (BootstrapState { pledge: nodes[me].pledge.take(), ..node(me) }, Vec::new());
+                    (BootstrapState { vote: nodes[me].vote.take(), ..node(me) }, Vec::new());
             }
             if let BootstrapStep::Bootstrap(peers) =
                 nodes[me].process_round(&received[me], size, step).expect("there is at most one cluster")

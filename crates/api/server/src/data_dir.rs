@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The files in which an Event Store node records its bootstrap vote before it has any data: the file itself,
 /// and its replacement while that is being written.
-pub const BOOTSTRAP_VOTE_FILES: [&str; 2] = ["pledge", "pledge.new"];
+pub const BOOTSTRAP_VOTE_FILES: [&str; 2] = ["bootstrap-vote", "bootstrap-vote.new"];
 
 /// The entries of a directory could not be listed.
 #[derive(Debug, thiserror::Error)]

@@ -281,7 +281,7 @@ impl WatchTask {
             };
             let response = response
                 .ok_or_else(|| Error::new(ErrorKind::ConnectionLost, "the member ended the watch"))?;
-            if response.cancellation_error {
+            if response.canceled {
                 return Err(cancellation_error(&response));
             }
             if responses.send(Ok(self.process(response)?)).await.is_err() {
@@ -356,7 +356,7 @@ impl WatchTask {
         let first = first.ok_or_else(|| {
             Error::new(ErrorKind::ConnectionLost, "the member closed the stream before confirming the watch")
         })?;
-        if first.cancellation_error {
+        if first.canceled {
             return Err(cancellation_error(&first).with_endpoint(&member.endpoint));
         }
         if !first.created || !first.events.is_empty() {
@@ -416,7 +416,7 @@ mod tests {
 
     fn response(revision: i64, watch_id: i64, events: &[i64]) -> pb::WatchResponse {
         let event = |revision: &i64| mvccpb::Event {
-            kv: Some(KeyValue { key: "k".into(), mod_revision: *revision, ..Default::default() }),
+            kv: Some(mvccpb::KeyValue { key: "k".into(), mod_revision: *revision, ..Default::default() }),
             ..Default::default()
         };
         pb::WatchResponse {

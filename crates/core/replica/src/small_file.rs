@@ -66,14 +66,14 @@ mod tests {
     #[test]
     fn read_removes_temporary_file_left_by_crash() {
         let disk = MemoryDisk::new();
-        replace(&disk, "levels", b"whole").expect("the file can be replaced");
+        replace(&disk, "feature-versions", b"whole").expect("the file can be replaced");
         let part = disk
-            .open("levels.new", OpenMode { create: true, ..OpenMode::default() })
+            .open("feature-versions.new", OpenMode { create: true, ..OpenMode::default() })
             .expect("the file is created");
         part.write_at(b"pa", 0).expect("the temporary file can be written");
-        assert_eq!(read(&disk, "levels").expect("the file can be read"), Some(b"whole".to_vec()));
+        assert_eq!(read(&disk, "feature-versions").expect("the file can be read"), Some(b"whole".to_vec()));
         let files: Vec<String> =
             disk.list("").expect("the directory can be listed").into_iter().map(|file| file.path).collect();
-        assert_eq!(files, ["levels"]);
+        assert_eq!(files, ["feature-versions"]);
     }
 }

@@ -9,7 +9,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 async fn start_single_member(name: &str) -> Server {
     let config = Config::new(name)
         .memory_only()
-        .admission_policy(JoinPolicy::Anyone)
+        .join_policy(JoinPolicy::Anyone)
         .listen_client_urls(["http://127.0.0.1:0"])
         .listen_peer_urls(["http://127.0.0.1:0"]);
     let server = Server::start(config).expect("the member starts");

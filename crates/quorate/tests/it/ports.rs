@@ -111,8 +111,8 @@ async fn api_on_its_own_port_may_reuse_paths_of_other_apis() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_ports_serve_the_new_member_after_a_merge() {
-    let [host, joined] = ["n1", "n2"]
-        .map(|name| config(name).admission_policy(JoinPolicy::Anyone).api_port(ClusterIdApi::port()));
+    let [host, joined] =
+        ["n1", "n2"].map(|name| config(name).join_policy(JoinPolicy::Anyone).api_port(ClusterIdApi::port()));
     let (host, joined) = (start_ready(host).await, start_ready(joined).await);
     assert_ne!(served_cluster_id(&joined), served_cluster_id(&host));
     let url = format!("http://{}", joined.peer_addrs()[0]);

@@ -312,7 +312,10 @@ fn invalid_setting_is_reported_with_its_field_and_a_fix() {
             "payment_channel_cert_path: payment_channel_storage_server uses the schema",
         ),
         (client(r#""endpoints": ["h:x"]"#), "client.endpoints: \"http://h:x\" is not a valid endpoint"),
-        (client(r#""endpoints": ["http://h:1/path"]"#), "is not a valid endpoint: it must contain only"),
+        (
+            client(r#""endpoints": ["http://h:1/path"]"#),
+            "is not a valid endpoint: it contains more than a host and a port",
+        ),
         (client(r#""endpoints": [7]"#), "client.endpoints: [7] is not a list of strings"),
         (
             client(r#""endpoints": ["https://h:1"]"#),

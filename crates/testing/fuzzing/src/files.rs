@@ -31,7 +31,6 @@ fn wal_config() -> Config {
         payload_bytes_max: 1024,
         spare_segments_max: 1,
         direct: false,
-        ..Config::default()
     }
 }
 

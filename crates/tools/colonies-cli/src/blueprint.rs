@@ -314,7 +314,7 @@ impl<'a> ReconcilerInspector<'a> {
             for (check, result) in self.run_checks(blueprint) {
                 let description = match result {
                     Ok(()) => "ok".to_owned(),
-                    Err(ReconcileProblem::NoCron) if fix => {
+                    Err(ReconcileProblem::CronMissing) if fix => {
                         // Updating a blueprint makes the server create its missing cron.
                         let message = json!({ "blueprint": blueprint });
                         self.session.send("updateblueprintmsg", self.key, message).await?;
@@ -342,7 +342,7 @@ impl<'a> ReconcilerInspector<'a> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (kind, location) = (text(&blueprint["kind"]), text(&blueprint["metadata"]["locationname"]));
         let Some(executor_type) = self.executor_type(blueprint) else {
-            return vec![("definition", Err(ReconcileProblem::NoDefinition(kind)))];
+            return vec![("definition", Err(ReconcileProblem::UnknownKind(kind)))];
         };
         let matches_location = |item: &objects::Executor| {
             location.is_empty() || item.locationname.to_lowercase() == location.to_lowercase()
@@ -361,10 +361,10 @@ impl<'a> ReconcilerInspector<'a> {
                 if has_executor {
                     Ok(())
                 } else {
-                    Err(ReconcileProblem::NoExecutor(executor_type.to_owned()))
+                    Err(ReconcileProblem::ExecutorMissing(executor_type.to_owned()))
                 },
             ),
-            ("reconciliation cron", if has_cron { Ok(()) } else { Err(ReconcileProblem::NoCron) }),
+            ("reconciliation cron", if has_cron { Ok(()) } else { Err(ReconcileProblem::CronMissing) }),
         ]
     }
 }
@@ -381,11 +381,11 @@ struct BlueprintCheck {
 #[derive(Debug, thiserror::Error)]
 enum ReconcileProblem {
     #[error("no definition exists for the kind {0}: add one with 'colonies blueprint definition add'")]
-    NoDefinition(String),
+    UnknownKind(String),
     #[error("no approved executor of type {0} is available for this blueprint")]
-    NoExecutor(String),
+    ExecutorMissing(String),
     #[error("no cron reconciles this blueprint: use --fix to create one")]
-    NoCron,
+    CronMissing,
 }
 
 async fn get_blueprint(session: &ClientSession, key: &PrivateKey, message: Value) -> anyhow::Result<Value> {

@@ -192,7 +192,7 @@ fn configs(options: &DevOptions, table: &[MemberPorts]) -> Vec<Config> {
             .api_port(eventstore_port(table, ports))
             .console(ports.console.to_string())
             // Allow balsa nodes to be joined to this cluster.
-            .admission_policy(JoinPolicy::Named)
+            .join_policy(JoinPolicy::Named)
     };
     table.iter().enumerate().map(config).collect()
 }

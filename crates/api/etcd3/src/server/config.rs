@@ -239,7 +239,7 @@ impl Config {
     /// Sets the join policy: which nodes this member admits besides those added to the member list, and
     /// whether another cluster can make it merge into that cluster. By default it admits no other nodes and
     /// never merges.
-    pub fn admission_policy(mut self, join_policy: JoinPolicy) -> Self {
+    pub fn join_policy(mut self, join_policy: JoinPolicy) -> Self {
         self.base.member.join_policy = join_policy;
         self
     }

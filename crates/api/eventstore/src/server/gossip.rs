@@ -122,7 +122,7 @@ pub(crate) async fn discover_cluster(
     let mut status = BootstrapState {
         own: own_url.clone(),
         peers: BTreeSet::from([own_url]),
-        pledge: bootstrap_vote::read(dir)?,
+        vote: bootstrap_vote::read(dir)?,
         is_read_only: settings.read_only,
         ..BootstrapState::default()
     };
@@ -154,14 +154,14 @@ pub(crate) async fn discover_cluster(
             Ok(BootstrapStep::Join(peers)) => break Ok(DiscoveredCluster::Running(peers)),
             Err(error) => break Err(error.into()),
         }
-        if let Err(error) = bootstrap_vote::store(dir, status.pledge.as_ref()) {
+        if let Err(error) = bootstrap_vote::store(dir, status.vote.as_ref()) {
             break Err(error);
         }
         status_api.publish(status.clone());
         if last_logged_at.is_none_or(|at: tokio::time::Instant| at.elapsed() >= PROGRESS_LOG_INTERVAL) {
             last_logged_at = Some(tokio::time::Instant::now());
             let nodes: Vec<&str> = status.peers.iter().map(String::as_str).collect();
-            let voted_for = status.pledge.as_ref().map(|vote| &vote.proposer);
+            let voted_for = status.vote.as_ref().map(|vote| &vote.proposer);
             tracing::info!(
                 size,
                 ?nodes,

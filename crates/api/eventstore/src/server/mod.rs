@@ -579,7 +579,7 @@ mod tests {
         let status: crate::bootstrap::BootstrapState =
             serde_json::from_str(&fetch_status().expect("the node responds").1)
                 .expect("the response is a bootstrap state");
-        assert_eq!((status.pledge, status.cluster), (Some(vote), None));
+        assert_eq!((status.vote, status.cluster), (Some(vote), None));
         starting.abort();
     }
 

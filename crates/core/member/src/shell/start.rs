@@ -14,7 +14,7 @@ use quorate_replica::event::{MemberEvent, PeerInfo};
 use quorate_replica::joining::{JoinRejection, is_expected_by_a_majority};
 use quorate_replica::membership::{Member, MemberList, cluster_id, member_id};
 use quorate_replica::opening::{
-    BootstrapSpec, OpenConfig, OpenError, ReplicaStages, complete_move, open, pending_move, record_merge,
+    BootstrapSpec, OpenConfig, OpenError, ReplicaStages, complete_merge, open, pending_merge, record_merge,
 };
 use quorate_replica::peering::{PeerRegistry, lost_log};
 use quorate_replica::pipeline::{CheckpointThresholds, INBOX_MAX, LogInput, LogLoopConfig};
@@ -168,7 +168,7 @@ pub fn has_data(config: &Config) -> Result<bool, StartError> {
 pub(super) fn holds_data(config: &Config, disks: &Disks) -> Result<bool, StartError> {
     let log = Wal::exists(disks.wal.as_ref(), &open_config(config).wal)
         .map_err(StartError::io("cannot read the log directory"))?;
-    Ok(log || pending_move(disks.data.as_ref()).map_err(OpenError::MergeRecord)?.is_some())
+    Ok(log || pending_merge(disks.data.as_ref()).map_err(OpenError::MergeRecord)?.is_some())
 }
 
 /// Requests admission for a member without data, and persists the offer before doing anything else. If
@@ -331,7 +331,7 @@ fn memtable_free_bytes_for_chunks(config: &Config) -> u64 {
 /// Removes the log and every generation of the store. The peer registry is kept.
 fn discard_data(config: &Config, disks: &Disks) -> Result<(), StartError> {
     Wal::remove(disks.wal.clone(), open_config(config).wal).map_err(OpenError::from)?;
-    complete_move(disks.data.as_ref()).map_err(OpenError::MergeRecord)?;
+    complete_merge(disks.data.as_ref()).map_err(OpenError::MergeRecord)?;
     lost_log::clear(disks.data.as_ref()).map_err(OpenError::LostLogFile)?;
     let Some(data_dir) = &config.data_dir else { return Ok(()) };
     let failed = |source| StartError::Io {

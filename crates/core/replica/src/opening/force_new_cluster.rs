@@ -9,7 +9,7 @@
 //! member never learned was committed. The new entries use a new term of this member's own, in which no other
 //! member writes.
 //!
-//! Crash safety: the request is first recorded in the file `survivor`, and the next start completes the
+//! Crash safety: the request is first recorded in the file `force-new-cluster`, and the next start completes the
 //! recovery whether or not it is requested again. One batch holds the entries followed by the hard state that
 //! commits them, so a crash may preserve only the entries. Their term is newer than anything that the other
 //! members have. If the quorum was not lost after all, a member that kept running with these uncommitted
@@ -32,7 +32,7 @@ use crate::pipeline::log_writer::{decode_entry, encode_entry};
 use crate::pipeline::snapshot_meta::SnapshotMeta;
 use crate::small_file;
 
-const FILE: &str = "survivor";
+const FILE: &str = "force-new-cluster";
 
 /// Returns whether an earlier start with this same WAL began a recovery and was interrupted.
 pub(crate) fn is_pending(disk: &dyn Disk, wal_identity: MemberIdentity) -> io::Result<bool> {

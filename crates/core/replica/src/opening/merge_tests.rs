@@ -11,7 +11,7 @@ use quorate_wal::Wal;
 
 use crate::joining::{JoinRejection, JoinRequest, JoinResponse, MembershipOffer, MergeRejection};
 use crate::membership::{Member, MemberList, MembershipRequest};
-use crate::opening::{ReplicaStages, pending_move, record_merge, respond_to_offer};
+use crate::opening::{ReplicaStages, pending_merge, record_merge, respond_to_offer};
 use crate::pipeline::tests::{self, TICK_NANOS, at, bootstrap_spec, config, identity, open_stages};
 use crate::pipeline::{Effect, LogInput, StageInput, StageOutput};
 use crate::request::RequestError;
@@ -226,7 +226,7 @@ fn crash_at_any_merge_step_leaves_member_of_other_cluster() {
         let stages = open_stages(&disk, Some(&bootstrap_spec(1))).expect("the member starts");
         assert_eq!(stages.identity, merged_identity(), "after step {crash_after}");
         assert_eq!(stages.members.iter().count(), 2);
-        assert_eq!(pending_move(disk.as_ref()).expect("the merge record can be looked up"), None);
+        assert_eq!(pending_merge(disk.as_ref()).expect("the merge record can be looked up"), None);
         drop(stages);
         let again = open_stages(&disk, Some(&bootstrap_spec(1))).expect("the member starts again");
         assert_eq!(again.identity, merged_identity());

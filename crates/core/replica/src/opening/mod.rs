@@ -31,7 +31,7 @@ use crate::pipeline::snapshot_meta::SnapshotMeta;
 use crate::pipeline::transfer::TransferStage;
 use crate::pipeline::{ApplyStage, CurrentTime, LogLoop, LogLoopConfig, LogWriter};
 
-pub use merge::{complete as complete_move, pending as pending_move, record_merge, respond_to_offer};
+pub use merge::{complete as complete_merge, pending as pending_merge, record_merge, respond_to_offer};
 pub use seeding::{SeedError, seed, seed_from};
 
 /// The generation of a store that was bootstrapped rather than installed from a snapshot.

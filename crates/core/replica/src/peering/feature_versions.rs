@@ -26,7 +26,7 @@ use crate::small_file;
 /// does not support.
 pub const UNSUPPORTED_KIND_MESSAGE: &str = "is of a kind that this version of Quorate does not support";
 
-const FILE: &str = "levels";
+const FILE: &str = "feature-versions";
 const MAGIC: u32 = 0x5142_4c56;
 const VERSION: u16 = 1;
 

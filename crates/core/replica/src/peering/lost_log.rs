@@ -1,4 +1,4 @@
-//! Handles a member whose log ends before an index that it acknowledged, and the file `lapse` that keeps it
+//! Handles a member whose log ends before an index that it acknowledged, and the file `lost-log` that keeps it
 //! from starting again.
 //!
 //! Other members rely on acknowledgements: a member that has lost acknowledged entries could vote for a
@@ -18,7 +18,7 @@ use quorate_ids::LogIndex;
 use crate::small_file;
 
 /// The file name is part of the on-disk format.
-const FILE: &str = "lapse";
+const FILE: &str = "lost-log";
 
 /// The error of a member that has lost acknowledged entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -94,7 +94,7 @@ impl SendOutcomes {
         self.maximum = self.maximum.max(latency_sample);
     }
 
-    fn to_statistics(&self) -> FollowerStatistics {
+    fn to_statistics(self) -> FollowerStatistics {
         let latency = (self.success > 0).then(|| LatencyStatistics {
             current_ms: self.current,
             // If all samples are equal, rounding can put the mean just outside their range.

@@ -13,10 +13,10 @@ use crate::oracle::{CheckResult, ensure};
 use crate::world::script::Script;
 
 pub const ALL: &[Scenario] = &[
-    Scenario::new("members-differ-in-who-may-do-what", stale_tree_auth)
+    Scenario::new("members-disagree-on-permissions", stale_tree_auth)
         .tune(|_, settings| (settings.checkpoint_entries, settings.log_retained_bytes) = (15, 0))
         .detects(&["skip-auth-revision"]),
-    Scenario::new("members-differ-in-who-may-do-what-v3", stale_keys_auth)
+    Scenario::new("members-disagree-on-permissions-v3", stale_keys_auth)
         .tune(|_, settings| (settings.checkpoint_entries, settings.log_retained_bytes) = (15, 0))
         .detects(&["skip-users-revision"]),
 ];

@@ -14,7 +14,7 @@ use crate::world::script::{RequestOutcome, Script};
 
 pub const ALL: &[Scenario] = &[
     Scenario::new("the-revision-goes-back-at-compaction", revision),
-    Scenario::new("members-differ-where-a-compaction-was-cut-short", compaction_resumes_after_crash)
+    Scenario::new("members-diverge-after-interrupted-compaction", compaction_resumes_after_crash)
         .tune(|_, settings| settings.checkpoint_entries = 100_000),
 ];
 

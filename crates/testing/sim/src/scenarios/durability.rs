@@ -8,13 +8,13 @@ use crate::oracle::{CheckResult, ensure};
 use crate::world::script::{RequestOutcome, Script, put};
 
 pub const ALL: &[Scenario] = &[
-    Scenario::new("a-lone-member-acknowledges-before-its-disk-has-it", single_member_loses_power)
+    Scenario::new("single-member-acknowledges-before-sync", single_member_loses_power)
         .members(1)
         .detects(&["skip-sync"]),
-    Scenario::new("a-majority-acknowledges-before-its-disks-have-it", all_members_lose_power)
-        .detects(&["skip-sync", "promise-before-write"]),
+    Scenario::new("majority-acknowledges-before-sync", all_members_lose_power)
+        .detects(&["skip-sync", "acknowledge-before-write"]),
     Scenario::new("a-member-comes-back-with-an-older-disk", older_disk).detects(&["ignore-lost-log"]),
-    Scenario::new("a-member-that-lags-leads-by-a-vote-that-forgot", lagging_leader)
+    Scenario::new("lagging-member-is-elected-by-a-voter-that-lost-its-log", lagging_leader)
         .detects(&["ignore-known-commit"]),
     Scenario::new("a-member-votes-twice-as-its-disk-lost-the-vote", lost_vote)
         .tune(|plan, _| plan.pre_vote = true)

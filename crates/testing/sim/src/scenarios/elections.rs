@@ -22,7 +22,7 @@ pub const ALL: &[Scenario] = &[
     )
     .members(5)
     .detects(&["commit-without-quorum"]),
-    Scenario::new("a-member-that-comes-back-unseats-the-leader", returning_member_keeps_leader)
+    Scenario::new("returning-member-disrupts-the-leader", returning_member_keeps_leader)
         .with_background_clients(2),
 ];
 

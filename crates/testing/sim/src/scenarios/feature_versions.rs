@@ -16,17 +16,14 @@ use crate::oracle::{CheckResult, ensure};
 use crate::world::script::Script;
 
 pub const ALL: &[Scenario] = &[
-    Scenario::new("a-dead-member-stops-writes-where-users-are-on", crashed_member_does_not_block_writes)
+    Scenario::new("dead-member-blocks-authenticated-writes", crashed_member_does_not_block_writes)
         .with_vacant_nodes(1)
         .detects(&["forget-feature-versions"]),
-    Scenario::new(
-        "a-dead-member-keeps-users-from-being-turned-on",
-        crashed_member_does_not_block_enabling_auth,
-    )
-    .with_vacant_nodes(1)
-    .detects(&["forget-feature-versions"]),
+    Scenario::new("dead-member-blocks-enabling-authentication", crashed_member_does_not_block_enabling_auth)
+        .with_vacant_nodes(1)
+        .detects(&["forget-feature-versions"]),
     // With three clients, some initial members start with an older binary.
-    Scenario::new("members-of-two-versions-compare-what-they-have", two_versions)
+    Scenario::new("mixed-versions-compare-table-hashes", two_versions)
         .tune(|plan, _| plan.clients = 3)
         .detects(&["count-empty-tables"]),
 ];

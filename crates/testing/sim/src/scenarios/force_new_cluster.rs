@@ -8,14 +8,12 @@ use crate::disk::CrashKind;
 use crate::oracle::{CheckResult, ensure};
 use crate::world::script::{OnDiskState, Script};
 
-pub const ALL: &[Scenario] = &[Scenario::new(
-    "a-survivor-loses-its-power-while-it-becomes-a-cluster-of-one",
-    power_loss_during_recovery,
-)
-.with_vacant_nodes(1)
-// Use small segments, because every start reads them completely.
-.tune(|_, settings| settings.wal_segment_bytes = 512 << 10)
-.detects(&["commit-before-entries", "forget-force-new-cluster"])];
+pub const ALL: &[Scenario] =
+    &[Scenario::new("power-loss-during-force-new-cluster", power_loss_during_recovery)
+        .with_vacant_nodes(1)
+        // Use small segments, because every start reads them completely.
+        .tune(|_, settings| settings.wal_segment_bytes = 512 << 10)
+        .detects(&["commit-before-entries", "forget-force-new-cluster"])];
 
 /// Two of three members lose their disks permanently. The third has every acknowledged write but does not
 /// know that all of them are committed. It is recovered with force-new-cluster, and loses power before the

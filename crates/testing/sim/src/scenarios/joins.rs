@@ -15,7 +15,7 @@ pub const ALL: &[Scenario] = &[
     Scenario::new("a-wiped-member-comes-back-under-its-name", wiped_member_returns)
         .with_vacant_nodes(1)
         .detects(&["count-a-wiped-vote"]),
-    Scenario::new("a-joiner-has-the-data-of-another-life", joiner_with_old_data_dir)
+    Scenario::new("joining-member-has-data-of-another-incarnation", joiner_with_old_data_dir)
         .with_vacant_nodes(1)
         .detects(&["forget-removed"]),
     Scenario::new("initial-members-are-killed-during-bootstrap", killed_during_bootstrap)

@@ -13,13 +13,10 @@ const LEASE: i64 = 7;
 pub const ALL: &[Scenario] = &[
     Scenario::new("an-old-leader-revokes-a-lease-that-was-renewed", old_leader_revokes_renewed_lease)
         .detects(&["revoke-in-a-later-term"]),
-    Scenario::new("a-leader-of-the-past-keeps-a-lease-alive", deposed_leader_renews_lease)
+    Scenario::new("deposed-leader-renews-a-lease", deposed_leader_renews_lease)
         .detects(&["confirm-lease-alone"]),
-    Scenario::new(
-        "a-leader-comes-back-with-the-lease-clock-of-its-last-term",
-        reelected_leader_resets_lease_clock,
-    )
-    .detects(&["keep-lease-clock"]),
+    Scenario::new("reelected-leader-reuses-its-old-lease-clock", reelected_leader_resets_lease_clock)
+        .detects(&["keep-lease-clock"]),
 ];
 
 fn grant(s: &mut Script, leader: usize, lease: i64) -> CheckResult {

@@ -10,14 +10,14 @@ use crate::oracle::{CheckResult, ensure};
 use crate::world::script::Script;
 
 pub const ALL: &[Scenario] = &[
-    Scenario::new("a-change-at-the-start-of-a-term-overlaps-an-inherited-one", overlapping_changes)
+    Scenario::new("membership-change-overlaps-one-from-the-previous-term", overlapping_changes)
         .members(5)
         .with_vacant_nodes(2),
-    Scenario::new("a-removed-leader-goes-on-leading", removed_leader).with_vacant_nodes(1),
+    Scenario::new("removed-leader-keeps-leading", removed_leader).with_vacant_nodes(1),
     Scenario::new("the-leader-of-two-removes-itself-and-leaves-the-other-alone", leader_of_two)
         .members(2)
         .with_vacant_nodes(1)
-        .detects(&["leave-at-once"]),
+        .detects(&["leave-before-removal-is-durable"]),
     Scenario::new("a-removed-server-disrupts", removed_member_does_not_disrupt)
         .with_vacant_nodes(1)
         .tune(|plan, _| plan.pre_vote = false),

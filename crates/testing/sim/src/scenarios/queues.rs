@@ -7,10 +7,10 @@ use crate::oracle::CheckResult;
 use crate::world::script::{Script, put};
 
 pub const ALL: &[Scenario] = &[
-    Scenario::new("requests-pile-up-while-nobody-leads", requests_pile_up)
+    Scenario::new("requests-accumulate-without-a-leader", requests_pile_up)
         .tune(|_, settings| settings.proposals_max = 2)
         .detects(&["keep-abandoned-requests"]),
-    Scenario::new("reads-pile-up-while-a-leader-does-not-hear", reads_pile_up)
+    Scenario::new("reads-accumulate-on-an-isolated-leader", reads_pile_up)
         .tune(|_, settings| settings.reads_max = 1),
 ];
 

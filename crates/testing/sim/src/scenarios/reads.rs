@@ -6,7 +6,7 @@ use crate::world::script::{RequestOutcome, Script};
 
 pub const ALL: &[Scenario] = &[
     Scenario::new("a-paused-leader-answers-with-old-data", paused_leader).detects(&["skip-read-round"]),
-    Scenario::new("a-read-overtakes-the-writes-that-it-must-show", read_on_lagging_follower)
+    Scenario::new("read-misses-acknowledged-writes", read_on_lagging_follower)
         .detects(&["read-before-apply"]),
 ];
 

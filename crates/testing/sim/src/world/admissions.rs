@@ -263,7 +263,7 @@ impl World {
     }
 
     fn step_admission(&mut self, id: u64, event: AdmissionInput) -> CheckResult {
-        let (now, admission_policy) = (self.events.now(), self.join_policy());
+        let (now, join_policy) = (self.events.now(), self.join_policy());
         let Some(joiners) = &mut self.joiners else { return Ok(()) };
         let Some(active) = joiners.hosting.admissions.get_mut(&id) else { return Ok(()) };
         let node = &self.nodes[active.host];
@@ -273,12 +273,12 @@ impl World {
             return Ok(());
         };
         let members = running.members.to_vec();
-        let is_open = admission_policy.is_open(&running.stages.store.read());
+        let is_open = join_policy.is_open(&running.stages.store.read());
         let view = HostView {
             identity: node.identity,
             members: &members,
             now: node.now(now),
-            join_policy: admission_policy,
+            join_policy: join_policy,
             is_open,
         };
         let action = active.admission.step(event, view);
@@ -359,7 +359,7 @@ impl World {
 
     /// Delivers a join request to its recipient.
     pub(super) fn on_join_request(&mut self, request_id: u64) -> CheckResult {
-        let (now, admission_policy) = (self.events.now(), self.join_policy());
+        let (now, join_policy) = (self.events.now(), self.join_policy());
         let Some(joiners) = &mut self.joiners else { return Ok(()) };
         let Some(pending) = joiners.hosting.join_requests.get_mut(&request_id) else { return Ok(()) };
         let to = pending.to;
@@ -373,13 +373,13 @@ impl World {
             JoinRequest::Admit(joiner) => {
                 let running = node.running.as_ref().expect("the member is serving");
                 let (members, is_open) =
-                    (running.members.to_vec(), admission_policy.is_open(&running.stages.store.read()));
+                    (running.members.to_vec(), join_policy.is_open(&running.stages.store.read()));
                 let now = node.now(now);
                 let view = HostView {
                     identity: node.identity,
                     members: &members,
                     now,
-                    join_policy: admission_policy,
+                    join_policy: join_policy,
                     is_open,
                 };
                 let join_timeouts = self.join_timeouts();

@@ -111,7 +111,7 @@ impl World {
         node.is_corrupted = true;
         self.corrupted_member = Some(member);
         self.trace(|| format!("m{member}: silent disk fault in the log: {fault:?}"));
-        self.count("disk: lies about the log");
+        self.count("disk: silent WAL faults");
         if fault.affects_reads() {
             self.schedule_crash_after_silent_fault(member, self.events.now(), fault);
         }

@@ -13,7 +13,7 @@ use crate::oracle::{CheckResult, Violation, ensure};
 /// The time within which unneeded files must be removed.
 const CLEANUP_NANOS_MAX: u64 = 60 * SECOND;
 /// The small files in a data directory.
-const SMALL_FILES: &[&str] = &["reserve", "peers", "levels", "joining"];
+const SMALL_FILES: &[&str] = &["reserve", "peers", "feature-versions", "joining"];
 
 impl World {
     /// Returns true once no disk has unneeded files.

@@ -183,7 +183,7 @@ fn assert_start_fails(cluster: &mut Cluster, file: &str) {
     let status = process.wait(WAIT_MAX).expect("the process exits");
     let logged = process.output();
     assert_eq!(status.code(), Some(1), "{logged}");
-    for part in [file, "offset", "--discard-data", "alone"] {
+    for part in [file, "offset", "--discard-data", "single-member cluster"] {
         assert!(logged.contains(part), "{part} is missing: {logged}");
     }
     cluster.members[0].kill();

@@ -202,7 +202,7 @@ fn invalid_tls_settings_fail_startup_and_are_named() {
         ),
         (
             vec!["--auto-tls".to_owned(), format!("--client-crl-file={}", path(&ca.file))],
-            "client-crl-file needs trusted-ca-file".to_owned(),
+            "client-crl-file requires trusted-ca-file".to_owned(),
         ),
         (
             vec!["--auto-tls".to_owned(), "--cipher-suites=TLS_RSA_WITH_RC4_128_SHA".to_owned()],

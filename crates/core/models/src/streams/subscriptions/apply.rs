@@ -303,8 +303,9 @@ impl SubscriptionContext<'_> {
         park_reason: Option<String>,
     ) {
         let retries = event.retries.saturating_add(1);
-        let park_reason =
-            park_reason.or_else(|| (retries > settings.retries_max).then(|| "given too often".to_owned()));
+        let park_reason = park_reason.or_else(|| {
+            (retries > settings.retries_max).then(|| "reached the maximum retry count".to_owned())
+        });
         let waiting = WaitingEvent { retries, park_reason, since: self.timestamps.index.0 };
         put(self.tables, SUBSCRIPTIONS_WAITING, &waiting_key(subscription, event.position), &waiting);
     }

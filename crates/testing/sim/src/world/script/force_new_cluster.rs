@@ -102,7 +102,8 @@ impl Script {
 fn read_on_disk_state(image: &DiskSnapshot) -> CheckResult<OnDiskState> {
     let disk = SimDisk::new(Rng::new(0), DiskLatency::default(), true);
     disk.restore(image);
-    let has_marker = disk.list("").is_ok_and(|files| files.iter().any(|file| file.path == "survivor"));
+    let has_marker =
+        disk.list("").is_ok_and(|files| files.iter().any(|file| file.path == "force-new-cluster"));
     let opened = Wal::open(Arc::new(disk), quorate_wal::Config::default(), None);
     let (_, log) = opened.map_err(|error| Violation(format!("cannot open the log: {error}")))?;
     Ok(OnDiskState { log, has_marker })
