@@ -6,7 +6,7 @@
 //!
 //! - The backup contains every write that was acknowledged by any member before the request.
 //! - If authentication is enabled, or the port requires it, only users with full access get a backup.
-//! - One backup is sent at a time. A client that reads nothing for [`STALL_TIMEOUT`] is disconnected, because
+//! - One backup is sent at a time. A client that reads nothing for `STALL_TIMEOUT` is disconnected, because
 //!   a backup keeps its files from being deleted.
 
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! The balsa API: a key-value store and its cluster management over plain HTTP, simple enough for curl.
 //!
-//! Each endpoint accepts any method, with its parameters in the query string or in a form ([`parameters`]).
+//! Each endpoint accepts any method, with its parameters in the query string or in a form (`parameters`).
 //! Responses are JSON, except that a key's value is returned as it is. Keys are stored in the keys model
-//! under a prefix, so etcd clients can see them too. [`console`] prints the status lines that balsa's users
+//! under a prefix, so etcd clients can see them too. `console` prints the status lines that balsa's users
 //! know.
 //!
 //! Invariants:

@@ -7,7 +7,7 @@
 //! Invariants:
 //!
 //! - The console has no permissions, users or sessions of its own.
-//! - A page on another site cannot make it perform or disclose anything (see [`guard`]).
+//! - A page on another site cannot make it perform or disclose anything (see `guard`).
 //! - A browser never interprets stored data as a page or a script.
 
 #![forbid(unsafe_code)]

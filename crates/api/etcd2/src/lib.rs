@@ -1,7 +1,7 @@
 //! The etcd v2 API over HTTP, in two dialects: that of etcd 0.4, where followers redirect to the leader, and
 //! that of etcd 2.x, which later servers offer alongside v3.
 //!
-//! [`params`] parses requests, and [`json`] and [`errors`] serialize responses; none of them does I/O. The
+//! `params` parses requests, and `json` and `errors` serialize responses; none of them does I/O. The
 //! response to a write is sent only after the write is committed and applied on this member.
 //!
 //! [`server`] starts a member as etcd 0.4 does, including discovery, and `settings` reads the flags,

@@ -1,6 +1,6 @@
 //! The etcd v3 API: the gRPC services and the accompanying HTTP endpoints, on one port.
 //!
-//! [`methods`] looks up a call by its path, [`quorate_net::grpc`] frames messages, [`requests`] converts them
+//! `methods` looks up a call by its path, [`quorate_net::grpc`] frames messages, [`requests`] converts them
 //! to commands and queries, and [`responses`] converts the model's results to messages. [`gateway`]
 //! translates JSON requests into such calls.
 //!

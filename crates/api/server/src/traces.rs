@@ -4,7 +4,7 @@
 //!
 //! - Spans are sent in batches of bounded size.
 //! - If the collector does not respond, its spans are lost and nothing else is affected.
-//! - The exporter thread exits within [`EXPORT_TIMEOUT`] of being signaled to stop.
+//! - The exporter thread exits within `EXPORT_TIMEOUT` of being signaled to stop.
 
 use std::time::{Duration, Instant};
 

@@ -412,7 +412,7 @@ impl MemberHandle {
     /// Reads a body from memory if possible, and otherwise on a thread that may block on disk I/O.
     ///
     /// A corrupt body is requested from the other members. The read fails if no member has it or if the
-    /// repair takes longer than [`REPAIR_TIMEOUT`].
+    /// repair takes longer than `REPAIR_TIMEOUT`.
     pub async fn load(&self, location: BodyLocation) -> Result<Bytes, BodyError> {
         match self.shared.store.try_load(location) {
             Ok(Some(body)) => Ok(body),

@@ -63,6 +63,8 @@ pub fn wal_recovery(input: &[u8]) -> FuzzOutcome {
         assert_eq!((*index, *term), (first.last_index, first.last_term));
     }
     let (mut wal, second) = recover(&disk).expect("a recovered WAL can be recovered again");
+    // The first recovery makes its repair durable, so the second one has nothing left to repair.
+    let first = RecoveredWal { repaired_tail: None, ..first };
     assert_eq!(first, second, "the second recovery returned a different result");
     // The highest possible index has no successor, and no real log reaches it.
     if first.last_index.0 == u64::MAX {

@@ -4,9 +4,9 @@
 //! large page spans several consecutive pages. The leaves of the root tree name the *buckets*, each of which
 //! is a tree of its own.
 //!
-//! - [`format`] defines the byte layout.
+//! - [`format`](mod@format) defines the byte layout.
 //! - [`read`] reads an untrusted file.
-//! - [`write`] writes a file as a stream.
+//! - [`write`](mod@write) writes a file as a stream.
 //! - [`etcd`] describes what etcd stores in each bucket.
 //! - [`snapshot`] handles the files written by `etcdctl snapshot save`.
 

@@ -22,7 +22,7 @@ const PROCESS_QUERY: &str = "SELECT p.*, e.executor, a.attributes FROM prod_proc
 pub struct RecordSet {
     /// The name shown to the user.
     pub name: &'static str,
-    /// The variant of [`quorate_colonies_wire::import::Record`].
+    /// The variant of [`quorate_colonies_wire::import::ImportRecord`].
     tag: &'static str,
     pub table: TableSchema,
     /// The sort columns. Rows that are equal in these columns are equal in all columns.

@@ -1,7 +1,7 @@
 //! Returns the memory used by large responses to the operating system.
 //!
 //! The C allocator retains freed memory for later allocations, and large responses fragment the heap so much
-//! that most of it is never released. Buffers of at least [`MMAP_THRESHOLD_BYTES`] are therefore mapped
+//! that most of it is never released. Buffers of at least `MMAP_THRESHOLD_BYTES` are therefore mapped
 //! individually and unmapped when freed. The rest is trimmed periodically, preferably while the process is
 //! idle, because trimming takes the allocator's locks. Only our own binary does this; an embedding program
 //! configures its allocator itself.

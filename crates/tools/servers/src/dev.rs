@@ -1,6 +1,6 @@
 //! `quorate dev`: runs a three-member cluster in one process, for experiments.
 //!
-//! Invariant: [`ports`] is the only place that assigns ports; `--port-base` shifts all of them.
+//! Invariant: `ports` is the only place that assigns ports; `--port-base` shifts all of them.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

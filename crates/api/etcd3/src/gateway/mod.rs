@@ -56,7 +56,7 @@ impl Gateway {
     }
 
     /// Converts a protobuf request message for `path` to its JSON body. This is the inverse of
-    /// [`Self::request`].
+    /// [`Self::request_from_json`].
     pub fn request_to_json(&self, path: &str, message: Bytes) -> Option<Result<Vec<u8>, Status>> {
         Some(json::to_json(self.method_types(at_gateway_path(path)?).input, message))
     }

@@ -1,7 +1,7 @@
 //! Migrates the data of a stopped etcd, or a snapshot, into a data directory from which a Quorate member can
 //! start.
 //!
-//! [`migrate`] imports the key tree of etcd 0.4 or of the v2 API, and [`restore`] imports the keys of etcd 3.
+//! [`migrate`] imports the key tree of etcd 0.4 or of the v2 API, and [`restore()`] imports the keys of etcd 3.
 //! etcd's own files are only read, and an existing target is never modified, so a second run is rejected.
 //!
 //! Internally, `bootstrap` creates the directory and `takeover` runs the migration when a server starts.

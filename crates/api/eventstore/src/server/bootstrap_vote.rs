@@ -1,5 +1,5 @@
 //! The file in which a node without data stores its bootstrap vote: the initial members to which it has
-//! committed, as a [`BootstrapVote`](crate::bootstrap::BootstrapVote) in JSON.
+//! committed, as a [`BootstrapVote`] in JSON.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Write as _};

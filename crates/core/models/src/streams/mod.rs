@@ -4,7 +4,7 @@
 //! (by category, by event type and so on). These hold no events of their own, so no event is stored twice.
 //!
 //! There is no index from revision to position. Instead, each event links to its predecessor in the stream
-//! and to one earlier event, so any event can be reached from the last one in O(log n) steps ([`chain`]).
+//! and to one earlier event, so any event can be reached from the last one in O(log n) steps (`chain`).
 //! Events are stored in arrival order in a paged table. Only one row per stream stays in memory.
 //!
 //! Persistent subscriptions, which share a stream among competing consumers, are in [`subscriptions`].

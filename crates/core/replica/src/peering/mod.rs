@@ -1,6 +1,6 @@
 //! The logic that decides which peers belong to the cluster, as plain structs without network I/O.
 //!
-//! The log loop uses [`MembershipState`]. The submodules each handle one part of it, or are used at the peer
+//! The log loop uses `MembershipState`. The submodules each handle one part of it, or are used at the peer
 //! port ([`handshake`], [`PeerRegistry`]).
 
 pub mod feature_versions;

@@ -1,12 +1,12 @@
 //! The ordered index of a table: an in-memory map from byte keys to short rows, with order statistics.
 //!
-//! The index is a B+ tree. Leaves are packed 2 KiB pages ([`page`]) without sibling pointers. Inner nodes
-//! ([`node`]) have up to 64 children and store the number of keys below each, which makes ranks and counts
-//! cheap. Entries too long for a page are stored out of line ([`long`]). Any key can be stored, including the
+//! The index is a B+ tree. Leaves are packed 2 KiB pages (`page`) without sibling pointers. Inner nodes
+//! (`node`) have up to 64 children and store the number of keys below each, which makes ranks and counts
+//! cheap. Entries too long for a page are stored out of line (`long`). Any key can be stored, including the
 //! empty one, and keys are ordered bytewise.
 //!
 //! Invariants:
-//! - Every page in [`pages`] is the child of exactly one node and holds at least one key.
+//! - Every page in `pages` is the child of exactly one node and holds at least one key.
 //! - Every long entry is referenced by exactly one page entry.
 //! - A node's counts are the numbers of keys below its children, and `len` is the root's total.
 //! - All pages are at the same depth.

@@ -274,13 +274,8 @@ impl World {
         };
         let members = running.members.to_vec();
         let is_open = join_policy.is_open(&running.stages.store.read());
-        let view = HostView {
-            identity: node.identity,
-            members: &members,
-            now: node.now(now),
-            join_policy: join_policy,
-            is_open,
-        };
+        let view =
+            HostView { identity: node.identity, members: &members, now: node.now(now), join_policy, is_open };
         let action = active.admission.step(event, view);
         self.run_admission_action(id, action)
     }
@@ -375,13 +370,7 @@ impl World {
                 let (members, is_open) =
                     (running.members.to_vec(), join_policy.is_open(&running.stages.store.read()));
                 let now = node.now(now);
-                let view = HostView {
-                    identity: node.identity,
-                    members: &members,
-                    now,
-                    join_policy: join_policy,
-                    is_open,
-                };
+                let view = HostView { identity: node.identity, members: &members, now, join_policy, is_open };
                 let join_timeouts = self.join_timeouts();
                 let (admission, action) = Admission::for_request(&joiner, join_timeouts, view);
                 self.begin_admission(to, admission, None, AdmissionInitiator::JoinRequest(request_id), action)

@@ -5,7 +5,7 @@
 //! opened. Invariants:
 //!
 //! - No frame is read from a connection before its handshake has been validated
-//!   ([`quorate_replica::peering::gate`]). The peer must use the same protocol, belong to the same cluster,
+//!   ([`quorate_replica::peering::handshake`]). The peer must use the same protocol, belong to the same cluster,
 //!   be a known member in its first incarnation, and address this member. When contacted at its own address,
 //!   it must also confirm that the connection is its own ([`quorate_replica::peering::PeerTokens`]). Both
 //!   members log the reason for a rejection. Other callers can only send join requests, and such a connection
