@@ -49,7 +49,7 @@ Run 'quorate COMMAND --help' for a command's flags.
 
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-    resolver::load_no_modules();
+    resolver::disable_nss_modules();
     let mut arguments = std::env::args_os();
     let program = arguments.next();
     let arguments: Vec<String> = match arguments.map(OsString::into_string).collect() {
