@@ -171,6 +171,7 @@ impl Mutant {
                 self,
                 Self::Member(
                     Member::RevokeInALaterTerm
+                        | Member::FreeLogEarly
                         | Member::ConfirmLeaseAlone
                         | Member::AdmitEveryJoin
                         | Member::IgnoreLostLog

@@ -13,6 +13,14 @@ pub const ALL: &[Scenario] = &[
         .detects(&["skip-sync"]),
     Scenario::new("majority-acknowledges-before-sync", all_members_lose_power)
         .detects(&["skip-sync", "acknowledge-before-write"]),
+    Scenario::new("wal-is-released-before-a-checkpoint", restart_without_checkpoint)
+        .members(1)
+        .tune(|_, settings| {
+            settings.checkpoint_entries = 100_000;
+            settings.memtable_bytes_max = 16 << 20;
+            settings.wal_segment_bytes = 1 << 20;
+        })
+        .detects(&["free-log-early"]),
     Scenario::new("a-member-comes-back-with-an-older-disk", older_disk).detects(&["ignore-lost-log"]),
     Scenario::new("lagging-member-is-elected-by-a-voter-that-lost-its-log", lagging_leader)
         .detects(&["ignore-known-commit"]),
@@ -39,6 +47,24 @@ fn single_member_loses_power(s: &mut Script) -> CheckResult {
             has_value(&reply, &value),
             "put {value} was acknowledged, but after the power failure the read returned {reply:?}"
         );
+    }
+    Ok(())
+}
+
+/// A member fills several WAL segments between two checkpoints and then crashes. The applied entries exist
+/// nowhere else on its disk, so it must still have all of those segments.
+fn restart_without_checkpoint(s: &mut Script) -> CheckResult {
+    for round in 0..3 {
+        let value = round.to_string().repeat(60_000);
+        s.wait_for_leader()?;
+        s.put(0, "first", &value)?;
+        for _ in 0..40 {
+            s.put(0, "filler", &value)?;
+        }
+        s.crash(0, CrashKind::Process);
+        s.start(0)?;
+        let result = s.read(0, "first")?;
+        ensure!(has_value(&result, &value), "after restart {round}, the first put was lost");
     }
     Ok(())
 }
