@@ -236,7 +236,7 @@ fn follower_reports_other_members_and_notices_when_they_stop() {
 /// Returns the response to an unauthenticated status query that is sent to a peer port in the name of another
 /// member.
 fn unauthenticated_status_query(peer: &str, member: u64) -> String {
-    let query = [&b"\x12\0IOJQ\x01\x06"[..], &member.to_le_bytes(), &[0; 16]].concat();
+    let query = [&b"\x12\0IOJQ\x02\x06"[..], &member.to_le_bytes(), &[0; 16]].concat();
     let head = [query.len() as u32 + 4, crc32c::crc32c(&query)].map(u32::to_le_bytes);
     let mut stream = std::net::TcpStream::connect(peer.trim_start_matches("http://"))
         .expect("the connection is established");
