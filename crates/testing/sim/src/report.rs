@@ -160,7 +160,7 @@ impl Mutant {
         false
     }
 
-    /// Returns whether this mutant needs a scripted scenario, because random runs do not reach the conditions
+    /// Returns whether this mutant needs a scripted scenario, because random runs rarely reach the conditions
     /// that expose it.
     #[must_use]
     pub fn needs_scenario(self) -> bool {
@@ -172,6 +172,7 @@ impl Mutant {
                 Self::Member(
                     Member::RevokeInALaterTerm
                         | Member::FreeLogEarly
+                        | Member::KeepLeaseClock
                         | Member::ConfirmLeaseAlone
                         | Member::AdmitEveryJoin
                         | Member::IgnoreLostLog
