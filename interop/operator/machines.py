@@ -23,7 +23,8 @@ def bootstrap():
     )
     sh(f"""apt="chroot {DEBIAN} apt-get -qy --no-install-recommends -o Acquire::Check-Valid-Until=false"
         printf '#!/bin/sh\nexit 101\n' | install /dev/stdin {DEBIAN}/usr/sbin/policy-rc.d
-        export DEBIAN_FRONTEND=noninteractive
+        # The host's temporary directory does not exist inside the chroot.
+        unset TMPDIR; export DEBIAN_FRONTEND=noninteractive
         $apt update; $apt install openssh-server libnss-myhostname; $apt install --download-only openssl curl prometheus
         cd {DEBIAN}; rm usr/sbin/policy-rc.d; : > etc/machine-id; : > etc/resolv.conf
         mkdir -p root/.ssh; ssh-keygen -qN '' -t ed25519 -f root/.ssh/id_ed25519; cp root/.ssh/{{id_ed25519.pub,authorized_keys}}
