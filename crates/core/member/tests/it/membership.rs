@@ -223,6 +223,8 @@ fn impostors_and_wiped_members_are_rejected_with_a_reason() {
         for member in &members {
             write_with_retry(&member.handle(), "k", "v").await;
         }
+        // A follower recognizes another follower's new incarnation only once the log has the first one.
+        wait_for_incarnations(&members.iter().collect::<Vec<_>>()).await;
     });
     let (me, peer) = (members[0].handle().identity(), members[1].handle().identity());
     let rejection_reason = |identity: MemberIdentity| match hello(ports[0].1, PROTOCOL_VERSION, identity, me)
@@ -354,9 +356,9 @@ fn invalid_membership_changes_are_rejected_with_a_reason() {
             (add(6, port, false), MembershipRejection::PeerUrlExists),
             (MembershipRequest::Remove { id: unknown }, MembershipRejection::NotFound),
             (MembershipRequest::Remove { id: me }, MembershipRejection::LastVoter),
-            (MembershipRequest::Demote { id: me, silent_nanos: 0 }, MembershipRejection::IsLeader),
+            (MembershipRequest::Demote { id: me, unresponsive_for_nanos: 0 }, MembershipRejection::IsLeader),
             (
-                MembershipRequest::Demote { id: quorate_ids::MemberId(5), silent_nanos: 0 },
+                MembershipRequest::Demote { id: quorate_ids::MemberId(5), unresponsive_for_nanos: 0 },
                 MembershipRejection::NotVoter,
             ),
         ] {
