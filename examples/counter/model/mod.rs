@@ -72,7 +72,7 @@ impl Model for Counter {
         }
     }
 
-    fn takes_space(_: &NextNumber) -> bool {
+    fn needs_disk_space(_: &NextNumber) -> bool {
         true
     }
 

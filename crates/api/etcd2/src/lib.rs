@@ -156,7 +156,7 @@ impl Etcd2State {
     fn initial_index_command(&self) -> Option<tree::Command> {
         let index = self.config.initial_index;
         let is_needed = index > 0 && tree::current_index(&self.handle.store().read()).0 == 0;
-        is_needed.then_some(tree::Command::Begin { index: quorate_ids::TreeIndex(index) })
+        is_needed.then_some(tree::Command::SetInitialIndex { index: quorate_ids::TreeIndex(index) })
     }
 
     /// Sets the tree's initial index, retrying until there is a leader.

@@ -36,7 +36,7 @@ pub struct Entry {
 
 /// The state of several keys at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reading {
+pub struct KeySnapshot {
     /// The revision at which the keys were read.
     pub revision: i64,
     /// One item per requested key, in request order. `None` means that the key does not exist.
@@ -160,9 +160,9 @@ pub struct Commit {
     /// The writes to apply. Each key may be written only once.
     pub writes: Vec<Write>,
     /// Whether the commit is idempotent. If so, it is sent again when a response is lost. An earlier attempt
-    /// may then have been applied even if the result is an error or [`Committed::No`].
+    /// may then have been applied even if the result is an error or [`CommitOutcome::Conflict`].
     pub repeatable: bool,
-    /// The storage whose revisions the conditions refer to ([`Reading::source`]). If that storage is no
+    /// The storage whose revisions the conditions refer to ([`KeySnapshot::source`]). If that storage is no
     /// longer in use, the conditions fail.
     pub source: Option<u64>,
 }
@@ -193,9 +193,9 @@ impl Commit {
 
 /// The result of a [`Commit`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Committed {
+pub enum CommitOutcome {
     /// The writes were applied.
-    Yes {
+    Applied {
         /// The storage's revision after the commit.
         revision: i64,
         /// The number of deleted keys that existed.
@@ -203,11 +203,11 @@ pub enum Committed {
     },
     /// A condition or token check failed, and this attempt changed nothing. An earlier attempt of a
     /// repeatable commit may have been applied.
-    No {
+    Conflict {
         /// The current state of the conditions' keys, in the order of the conditions.
-        reading: Reading,
+        reading: KeySnapshot,
         /// Whether all tokens still belong to held locks.
-        tokens_hold: bool,
+        are_locks_held: bool,
     },
 }
 
@@ -222,7 +222,7 @@ pub trait AtomicStorage: Send + Sync {
     /// # Errors
     /// - `EmptyKey`, `TooManyKeys`, `TooLarge`: correct or split the request.
     /// - `Unavailable`: the cluster did not serve the request; it is safe to retry.
-    fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, Reading>;
+    fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, KeySnapshot>;
 
     /// Reads up to `limit` keys that start with `prefix` and are greater than `after`, in key order. A
     /// `limit` of 0 means no limit.
@@ -249,7 +249,7 @@ pub trait AtomicStorage: Send + Sync {
     /// - `OutcomeUnknown`: the commit timed out or its response was lost, so it may or may not have been
     ///   applied; read the keys before retrying.
     /// - Other variants of [`StorageError`] say what to change.
-    fn commit(&self, commit: Commit) -> StorageFuture<'_, Committed>;
+    fn commit(&self, commit: Commit) -> StorageFuture<'_, CommitOutcome>;
 
     /// Returns `key` as the innermost storage stores it, with all prefixes applied.
     fn absolute_key(&self, key: &[u8]) -> Bytes {
@@ -274,8 +274,8 @@ pub trait AtomicStorage: Send + Sync {
     fn put<'a>(&'a self, key: &'a [u8], value: &'a [u8]) -> StorageFuture<'a, i64> {
         Box::pin(async move {
             match self.commit(Commit::new(vec![], vec![Write::put(key, value)])).await? {
-                Committed::Yes { revision, .. } => Ok(revision),
-                Committed::No { .. } => {
+                CommitOutcome::Applied { revision, .. } => Ok(revision),
+                CommitOutcome::Conflict { .. } => {
                     Err(StorageError::InvalidResponse("an unconditional put reported a failed condition"))
                 }
             }
@@ -319,8 +319,8 @@ pub trait AtomicStorage: Send + Sync {
     fn delete<'a>(&'a self, key: &'a [u8]) -> StorageFuture<'a, bool> {
         Box::pin(async move {
             match self.commit(Commit::new(vec![], vec![Write::delete(key)])).await? {
-                Committed::Yes { deleted, .. } => Ok(deleted > 0),
-                Committed::No { .. } => {
+                CommitOutcome::Applied { deleted, .. } => Ok(deleted > 0),
+                CommitOutcome::Conflict { .. } => {
                     Err(StorageError::InvalidResponse("an unconditional delete reported a failed condition"))
                 }
             }
@@ -331,7 +331,7 @@ pub trait AtomicStorage: Send + Sync {
     fn write_if<'a>(&'a self, key: &'a [u8], is: Is, write: Write) -> StorageFuture<'a, bool> {
         Box::pin(async move {
             let result = self.commit(Commit::new(vec![Condition::new(key, is)], vec![write])).await?;
-            Ok(matches!(result, Committed::Yes { .. }))
+            Ok(matches!(result, CommitOutcome::Applied { .. }))
         })
     }
 
@@ -360,10 +360,10 @@ pub trait AtomicStorage: Send + Sync {
         Box::pin(async move {
             let commit = transaction.commit(writes);
             match self.commit(commit).await? {
-                Committed::Yes { revision, .. } => Ok(Completed::Committed { revision }),
-                Committed::No { reading, tokens_hold } => {
+                CommitOutcome::Applied { revision, .. } => Ok(Completed::CommitOutcome { revision }),
+                CommitOutcome::Conflict { reading, are_locks_held } => {
                     transaction.refresh(reading)?;
-                    Ok(Completed::ConditionFailed { stale_token: !tokens_hold })
+                    Ok(Completed::ConditionFailed { stale_token: !are_locks_held })
                 }
             }
         })
@@ -441,7 +441,7 @@ pub trait LeaseStorage: AtomicStorage {
 macro_rules! delegate {
     ($($on:ty),*) => {$(
         impl<S: AtomicStorage + ?Sized> AtomicStorage for $on {
-            fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, Reading> {
+            fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, KeySnapshot> {
                 (**self).read(keys)
             }
 
@@ -458,7 +458,7 @@ macro_rules! delegate {
                 (**self).get_prefix(prefix)
             }
 
-            fn commit(&self, commit: Commit) -> StorageFuture<'_, Committed> {
+            fn commit(&self, commit: Commit) -> StorageFuture<'_, CommitOutcome> {
                 (**self).commit(commit)
             }
 

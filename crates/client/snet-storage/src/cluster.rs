@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::atomic::{
-    AtomicStorage, Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Page, Reading,
+    AtomicStorage, Commit, CommitOutcome, Condition, Entry, Is, KeySnapshot, LeaseGuard, LeaseStorage, Page,
     StorageFuture, Write,
 };
 use crate::error::StorageError;
@@ -173,7 +173,7 @@ fn op(write: &Write) -> Op {
     }
 }
 
-fn reading(revision: i64, responses: Vec<OpResponse>, keys: usize) -> Result<Reading, StorageError> {
+fn reading(revision: i64, responses: Vec<OpResponse>, keys: usize) -> Result<KeySnapshot, StorageError> {
     let mut entries = Vec::with_capacity(keys);
     for response in responses.into_iter().take(keys) {
         match response {
@@ -186,26 +186,26 @@ fn reading(revision: i64, responses: Vec<OpResponse>, keys: usize) -> Result<Rea
     if entries.len() < keys {
         return Err(StorageError::InvalidResponse("a read operation has no response"));
     }
-    Ok(Reading { revision, entries, source: 0 })
+    Ok(KeySnapshot { revision, entries, source: 0 })
 }
 
-fn to_commit_result(commit: &Commit, reply: TxnResponse) -> Result<Committed, StorageError> {
+fn to_commit_result(commit: &Commit, reply: TxnResponse) -> Result<CommitOutcome, StorageError> {
     let revision = reply.header.map_or(0, |header| header.revision);
     if reply.succeeded {
         let deleted = reply.responses.iter().map(|response| match response {
             OpResponse::Delete(reply) => usize::try_from(reply.deleted).unwrap_or(0),
             _ => 0,
         });
-        return Ok(Committed::Yes { revision, deleted: deleted.sum() });
+        return Ok(CommitOutcome::Applied { revision, deleted: deleted.sum() });
     }
     let (conditions, tokens) = (commit.conditions.len(), commit.tokens.len());
     let mut all = reading(revision, reply.responses, conditions + tokens)?;
     let locks = all.entries.split_off(conditions);
-    let tokens_hold =
+    let are_locks_held =
         commit.tokens.iter().zip(&locks).all(|(token, entry)| {
             entry.as_ref().is_some_and(|entry| entry.create_revision == token.revision)
         });
-    Ok(Committed::No { reading: all, tokens_hold })
+    Ok(CommitOutcome::Conflict { reading: all, are_locks_held })
 }
 
 /// Converts the error of a failed commit, adding the lease ID or request size where relevant.
@@ -224,7 +224,7 @@ fn commit_error(commit: &Commit, limits: Limits, error: quorate_client::Error) -
 }
 
 impl AtomicStorage for Cluster {
-    fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, Reading> {
+    fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, KeySnapshot> {
         Box::pin(async move {
             self.limits.check_keys(keys.iter().map(|key| &key[..]))?;
             let txn = Txn::new().and_then(keys.iter().map(Op::get));
@@ -255,7 +255,7 @@ impl AtomicStorage for Cluster {
         })
     }
 
-    fn commit(&self, commit: Commit) -> StorageFuture<'_, Committed> {
+    fn commit(&self, commit: Commit) -> StorageFuture<'_, CommitOutcome> {
         Box::pin(async move {
             self.limits.check(&commit)?;
             let token_compare = |token: &FencingToken| {

@@ -62,7 +62,7 @@ mod transaction;
 mod typed;
 
 pub use atomic::{
-    AtomicStorage, Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Page, Reading,
+    AtomicStorage, Commit, CommitOutcome, Condition, Entry, Is, KeySnapshot, LeaseGuard, LeaseStorage, Page,
     StorageFuture, Write,
 };
 pub use cluster::{Cluster, Probe};

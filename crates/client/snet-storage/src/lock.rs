@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::atomic::{
-    Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Write, wait_for_loss,
+    Commit, CommitOutcome, Condition, Entry, Is, LeaseGuard, LeaseStorage, Write, wait_for_loss,
 };
 use crate::error::{StorageError, display_key};
 
@@ -207,8 +207,8 @@ impl Locks {
         // Only this owner knows the lease, so if the key exists, an earlier attempt created it.
         let commit = Commit::new(vec![condition], vec![put]).repeatable();
         ticket.revision = match self.storage.commit(commit).await? {
-            Committed::Yes { revision, .. } => revision,
-            Committed::No { reading, .. } => match reading.entries.into_iter().next().flatten() {
+            CommitOutcome::Applied { revision, .. } => revision,
+            CommitOutcome::Conflict { reading, .. } => match reading.entries.into_iter().next().flatten() {
                 Some(own_entry) => own_entry.create_revision,
                 None => {
                     return Err(StorageError::InvalidResponse(
@@ -333,7 +333,7 @@ pub(crate) async fn remove(
     let condition = Condition::new(key, Is::CreateRevision(revision));
     // This is idempotent, because a retry finds nothing to delete.
     let commit = Commit::new(vec![condition], vec![Write::delete(key)]).repeatable();
-    Ok(matches!(storage.commit(commit).await?, Committed::Yes { .. }))
+    Ok(matches!(storage.commit(commit).await?, CommitOutcome::Applied { .. }))
 }
 
 impl Drop for QueueTicket {

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::atomic::{
-    AtomicStorage, Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Page, Reading,
+    AtomicStorage, Commit, CommitOutcome, Condition, Entry, Is, KeySnapshot, LeaseGuard, LeaseStorage, Page,
     StorageFuture, Write,
 };
 use crate::error::StorageError;
@@ -97,9 +97,9 @@ impl Memory {
 }
 
 impl MemoryState {
-    fn read<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Reading {
+    fn read<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> KeySnapshot {
         let entries = keys.map(|key| self.keys.get(key).cloned()).collect();
-        Reading { revision: self.revision, entries, source: 0 }
+        KeySnapshot { revision: self.revision, entries, source: 0 }
     }
 
     fn holds(&self, condition: &Condition) -> bool {
@@ -114,14 +114,14 @@ impl MemoryState {
         }
     }
 
-    fn commit(&mut self, commit: Commit) -> Result<Committed, StorageError> {
-        let tokens_hold = commit
+    fn commit(&mut self, commit: Commit) -> Result<CommitOutcome, StorageError> {
+        let are_locks_held = commit
             .tokens
             .iter()
             .all(|token| self.keys.get(&token.key).is_some_and(|row| row.create_revision == token.revision));
-        if !tokens_hold || !commit.conditions.iter().all(|condition| self.holds(condition)) {
+        if !are_locks_held || !commit.conditions.iter().all(|condition| self.holds(condition)) {
             let reading = self.read(commit.conditions.iter().map(|condition| &condition.key));
-            return Ok(Committed::No { reading, tokens_hold });
+            return Ok(CommitOutcome::Conflict { reading, are_locks_held });
         }
         let unknown = commit.writes.iter().find_map(|write| match write {
             Write::Put { lease, .. } if *lease != 0 && !self.leases.contains_key(lease) => Some(*lease),
@@ -142,7 +142,7 @@ impl MemoryState {
                 Write::Delete { key } => deleted += usize::from(self.delete(&key)),
             }
         }
-        Ok(Committed::Yes { revision: self.revision, deleted })
+        Ok(CommitOutcome::Applied { revision: self.revision, deleted })
     }
 
     fn put(&mut self, key: Bytes, value: Bytes, lease: i64) {
@@ -203,7 +203,7 @@ impl MemoryState {
 }
 
 impl AtomicStorage for Memory {
-    fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, Reading> {
+    fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, KeySnapshot> {
         Box::pin(async move {
             self.inner.limits.check_keys(keys.iter().map(|key| &key[..]))?;
             Ok(self.state().read(keys.iter()))
@@ -223,11 +223,11 @@ impl AtomicStorage for Memory {
         Box::pin(async move { Ok(self.state().page(prefix, None, 0).entries) })
     }
 
-    fn commit(&self, commit: Commit) -> StorageFuture<'_, Committed> {
+    fn commit(&self, commit: Commit) -> StorageFuture<'_, CommitOutcome> {
         Box::pin(async move {
             self.inner.limits.check(&commit)?;
             let result = self.state().commit(commit)?;
-            if matches!(result, Committed::Yes { .. }) {
+            if matches!(result, CommitOutcome::Applied { .. }) {
                 self.inner.changed.send_replace(());
             }
             Ok(result)

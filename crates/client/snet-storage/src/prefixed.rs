@@ -7,7 +7,8 @@
 use bytes::Bytes;
 
 use crate::atomic::{
-    AtomicStorage, Commit, Committed, Entry, LeaseGuard, LeaseStorage, Page, Reading, StorageFuture, Write,
+    AtomicStorage, Commit, CommitOutcome, Entry, KeySnapshot, LeaseGuard, LeaseStorage, Page, StorageFuture,
+    Write,
 };
 use crate::error::StorageError;
 
@@ -46,14 +47,14 @@ impl<S> Prefixed<S> {
         entry
     }
 
-    fn stripped_reading(&self, reading: Reading) -> Reading {
+    fn stripped_reading(&self, reading: KeySnapshot) -> KeySnapshot {
         let entries = reading.entries.into_iter().map(|entry| entry.map(|entry| self.stripped(entry)));
-        Reading { entries: entries.collect(), ..reading }
+        KeySnapshot { entries: entries.collect(), ..reading }
     }
 }
 
 impl<S: AtomicStorage> AtomicStorage for Prefixed<S> {
-    fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, Reading> {
+    fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, KeySnapshot> {
         Box::pin(async move {
             let keys: Vec<Bytes> = keys.iter().map(|key| self.full_key(key)).collect::<Result<_, _>>()?;
             Ok(self.stripped_reading(self.storage.read(&keys).await?))
@@ -81,7 +82,7 @@ impl<S: AtomicStorage> AtomicStorage for Prefixed<S> {
         })
     }
 
-    fn commit(&self, mut commit: Commit) -> StorageFuture<'_, Committed> {
+    fn commit(&self, mut commit: Commit) -> StorageFuture<'_, CommitOutcome> {
         Box::pin(async move {
             // Tokens are not prefixed: they hold absolute keys, so that they are valid across prefixes.
             let compared = commit.conditions.iter_mut().map(|condition| &mut condition.key);
@@ -89,8 +90,8 @@ impl<S: AtomicStorage> AtomicStorage for Prefixed<S> {
                 *key = self.full_key(key)?;
             }
             Ok(match self.storage.commit(commit).await? {
-                Committed::No { reading, tokens_hold } => {
-                    Committed::No { reading: self.stripped_reading(reading), tokens_hold }
+                CommitOutcome::Conflict { reading, are_locks_held } => {
+                    CommitOutcome::Conflict { reading: self.stripped_reading(reading), are_locks_held }
                 }
                 result => result,
             })

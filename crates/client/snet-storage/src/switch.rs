@@ -10,7 +10,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use bytes::Bytes;
 
 use crate::atomic::{
-    AtomicStorage, Commit, Committed, Entry, LeaseGuard, LeaseStorage, Page, Reading, StorageFuture,
+    AtomicStorage, Commit, CommitOutcome, Entry, KeySnapshot, LeaseGuard, LeaseStorage, Page, StorageFuture,
 };
 use crate::copy::{Copied, CopyError, copy_namespace, verify_copy};
 
@@ -84,17 +84,17 @@ impl Switch {
     }
 }
 
-/// The epoch occupies the high 32 bits of `Reading::source`. The low bits belong to a nested switch.
+/// The epoch occupies the high 32 bits of `KeySnapshot::source`. The low bits belong to a nested switch.
 const EPOCH_SHIFT: u32 = 32;
 const INNER_MASK: u64 = u32::MAX as u64;
 
-fn tag_with_epoch(epoch: SwitchEpoch, mut reading: Reading) -> Reading {
+fn tag_with_epoch(epoch: SwitchEpoch, mut reading: KeySnapshot) -> KeySnapshot {
     reading.source = u64::from(epoch) << EPOCH_SHIFT | (reading.source & INNER_MASK);
     reading
 }
 
 impl AtomicStorage for Switch {
-    fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, Reading> {
+    fn read<'a>(&'a self, keys: &'a [Bytes]) -> StorageFuture<'a, KeySnapshot> {
         Box::pin(async move {
             let _shared = self.gate.read().await;
             let (epoch, current) = self.epoch_and_current();
@@ -121,7 +121,7 @@ impl AtomicStorage for Switch {
         })
     }
 
-    fn commit(&self, mut commit: Commit) -> StorageFuture<'_, Committed> {
+    fn commit(&self, mut commit: Commit) -> StorageFuture<'_, CommitOutcome> {
         Box::pin(async move {
             let _shared = self.gate.read().await;
             let (epoch, current) = self.epoch_and_current();
@@ -130,13 +130,13 @@ impl AtomicStorage for Switch {
                     let keys: Vec<Bytes> =
                         commit.conditions.into_iter().map(|condition| condition.key).collect();
                     let reading = tag_with_epoch(epoch, current.read(&keys).await?);
-                    return Ok(Committed::No { reading, tokens_hold: commit.tokens.is_empty() });
+                    return Ok(CommitOutcome::Conflict { reading, are_locks_held: commit.tokens.is_empty() });
                 }
                 commit.source = Some(source & INNER_MASK);
             }
             Ok(match current.commit(commit).await? {
-                Committed::No { reading, tokens_hold } => {
-                    Committed::No { reading: tag_with_epoch(epoch, reading), tokens_hold }
+                CommitOutcome::Conflict { reading, are_locks_held } => {
+                    CommitOutcome::Conflict { reading: tag_with_epoch(epoch, reading), are_locks_held }
                 }
                 result => result,
             })

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::atomic::{AtomicStorage, Commit, Condition, Entry, Is, Reading, Write};
+use crate::atomic::{AtomicStorage, Commit, Condition, Entry, Is, KeySnapshot, Write};
 use crate::error::StorageError;
 use crate::lock::FencingToken;
 use crate::retry::RetryPolicy;
@@ -51,7 +51,7 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    pub(crate) fn new(keys: &[Bytes], reading: Reading) -> Result<Self, StorageError> {
+    pub(crate) fn new(keys: &[Bytes], reading: KeySnapshot) -> Result<Self, StorageError> {
         let keys = keys.iter().map(|key| (key.clone(), None)).collect();
         let mut transaction =
             Self { snapshot: Snapshot { revision: 0, source: 0, keys }, tokens: Vec::new() };
@@ -72,7 +72,7 @@ impl Transaction {
         &self.snapshot
     }
 
-    pub(crate) fn refresh(&mut self, reading: Reading) -> Result<(), StorageError> {
+    pub(crate) fn refresh(&mut self, reading: KeySnapshot) -> Result<(), StorageError> {
         if reading.entries.len() != self.snapshot.keys.len() {
             return Err(StorageError::InvalidResponse(
                 "the response does not cover every key of the transaction",
@@ -104,7 +104,7 @@ impl Transaction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completed {
     /// The writes were applied at `revision`.
-    Committed {
+    CommitOutcome {
         /// The storage's revision after the commit.
         revision: i64,
     },
@@ -128,7 +128,7 @@ pub enum Decision<E> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<E> {
     /// The writes were applied at `revision`.
-    Committed {
+    CommitOutcome {
         /// The storage's revision after the commit.
         revision: i64,
     },
@@ -150,7 +150,7 @@ impl<E> Outcome<E> {
     /// Returns whether the writes were applied.
     #[must_use]
     pub fn is_committed(&self) -> bool {
-        matches!(self, Self::Committed { .. })
+        matches!(self, Self::CommitOutcome { .. })
     }
 }
 
@@ -221,7 +221,7 @@ pub trait StorageExt: AtomicStorage {
                     Decision::Abort(reason) => return Ok(Outcome::Aborted(reason)),
                 };
                 match self.complete_transaction(&mut transaction, writes).await? {
-                    Completed::Committed { revision } => return Ok(Outcome::Committed { revision }),
+                    Completed::CommitOutcome { revision } => return Ok(Outcome::CommitOutcome { revision }),
                     Completed::ConditionFailed { stale_token: true } => {
                         return Ok(Outcome::ConditionFailed { stale_token: true });
                     }

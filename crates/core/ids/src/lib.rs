@@ -102,12 +102,12 @@ impl Monotonic {
     }
 }
 
-/// Identifies a request by the member that received it, that member's process start and a sequence number.
-/// `start` differs on every start, so a result from before a restart is never matched to a new request.
+/// Identifies a request by the member that received it, the run of that member and a sequence number.
+/// `run_id` is chosen at random on every start, so a result from before a restart is never matched to a new request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestOrigin {
     pub member: MemberId,
-    pub start: u64,
+    pub run_id: u64,
     pub seq: u64,
 }
 

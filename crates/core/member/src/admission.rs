@@ -12,7 +12,7 @@ use quorate_replica::membership::{Member, MembershipRequest};
 use quorate_replica::{MembershipRejection, RequestError};
 
 use crate::handle::{MemberHandle, SharedMemberState};
-use crate::shell::{Clock, nanos, send_request};
+use crate::runtime::{Clock, nanos, send_request};
 
 /// A guard that counts an admission while it runs. A member does not join another cluster while it is
 /// admitting a member to its own.

@@ -11,7 +11,7 @@ use quorate_store::StoreConfig;
 use quorate_tls::{TlsAcceptor, TlsConnector};
 
 use crate::observer::Observer;
-use crate::shell::PeerHttp;
+use crate::runtime::PeerHttp;
 use crate::socket::ListenAddress;
 
 /// The default disk reserve. It covers two WAL segments, both memtables, and the most space that rewriting a

@@ -30,7 +30,7 @@ use tokio::sync::{broadcast, oneshot, watch};
 use crate::large_commands::LargeCommandLimits;
 use crate::locks::locked;
 use crate::metrics::Metrics;
-use crate::shell::{BlockingPool, Inbox, InboxFull, LogQueue, runs_stages_inline};
+use crate::runtime::{BlockingPool, Inbox, InboxFull, LogQueue, runs_stages_inline};
 use crate::shutdown_drain::ShutdownDrain;
 use crate::waiters::{PendingRequests, RequestWaiter, SharedRead, WaiterSelector};
 

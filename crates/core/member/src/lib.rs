@@ -13,7 +13,7 @@ pub mod metrics;
 mod observer;
 mod peer_status;
 pub mod process;
-mod shell;
+mod runtime;
 mod shutdown_drain;
 mod socket;
 mod waiters;
@@ -27,7 +27,7 @@ pub use observer::{EventReceiver, Observer, observer};
 pub use quorate_disk::{MemoryDisk, create_private_dir};
 pub use quorate_ids::UnsupportedFormat;
 pub use quorate_store::{BACKUP_MAGIC, Backup, BackupError};
-pub use shell::{
+pub use runtime::{
     BootstrapError, HttpConnection, InitialMembers, LOCK_FILE, PeerHttp, RunningMember, StartError,
     StopReason, bootstrap_from_backup, bootstrap_from_commands, check_data_format, enable_inline_stages,
     has_data, start, with_current_subscriber,

@@ -11,7 +11,7 @@ use quorate_replica::peering::PeerToken;
 use crate::handle::MemberHandle;
 use crate::locks::locked;
 use crate::process;
-use crate::shell::send_request;
+use crate::runtime::send_request;
 
 /// The timeout for querying the disk. `PEER_TIMEOUT` is the timeout for each address of a peer.
 const DISK_TIMEOUT: Duration = Duration::from_millis(500);

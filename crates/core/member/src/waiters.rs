@@ -15,7 +15,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::handle::{MemberHandle, SharedMemberState};
 use crate::locks::locked;
-use crate::shell::runs_stages_inline;
+use crate::runtime::runs_stages_inline;
 
 pub(crate) type RequestResult<T> = Result<T, RequestError>;
 

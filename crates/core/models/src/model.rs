@@ -113,7 +113,7 @@ pub trait Model: Sized {
 
     /// Returns whether a command may use more disk space than it frees. Such commands are rejected while the
     /// disk is full.
-    fn takes_space(command: &Self::Command) -> bool;
+    fn needs_disk_space(command: &Self::Command) -> bool;
 
     /// Returns the auth revision at which a command was authorized.
     fn authorized_at(_command: &Self::Command) -> AuthorizedAt {

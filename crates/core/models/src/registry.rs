@@ -120,9 +120,9 @@ macro_rules! models {
             /// Returns whether this command may use more disk space than it frees. Such commands are rejected
             /// while the disk is full.
             #[must_use]
-            pub fn takes_space(&self) -> bool {
+            pub fn needs_disk_space(&self) -> bool {
                 match self {
-                    $(Self::$name(command) => <$model>::takes_space(command),)+
+                    $(Self::$name(command) => <$model>::needs_disk_space(command),)+
                 }
             }
         }

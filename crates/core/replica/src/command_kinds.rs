@@ -124,7 +124,7 @@ mod tests {
         let required = |model, command: Bytes| CommandKinds::default().required_version(model, &command);
         let compact = keys::encode(&keys::Command::Compact { revision: Revision(1) });
         assert_eq!(required(ModelId::KEYS, compact), Some(FeatureVersion::BASE));
-        let begin = tree::Command::Begin { index: quorate_ids::TreeIndex(1) };
+        let begin = tree::Command::SetInitialIndex { index: quorate_ids::TreeIndex(1) };
         assert_eq!(required(ModelId::TREE, tree::encode(&begin)), Some(FeatureVersion::BASE));
         let remove = MembershipRequest::Remove { id: MemberId(1) };
         assert_eq!(required(ModelId::MEMBER, remove.encode()), Some(FeatureVersion::BASE));

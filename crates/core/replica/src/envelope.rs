@@ -47,7 +47,7 @@ impl Envelope {
     pub fn encode(&self) -> Bytes {
         let mut w = FieldWriter(BytesMut::with_capacity(HEADER_BYTES + self.command.len()));
         w.u8(VERSION).u8(0).u16(self.model.0);
-        w.u64(self.origin.member.0).u64(self.origin.start).u64(self.origin.seq);
+        w.u64(self.origin.member.0).u64(self.origin.run_id).u64(self.origin.seq);
         w.u64(self.cluster_time.0).u64(self.wall_time.0).raw(&self.command).finish()
     }
 
@@ -66,7 +66,7 @@ impl Envelope {
             |at: usize| u64::from_le_bytes(entry[at..at + 8].try_into().expect("the slice has eight bytes"));
         Ok(Self {
             model: ModelId(u16::from_le_bytes([entry[2], entry[3]])),
-            origin: RequestOrigin { member: MemberId(word(4)), start: word(12), seq: word(20) },
+            origin: RequestOrigin { member: MemberId(word(4)), run_id: word(12), seq: word(20) },
             cluster_time: ClusterTime(word(28)),
             wall_time: WallTime(word(36)),
             command: entry.slice(HEADER_BYTES..),
@@ -81,7 +81,7 @@ mod tests {
     fn sample() -> Envelope {
         Envelope {
             model: ModelId::KEYS,
-            origin: RequestOrigin { member: MemberId(7), start: 8, seq: 9 },
+            origin: RequestOrigin { member: MemberId(7), run_id: 8, seq: 9 },
             cluster_time: ClusterTime(10),
             wall_time: WallTime(11),
             command: Bytes::from_static(b"put"),

@@ -72,7 +72,7 @@ impl Hello {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardedRequest {
     /// Identifies the run of the forwarding process, which changes with every restart.
-    pub start: u64,
+    pub run_id: u64,
     /// The request's sequence number within that run.
     pub seq: u64,
     pub body: ForwardedBody,
@@ -162,9 +162,9 @@ pub enum Frame {
     Raft(Bytes),
     /// Forwarded requests, which only the leader of `term` may propose.
     Forward { term: Term, requests: Vec<ForwardedRequest> },
-    /// The requests `seqs` were not proposed in `term`. `start` identifies the run of the process that
+    /// The requests `seqs` were not proposed in `term`. `run_id` identifies the run of the process that
     /// forwarded them.
-    ForwardRejected { start: u64, term: Term, seqs: Vec<u64>, reason: ForwardRejection },
+    ForwardRejected { run_id: u64, term: Term, seqs: Vec<u64>, reason: ForwardRejection },
     /// Requests the manifest of an offered snapshot.
     SnapshotOpen { point: SnapshotId },
     /// The manifest of a snapshot, which lists its files.
@@ -185,9 +185,9 @@ pub enum Frame {
     Hashes { index: LogIndex, hash: u64 },
     /// Queries for the leader, each as `(start, seq, query)`; see [`ForwardedRequest`].
     Queries { queries: Vec<(u64, u64, Query)> },
-    /// The results of queries, by sequence number. `start` identifies the run of the process that sent the
+    /// The results of queries, by sequence number. `run_id` identifies the run of the process that sent the
     /// queries.
-    QueryResults { start: u64, results: Vec<(u64, QueryResult)> },
+    QueryResults { run_id: u64, results: Vec<(u64, QueryResult)> },
     /// The member list, sent to a joining member that has no cluster yet.
     Members { cluster: ClusterId, list: Bytes },
     /// An encoded join request. This frame, its response and `Members` are the only frames exchanged between
@@ -196,7 +196,7 @@ pub enum Frame {
     /// An encoded join response.
     JoinResponse(Bytes),
     /// Asks the leader of `term` to transfer leadership to `to`.
-    Transfer { term: Term, to: MemberId },
+    TransferLeadership { term: Term, to: MemberId },
     /// The sender's feature version. See [`crate::command_kinds`].
     FeatureVersion(FeatureVersion),
     /// A token that the dialing side sends after its handshake. See [`crate::peering::PeerTokens`].

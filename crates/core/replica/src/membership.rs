@@ -49,9 +49,9 @@ pub enum MembershipRequest {
     Update { id: MemberId, peer_urls: Vec<String> },
     /// Turns a learner into a voter.
     Promote { id: MemberId },
-    /// Turns a voter into a learner. If `silent_nanos` is nonzero, the leader proposes this only if the voter
+    /// Turns a voter into a learner. If `unresponsive_for_nanos` is nonzero, the leader proposes this only if the voter
     /// has been unresponsive for that long and a caught-up learner can replace it.
-    Demote { id: MemberId, silent_nanos: u64 },
+    Demote { id: MemberId, unresponsive_for_nanos: u64 },
     /// Publishes a member's name and client URLs after it has started.
     Publish { id: MemberId, name: String, client_urls: Vec<String> },
     /// Admits a member that requested to join. It becomes a learner, and is promoted later if `auto_promote`
@@ -356,7 +356,7 @@ mod tests {
 
     #[test]
     fn a_voter_is_demoted_and_may_be_promoted_again_but_never_the_last() {
-        let demote = |id| MembershipRequest::Demote { id: MemberId(id), silent_nanos: 0 };
+        let demote = |id| MembershipRequest::Demote { id: MemberId(id), unresponsive_for_nanos: 0 };
         let mut list = MemberList::from_initial_members([member(1, "http://a"), member(2, "http://b")]);
         assert_eq!(list.apply(&demote(3)), Err(MembershipRejection::NotFound));
         assert_eq!(list.apply(&demote(2)), Ok(()));
@@ -417,7 +417,7 @@ mod tests {
             MembershipRequest::Promote { id: MemberId(1) },
             MembershipRequest::Publish { id: MemberId(1), name: "n".to_owned(), client_urls: vec![] },
             join(6, "f", 7),
-            MembershipRequest::Demote { id: MemberId(1), silent_nanos: 1 << 40 },
+            MembershipRequest::Demote { id: MemberId(1), unresponsive_for_nanos: 1 << 40 },
             MembershipRequest::RecordIncarnation { id: MemberId(1), incarnation: Incarnation(9) },
         ];
         for request in requests {

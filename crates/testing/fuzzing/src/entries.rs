@@ -33,7 +33,7 @@ pub fn command(model: ModelId, bytes: &Bytes) -> bool {
 }
 
 fn envelope(model: ModelId, command: Bytes) -> Vec<u8> {
-    let origin = RequestOrigin { member: MemberId(7), start: 8, seq: 9 };
+    let origin = RequestOrigin { member: MemberId(7), run_id: 8, seq: 9 };
     let (cluster_time, wall_time) = (ClusterTime(10), WallTime(11));
     Envelope { model, origin, cluster_time, wall_time, command }.encode().to_vec()
 }
@@ -165,7 +165,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         ("delete", tree::Command::Delete { path: path(), dir: true, recursive: true }),
         ("compare-and-delete", tree::Command::CompareAndDelete { path: path(), conditions: conditions() }),
         ("expire", tree::Command::Expire { term: Term(3), nodes_max: 10 }),
-        ("begin", tree::Command::Begin { index: TreeIndex(5) }),
+        ("begin", tree::Command::SetInitialIndex { index: TreeIndex(5) }),
         ("window", tree::Command::SetHistoryWindow { events: 1000 }),
         ("import", tree::Command::Import { nodes: imported_nodes() }),
         ("end-import", tree::Command::EndImport { index: TreeIndex(300) }),

@@ -205,7 +205,7 @@ fn sample_requests() -> Vec<MembershipRequest> {
         MembershipRequest::Remove { id: MemberId(2) },
         MembershipRequest::Update { id: MemberId(2), peer_urls: urls() },
         MembershipRequest::Promote { id: MemberId(3) },
-        MembershipRequest::Demote { id: MemberId(3), silent_nanos: 1_000_000_000 },
+        MembershipRequest::Demote { id: MemberId(3), unresponsive_for_nanos: 1_000_000_000 },
         MembershipRequest::Publish { id: MemberId(1), name: "new".to_owned(), client_urls: urls() },
         MembershipRequest::Join {
             id: MemberId(9),
@@ -248,7 +248,7 @@ fn sample_frames() -> Vec<Frame> {
     let alive = QueryResult::Keys(LeaseStatus::Alive { ttl_seconds: 60, remaining_nanos: 1_000 });
     let snapshot_id = SnapshotId { index: LogIndex(9), term: Term(2) };
     let bytes = || Bytes::from_static(b"some bytes");
-    let forwarded = |seq, body| ForwardedRequest { start: 3, seq, body };
+    let forwarded = |seq, body| ForwardedRequest { run_id: 3, seq, body };
     let txn = entries::sample_txn();
     let command = quorate_models::keys::encode(&quorate_models::keys::Command::Txn(txn));
     let mut requests = vec![forwarded(1, ForwardedBody::Command { model: ModelId::KEYS, command })];
@@ -276,7 +276,7 @@ fn sample_frames() -> Vec<Frame> {
         Frame::Rejected { reason: "another cluster".to_owned() },
         Frame::Raft(append.into()),
         Frame::Forward { term: Term(4), requests },
-        Frame::ForwardRejected { start: 1, term: Term(2), seqs: vec![3, 4], reason },
+        Frame::ForwardRejected { run_id: 1, term: Term(2), seqs: vec![3, 4], reason },
         Frame::SnapshotOpen { point: snapshot_id },
         Frame::SnapshotManifest { point: snapshot_id, manifest: bytes() },
         Frame::SnapshotGone { point: snapshot_id },
@@ -288,9 +288,9 @@ fn sample_frames() -> Vec<Frame> {
         Frame::Record { request: 2, record: None },
         Frame::Hashes { index: LogIndex(7), hash: 8 },
         Frame::Queries { queries: vec![(1, 2, lease_query(-3, true)), (1, 3, lease_query(4, false))] },
-        Frame::QueryResults { start: 1, results: vec![(2, alive), (3, missing)] },
+        Frame::QueryResults { run_id: 1, results: vec![(2, alive), (3, missing)] },
         Frame::Members { cluster: ClusterId(1), list: sample_list().encode() },
-        Frame::Transfer { term: Term(4), to: MemberId(2) },
+        Frame::TransferLeadership { term: Term(4), to: MemberId(2) },
     ];
     frames.extend(sample_join_frames());
     frames

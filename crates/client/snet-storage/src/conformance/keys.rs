@@ -86,7 +86,7 @@ pub async fn swaps_and_deletes_compare_values(storage: Subject) {
     let commits = |commit| async {
         matches!(
             storage.commit(commit).await.expect("the commit request succeeds"),
-            crate::Committed::Yes { .. }
+            crate::CommitOutcome::Applied { .. }
         )
     };
     assert!(!commits(present(Is::Present)).await && commits(present(Is::Absent)).await);

@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Subject, bytes, number};
-use crate::atomic::{AtomicStorage, Commit, Committed, Condition, Is, Write};
+use crate::atomic::{AtomicStorage, Commit, CommitOutcome, Condition, Is, Write};
 use crate::error::StorageError;
 use crate::prefixed::Prefixed;
 use crate::retry::RetryPolicy;
@@ -35,7 +35,7 @@ pub async fn a_conflict_fails_the_transaction_and_refreshes_its_snapshot(storage
     );
     let result =
         storage.complete_transaction(&mut transaction, write()).await.expect("the commit request succeeds");
-    assert!(matches!(result, Completed::Committed { .. }));
+    assert!(matches!(result, Completed::CommitOutcome { .. }));
     // Writing the same value still counts as a change.
     let mut transaction = storage.start_transaction(&keys).await.expect("the transaction starts");
     storage.put(b"a", b"2").await.expect("the put succeeds");
@@ -70,9 +70,9 @@ pub async fn revision_zero_matches_only_an_absent_key(storage: Subject) {
     for (key, is) in [("modified", Is::ModRevision(0)), ("created", Is::CreateRevision(0))] {
         let commit = Commit::new(vec![Condition::new(key, is)], vec![Write::put(key, "x")]);
         let absent = storage.commit(commit.clone()).await.expect("the commit request succeeds");
-        assert!(matches!(absent, Committed::Yes { .. }), "{key}: {absent:?}");
+        assert!(matches!(absent, CommitOutcome::Applied { .. }), "{key}: {absent:?}");
         let present = storage.commit(commit).await.expect("the commit request succeeds");
-        assert!(matches!(present, Committed::No { .. }), "{key}: {present:?}");
+        assert!(matches!(present, CommitOutcome::Conflict { .. }), "{key}: {present:?}");
     }
 }
 
@@ -222,7 +222,7 @@ pub async fn three_keys_keep_their_invariant(storage: Subject) {
                     Ok(Decision::Commit(vec![Write::put("used", used), Write::put("refund", refund)]))
                 });
                 match outcome.await.expect("the transaction runs without an error") {
-                    Outcome::Committed { .. } => spent += 3,
+                    Outcome::CommitOutcome { .. } => spent += 3,
                     Outcome::Aborted(_) => return spent,
                     other => panic!("{other:?}"),
                 }

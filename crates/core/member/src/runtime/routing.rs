@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use quorate_ids::LogIndex;
 use quorate_models::QueryResult;
 use quorate_replica::joining::MembershipOffer;
-use quorate_replica::opening::{record_merge, respond_to_offer};
+use quorate_replica::opening::{record_cluster_switch, respond_to_offer};
 use quorate_replica::pipeline::{
     ApplyInput, Effect, LogInput, RepairOutcome, StageInput, StageOutput, TransferInput,
 };
@@ -192,7 +192,7 @@ impl ThreadContext {
     /// Merges this member into the other cluster. The merge takes effect when its record is durable, and only
     /// then does this member respond to the offer.
     fn accept_merge_offer(&self, request_id: u64, offer: &MembershipOffer) {
-        let persisted = record_merge(self.disk.as_ref(), offer);
+        let persisted = record_cluster_switch(self.disk.as_ref(), offer);
         self.transport.respond(request_id, respond_to_offer(&persisted));
         match persisted {
             Ok(()) => {

@@ -11,10 +11,11 @@ use quorate_models::ChangeFeeds;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::envelope;
 use quorate_replica::event::{MemberEvent, PeerInfo};
-use quorate_replica::joining::{JoinRejection, is_expected_by_a_majority};
+use quorate_replica::joining::{JoinRejection, running_majority_lists_member};
 use quorate_replica::membership::{Member, MemberList, cluster_id, member_id};
 use quorate_replica::opening::{
-    BootstrapSpec, OpenConfig, OpenError, ReplicaStages, complete_merge, open, pending_merge, record_merge,
+    BootstrapSpec, OpenConfig, OpenError, ReplicaStages, complete_cluster_switch, open,
+    pending_cluster_switch, record_cluster_switch,
 };
 use quorate_replica::peering::{PeerRegistry, lost_log};
 use quorate_replica::pipeline::{CheckpointThresholds, INBOX_MAX, LogInput, LogLoopConfig};
@@ -168,7 +169,7 @@ pub fn has_data(config: &Config) -> Result<bool, StartError> {
 pub(super) fn holds_data(config: &Config, disks: &Disks) -> Result<bool, StartError> {
     let log = Wal::exists(disks.wal.as_ref(), &open_config(config).wal)
         .map_err(StartError::io("cannot read the log directory"))?;
-    Ok(log || pending_merge(disks.data.as_ref()).map_err(OpenError::MergeRecord)?.is_some())
+    Ok(log || pending_cluster_switch(disks.data.as_ref()).map_err(OpenError::ClusterSwitchRecord)?.is_some())
 }
 
 /// Requests admission for a member without data, and persists the offer before doing anything else. If
@@ -183,7 +184,8 @@ fn join_by_request(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<
         discard_data(config, disks)?;
     }
     let offer = joiner::request_join(config, join, Incarnation(random_u64()))?;
-    record_merge(disks.data.as_ref(), &offer).map_err(StartError::io("cannot record the cluster to join"))
+    record_cluster_switch(disks.data.as_ref(), &offer)
+        .map_err(StartError::io("cannot record the cluster to join"))
 }
 
 /// Returns the identity stored in the data directory and the member list of its last checkpoint.
@@ -211,7 +213,8 @@ fn check_majority_is_lost(config: &Config, disks: &Disks) -> Result<(), StartErr
     }
     let (identity, members) = read_identity_and_members(config, disks)?;
     let responses = joiner::fetch_member_lists(config, &members)?;
-    let is_majority_running = is_expected_by_a_majority(&responses, identity, &config.advertise_peer_urls);
+    let is_majority_running =
+        running_majority_lists_member(&responses, identity, &config.advertise_peer_urls);
     if is_majority_running { Err(StartError::MajorityRunning) } else { Ok(()) }
 }
 
@@ -264,7 +267,7 @@ pub(super) fn open_config(config: &Config) -> OpenConfig {
         consensus,
         log_loop: LogLoopConfig {
             identity: MemberIdentity::default(),
-            start: random_u64(),
+            run_id: random_u64(),
             tick_nanos: nanos(tick),
             election_timeout_nanos: nanos(config.election_timeout),
             linger_nanos: nanos(LINGER.min(tick / 10)),
@@ -331,7 +334,7 @@ fn memtable_free_bytes_for_chunks(config: &Config) -> u64 {
 /// Removes the log and every generation of the store. The peer registry is kept.
 fn discard_data(config: &Config, disks: &Disks) -> Result<(), StartError> {
     Wal::remove(disks.wal.clone(), open_config(config).wal).map_err(OpenError::from)?;
-    complete_merge(disks.data.as_ref()).map_err(OpenError::MergeRecord)?;
+    complete_cluster_switch(disks.data.as_ref()).map_err(OpenError::ClusterSwitchRecord)?;
     lost_log::clear(disks.data.as_ref()).map_err(OpenError::LostLogFile)?;
     let Some(data_dir) = &config.data_dir else { return Ok(()) };
     let failed = |source| StartError::Io {
@@ -386,7 +389,7 @@ fn bootstrap_config(config: &Config, disks: &Disks) -> Result<Option<BootstrapSp
         if !exists {
             // Persist the offer before creating anything, so that the join resumes after a crash.
             let offer = joiner::discover_identity(config, Incarnation(random_u64()))?;
-            record_merge(disks.data.as_ref(), &offer)
+            record_cluster_switch(disks.data.as_ref(), &offer)
                 .map_err(StartError::io("cannot record the cluster to join"))?;
         }
         return Ok(None);

@@ -9,7 +9,7 @@ use quorate_models::keys;
 use quorate_replica::RequestError;
 
 use super::*;
-use crate::shell::StopReason;
+use crate::runtime::StopReason;
 use crate::socket::ListenAddress;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -415,7 +415,7 @@ impl JobsAction {
     /// Returns whether the action may use more disk space than it frees. Always false for actions that the
     /// leader issues, so that they are never blocked.
     #[must_use]
-    pub fn takes_space(&self) -> bool {
+    pub fn needs_disk_space(&self) -> bool {
         !matches!(
             self,
             Self::Configure(_)

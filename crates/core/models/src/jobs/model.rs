@@ -93,8 +93,8 @@ impl Model for Jobs {
         decode(command).map(Box::new)
     }
 
-    fn takes_space(command: &Self::Command) -> bool {
-        command.action.takes_space()
+    fn needs_disk_space(command: &Self::Command) -> bool {
+        command.action.needs_disk_space()
     }
 
     fn apply(

@@ -69,11 +69,11 @@ impl Command {
     /// Returns whether the command may use more disk space than it frees. This covers moves and the commands
     /// that etcd rejects under its NOSPACE alarm.
     #[must_use]
-    pub fn takes_space(&self) -> bool {
+    pub fn needs_disk_space(&self) -> bool {
         match self {
             Self::Put(_) | Self::Move(_) | Self::LeaseGrant { .. } | Self::Import(_) => true,
             Self::Txn(txn) => txn.has_put(),
-            Self::Authorized { command, .. } => command.takes_space(),
+            Self::Authorized { command, .. } => command.needs_disk_space(),
             // It must remain possible to revoke the access of a client that fills the disk.
             Self::ChangeUsers { .. } => false,
             Self::DeleteRange(_)
@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn transaction_takes_space_if_any_branch_has_a_put() {
+    fn transaction_needs_disk_space_if_any_branch_has_a_put() {
         let delete =
             || Op::DeleteRange(DeleteRange { key: "a".into(), end: RangeEnd::Unbounded, prev_kv: false });
         let put = Op::Put(Put {
@@ -308,9 +308,9 @@ mod tests {
             ignore_lease: false,
         });
         let txn = |success, failure| Txn { compare: Vec::new(), success, failure };
-        assert!(!Command::Txn(txn(vec![delete()], vec![delete()])).takes_space());
+        assert!(!Command::Txn(txn(vec![delete()], vec![delete()])).needs_disk_space());
         let nested = Op::Txn(Box::new(txn(Vec::new(), vec![put])));
-        assert!(Command::Txn(txn(vec![delete()], vec![nested])).takes_space());
+        assert!(Command::Txn(txn(vec![delete()], vec![nested])).needs_disk_space());
     }
 
     #[test]

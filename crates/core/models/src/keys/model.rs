@@ -52,8 +52,8 @@ impl Model for Keys {
         crate::encoding::inner_command_kind(command, kind::AUTHORIZED)
     }
 
-    fn takes_space(command: &Command) -> bool {
-        command.takes_space()
+    fn needs_disk_space(command: &Command) -> bool {
+        command.needs_disk_space()
     }
 
     fn authorized_at(command: &Command) -> AuthorizedAt {

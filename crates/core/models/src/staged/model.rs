@@ -268,7 +268,7 @@ impl Model for Staged {
     }
 
     /// The command that a commit applies belongs to another model; see [`super::head`].
-    fn takes_space(command: &Command) -> bool {
+    fn needs_disk_space(command: &Command) -> bool {
         !matches!(command, Command::Expire)
     }
 

@@ -72,9 +72,9 @@ impl Model for Streams {
         crate::encoding::inner_command_kind(command, AUTHORIZED)
     }
 
-    fn takes_space(command: &Command) -> bool {
+    fn needs_disk_space(command: &Command) -> bool {
         match command.without_auth() {
-            Command::Subscription(command) => command.takes_space(),
+            Command::Subscription(command) => command.needs_disk_space(),
             Command::Reclaim { .. } | Command::Upload(UploadCommand::Expire) => false,
             _ => true,
         }

@@ -42,7 +42,7 @@ pub struct Tree {
     events: Vec<Arc<TreeEvent>>,
     /// The event of the command in progress, retained for its result.
     current_event: Option<(LogIndex, Arc<TreeEvent>)>,
-    slice_records: usize,
+    records_per_slice: usize,
 }
 
 /// The reason why a command has not changed anything.
@@ -116,7 +116,7 @@ fn counters<'a>(command: &Command, counts: &'a mut TreeStatistics) -> Option<(&'
         }
         Command::Authorized { command, .. } => return counters(command, counts),
         Command::Expire { .. }
-        | Command::Begin { .. }
+        | Command::SetInitialIndex { .. }
         | Command::SetHistoryWindow { .. }
         | Command::Import { .. }
         | Command::EndImport { .. }
@@ -136,14 +136,14 @@ impl Tree {
             scratch: Vec::new(),
             events: Vec::new(),
             current_event: None,
-            slice_records: SLICE_RECORDS_MAX,
+            records_per_slice: SLICE_RECORDS_MAX,
         }
     }
 
     /// Sets the number of records that one slice touches. This affects only pacing, never results.
-    pub fn slice_records(&mut self, records: usize) {
+    pub fn set_records_per_slice(&mut self, records: usize) {
         assert!(records > 0, "the slice size must be positive");
-        self.slice_records = records;
+        self.records_per_slice = records;
     }
 
     /// Returns the index of the last change.
@@ -192,7 +192,9 @@ impl Tree {
                 self.expire(tables, timestamps, nodes_max, expired, cursor)
             }
             (Command::SetHistoryWindow { events }, _) => self.set_window(tables, *events, cursor),
-            (Command::Begin { index }, _) => ApplyStep::Done(self.begin(tables, *index)),
+            (Command::SetInitialIndex { index }, _) => {
+                ApplyStep::Done(self.set_initial_index(tables, *index))
+            }
             (Command::Import { nodes }, _) => ApplyStep::Done(self.import(tables, nodes, timestamps)),
             (Command::EndImport { index }, _) => self.end_import(tables, *index, cursor),
             (Command::ChangeAuth { auth_revision, change }, _) => {
@@ -244,7 +246,7 @@ impl Tree {
         event: Arc<TreeEvent>,
         cursor: &mut ApplyCursor,
     ) -> ApplyStep<TreeResult> {
-        let mut budget = self.slice_records;
+        let mut budget = self.records_per_slice;
         if self.clean_up(tables, &mut budget) {
             return ApplyStep::Done(TreeResult::Changed(event));
         }
@@ -293,7 +295,7 @@ impl Tree {
                 Ok(self.remove(tables, TreeAction::CompareAndDelete, path, &node, timestamps))
             }
             Command::Expire { .. }
-            | Command::Begin { .. }
+            | Command::SetInitialIndex { .. }
             | Command::SetHistoryWindow { .. }
             | Command::Import { .. }
             | Command::EndImport { .. }
@@ -412,7 +414,7 @@ impl Tree {
         mut expired: u64,
         cursor: &mut ApplyCursor,
     ) -> ApplyStep<TreeResult> {
-        let mut budget = self.slice_records;
+        let mut budget = self.records_per_slice;
         loop {
             // The contents of an expired directory must be removed before the next deadline is looked up,
             // because their own deadlines no longer apply.
@@ -436,13 +438,13 @@ impl Tree {
         }
     }
 
-    fn begin(&mut self, tables: &mut Tables, index: TreeIndex) -> TreeResult {
+    fn set_initial_index(&mut self, tables: &mut Tables, index: TreeIndex) -> TreeResult {
         if self.state.index == 0 && self.state.importing.is_none() {
             self.state.index = index.0;
             self.state.history_start = (index.0 + 1).saturating_sub(self.state.window).max(1);
             self.state.write(tables, &mut self.scratch);
         }
-        TreeResult::Began { index: self.index() }
+        TreeResult::InitialIndexSet { index: self.index() }
     }
 
     fn reject(&self, error: impl Into<TreeError>) -> TreeResult {
@@ -481,7 +483,7 @@ impl Tree {
         if modified > index {
             return ApplyStep::Done(self.reject(TreeImportError::EndsBefore { index, modified }));
         }
-        if !import::remove_value_rows(tables, self.slice_records) {
+        if !import::remove_value_rows(tables, self.records_per_slice) {
             TreeProgress::Importing.encode(cursor);
             return ApplyStep::More;
         }
@@ -525,7 +527,7 @@ impl Tree {
             );
         }
         self.state.window = events;
-        let mut budget = self.slice_records;
+        let mut budget = self.records_per_slice;
         if self.clean_up(tables, &mut budget) {
             return ApplyStep::Done(TreeResult::HistoryWindow { index: self.index(), events });
         }

@@ -29,7 +29,7 @@ pub(super) mod kind {
     pub const DELETE: u8 = 6;
     pub const COMPARE_AND_DELETE: u8 = 7;
     pub const EXPIRE: u8 = 8;
-    pub const BEGIN: u8 = 9;
+    pub const SET_INITIAL_INDEX: u8 = 9;
     pub const SET_HISTORY_WINDOW: u8 = 10;
     pub const IMPORT: u8 = 11;
     pub const END_IMPORT: u8 = 12;
@@ -92,7 +92,9 @@ pub fn encode(command: &Command) -> Bytes {
             put_varint(put_tag(out, [kind::EXPIRE, VERSION]), term.0);
             put_varint(out, u64::from(*nodes_max));
         }
-        Command::Begin { index } => put_varint(put_tag(out, [kind::BEGIN, VERSION]), index.0),
+        Command::SetInitialIndex { index } => {
+            put_varint(put_tag(out, [kind::SET_INITIAL_INDEX, VERSION]), index.0)
+        }
         Command::SetHistoryWindow { events } => {
             put_varint(put_tag(out, [kind::SET_HISTORY_WINDOW, VERSION]), *events)
         }
@@ -160,7 +162,7 @@ fn payload_len(command: &Command) -> usize {
             nodes.iter().map(node_len).sum()
         }
         Command::Expire { .. }
-        | Command::Begin { .. }
+        | Command::SetInitialIndex { .. }
         | Command::SetHistoryWindow { .. }
         | Command::EndImport { .. }
         | Command::ChangeAuth { .. } => 0,
@@ -242,7 +244,7 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
                 .ok_or(DecodeError::InvalidValue { what, value: nodes })?;
             Command::Expire { term, nodes_max }
         }
-        kind::BEGIN => Command::Begin { index: TreeIndex(input.varint("an index")?) },
+        kind::SET_INITIAL_INDEX => Command::SetInitialIndex { index: TreeIndex(input.varint("an index")?) },
         kind::SET_HISTORY_WINDOW => Command::SetHistoryWindow { events: input.varint("a history window")? },
         kind::IMPORT => Command::Import { nodes: input.nodes()? },
         kind::END_IMPORT => Command::EndImport { index: TreeIndex(input.varint("an index")?) },

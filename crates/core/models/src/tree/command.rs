@@ -40,7 +40,7 @@ pub enum Command {
     Expire { term: Term, nodes_max: u32 },
     /// Sets the initial index, so that the first change gets the index after it. It has no effect once the
     /// tree's index has advanced, so every member may propose it at startup.
-    Begin { index: TreeIndex },
+    SetInitialIndex { index: TreeIndex },
     /// Sets the number of events retained in the history, from 1 to [`HISTORY_EVENTS_MAX`]. Shrinking the
     /// window removes the oldest events.
     SetHistoryWindow { events: u64 },
@@ -73,7 +73,7 @@ impl Command {
             | Self::Delete { .. }
             | Self::CompareAndDelete { .. } => true,
             Self::Expire { .. }
-            | Self::Begin { .. }
+            | Self::SetInitialIndex { .. }
             | Self::SetHistoryWindow { .. }
             | Self::Import { .. }
             | Self::EndImport { .. }
@@ -84,7 +84,7 @@ impl Command {
 
     /// Returns whether the command may use more disk space than it frees.
     #[must_use]
-    pub fn takes_space(&self) -> bool {
+    pub fn needs_disk_space(&self) -> bool {
         match self {
             Self::Set(_)
             | Self::Create(_)
@@ -95,11 +95,11 @@ impl Command {
             Self::Delete { .. }
             | Self::CompareAndDelete { .. }
             | Self::Expire { .. }
-            | Self::Begin { .. }
+            | Self::SetInitialIndex { .. }
             | Self::SetHistoryWindow { .. }
             | Self::EndImport { .. }
             | Self::ChangeAuth { .. } => false,
-            Self::Authorized { command, .. } => command.takes_space(),
+            Self::Authorized { command, .. } => command.needs_disk_space(),
         }
     }
 

@@ -52,8 +52,8 @@ impl Model for Tree {
         crate::encoding::inner_command_kind(command, kind::AUTHORIZED)
     }
 
-    fn takes_space(command: &Command) -> bool {
-        command.takes_space()
+    fn needs_disk_space(command: &Command) -> bool {
+        command.needs_disk_space()
     }
 
     fn apply(
@@ -67,7 +67,7 @@ impl Model for Tree {
     }
 
     fn publish(&mut self, result: &TreeResult, feed: &Feed) -> bool {
-        let index_jumped = matches!(result, TreeResult::Began { .. } | TreeResult::Imported { .. });
+        let index_jumped = matches!(result, TreeResult::InitialIndexSet { .. } | TreeResult::Imported { .. });
         if index_jumped && feed.next() <= self.index() {
             feed.restart(self.index().next());
         }

@@ -103,7 +103,7 @@ pub enum TreeResult {
         index: TreeIndex,
         nodes: u64,
     },
-    Began {
+    InitialIndexSet {
         index: TreeIndex,
     },
     HistoryWindow {
@@ -136,7 +136,7 @@ impl TreeResult {
         match self {
             Self::Changed(event) => event.index,
             Self::Expired { index, .. }
-            | Self::Began { index }
+            | Self::InitialIndexSet { index }
             | Self::HistoryWindow { index, .. }
             | Self::Imported { index }
             | Self::AuthChanged { index, .. }

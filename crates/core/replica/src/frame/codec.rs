@@ -72,14 +72,14 @@ impl Frame {
             Self::Rejected { reason } => w.header(2).bytes(reason),
             Self::Raft(message) => w.header(RAFT).raw(message),
             Self::Forward { term, requests } => w.header(4).u64(term.0).list(requests, |w, request| {
-                w.u64(request.start).u64(request.seq);
+                w.u64(request.run_id).u64(request.seq);
                 match &request.body {
                     ForwardedBody::Command { model, command } => w.u8(0).u16(model.0).bytes(command),
                     ForwardedBody::Membership { request } => w.u8(1).bytes(request),
                 }
             }),
-            Self::ForwardRejected { start, term, seqs, reason } => {
-                w.header(5).u64(*start).u64(term.0).u8(reason.code()).list(seqs, |w, seq| w.u64(*seq))
+            Self::ForwardRejected { run_id, term, seqs, reason } => {
+                w.header(5).u64(*run_id).u64(term.0).u8(reason.code()).list(seqs, |w, seq| w.u64(*seq))
             }
             Self::SnapshotOpen { point } => w.header(6).point(point),
             Self::SnapshotManifest { point, manifest } => w.header(7).point(point).bytes(manifest),
@@ -101,12 +101,12 @@ impl Frame {
             Self::Members { cluster, list } => w.header(15).u64(cluster.0).bytes(list),
             // These two frames carry only lease queries. Another model with queries would need its own
             // frames.
-            Self::Queries { queries } => w.header(16).list(queries, |w, &(start, seq, query)| {
+            Self::Queries { queries } => w.header(16).list(queries, |w, &(run_id, seq, query)| {
                 let Query::Keys(LeaseQuery { lease, renew }) = query;
-                w.u64(start).u64(seq).u64(lease as u64).flag(renew)
+                w.u64(run_id).u64(seq).u64(lease as u64).flag(renew)
             }),
-            Self::QueryResults { start, results } => {
-                w.header(17).u64(*start).list(results, |w, &(seq, result)| match result {
+            Self::QueryResults { run_id, results } => {
+                w.header(17).u64(*run_id).list(results, |w, &(seq, result)| match result {
                     QueryResult::Keys(LeaseStatus::Alive { ttl_seconds, remaining_nanos }) => {
                         w.u64(seq).flag(true).u64(ttl_seconds as u64).u64(remaining_nanos)
                     }
@@ -115,7 +115,7 @@ impl Frame {
             }
             Self::JoinRequest(query) => w.header(18).raw(query),
             Self::JoinResponse(result) => w.header(19).raw(result),
-            Self::Transfer { term, to } => w.header(20).u64(term.0).u64(to.0),
+            Self::TransferLeadership { term, to } => w.header(20).u64(term.0).u64(to.0),
             Self::FeatureVersion(feature_version) => w.header(21).u16(feature_version.0),
             Self::DiskSpace(space) => w.header(22).u8(*space as u8),
             Self::NotNeededForQuorum { term } => w.header(23).u64(term.0),
@@ -173,20 +173,20 @@ impl Frame {
             4 => {
                 let term = Term(r.u64()?);
                 let requests = r.list(|r| {
-                    let (start, seq) = (r.u64()?, r.u64()?);
+                    let (run_id, seq) = (r.u64()?, r.u64()?);
                     let body = match r.u8()? {
                         0 => ForwardedBody::Command { model: ModelId(r.u16()?), command: r.bytes()? },
                         1 => ForwardedBody::Membership { request: r.bytes()? },
                         _ => return Err(FrameError::Body(kind)),
                     };
-                    Ok(ForwardedRequest { start, seq, body })
+                    Ok(ForwardedRequest { run_id, seq, body })
                 })?;
                 Self::Forward { term, requests }
             }
             5 => {
-                let (start, term) = (r.u64()?, Term(r.u64()?));
+                let (run_id, term) = (r.u64()?, Term(r.u64()?));
                 let reason = ForwardRejection::from_code(r.u8()?).ok_or(FrameError::Body(kind))?;
-                Self::ForwardRejected { start, term, seqs: r.list(FieldDecoder::u64)?, reason }
+                Self::ForwardRejected { run_id, term, seqs: r.list(FieldDecoder::u64)?, reason }
             }
             6 => Self::SnapshotOpen { point: r.point()? },
             7 => Self::SnapshotManifest { point: r.point()?, manifest: r.bytes()? },
@@ -210,23 +210,23 @@ impl Frame {
             15 => Self::Members { cluster: ClusterId(r.u64()?), list: r.bytes()? },
             16 => {
                 let queries = r.list(|r| {
-                    let (start, seq) = (r.u64()?, r.u64()?);
+                    let (run_id, seq) = (r.u64()?, r.u64()?);
                     let query = LeaseQuery { lease: r.u64()? as i64, renew: r.u8()? == 1 };
-                    Ok((start, seq, Query::Keys(query)))
+                    Ok((run_id, seq, Query::Keys(query)))
                 })?;
                 Self::Queries { queries }
             }
             17 => {
-                let start = r.u64()?;
+                let run_id = r.u64()?;
                 let results = r.list(|r| {
                     let (seq, is_alive) = (r.u64()?, r.u8()? == 1);
                     let alive =
                         LeaseStatus::Alive { ttl_seconds: r.u64()? as i64, remaining_nanos: r.u64()? };
                     Ok((seq, QueryResult::Keys(if is_alive { alive } else { LeaseStatus::NotFound })))
                 })?;
-                Self::QueryResults { start, results }
+                Self::QueryResults { run_id, results }
             }
-            20 => Self::Transfer { term: Term(r.u64()?), to: r.id()? },
+            20 => Self::TransferLeadership { term: Term(r.u64()?), to: r.id()? },
             21 => Self::FeatureVersion(FeatureVersion(r.u16()?)),
             22 => Self::DiskSpace(DiskSpace::from_byte(r.u8()?).ok_or(FrameError::Body(kind))?),
             23 => Self::NotNeededForQuorum { term: Term(r.u64()?) },

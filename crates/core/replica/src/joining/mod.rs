@@ -261,7 +261,7 @@ pub fn select_trusted_report<'a>(
 /// `peer_urls`. If this member forced a new cluster, it would tell those members at that address that they
 /// had been removed.
 #[must_use]
-pub fn is_expected_by_a_majority(
+pub fn running_majority_lists_member(
     reports: &[MemberListReport],
     identity: MemberIdentity,
     peer_urls: &[String],
@@ -299,7 +299,7 @@ mod tests {
             MemberIdentity { cluster: ClusterId(1), member: MemberId(3), incarnation: Incarnation(1) };
         let expects = |by: &[u64], identity, url: &str| {
             let reports: Vec<_> = by.iter().map(|by| report(*by, &initial_members())).collect();
-            is_expected_by_a_majority(&reports, identity, &[url.to_owned()])
+            running_majority_lists_member(&reports, identity, &[url.to_owned()])
         };
         assert!(expects(&[1, 2], identity, "http://m3"));
         assert!(!expects(&[1, 1, 3], identity, "http://m3"));

@@ -73,7 +73,7 @@ impl MembershipRequest {
                 w.u8(6).u64(id.0).bytes(name).u64(incarnation.0);
                 w.strings(peer_urls).strings(client_urls).flag(*auto_promote)
             }
-            Self::Demote { id, silent_nanos } => w.u8(7).u64(id.0).u64(*silent_nanos),
+            Self::Demote { id, unresponsive_for_nanos } => w.u8(7).u64(id.0).u64(*unresponsive_for_nanos),
             Self::RecordIncarnation { id, incarnation } => w.u8(8).u64(id.0).u64(incarnation.0),
         }
         .finish()
@@ -103,7 +103,7 @@ impl MembershipRequest {
                 client_urls: r.strings()?,
                 auto_promote: r.u8()? != 0,
             },
-            7 => Self::Demote { id: r.id()?, silent_nanos: r.u64()? },
+            7 => Self::Demote { id: r.id()?, unresponsive_for_nanos: r.u64()? },
             8 => Self::RecordIncarnation { id: r.id()?, incarnation: Incarnation(r.u64()?) },
             _ => return Err(MembershipDecodeError),
         };

@@ -1,4 +1,4 @@
-//! The file `joining`, which records that a member is merging into another cluster.
+//! The file `joining`, which records that a member is leaving its own cluster to join another one.
 //!
 //! The layout is little-endian (see `docs/formats/entry.md`): magic u32, version u16, length u32, an offer of
 //! that length, and a CRC32C of all of these.
@@ -32,7 +32,7 @@ fn invalid(reason: &str) -> io::Error {
 }
 
 /// Durably records that this member has accepted `offer`, which abandons its current WAL and store.
-pub fn record_merge(disk: &dyn Disk, offer: &MembershipOffer) -> io::Result<()> {
+pub fn record_cluster_switch(disk: &dyn Disk, offer: &MembershipOffer) -> io::Result<()> {
     let body = offer.encode();
     let len = u32::try_from(body.len()).map_err(|_| invalid("the member list is too long"))?;
     small_file::replace(disk, FILE, &small_file::encode_with_checksum(MAGIC, VERSION, len, &body))
@@ -40,7 +40,7 @@ pub fn record_merge(disk: &dyn Disk, offer: &MembershipOffer) -> io::Result<()> 
 
 /// Returns the response to an offer, given the result of recording it. After an error the record may still be
 /// durable, which only a restart can determine. The offer must not be rejected then: the host would revert
-/// the admission, and a member that did merge would be left without a cluster.
+/// the admission, and a member that did switch would be left without a cluster.
 #[must_use]
 pub fn respond_to_offer(recorded: &io::Result<()>) -> JoinResponse {
     match recorded {
@@ -77,7 +77,9 @@ pub(crate) fn begin(
     disk: &Arc<dyn Disk>,
     wal: &quorate_wal::Config,
 ) -> Result<Option<BootstrapSpec>, OpenError> {
-    let Some(offer) = pending(disk.as_ref()).map_err(OpenError::MergeRecord)? else { return Ok(None) };
+    let Some(offer) = pending(disk.as_ref()).map_err(OpenError::ClusterSwitchRecord)? else {
+        return Ok(None);
+    };
     Wal::remove(wal_disk.clone(), wal.clone())?;
     Store::erase(disk.as_ref(), FIRST_GENERATION)?;
     let identity =

@@ -102,7 +102,7 @@ fn commit_all(
         );
         let envelope = Envelope {
             model: ModelId::MEMBER,
-            origin: RequestOrigin { member: member_id, start: 0, seq: 0 },
+            origin: RequestOrigin { member: member_id, run_id: 0, seq: 0 },
             cluster_time: timestamps.0,
             wall_time: timestamps.1,
             command: request.encode(),

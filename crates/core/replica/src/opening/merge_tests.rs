@@ -11,7 +11,7 @@ use quorate_wal::Wal;
 
 use crate::joining::{JoinRejection, JoinRequest, JoinResponse, MembershipOffer, MergeRejection};
 use crate::membership::{Member, MemberList, MembershipRequest};
-use crate::opening::{ReplicaStages, pending_merge, record_merge, respond_to_offer};
+use crate::opening::{ReplicaStages, pending_cluster_switch, record_cluster_switch, respond_to_offer};
 use crate::pipeline::tests::{self, TICK_NANOS, at, bootstrap_spec, config, identity, open_stages};
 use crate::pipeline::{Effect, LogInput, StageInput, StageOutput};
 use crate::request::RequestError;
@@ -201,10 +201,10 @@ fn merged_identity() -> MemberIdentity {
 }
 
 /// Returns the disk of a bootstrapped member with a pending merge.
-fn disk_with_pending_merge() -> Arc<dyn Disk> {
+fn disk_with_pending_switch() -> Arc<dyn Disk> {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
     drop(open_stages(&disk, Some(&bootstrap_spec(1))).expect("the bootstrap succeeds"));
-    record_merge(disk.as_ref(), &offer()).expect("the merge can be recorded");
+    record_cluster_switch(disk.as_ref(), &offer()).expect("the merge can be recorded");
     disk
 }
 
@@ -218,7 +218,7 @@ fn crash_at_any_merge_step_leaves_member_of_other_cluster() {
         |disk, new| drop(Store::create(disk.clone(), config().store, new, 1).expect("the store is created")),
     ];
     for crash_after in 0..=steps.len() {
-        let disk = disk_with_pending_merge();
+        let disk = disk_with_pending_switch();
         for step in &steps[..crash_after] {
             step(&disk, merged_identity());
         }
@@ -226,7 +226,7 @@ fn crash_at_any_merge_step_leaves_member_of_other_cluster() {
         let stages = open_stages(&disk, Some(&bootstrap_spec(1))).expect("the member starts");
         assert_eq!(stages.identity, merged_identity(), "after step {crash_after}");
         assert_eq!(stages.members.iter().count(), 2);
-        assert_eq!(pending_merge(disk.as_ref()).expect("the merge record can be looked up"), None);
+        assert_eq!(pending_cluster_switch(disk.as_ref()).expect("the merge record can be looked up"), None);
         drop(stages);
         let again = open_stages(&disk, Some(&bootstrap_spec(1))).expect("the member starts again");
         assert_eq!(again.identity, merged_identity());
@@ -258,7 +258,7 @@ fn possibly_recorded_merge_is_not_rejected() {
 
 #[test]
 fn corrupt_merge_record_error_names_remedy() {
-    let disk = disk_with_pending_merge();
+    let disk = disk_with_pending_switch();
     let file = disk.open("joining", OpenMode::default()).expect("the record exists");
     file.write_at(&[0xff], 12).expect("the record can be overwritten");
     let error = open_stages(&disk, Some(&bootstrap_spec(1)))

@@ -4,8 +4,8 @@
 //! first checkpoint with the initial members. A crash in between leaves a WAL without entries. The next start
 //! resumes from there, with the incarnation that the WAL recorded.
 
+mod cluster_switch;
 mod force_new_cluster;
-mod merge;
 #[cfg(test)]
 mod merge_tests;
 mod seeding;
@@ -31,7 +31,10 @@ use crate::pipeline::snapshot_meta::SnapshotMeta;
 use crate::pipeline::transfer::TransferStage;
 use crate::pipeline::{ApplyStage, CurrentTime, LogLoop, LogLoopConfig, LogWriter};
 
-pub use merge::{complete as complete_merge, pending as pending_merge, record_merge, respond_to_offer};
+pub use cluster_switch::{
+    complete as complete_cluster_switch, pending as pending_cluster_switch, record_cluster_switch,
+    respond_to_offer,
+};
 pub use seeding::{SeedError, seed, seed_from};
 
 /// The generation of a store that was bootstrapped rather than installed from a snapshot.
@@ -148,7 +151,7 @@ pub enum OpenError {
     #[error("cannot read the file that records whether this member has lost log entries: {0}")]
     LostLogFile(std::io::Error),
     #[error("cannot use the record of a pending merge into another cluster: {0}")]
-    MergeRecord(std::io::Error),
+    ClusterSwitchRecord(std::io::Error),
     #[error("cannot use the record of a pending force-new-cluster recovery: {0}")]
     ForceNewClusterRecord(std::io::Error),
     #[error("the data directory is empty, and no cluster to bootstrap or join is configured")]
@@ -192,14 +195,14 @@ pub fn open(
     {
         return Err(OpenError::LostLog(reason));
     }
-    let merge_bootstrap = merge::begin(wal_disk, disk, &config.wal)?;
+    let merge_bootstrap = cluster_switch::begin(wal_disk, disk, &config.wal)?;
     let bootstrap = merge_bootstrap.as_ref().or(bootstrap);
     let (mut wal, mut recovered, bootstrap) = open_log(wal_disk, &config, bootstrap)?;
     let bootstrap = bootstrap.as_ref();
     let identity = recovered.identity;
     let (store, meta) = open_store(disk, &config, identity, &recovered, bootstrap)?;
     if merge_bootstrap.is_some() {
-        merge::complete(disk.as_ref()).map_err(OpenError::MergeRecord)?;
+        cluster_switch::complete(disk.as_ref()).map_err(OpenError::ClusterSwitchRecord)?;
     }
     let snapshot_meta = SnapshotMeta::decode(&meta.metadata)?;
     let point = SnapshotId { index: meta.applied_index, term: meta.applied_term };
@@ -222,7 +225,7 @@ pub fn open(
     // Use the checkpoint's timestamps, because later entries may still be overwritten.
     let timestamps = (snapshot_meta.cluster_time, snapshot_meta.wall_time);
     config.log_loop.identity = identity;
-    let start = config.log_loop.start;
+    let run_id = config.log_loop.run_id;
     let mut consensus = Consensus::new(config.consensus, restored)?;
     offer_checkpoint(&mut consensus, point, &snapshot_meta.membership);
     let members = snapshot_meta.members.clone();
@@ -242,7 +245,7 @@ pub fn open(
         DiskReserve::open(wal_disk.clone(), config.reserve_bytes.min(segment_bytes), segment_bytes, 0)
     };
     let (checkpoint, kinds) = (config.checkpoint, config.log_loop.kinds);
-    let apply_config = ApplyConfig { identity, start, checkpoint, kinds };
+    let apply_config = ApplyConfig { identity, run_id, checkpoint, kinds };
     let log_loop = LogLoop::new(
         config.log_loop,
         consensus,

@@ -114,7 +114,7 @@ impl Seeder {
         let feeds = ChangeFeeds::new(FEED_BYTES);
         let apply_config = ApplyConfig {
             identity: zero_identity,
-            start: 0,
+            run_id: 0,
             checkpoint: config.checkpoint,
             kinds: CommandKinds::default(),
         };

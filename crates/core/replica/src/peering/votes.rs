@@ -23,24 +23,26 @@ pub fn changes_towards(
     }
     if voter_count > target_voters {
         let others = other_voters(members, local_id).into_iter().rev();
-        return others.map(|last| MembershipRequest::Demote { id: last.id, silent_nanos: 0 }).collect();
+        return others
+            .map(|last| MembershipRequest::Demote { id: last.id, unresponsive_for_nanos: 0 })
+            .collect();
     }
     Vec::new()
 }
 
-/// Returns demotions that take effect for voters that have been unresponsive for `silent_nanos`, provided
+/// Returns demotions that take effect for voters that have been unresponsive for `unresponsive_for_nanos`, provided
 /// that a learner is ready to replace them.
 #[must_use]
 pub fn demotions_of_unresponsive(
     members: &[Member],
     local_id: MemberId,
-    silent_nanos: u64,
+    unresponsive_for_nanos: u64,
 ) -> Vec<MembershipRequest> {
     if !members.iter().any(|member| member.is_learner) {
         return Vec::new();
     }
     let voters = other_voters(members, local_id).into_iter();
-    voters.map(|voter| MembershipRequest::Demote { id: voter.id, silent_nanos }).collect()
+    voters.map(|voter| MembershipRequest::Demote { id: voter.id, unresponsive_for_nanos }).collect()
 }
 
 /// Returns the voters other than `local_id`, sorted by name.
@@ -73,7 +75,7 @@ mod tests {
             [MembershipRequest::Promote { id: MemberId(3) }],
             "a learner without a name has not started yet"
         );
-        let demote = |id| MembershipRequest::Demote { id: MemberId(id), silent_nanos: 0 };
+        let demote = |id| MembershipRequest::Demote { id: MemberId(id), unresponsive_for_nanos: 0 };
         assert_eq!(
             changes_towards(&members, MemberId(5), 2),
             [demote(1), demote(2)],
@@ -87,7 +89,7 @@ mod tests {
         let voters = [member(1, "a", false), member(2, "b", false)];
         assert!(demotions_of_unresponsive(&voters, MemberId(1), 7).is_empty());
         let members = [member(1, "a", false), member(2, "b", false), member(3, "c", true)];
-        let demote = MembershipRequest::Demote { id: MemberId(2), silent_nanos: 7 };
+        let demote = MembershipRequest::Demote { id: MemberId(2), unresponsive_for_nanos: 7 };
         assert_eq!(demotions_of_unresponsive(&members, MemberId(1), 7), [demote]);
     }
 }

@@ -74,7 +74,7 @@ pub struct CheckpointThresholds {
 pub(crate) struct ApplyConfig {
     pub identity: MemberIdentity,
     /// Identifies this run of the process, and changes with every restart; see [`RequestOrigin`].
-    pub start: u64,
+    pub run_id: u64,
     pub checkpoint: CheckpointThresholds,
     /// The command kinds that this binary supports.
     pub kinds: CommandKinds,
@@ -429,7 +429,7 @@ impl ApplyStage {
                 responses.push((origin, result));
             }
         }
-        out.extend(route_query_results(self.config.identity, self.config.start, responses));
+        out.extend(route_query_results(self.config.identity, self.config.run_id, responses));
     }
 
     fn request_due_expiries(&mut self, out: &mut Vec<StageOutput>) {
@@ -581,12 +581,12 @@ impl ApplyStage {
                     (*term, envelope.cluster_time),
                     self.now,
                 );
-                responses.extend(route_query_results(self.config.identity, self.config.start, decided));
+                responses.extend(route_query_results(self.config.identity, self.config.run_id, decided));
             }
         }
-        let RequestOrigin { member, start, seq } = envelope.origin;
+        let RequestOrigin { member, run_id, seq } = envelope.origin;
         if member == self.config.identity.member
-            && start == self.config.start
+            && run_id == self.config.run_id
             && let Some(reply) = reply
         {
             let rejection = committed.decision.and_then(|decision| decision.outcome.err());
@@ -761,20 +761,20 @@ fn read_responses(seqs: Vec<u64>, index: LogIndex) -> impl Iterator<Item = Stage
 /// member.
 fn route_query_results(
     identity: MemberIdentity,
-    start: u64,
+    run_id: u64,
     responses: Vec<(RequestOrigin, QueryResult)>,
 ) -> impl Iterator<Item = StageOutput> {
     let mut local = Vec::new();
     let mut others: BTreeMap<(MemberId, u64), Vec<_>> = BTreeMap::new();
-    for (RequestOrigin { member, start: origin_start, seq }, result) in responses {
-        if member == identity.member && origin_start == start {
+    for (RequestOrigin { member, run_id: origin_run_id, seq }, result) in responses {
+        if member == identity.member && origin_run_id == run_id {
             local.push(Effect::RespondQuery { seq, outcome: Ok(result) }.into());
         } else {
-            others.entry((member, origin_start)).or_default().push((seq, result));
+            others.entry((member, origin_run_id)).or_default().push((seq, result));
         }
     }
-    let sent = others.into_iter().map(|((to, start), responses)| {
-        let frame = Frame::QueryResults { start, results: responses }.encode();
+    let sent = others.into_iter().map(|((to, run_id), responses)| {
+        let frame = Frame::QueryResults { run_id, results: responses }.encode();
         StageOutput::Effect(Effect::Send { to, priority: Priority::Control, frame })
     });
     local.into_iter().chain(sent)

@@ -257,7 +257,7 @@ fn no_op_entries_trigger_checkpoint_to_release_log() {
 fn lease_queries_of_one_member_share_one_response_frame() {
     let mut fixture = ApplyFixture::new();
     let queries = [7, 8, 9].map(|seq| LeaderQuery {
-        origin: RequestOrigin { member: MemberId(2), start: 5, seq },
+        origin: RequestOrigin { member: MemberId(2), run_id: 5, seq },
         query: Query::Keys(LeaseQuery { lease: 404, renew: true }),
     });
     fixture.stages.apply.step(ApplyInput::Lead { term: Term(1) });
@@ -274,6 +274,6 @@ fn lease_queries_of_one_member_share_one_response_frame() {
         _ => None,
     });
     let results = [7, 8, 9].map(|seq| (seq, QueryResult::Keys(LeaseStatus::NotFound))).to_vec();
-    let expected = Frame::QueryResults { start: 5, results }.encode();
+    let expected = Frame::QueryResults { run_id: 5, results }.encode();
     assert_eq!(sent.collect::<Vec<_>>(), [(MemberId(2), expected)]);
 }

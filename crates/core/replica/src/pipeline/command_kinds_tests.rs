@@ -128,7 +128,7 @@ fn learner_with_older_feature_version_is_not_promoted() {
     let id = IDS[1 - leader];
     propose(&mut cluster, leader, 1, grant());
     let steps = [
-        (NEW, Demote { id, silent_nanos: 0 }, true),
+        (NEW, Demote { id, unresponsive_for_nanos: 0 }, true),
         (OLD, Promote { id }, true),
         (NEW, Promote { id }, false),
     ];

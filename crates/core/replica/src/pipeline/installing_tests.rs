@@ -81,7 +81,7 @@ impl InstallingMember {
 
     /// Commits the first request of `origin_member` directly after the snapshot.
     fn commit(&mut self, origin_member: MemberId, model: ModelId, command: Bytes) {
-        let origin = RequestOrigin { member: origin_member, start: 1, seq: 1 };
+        let origin = RequestOrigin { member: origin_member, run_id: 1, seq: 1 };
         let (cluster_time, wall_time) = (ClusterTime(HOUR), WallTime(HOUR));
         let data = Envelope { model, origin, cluster_time, wall_time, command }.encode();
         let head = [10, 5, 11, 1, 1, 5, u8::try_from(data.len()).expect("the command is short")];

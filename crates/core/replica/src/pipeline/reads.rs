@@ -20,16 +20,16 @@ struct ReadRound<T> {
 pub struct ReadIndexBatcher<T> {
     waiting: Vec<T>,
     round: Option<ReadRound<T>>,
-    start: u64,
+    run_id: u64,
     rounds: u64,
     count_max: usize,
 }
 
 impl<T> ReadIndexBatcher<T> {
-    /// Creates an empty queue. `start` must differ on every start of the member.
+    /// Creates an empty queue. `run_id` must differ on every start of the member.
     #[must_use]
-    pub fn new(start: u64, count_max: usize) -> Self {
-        Self { waiting: Vec::new(), round: None, start, rounds: 0, count_max }
+    pub fn new(run_id: u64, count_max: usize) -> Self {
+        Self { waiting: Vec::new(), round: None, run_id, rounds: 0, count_max }
     }
 
     /// Returns the number of reads in the current round or waiting for the next.
@@ -59,7 +59,7 @@ impl<T> ReadIndexBatcher<T> {
     pub fn begin_round(&mut self, now: Monotonic) -> u64 {
         assert!(self.needs_round());
         self.rounds += 1;
-        let token = mix(self.start ^ mix(self.rounds));
+        let token = mix(self.run_id ^ mix(self.rounds));
         self.round = Some(ReadRound { token, reads: std::mem::take(&mut self.waiting), since: now });
         token
     }

@@ -126,10 +126,10 @@ pub enum Effect {
     /// [`LostLogError::persist`].
     LostLog(LostLogError),
     /// This member has accepted a merge and abandons the cluster that it bootstrapped. Record the merge
-    /// durably ([`record_merge`]), respond to `request_id` ([`respond_to_offer`]) and restart the member. The
+    /// durably ([`record_cluster_switch`]), respond to `request_id` ([`respond_to_offer`]) and restart the member. The
     /// log loop does no further work.
     ///
-    /// [`record_merge`]: crate::opening::record_merge
+    /// [`record_cluster_switch`]: crate::opening::record_cluster_switch
     /// [`respond_to_offer`]: crate::opening::respond_to_offer
     Merge { request_id: u64, offer: MembershipOffer },
 }

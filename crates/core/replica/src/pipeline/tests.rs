@@ -49,7 +49,7 @@ pub(crate) fn config() -> OpenConfig {
             linger_after_batches: 16,
             idle_after_ticks: 20,
             identity: identity(),
-            start: 1,
+            run_id: 1,
             tick_nanos: TICK_NANOS,
             election_timeout_nanos: 10 * TICK_NANOS,
             proposals_max: 10,

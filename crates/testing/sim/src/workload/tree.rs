@@ -30,7 +30,7 @@ pub struct TreeMix {
     ttl_per_mille: u64,
     /// The maximum number of events that the history retains, if the seed sets a limit.
     window: Option<u64>,
-    begins_after: u64,
+    initial_index: u64,
     /// Whether one client initializes the tree with an import.
     imports: bool,
     /// The number of changes per thousand that modify users and roles. If it is nonzero, every change carries
@@ -47,7 +47,7 @@ impl TreeMix {
             per_mille: 0,
             ttl_per_mille: 0,
             window: None,
-            begins_after: 0,
+            initial_index: 0,
             auth_per_mille: 0,
         }
     }
@@ -64,7 +64,7 @@ impl TreeMix {
             per_mille: *rng.pick(&[0, 0, 300, 700]),
             ttl_per_mille: *rng.pick(&[0, 100, 500]),
             window: *rng.pick(&[None, None, Some(5), Some(60)]),
-            begins_after: *rng.pick(&[0, 3]),
+            initial_index: *rng.pick(&[0, 3]),
         }
     }
 }
@@ -239,9 +239,11 @@ impl TreeWorkload {
             self.values_written = self.values_written.max(1);
             return Some(TreeRequest::Command(self.next_import_step()));
         }
-        if self.values_written == 0 && self.mix.begins_after > 0 {
+        if self.values_written == 0 && self.mix.initial_index > 0 {
             self.values_written = 1;
-            return Some(TreeRequest::Command(Command::Begin { index: TreeIndex(self.mix.begins_after) }));
+            return Some(TreeRequest::Command(Command::SetInitialIndex {
+                index: TreeIndex(self.mix.initial_index),
+            }));
         }
         if self.rng.one_in(3) {
             let path = if self.rng.one_in(3) { Path::root() } else { self.path() };

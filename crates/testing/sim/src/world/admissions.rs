@@ -17,7 +17,7 @@ use quorate_replica::joining::{
     Admission, AdmissionAction, AdmissionInput, AdmissionTimeouts, HostView, JoinAction, JoinAttempt,
     JoinError, JoinPolicy, JoinRequest, JoinResponse, JoiningMember, MembershipOffer,
 };
-use quorate_replica::opening::{record_merge, respond_to_offer};
+use quorate_replica::opening::{record_cluster_switch, respond_to_offer};
 use quorate_replica::pipeline::{LogInput, StageInput};
 
 use super::bootstrap::url;
@@ -477,7 +477,7 @@ impl World {
         }
         let node = &mut self.nodes[member];
         node.disk.begin_step(at);
-        let record_result = record_merge(&node.disk.clone(), &offer);
+        let record_result = record_cluster_switch(&node.disk.clone(), &offer);
         let (durable_at, epoch) = (node.disk.busy_until(), node.epoch);
         let reply = respond_to_offer(&record_result);
         self.events.schedule_at(durable_at, WorldEvent::Moved { member, epoch, request_id, offer, reply });
@@ -568,7 +568,7 @@ impl World {
                 state.admission_request = None;
                 state.disk.begin_step(now);
                 let disk: Arc<dyn Disk> = Arc::new(state.disk.clone());
-                let result = record_merge(disk.as_ref(), &offer);
+                let result = record_cluster_switch(disk.as_ref(), &offer);
                 let durable_at = state.disk.busy_until();
                 self.trace(|| format!("m{node} was admitted as {}: {result:?}", offer.member));
                 self.maybe_crash_soon(node);

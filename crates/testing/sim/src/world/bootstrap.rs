@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quorate_disk::Disk;
 use quorate_ids::{ClusterId, Incarnation, MemberId};
 use quorate_replica::joining::{MemberListReport, MembershipOffer, select_trusted_report};
-use quorate_replica::opening::{BootstrapSpec, pending_merge, record_merge};
+use quorate_replica::opening::{BootstrapSpec, pending_cluster_switch, record_cluster_switch};
 use quorate_replica::pipeline::{LogInput, StageInput};
 use quorate_replica::{Member, MemberIdentity, MemberList};
 use quorate_wal::Wal;
@@ -81,7 +81,7 @@ impl World {
         }
         let disk: Arc<dyn Disk> = Arc::new(self.nodes[member].disk.clone());
         let Ok(exists) = Wal::exists(disk.as_ref(), wal) else { return StartDecision::Later };
-        match pending_merge(disk.as_ref()) {
+        match pending_cluster_switch(disk.as_ref()) {
             Ok(Some(offer)) => {
                 self.adopt_offer(member, &offer);
                 return StartDecision::Start(None);
@@ -135,7 +135,7 @@ impl World {
         }
         let incarnation = Incarnation(self.rng.draw().max(1));
         let offer = MembershipOffer { cluster: CLUSTER, member: me.id, incarnation, members: list.clone() };
-        if record_merge(disk.as_ref(), &offer).is_err() {
+        if record_cluster_switch(disk.as_ref(), &offer).is_err() {
             return StartDecision::Later;
         }
         self.adopt_offer(member, &offer);

@@ -318,8 +318,8 @@ impl World {
         model: ModelId,
         command: Bytes,
     ) -> CheckResult {
-        let (seq, start) = self.next_seq(member);
-        let origin = RequestOrigin { member: self.id_of(member), start, seq };
+        let (seq, run_id) = self.next_seq(member);
+        let origin = RequestOrigin { member: self.id_of(member), run_id, seq };
         let running =
             self.nodes[member].running.as_ref().expect("clients only send requests to running members");
         let pin = running.stages.store.pin();
@@ -335,7 +335,7 @@ impl World {
         let running =
             self.nodes[member].running.as_mut().expect("clients only send requests to running members");
         running.next_seq += 1;
-        (running.next_seq, running.start)
+        (running.next_seq, running.run_id)
     }
 
     pub(super) fn track_request(&mut self, client: usize, operation: u64, member: usize, seq: u64) {

@@ -48,7 +48,7 @@ impl World {
             consensus,
             log_loop: LogLoopConfig {
                 identity: self.nodes[member].identity,
-                start: self.rng.draw().max(1),
+                run_id: self.rng.draw().max(1),
                 tick_nanos: settings.tick_nanos,
                 // Use the production value, and also values so long that slow networks and disks count as
                 // fast.
@@ -93,7 +93,7 @@ impl World {
             return Ok(());
         }
         let config = self.open_config(member);
-        let (start, kinds) = (config.log_loop.start, config.log_loop.kinds);
+        let (run_id, kinds) = (config.log_loop.run_id, config.log_loop.kinds);
         self.nodes[member].epoch += 1;
         self.nodes[member].disk.begin_step(now);
         let bootstrap = match self.decide_start(member, &config.wal) {
@@ -147,7 +147,7 @@ impl World {
                     visible: stages.apply.visible(),
                     stages,
                     feeds,
-                    start,
+                    run_id,
                     kinds,
                     queues: Default::default(),
                     next_seq: 1,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_disk::Disk;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
 use quorate_replica::joining::MembershipOffer;
-use quorate_replica::opening::{BootstrapSpec, pending_merge};
+use quorate_replica::opening::{BootstrapSpec, pending_cluster_switch};
 use quorate_replica::{MemberIdentity, MemberList, MembershipRequest};
 use quorate_wal::Wal;
 
@@ -54,7 +54,7 @@ impl World {
     pub(super) fn joiner_start_mode(&mut self, node: usize, wal: &quorate_wal::Config) -> StartDecision {
         let disk: Arc<dyn Disk> = Arc::new(self.nodes[node].disk.clone());
         let Ok(exists) = Wal::exists(disk.as_ref(), wal) else { return StartDecision::Later };
-        match pending_merge(disk.as_ref()) {
+        match pending_cluster_switch(disk.as_ref()) {
             Ok(Some(offer)) => self.adopt_offer(node, &offer),
             Ok(None) => {}
             Err(error) => {
@@ -62,7 +62,7 @@ impl World {
                 return StartDecision::Later;
             }
         }
-        let has_pending_move = matches!(pending_merge(disk.as_ref()), Ok(Some(_)));
+        let has_pending_move = matches!(pending_cluster_switch(disk.as_ref()), Ok(Some(_)));
         match self.nodes[node].own_cluster {
             Some(own_identity) => {
                 // Each start generates a new incarnation. An existing log keeps the one with which it was

@@ -64,7 +64,7 @@ pub struct Joiners {
     /// The target number of voters, if nodes request admission.
     active_size: usize,
     /// The time after which an unresponsive voter is replaced.
-    silent_nanos: u64,
+    unresponsive_for_nanos: u64,
     pub(super) next_id: u64,
     no_wipe_until: u64,
     pub(super) turn_off_at: BTreeMap<usize, u64>,
@@ -84,7 +84,7 @@ impl Joiners {
             interval_nanos: *rng.pick(&[100 * MILLI, 300 * MILLI, SECOND]),
             wipes,
             active_size: *rng.pick(&[3, 3, 4, 5]),
-            silent_nanos: *rng.pick(&[4, 6]) * SECOND,
+            unresponsive_for_nanos: *rng.pick(&[4, 6]) * SECOND,
             next_id: 0,
             no_wipe_until: 0,
             turn_off_at: BTreeMap::new(),
@@ -287,8 +287,8 @@ impl World {
 
     fn send_operator_command(&mut self, node: usize, model: ModelId, command: Bytes) -> CheckResult {
         let cluster = self.nodes[node].identity.cluster;
-        let (seq, start) = self.next_seq(node);
-        let origin = RequestOrigin { member: self.id_of(node), start, seq };
+        let (seq, run_id) = self.next_seq(node);
+        let origin = RequestOrigin { member: self.id_of(node), run_id, seq };
         let Some(joiners) = &mut self.joiners else { return Ok(()) };
         joiners.operation += 1;
         let operation = joiners.operation;
@@ -473,10 +473,10 @@ impl World {
             joiners.voter_adjustments += 1;
             let mut changes = votes::changes_towards(&list, me, joiners.active_size);
             if joiners.voter_adjustments.is_multiple_of(4) {
-                changes = votes::demotions_of_unresponsive(&list, me, joiners.silent_nanos);
+                changes = votes::demotions_of_unresponsive(&list, me, joiners.unresponsive_for_nanos);
             }
             let demotes_live_voter = |request: &MembershipRequest| {
-                matches!(request, MembershipRequest::Demote { silent_nanos: 0, .. })
+                matches!(request, MembershipRequest::Demote { unresponsive_for_nanos: 0, .. })
             };
             // The simulator does not demote a live voter while a dead one still counts towards the quorum.
             changes.retain(|request| {

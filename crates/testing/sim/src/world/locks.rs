@@ -257,8 +257,8 @@ impl World {
         command: Option<Command>,
     ) -> CheckResult {
         let since = self.events.now();
-        let (seq, start) = self.next_seq(member);
-        let origin = command.is_some().then(|| RequestOrigin { member: self.id_of(member), start, seq });
+        let (seq, run_id) = self.next_seq(member);
+        let origin = command.is_some().then(|| RequestOrigin { member: self.id_of(member), run_id, seq });
         let request = if matches!(request, LockRequest::ReadQueue(_)) {
             LockRequest::ReadQueue(self.oracle.floor())
         } else {

@@ -37,7 +37,7 @@ pub struct StageQueue {
 pub struct SimMember {
     pub stages: ReplicaStages,
     pub feeds: ChangeFeeds,
-    pub start: u64,
+    pub run_id: u64,
     /// The command kinds that the member's binary supports.
     pub kinds: CommandKinds,
     pub queues: [StageQueue; 5],

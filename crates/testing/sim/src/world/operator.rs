@@ -216,8 +216,8 @@ impl World {
         let Some(operator) = &mut self.operator else { return Ok(()) };
         operator.operation += 1;
         let operation = operator.operation;
-        let (seq, start) = self.next_seq(member);
-        let origin = RequestOrigin { member: self.id_of(member), start, seq };
+        let (seq, run_id) = self.next_seq(member);
+        let origin = RequestOrigin { member: self.id_of(member), run_id, seq };
         if let Some(operator) = &mut self.operator {
             operator.pending = Some(PendingChange { origin, operation });
         }

@@ -16,7 +16,7 @@ use super::link::{LinkError, connect, explain_tls_error, read_frame, with_handsh
 use super::listening::{record_incarnation, report_rejection};
 use super::outgoing::FrameReceiver;
 use crate::locks::locked;
-use crate::shell::reachability::Reachability;
+use crate::runtime::reachability::Reachability;
 use crate::socket::Socket;
 
 /// The interval between two measurements of a peer's round-trip time.

@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
 use super::unauthenticated::FIRST_FRAME_BYTES_MAX;
-use crate::shell::urls::{self, PeerAddress};
+use crate::runtime::urls::{self, PeerAddress};
 use crate::socket::Socket;
 
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -19,7 +19,7 @@ use super::link::{
 use super::{TransportState, requests};
 use crate::config::PeerTls;
 use crate::locks::locked;
-use crate::shell::peer_http::{self, HttpConnection};
+use crate::runtime::peer_http::{self, HttpConnection};
 use crate::socket::{ListenAddress, RemoteAddress, Socket, SocketFile, listen_on_unix};
 
 /// The maximum number of concurrent inbound connections from authenticated members.

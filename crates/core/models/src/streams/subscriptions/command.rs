@@ -161,7 +161,7 @@ pub enum SubscriptionResult {
 
 impl SubscriptionCommand {
     /// Returns whether the command increases disk usage.
-    pub(in crate::streams) fn takes_space(&self) -> bool {
+    pub(in crate::streams) fn needs_disk_space(&self) -> bool {
         matches!(self, Self::Create { .. } | Self::Update { .. } | Self::Connect { .. } | Self::Dispatch(_))
     }
 }

@@ -88,7 +88,7 @@ fn records_have_no_path_in_the_tree() {
 fn oversized_or_nested_commands_do_not_decode() {
     let set = Command::Set(file("/a", "1"));
     let nested = authorized(0, None, authorized(0, None, set.clone()));
-    let expiry = authorized(0, None, Command::Begin { index: TreeIndex(1) });
+    let expiry = authorized(0, None, Command::SetInitialIndex { index: TreeIndex(1) });
     let long = change(0, AuthChange::RemoveUser("n".repeat(AUTH_NAME_BYTES_MAX + 1)));
     let many = change(0, user("u", &vec!["r"; AUTH_LIST_MAX + 1]));
     for command in [nested, expiry, long, many] {

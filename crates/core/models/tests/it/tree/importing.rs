@@ -97,8 +97,8 @@ fn import_blocks_other_changes() {
     let expire = Command::Expire { term: quorate_ids::Term(1), nodes_max: 10 };
     assert_eq!(machine.apply(&expire), TreeResult::Expired { index: TreeIndex(0), nodes: 0 });
     assert_eq!(
-        machine.apply(&Command::Begin { index: TreeIndex(3) }),
-        TreeResult::Began { index: TreeIndex(0) }
+        machine.apply(&Command::SetInitialIndex { index: TreeIndex(3) }),
+        TreeResult::InitialIndexSet { index: TreeIndex(0) }
     );
     machine.apply(&end(6));
     assert_eq!(
@@ -164,7 +164,7 @@ fn large_import_ends_in_slices_that_are_invisible_to_readers() {
     let nodes: Vec<ImportedNode> =
         (1..=IMPORTED_PER_COMMAND_MAX as u64).map(|n| node(&format!("/{n}"), Some("x"), n, n)).collect();
     machine.apply(&import(&nodes));
-    machine.slice_records = 60;
+    machine.records_per_slice = 60;
     machine.restarts = true;
     machine.apply_with(&end(5000), &mut |store, _| {
         assert!(super::machine::read(store, &path_of("/7"), false).is_err());

@@ -28,7 +28,7 @@ pub struct TreeMachine {
     pub seconds: u64,
     pub events: Vec<Arc<TreeEvent>>,
     /// The maximum number of records that a slice may touch.
-    pub slice_records: usize,
+    pub records_per_slice: usize,
     /// The number of slices that the last command took.
     pub slices: usize,
     /// Whether to simulate a restart between every two slices.
@@ -54,7 +54,7 @@ impl TreeMachine {
             term: 1,
             seconds: 0,
             events: Vec::new(),
-            slice_records: quorate_models::SLICE_RECORDS_MAX,
+            records_per_slice: quorate_models::SLICE_RECORDS_MAX,
             slices: 0,
             restarts: false,
         }
@@ -92,7 +92,7 @@ impl TreeMachine {
         let mut cursor = ApplyCursor::default();
         self.store.write().begin_command(timestamps.index);
         self.slices = 0;
-        self.tree.slice_records(self.slice_records);
+        self.tree.set_records_per_slice(self.records_per_slice);
         let result = loop {
             let step = self.tree.apply(&mut self.store.write(), command, &timestamps, &mut cursor);
             self.slices += 1;
@@ -103,7 +103,7 @@ impl TreeMachine {
                     if self.restarts {
                         self.events.extend(self.tree.take_events());
                         self.tree = Tree::open(&self.store.read());
-                        self.tree.slice_records(self.slice_records);
+                        self.tree.set_records_per_slice(self.records_per_slice);
                     }
                 }
                 ApplyStep::NeedBodies(bodies) => {

@@ -140,7 +140,7 @@ fn command() -> impl Strategy<Value = Command> {
             .prop_map(|(path, dir, recursive)| Command::Delete { path, dir, recursive }),
         2 => (1..4u64, 1..5u32)
             .prop_map(|(term, nodes_max)| Command::Expire { term: Term(term), nodes_max }),
-        1 => (0..9u64).prop_map(|index| Command::Begin { index: TreeIndex(index) }),
+        1 => (0..9u64).prop_map(|index| Command::SetInitialIndex { index: TreeIndex(index) }),
         1 => (0..12u64).prop_map(|events| Command::SetHistoryWindow { events }),
         1 => import(),
         1 => end_import(),
@@ -180,9 +180,9 @@ fn conditional_command(machine: &TreeMachine, action: &TestAction) -> Option<Com
     })
 }
 
-fn check(actions: Vec<TestAction>, slice_records: usize, restarts: bool) {
+fn check(actions: Vec<TestAction>, records_per_slice: usize, restarts: bool) {
     let mut machine = TreeMachine::new();
-    machine.slice_records = slice_records;
+    machine.records_per_slice = records_per_slice;
     machine.restarts = restarts;
     for action in actions {
         match &action {
@@ -229,19 +229,19 @@ proptest! {
 
     #[test]
     fn random_commands_agree_with_the_reference(
-        actions in prop::collection::vec(action(), 1..60), slice_records in 1..6usize, restarts in any::<bool>()
+        actions in prop::collection::vec(action(), 1..60), records_per_slice in 1..6usize, restarts in any::<bool>()
     ) {
-        check(actions, slice_records, restarts);
+        check(actions, records_per_slice, restarts);
     }
 
     #[test]
     fn commands_after_an_import_agree_with_the_reference(
         imports in prop::collection::vec(import(), 1..8), index in 10..40u64,
-        actions in prop::collection::vec(action(), 1..30), slice_records in 1..6usize, restarts in any::<bool>()
+        actions in prop::collection::vec(action(), 1..30), records_per_slice in 1..6usize, restarts in any::<bool>()
     ) {
         let end = Command::EndImport { index: TreeIndex(index) };
         let before = imports.into_iter().chain([end]).map(TestAction::Command);
-        check(before.chain(actions).collect(), slice_records, restarts);
+        check(before.chain(actions).collect(), records_per_slice, restarts);
     }
 
     #[test]

@@ -170,7 +170,7 @@ impl ReferenceTree {
         let changes = !matches!(
             command,
             Command::Expire { .. }
-                | Command::Begin { .. }
+                | Command::SetInitialIndex { .. }
                 | Command::SetHistoryWindow { .. }
                 | Command::Import { .. }
                 | Command::EndImport { .. }
@@ -207,12 +207,12 @@ impl ReferenceTree {
                 let is_due = *term == timestamps.term && self.importing.is_none();
                 return self.expire(if is_due { *nodes_max } else { 0 }, timestamps);
             }
-            Command::Begin { index } => {
+            Command::SetInitialIndex { index } => {
                 if self.index == 0 && self.importing.is_none() {
                     self.index = index.0;
                     self.first_index = (index.0 + 1).saturating_sub(self.window).max(1);
                 }
-                return TreeResult::Began { index: self.index() };
+                return TreeResult::InitialIndexSet { index: self.index() };
             }
             Command::SetHistoryWindow { events } => {
                 if *events == 0 || *events > HISTORY_EVENTS_MAX {

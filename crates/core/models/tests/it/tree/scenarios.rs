@@ -50,10 +50,10 @@ fn the_first_write_after_three_machines_joined_has_index_four() {
 fn initial_index_is_set_once_and_first_write_follows_it() {
     let mut machine = TreeMachine::new();
     for _ in 0..3 {
-        machine.apply(&Command::Begin { index: TreeIndex(3) });
+        machine.apply(&Command::SetInitialIndex { index: TreeIndex(3) });
     }
     assert_eq!(expect_event(machine.apply(&Command::Set(file("/foo", "bar")))).index, TreeIndex(4));
-    machine.apply(&Command::Begin { index: TreeIndex(90) });
+    machine.apply(&Command::SetInitialIndex { index: TreeIndex(90) });
     assert_eq!(expect_event(machine.apply(&Command::Set(file("/foo", "baz")))).index, TreeIndex(5));
     machine.assert_matches_reference();
 }
@@ -230,7 +230,7 @@ fn expiring_directory_removes_its_contents_in_one_event() {
             .apply(&Command::Set(NodeWrite { ttl_seconds: Some(1), ..file(&format!("/dir/{name}"), "x") }));
     }
     machine.seconds = 10;
-    machine.slice_records = 1;
+    machine.records_per_slice = 1;
     assert_eq!(machine.apply(&expire(1)), TreeResult::Expired { index: TreeIndex(5), nodes: 1 });
     machine.assert_matches_reference();
     assert_eq!(machine.tree.next_deadline(), None);

@@ -33,7 +33,7 @@ fn large_directory_disappears_atomically_and_is_removed_in_slices() {
 fn restarts_between_slices_do_not_change_the_result() {
     let (mut straight, mut restarted) = (filled(300), filled(300));
     restarted.restarts = true;
-    restarted.slice_records = 13;
+    restarted.records_per_slice = 13;
     let delete = Command::Delete { path: path_of("/big"), dir: false, recursive: true };
     assert_eq!(straight.apply(&delete), restarted.apply(&delete));
     assert!(restarted.slices > 20, "{} slices", restarted.slices);
@@ -56,7 +56,7 @@ fn recreated_directory_has_none_of_the_old_contents() {
 #[test]
 fn shrinking_the_window_trims_history_in_slices() {
     let mut machine = filled(200);
-    machine.slice_records = 7;
+    machine.records_per_slice = 7;
     let result = machine.apply(&Command::SetHistoryWindow { events: 3 });
     assert!(matches!(result, TreeResult::HistoryWindow { events: 3, .. }));
     assert!(machine.slices > 20, "{} slices", machine.slices);

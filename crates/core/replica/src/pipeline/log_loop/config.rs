@@ -10,7 +10,7 @@ use crate::joining::JoinPolicy;
 pub struct LogLoopConfig {
     pub identity: MemberIdentity,
     /// Identifies this run of the member. It changes at every start.
-    pub start: u64,
+    pub run_id: u64,
     pub tick_nanos: u64,
     pub election_timeout_nanos: u64,
     /// How long a message may be delayed in case a later one supersedes it. A request waits up to three times
@@ -56,7 +56,7 @@ impl LogLoopConfig {
     /// Returns the origin of request `seq` in this run. Sequence number 0 marks a request that no client
     /// waits for.
     pub(super) fn origin(&self, seq: u64) -> RequestOrigin {
-        RequestOrigin { member: self.identity.member, start: self.start, seq }
+        RequestOrigin { member: self.identity.member, run_id: self.run_id, seq }
     }
 }
 

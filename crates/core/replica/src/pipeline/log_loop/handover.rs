@@ -52,7 +52,7 @@ impl LeadershipHandover {
         match consensus.leadership() {
             (Role::Leader, _, _) => self.transfer(to, consensus, now),
             (Role::Follower, Some(leader), term) => {
-                out.send(leader, Priority::Control, &Frame::Transfer { term, to })
+                out.send(leader, Priority::Control, &Frame::TransferLeadership { term, to })
             }
             _ => {}
         }

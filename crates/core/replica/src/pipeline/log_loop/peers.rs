@@ -43,7 +43,7 @@ impl LogLoop {
             Frame::Forward { term, requests } => {
                 self.writes.accept_forwarded(ForwardedBatch { from, term, requests }, frame_bytes);
             }
-            Frame::ForwardRejected { start, term, seqs, reason } if start == self.config.start => {
+            Frame::ForwardRejected { run_id, term, seqs, reason } if run_id == self.config.run_id => {
                 self.writes.forwarding_rejected(term, &seqs, reason, &mut self.out);
             }
             Frame::SnapshotStatus { point, installed } => {
@@ -62,17 +62,17 @@ impl LogLoop {
                 self.consensus.record_peer_commit(index);
                 self.compare_table_hash(from, index, hash);
             }
-            Frame::Transfer { term, to } if term == self.consensus.leadership().2 => {
+            Frame::TransferLeadership { term, to } if term == self.consensus.leadership().2 => {
                 self.handover.request_transfer(to, &mut self.consensus, now.monotonic, &mut self.out);
             }
             Frame::FeatureVersion(version) => self.versions.record_announcement(from, version, &mut self.out),
             Frame::Queries { queries } => {
-                for (start, seq, query) in queries {
-                    let origin = RequestOrigin { member: from, start, seq };
+                for (run_id, seq, query) in queries {
+                    let origin = RequestOrigin { member: from, run_id, seq };
                     self.accept_read(PendingRead::LeaderQuery(LeaderQuery { origin, query }));
                 }
             }
-            Frame::QueryResults { start, results } if start == self.config.start => {
+            Frame::QueryResults { run_id, results } if run_id == self.config.run_id => {
                 for (seq, result) in results {
                     self.out.push(Effect::RespondQuery { seq, outcome: Ok(result) });
                 }
@@ -81,7 +81,7 @@ impl LogLoop {
             Frame::QueryResults { .. }
             | Frame::ForwardRejected { .. }
             | Frame::NotNeededForQuorum { .. }
-            | Frame::Transfer { .. } => {}
+            | Frame::TransferLeadership { .. } => {}
             Frame::SnapshotOpen { .. } | Frame::ChunkRequest { .. } => {
                 self.snapshots.record_follower_progress(from, now.monotonic);
                 self.out.push(TransferInput::Frame { from, frame });

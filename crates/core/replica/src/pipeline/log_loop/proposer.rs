@@ -134,8 +134,8 @@ impl Proposer<'_> {
             MembershipRequest::Demote { id, .. } if *id == local_id => {
                 return Err(MembershipRejection::IsLeader);
             }
-            MembershipRequest::Demote { id, silent_nanos } if *silent_nanos > 0 => {
-                if self.membership_state.joins.is_responsive(*id, now, *silent_nanos) {
+            MembershipRequest::Demote { id, unresponsive_for_nanos } if *unresponsive_for_nanos > 0 => {
+                if self.membership_state.joins.is_responsive(*id, now, *unresponsive_for_nanos) {
                     return Err(MembershipRejection::StillResponding);
                 }
                 let status = self.consensus.status();

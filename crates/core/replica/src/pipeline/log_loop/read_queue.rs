@@ -32,7 +32,7 @@ impl ReadQueue {
         Self {
             local_id: config.identity.member,
             round_timeout_nanos: config.election_timeout_nanos / 2,
-            pending: ReadIndexBatcher::new(config.start, config.reads_max),
+            pending: ReadIndexBatcher::new(config.run_id, config.reads_max),
         }
     }
 
@@ -105,7 +105,7 @@ impl ReadQueue {
             (_, Some(leader), _) => {
                 let local = queries.iter().filter(|query| query.origin.member == self.local_id);
                 let forwarded =
-                    local.map(|LeaderQuery { origin, query }| (origin.start, origin.seq, *query)).collect();
+                    local.map(|LeaderQuery { origin, query }| (origin.run_id, origin.seq, *query)).collect();
                 out.send(leader, Priority::Control, &Frame::Queries { queries: forwarded });
             }
             (_, None, _) => {}

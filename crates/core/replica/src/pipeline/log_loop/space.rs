@@ -289,7 +289,7 @@ impl DiskSpaceTracker {
 fn consumes_space(request: &ProposalRequest) -> bool {
     match request {
         ProposalRequest::Command { model, command } => {
-            quorate_models::Command::decode(*model, command).is_ok_and(|command| command.takes_space())
+            quorate_models::Command::decode(*model, command).is_ok_and(|command| command.needs_disk_space())
         }
         ProposalRequest::Membership(_) => false,
     }

@@ -224,7 +224,7 @@ impl WriteQueue {
                 ForwardedBody::Command { command, .. } => command.len(),
                 ForwardedBody::Membership { request } => request.len(),
             };
-            requests.push(ForwardedRequest { start: proposer.config.start, seq, body });
+            requests.push(ForwardedRequest { run_id: proposer.config.run_id, seq, body });
         }
         requests
     }
@@ -328,7 +328,7 @@ fn propose_forwarded(batch: ForwardedBatch, proposer: &mut Proposer<'_>, now: Cu
     let (role, _, current_term) = proposer.consensus.leadership();
     let leads_term = role == Role::Leader && current_term == term;
     let mut rejected: Vec<(ForwardRejection, u64, Vec<u64>)> = Vec::new();
-    for ForwardedRequest { start, seq, body } in requests {
+    for ForwardedRequest { run_id, seq, body } in requests {
         let request = match body {
             ForwardedBody::Command { model, command } => Some(ProposalRequest::Command { model, command }),
             ForwardedBody::Membership { request } => {
@@ -339,23 +339,23 @@ fn propose_forwarded(batch: ForwardedBatch, proposer: &mut Proposer<'_>, now: Cu
             tracing::warn!(peer = %from, "dropped an invalid forwarded membership request");
             continue;
         };
-        let origin = RequestOrigin { member: from, start, seq };
+        let origin = RequestOrigin { member: from, run_id, seq };
         let proposed = if leads_term {
             proposer.propose(origin, request, now)
         } else {
             Err(ForwardRejection::NotLeader)
         };
         if let Err(reason) = proposed {
-            match rejected.iter_mut().find(|(r, s, _)| *r == reason && *s == start) {
+            match rejected.iter_mut().find(|(r, s, _)| *r == reason && *s == run_id) {
                 Some((_, _, seqs)) => seqs.push(seq),
-                None => rejected.push((reason, start, vec![seq])),
+                None => rejected.push((reason, run_id, vec![seq])),
             }
         }
     }
     if leads_term {
         proposer.transport.expedite_commits(from, proposer.consensus.last_index());
     }
-    for (reason, start, seqs) in rejected {
-        proposer.out.send(from, Priority::Entries, &Frame::ForwardRejected { start, term, seqs, reason });
+    for (reason, run_id, seqs) in rejected {
+        proposer.out.send(from, Priority::Entries, &Frame::ForwardRejected { run_id, term, seqs, reason });
     }
 }
