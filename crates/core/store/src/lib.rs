@@ -10,6 +10,7 @@
 //! - Rows change only inside `apply`, one command at a time, under the write lock. Readers hold the read lock
 //!   briefly and resume by key. Records can move, so a body location may be stored in a row only while
 //!   holding the same lock under which it was read or appended.
+//! - The changes of a *step* ([`Tables::begin_step`]) can be rolled back until it ends.
 //! - Appended bodies and changed rows stay in the *memtable* until a checkpoint has made them durable.
 //! - Two members at the same applied index have equal tables. [`Tables::hash`] allows comparing them in O(1).
 //! - The lock order is: background writer, durable manifest, tables, leaf cache. No thread waits for the disk
@@ -32,6 +33,7 @@ mod hash;
 mod manifest;
 mod memtable;
 mod merge;
+mod meter;
 pub mod mutants;
 mod open;
 pub mod ordered;
@@ -48,6 +50,7 @@ mod scan;
 mod segment;
 mod tables;
 mod transfer;
+mod undo;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
@@ -66,6 +69,7 @@ pub use error::{BodyError, OpenError, StoreError};
 pub use guard::{TablesReadGuard, TablesWriteGuard};
 use manifest::Manifest;
 pub use merge::MergeStep;
+pub use meter::Work;
 pub use open::OpenedStore;
 pub use paged::{FoldStep, MissingLeaf, OwnedRow, PAGED_KEY_BYTES_MAX};
 pub use pins::Pin;

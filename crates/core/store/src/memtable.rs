@@ -92,6 +92,18 @@ impl Extent {
         }
     }
 
+    /// Removes the bytes from offset `end` on. They are zeroed, because they may become padding.
+    fn truncate(&mut self, end: u32) {
+        self.chunks.truncate(((end - self.start) as usize).div_ceil(CHUNK_BYTES));
+        if let Some(last) = self.chunks.last_mut().filter(|last| last.filled > (end - last.start) as usize) {
+            let chunk = Arc::get_mut(last).expect("the last chunk of a growing extent is not shared");
+            let filled = (end - chunk.start) as usize;
+            chunk.buf[filled..chunk.filled].fill(0);
+            chunk.filled = filled;
+        }
+        self.end = end;
+    }
+
     /// Returns the chunk that holds the byte at `offset`.
     pub(crate) fn chunk_at(&self, offset: u32) -> Option<&ExtentChunk> {
         let relative_offset = offset.checked_sub(self.start)?;
@@ -199,7 +211,49 @@ pub(crate) struct Memtable {
     pub(crate) first_valid_run: Option<u64>,
 }
 
+/// The size of each part of a memtable at one moment.
+pub(crate) struct MemtableMark {
+    extents: usize,
+    last_extent_end: u32,
+    last_extent_records: u32,
+    change_chunks: usize,
+    last_change_chunk_len: usize,
+    change_count: usize,
+    change_bytes: u64,
+}
+
 impl Memtable {
+    pub(crate) fn mark(&self) -> MemtableMark {
+        MemtableMark {
+            extents: self.extents.len(),
+            last_extent_end: self.extents.last().map_or(0, |extent| extent.end),
+            last_extent_records: self.extents.last().map_or(0, |extent| extent.records),
+            change_chunks: self.changes.chunks.len(),
+            last_change_chunk_len: self.changes.chunks.last().map_or(0, Vec::len),
+            change_count: self.changes.count,
+            change_bytes: self.changes.bytes,
+        }
+    }
+
+    /// Removes the records that were appended after `mark`.
+    pub(crate) fn truncate_extents(&mut self, mark: &MemtableMark) {
+        self.extents.truncate(mark.extents);
+        if let Some(last) = self.extents.last_mut() {
+            last.truncate(mark.last_extent_end);
+            last.records = mark.last_extent_records;
+        }
+    }
+
+    /// Removes the row changes that were made after `mark`.
+    pub(crate) fn truncate_changes(&mut self, mark: &MemtableMark) {
+        self.changes.chunks.truncate(mark.change_chunks);
+        if let Some(last) = self.changes.chunks.last_mut() {
+            last.truncate(mark.last_change_chunk_len);
+        }
+        self.changes.count = mark.change_count;
+        self.changes.bytes = mark.change_bytes;
+    }
+
     pub(crate) fn bytes(&self) -> u64 {
         let bodies: u64 = self.extents.iter().map(|extent| u64::from(extent.end - extent.start)).sum();
         bodies + self.changes.bytes

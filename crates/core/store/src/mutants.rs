@@ -21,6 +21,8 @@ pub enum Mutant {
     ForgetSuperseded,
     /// Rewriting treats bodies whose rows are in leaves as dead.
     IgnoreLeaves,
+    /// A rollback restores the rows in memory, but the next checkpoint still writes the changes.
+    KeepRolledBackChanges,
 }
 
 quorate_ids::planting!();

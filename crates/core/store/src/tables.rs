@@ -11,12 +11,14 @@ use crate::checkpoint::{FrozenMemtable, PendingCheckpoint};
 use crate::config::{METADATA_BYTES_MAX, SEGMENT_BLOCK_BYTES};
 use crate::hash::row_hash;
 use crate::memtable::{Extent, ExtentChunk, Memtable};
+use crate::meter::Meter;
 use crate::paged::cache::LeafCache;
 use crate::paged::{LEAF_DIRECTORY_BIT, LOST_SEGMENT, LoadedLeaves, PagedTable};
 use crate::paged::{MissingLeaf, directory_of};
 use crate::record::{RECORD_HEADER_BYTES, encode_head, lengths, record_bytes, weight};
 use crate::rows::{TableRows, decode_trusted_value, decode_value, encode_value};
 use crate::segment::{Segment, SegmentFactory};
+use crate::undo::UndoLog;
 use crate::{
     BODY_BYTES_MAX, BodyLocation, KEY_BYTES_MAX, ROW_BYTES_MAX, RecordOwners, RecordStamp, StoreConfig,
     TableId,
@@ -87,7 +89,9 @@ pub struct Tables {
     /// Redirects from the old locations of repaired records to their new ones, retained for as long as the
     /// old segments exist.
     pub(crate) redirects: BTreeMap<BodyLocation, BodyLocation>,
-    next_stamp: RecordStamp,
+    pub(crate) next_stamp: RecordStamp,
+    pub(crate) undo: UndoLog,
+    pub(crate) meter: Meter,
     head_buffer: Vec<u8>,
     pub(crate) value_buffer: Vec<u8>,
     pub(crate) old_value: Vec<u8>,
@@ -112,6 +116,8 @@ impl Tables {
             frozen: None,
             redirects: BTreeMap::new(),
             next_stamp: RecordStamp::default(),
+            undo: UndoLog::default(),
+            meter: Meter::default(),
             head_buffer: Vec::new(),
             value_buffer: Vec::new(),
             old_value: Vec::new(),
@@ -140,7 +146,9 @@ impl Tables {
     /// Returns the row of `key`. The table must not be paged.
     #[must_use]
     pub fn get(&self, table: TableId, key: &[u8]) -> Option<RowRef<'_>> {
-        let (body, row) = self.unpaged_rows(table)?.get(key)?;
+        let found = self.unpaged_rows(table).and_then(|rows| rows.get(key));
+        self.meter.count_read(1, key.len() + found.map_or(0, |(_, row)| row.len()));
+        let (body, row) = found?;
         Some(RowRef { row, body: self.to_external(body) })
     }
 
@@ -156,6 +164,7 @@ impl Tables {
     /// Returns the number of keys in `[from, to)` in O(log n). A `to` of `None` means the end of the table.
     #[must_use]
     pub fn count(&self, table: TableId, from: &[u8], to: Option<&[u8]>) -> u64 {
+        self.meter.count_read(1, from.len());
         self.unpaged_rows(table).map_or(0, |rows| rows.count(from, to))
     }
 
@@ -167,8 +176,12 @@ impl Tables {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], RowRef<'_>) -> ControlFlow<()>,
     ) {
+        self.meter.count_read(1, from.len());
         let Some(rows) = self.unpaged_rows(table) else { return };
-        rows.scan(from, to, &mut |key, body, row| visit(key, RowRef { row, body: self.to_external(body) }));
+        rows.scan(from, to, &mut |key, body, row| {
+            self.meter.count_read(1, key.len() + row.len());
+            visit(key, RowRef { row, body: self.to_external(body) })
+        });
     }
 
     /// Visits keys like [`Self::scan`], but in descending order.
@@ -179,8 +192,10 @@ impl Tables {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], RowRef<'_>) -> ControlFlow<()>,
     ) {
+        self.meter.count_read(1, from.len());
         let Some(rows) = self.unpaged_rows(table) else { return };
         rows.scan_reverse(from, to, &mut |key, body, row| {
+            self.meter.count_read(1, key.len() + row.len());
             visit(key, RowRef { row, body: self.to_external(body) })
         });
     }
@@ -188,6 +203,7 @@ impl Tables {
     /// Appends a record whose body is the concatenation of `parts`. The caller must then put a row for each
     /// owner. Owner keys are limited to [`KEY_BYTES_MAX`] and the body to [`BODY_BYTES_MAX`].
     pub fn append(&mut self, owners: RecordOwners<'_>, parts: &[&[u8]]) -> BodyLocation {
+        self.meter.count_write(0, parts.iter().map(|part| part.len()).sum());
         let at = self.append_stamped(self.next_stamp, owners, parts);
         self.next_stamp.ordinal += 1;
         self.to_external(Some(at)).expect("a location was passed")
@@ -213,6 +229,7 @@ impl Tables {
         let at = BodyLocation { segment: number, offset, len: body_len as u32 };
         let segment = self.segments.get_mut(&number).expect("an open segment is registered");
         assert!(offset >= segment.durable_bytes, "records must be appended after the durable data");
+        self.undo.record_weights(number, segment);
         segment.weight_total += weight(at);
         segment.weight_live += weight(at);
 
@@ -259,6 +276,7 @@ impl Tables {
     /// paged table, the row must have been read with [`Self::get_row`] since the lock was acquired.
     pub fn put(&mut self, table: TableId, key: &[u8], row: &[u8], body: Option<BodyLocation>) {
         assert!(key.len() <= KEY_BYTES_MAX && row.len() <= ROW_BYTES_MAX, "key or row is too long");
+        self.meter.count_write(1, key.len() + row.len());
         let internal =
             body.map(|at| self.to_internal(at).expect("the location belongs to the current generation"));
         if self.is_paged(table) {
@@ -277,10 +295,14 @@ impl Tables {
         row: &[u8],
         internal: Option<BodyLocation>,
     ) -> bool {
-        let rows = self.rows.entry(table).or_default();
+        let rows = self.rows.entry(table).or_insert_with(|| {
+            self.undo.record_new_table(table);
+            TableRows::default()
+        });
         let hash = self.hashes.entry(table).or_default();
         encode_value(&mut self.value_buffer, internal, row);
         let replaced = rows.insert(key, &self.value_buffer, &mut self.old_value);
+        self.undo.record_row(table, key, replaced.then_some(&self.old_value[..]));
         if replaced {
             *hash = hash.wrapping_sub(row_hash(key, decode_trusted_value(&self.old_value).1));
         }
@@ -293,6 +315,7 @@ impl Tables {
     /// row needs any more. For a paged table, the row must have been read with [`Self::get_row`] since the
     /// lock was acquired.
     pub fn remove(&mut self, table: TableId, key: &[u8]) -> bool {
+        self.meter.count_write(1, key.len());
         if self.is_paged(table) { self.remove_paged(table, key) } else { self.remove_in_memory(table, key) }
     }
 
@@ -302,6 +325,7 @@ impl Tables {
         if !rows.remove(key, &mut self.old_value) {
             return false;
         }
+        self.undo.record_row(table, key, Some(&self.old_value));
         let hash = self.hashes.entry(table).or_default();
         *hash = hash.wrapping_sub(row_hash(key, decode_trusted_value(&self.old_value).1));
         self.memtable.changes.push(table, key, None);
@@ -355,6 +379,7 @@ impl Tables {
 
     pub(crate) fn retire_internal(&mut self, at: BodyLocation) {
         if let Some(segment) = self.segments.get_mut(&at.segment) {
+            self.undo.record_weights(at.segment, segment);
             segment.weight_live = segment.weight_live.saturating_sub(weight(at));
         }
     }
@@ -362,6 +387,7 @@ impl Tables {
     /// Returns a body if it is in memory.
     #[must_use]
     pub fn body(&self, at: BodyLocation) -> ResidentBody {
+        self.meter.count_read(0, at.len as usize);
         match self.resolve_location(at).and_then(|at| self.resident_body(at)) {
             Some(bytes) => ResidentBody::Ready(bytes),
             None => ResidentBody::Cold,
@@ -471,6 +497,7 @@ impl Tables {
     /// the previous frozen memtable is not durable yet.
     pub fn freeze(&mut self, meta: CheckpointMeta) -> Option<PendingCheckpoint> {
         assert!(meta.metadata.len() <= METADATA_BYTES_MAX, "the metadata of a checkpoint is too long");
+        assert!(!self.undo.is_open(), "a step must end before the memtable is frozen");
         if self.frozen.is_some() {
             return None;
         }

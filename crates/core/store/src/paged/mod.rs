@@ -78,6 +78,14 @@ pub(crate) struct PagedTable {
     absent: BTreeSet<Vec<u8>>,
 }
 
+/// The fields of a [`PagedTable`] that puts and removals change.
+#[derive(Clone, Copy)]
+pub(crate) struct PagedCounters {
+    superseded_count: u64,
+    leaf_rows_hash: u128,
+    pending_bytes: u64,
+}
+
 pub(crate) fn directory_of(table: TableId) -> TableId {
     TableId(table.0 | LEAF_DIRECTORY_BIT)
 }
@@ -210,6 +218,21 @@ impl Tables {
         self.paged.values().map(PagedTable::memory_bytes).sum()
     }
 
+    fn record_paged_counters(&mut self, table: TableId) {
+        let PagedTable { superseded_count, leaf_rows_hash, pending_bytes, .. } = self.paged[&table];
+        let counters = PagedCounters { superseded_count, leaf_rows_hash, pending_bytes };
+        self.undo.record_paged_counters(table, counters);
+    }
+
+    pub(crate) fn restore_paged_counters(&mut self, table: TableId, counters: PagedCounters) {
+        let paged = self.paged.get_mut(&table).expect("the table is paged");
+        paged.superseded_count = counters.superseded_count;
+        paged.leaf_rows_hash = counters.leaf_rows_hash;
+        paged.pending_bytes = counters.pending_bytes;
+        // A restored row may be folded into a leaf, and is then no longer absent from the leaves.
+        paged.absent.clear();
+    }
+
     pub(crate) fn put_paged(
         &mut self,
         table: TableId,
@@ -219,6 +242,7 @@ impl Tables {
         loaded: &LoadedLeaves,
     ) {
         assert!(key.len() <= PAGED_KEY_BYTES_MAX, "a key of a paged table is too long");
+        self.record_paged_counters(table);
         if !self.is_pending(table, key) && !self.is_superseded(table, key) {
             let leaf_row = self.find_in_leaves(table, key, loaded);
             if let Some((_, old)) =
@@ -231,6 +255,7 @@ impl Tables {
     }
 
     pub(crate) fn remove_paged(&mut self, table: TableId, key: &[u8]) -> bool {
+        self.record_paged_counters(table);
         let was_pending = self.unset_pending(table, key);
         if self.is_superseded(table, key) {
             return was_pending;

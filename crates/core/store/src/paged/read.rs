@@ -41,7 +41,9 @@ impl Tables {
     /// Returns the row of `key` in a paged or unpaged table. The row may then be changed for as long as the
     /// lock is held.
     pub fn get_row(&self, table: TableId, key: &[u8]) -> Result<Option<OwnedRow>, MissingLeaf> {
-        self.get_row_with(table, key, &LoadedLeaves::new())
+        let found = self.get_row_with(table, key, &LoadedLeaves::new())?;
+        self.meter.count_read(1, key.len() + found.as_ref().map_or(0, |found| found.row.len()));
+        Ok(found)
     }
 
     /// Returns the number of rows in `[from, to)` of a paged or unpaged table. A `to` of `None` means the end
@@ -53,7 +55,9 @@ impl Tables {
     /// Returns the row at the zero-based `position` of a paged table. Takes O(log n) steps and needs at most
     /// one leaf.
     pub fn nth(&self, table: TableId, position: u64) -> Result<Option<(Vec<u8>, OwnedRow)>, MissingLeaf> {
-        self.nth_with(table, position, &LoadedLeaves::new())
+        let found = self.nth_with(table, position, &LoadedLeaves::new())?;
+        self.meter.count_read(1, found.as_ref().map_or(0, |(key, found)| key.len() + found.row.len()));
+        Ok(found)
     }
 
     /// Visits the rows in `[from, to)` of a paged or unpaged table, in ascending or descending order, until
@@ -209,6 +213,7 @@ impl Tables {
         if !self.is_paged(table) {
             return Ok(self.count(table, from, to));
         }
+        self.meter.count_read(1, from.len());
         let end = match to {
             Some(to) => self.rank_with(table, to, loaded)?,
             None => self.len(table),
@@ -287,6 +292,11 @@ impl Tables {
             }
             return Ok(());
         }
+        self.meter.count_read(1, from.len());
+        let visit: RowRefVisitor<'_> = &mut |key, entry| {
+            self.meter.count_read(1, key.len() + entry.row.len());
+            visit(key, entry)
+        };
         let (mut low, mut high) = (from.to_vec(), to.map(<[u8]>::to_vec));
         while !is_past_end(high.as_deref(), &low) {
             // Find the part of the range that one leaf covers.

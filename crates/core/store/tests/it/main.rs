@@ -12,5 +12,6 @@ mod paged_corruption;
 mod paged_support;
 mod random_histories;
 mod rewriting;
+mod rollback;
 mod support;
 mod transfer;
