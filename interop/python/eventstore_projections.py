@@ -157,6 +157,7 @@ def hostile() -> None:
     for name, code, expected_reason in [
         ("throws", "null.x", "at event 1@bait: TypeError"),
         ("backtracks", "try { /(a*)*b/.test('a'.repeat(99)) } finally { for (;;); }", "took longer"),
+        ("loops", "for (const until = Date.now() + 6e4; Date.now() < until; ) try { emit('x', 'T', {toJSON() { throw 0 }}) } catch {}", "took longer"),
         ("hoards", "new ArrayBuffer(1e9)", "out of memory"),
         ("recurses", "(function f() { f() })()", "stack"),
         ("stalls", "Error.prepareStackTrace = (_, all) => all.at(-1).getFunction(); for (;;) Error().stack('0')", "can't call its engine"),
@@ -168,6 +169,8 @@ def hostile() -> None:
         assert [state(name)] == read(name) == [{"at": 0}], "earlier events must be applied, and the failing event must have no effect"
     client.update_projection("throws", query="fromStream('bait').when({Added(s) { s.at++ }})")
     wait_for_value(lambda: state("throws"), {"at": 1})
+    create("large", "fromStream('bait').when({Added(s, e) { if (e.data.n) emit('large', 'T', {text: 'x'.repeat(12 << 20)}); return e.data }})")
+    wait_for_value(lambda: state("large"), {"n": 1})
     long = "odd-" + "x" * 900
     client.append_to_stream(long, current_version=StreamState.ANY, events=[NewEvent("T", b"{}", metadata=b'{"$depth": 64}')])
     create("odd", f"fromCategory('odd').foreachStream().{COUNT}.outputState()")

@@ -48,6 +48,7 @@ fn run() -> Result<(), Box<dyn std::error::Error>> {
         let natives = (
             timer(libc::ITIMER_PROF)?,
             timer(libc::ITIMER_VIRTUAL)?,
+            Function::new(context.clone(), cpu_time_ms)?,
             Function::new(context.clone(), evaluate)?,
         );
         let handle_request: Function = prelude.call(natives)?;
@@ -75,8 +76,21 @@ fn confine() {
     }
 }
 
-/// Arms a timer whose signal kills the process after `time_ms` more milliseconds of CPU time.
+/// Returns the CPU time that this process, which has one thread, has used.
+fn cpu_time_ms() -> f64 {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call only writes `time`, which outlives it.
+    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
+    time.tv_sec as f64 * 1e3 + time.tv_nsec as f64 / 1e6
+}
+
+/// Arms a timer whose signal kills the process after `time_ms` more milliseconds of CPU time. A negative
+/// time kills it at once, because a timer that is armed again and again would never expire.
 fn set_cpu_timer(timer_kind: libc::c_int, time_ms: f64) {
+    if time_ms < 0.0 {
+        // SAFETY: the call has no preconditions.
+        unsafe { libc::raise(libc::SIGPROF) };
+    }
     let time_ms = (time_ms as u32).max(1);
     let timer = libc::itimerval {
         it_interval: libc::timeval { tv_sec: 0, tv_usec: 0 },

@@ -1,12 +1,14 @@
 // The API available to projection scripts, and the handlers that run a script for the node's requests.
 //
-// `allow(ms)` sets the time limit for one step, and `allowInAll(ms)` the limit for the whole request.
-// `evaluate(text)` runs a script. A script can modify the built-ins that this code relies on, so the node
-// does not trust any response.
-(function (allow, allowInAll, evaluate) {
+// `setStepTimer(ms)` sets the time limit for one step, and `allowInAll(ms)` the limit for the whole request.
+// `cpuTimeMs()` reads the clock that both use. `evaluate(text)` runs a script. A script can modify the
+// built-ins that this code relies on, so the node does not trust any response.
+(function (setStepTimer, allowInAll, cpuTimeMs, evaluate) {
   const { parse, stringify } = JSON;
   // The time limit for parsing a request and serializing its response.
   const OVERHEAD_TIME_MS = 10000;
+  // The most time that serializing one character of an emitted event adds to a step's limit.
+  const SERIALIZE_MS_PER_CHARACTER = 0.001;
   // A batch ends early when it exceeds one of these limits.
   const BATCH = { ms: 200, outputs: 1000, bytes: 1 << 20 };
   const LOGGED = { lines: 20, length: 1000 };
@@ -20,6 +22,27 @@
   let source, partitioning = "none", partitionOf, outputsState = false, handlerTimeMs = 0;
   // State during a fold: the outputs so far and the event being processed.
   let outputs, outputBytes, current, logged = [];
+
+  // The CPU time at which the current step exceeds its limit.
+  let stepDeadlineMs;
+  function allow(ms) {
+    stepDeadlineMs = cpuTimeMs() + ms;
+    setStepTimer(ms);
+  }
+
+  // Serializing an emitted event is the engine's work, so it does not count against the script's time limit.
+  // Getters and `toJSON` can run the script meanwhile, so the time credited is bounded by the size of the text.
+  function serializeEmitted(data) {
+    const startMs = cpuTimeMs(), remainingMs = stepDeadlineMs - startMs;
+    let text;
+    setStepTimer(OVERHEAD_TIME_MS + remainingMs);
+    try {
+      return (text = stringify(data));
+    } finally {
+      const chargedMs = cpuTimeMs() - startMs - (text?.length ?? 0) * SERIALIZE_MS_PER_CHARACTER;
+      allow(chargedMs > 0 ? remainingMs - chargedMs : remainingMs);
+    }
+  }
 
   function checkType(type, what, value) {
     if (typeof value !== type || value === null || value === "") {
@@ -88,7 +111,7 @@
       }
     },
     emit(stream, type, data, metadata) {
-      output(target(stream), checkType("string", "an event's type", type), stringify(checkType("object", "an event's data", data)), metadata);
+      output(target(stream), checkType("string", "an event's type", type), serializeEmitted(checkType("object", "an event's data", data)), metadata);
     },
     linkTo(stream, event, metadata) {
       const revision = checkType("number", "the sequenceNumber of the linked event", event?.sequenceNumber);
