@@ -19,11 +19,13 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// The retry and leader requirements of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallPolicy {
-    /// The call is read-only or idempotent, so it can always be retried. A member without a leader must
+    /// The call is read-only, so it can always be retried. A member without a leader must
     /// reject it immediately.
     Read,
     /// Any member serves the call from its local state, with or without a leader.
     LocalRead,
+    /// The call is a write that may safely be executed twice, so it is retried like a read.
+    IdempotentWrite,
     /// The call is not idempotent. A member without a leader must reject it immediately.
     Write,
 }
@@ -56,20 +58,31 @@ where
     let deadline = Instant::now() + timeout;
     let mut backoff = Backoff::new();
     let mut last_error: Option<Error> = None;
+    // Whether any attempt so far may have had an effect.
+    let mut outcome = Outcome::NotApplied;
     loop {
         let members = pool.current();
         let has_other_members = members.len() > 1;
         for member in members.in_try_order() {
-            match attempt(pool, &member, deadline, policy, has_other_members, &send).await {
+            let result = attempt(pool, &member, deadline, policy, has_other_members, &send).await;
+            if policy == CallPolicy::IdempotentWrite
+                && result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown)
+            {
+                outcome = Outcome::Unknown;
+            }
+            match result {
                 Ok(response) => {
                     members.prefer(&member);
                     return Ok(response);
+                }
+                Err(error) if error.is_unrecoverable() && outcome == Outcome::Unknown => {
+                    return Err(error.with_outcome(outcome));
                 }
                 Err(error) if error.is_unrecoverable() => return Err(error),
                 Err(error) if error.is_member_specific() => last_error = Some(error),
                 Err(error) if policy == CallPolicy::Write => return Err(error),
                 Err(error) if error.is_transient() => last_error = Some(error),
-                Err(error) => return Err(error.with_outcome(Outcome::NotApplied)),
+                Err(error) => return Err(error.with_outcome(outcome)),
             }
             if Instant::now() >= deadline {
                 break;
@@ -78,7 +91,7 @@ where
         let pause = backoff.next();
         if Instant::now() + pause >= deadline {
             let error = last_error.unwrap_or_else(|| timed_out(timeout));
-            return Err(error.with_outcome(Outcome::NotApplied));
+            return Err(error.with_outcome(outcome));
         }
         tokio::time::sleep(pause).await;
     }

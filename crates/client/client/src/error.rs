@@ -159,9 +159,6 @@ impl Error {
     }
 
     /// Returns whether the request may have had an effect. For reads this is always [`Outcome::NotApplied`].
-    ///
-    /// Idempotent writes that are retried like reads, such as [`crate::Client::txn_repeatable`], also report
-    /// `NotApplied`, even if an attempt was executed.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         self.outcome

@@ -115,7 +115,7 @@ impl Client {
             .and_then([Op::put_with(key, value, crate::PutOptions::new().lease(lease))])
             .or_else([Op::get(key)]);
         // This is idempotent, because a retry finds the key that the first attempt created.
-        let response = self.txn_with_policy(txn, CallPolicy::Read).await?;
+        let response = self.txn_with_policy(txn, CallPolicy::IdempotentWrite).await?;
         let position = match response.responses.first() {
             Some(OpResponse::Put(_)) => response.header.map(|header| header.revision),
             Some(OpResponse::Get(position)) => position.kvs.first().map(|kv| kv.create_revision),
@@ -217,7 +217,7 @@ impl Lock {
             .when([Compare::create_revision(&self.key, Is::Equal, self.revision)])
             .and_then([Op::delete(&self.key)]);
         // This is idempotent, because a retry finds no key.
-        self.client.txn_with_policy(txn, CallPolicy::Read).await?;
+        self.client.txn_with_policy(txn, CallPolicy::IdempotentWrite).await?;
         if self.keep_alive.is_some()
             && let Err(error) = self.client.lease_revoke(self.lease).await
             && error.kind() != ErrorKind::LeaseNotFound

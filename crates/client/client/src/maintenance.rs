@@ -132,7 +132,8 @@ impl Client {
 
     async fn alarm(&self, action: AlarmAction, id: u64, kind: pb::AlarmType) -> Result<AlarmResponse, Error> {
         let request = pb::AlarmRequest { action: action.into(), member_id: id, alarm: kind.into() };
-        unary!(self, CallPolicy::Read, MaintenanceClient, alarm, request).map(FromWire::from_wire)
+        let policy = if action == AlarmAction::Get { CallPolicy::Read } else { CallPolicy::IdempotentWrite };
+        unary!(self, policy, MaintenanceClient, alarm, request).map(FromWire::from_wire)
     }
 
     /// Transfers leadership to the member `to`. The current leader is located as in

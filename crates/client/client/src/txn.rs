@@ -242,10 +242,9 @@ impl Client {
     /// sent to the next one, even though the first may have executed it.
     ///
     /// # Errors
-    /// The same as for [`Client::txn`], except that it is always safe to retry. As for reads,
-    /// [`Error::outcome`] is always `NotApplied`, even if an attempt was executed.
+    /// The same as for [`Client::txn`], except that it is always safe to retry.
     pub async fn txn_repeatable(&self, txn: Txn) -> Result<TxnResponse, Error> {
-        self.txn_with_policy(txn, CallPolicy::Read).await
+        self.txn_with_policy(txn, CallPolicy::IdempotentWrite).await
     }
 
     /// Executes a transaction with the retry policy chosen by the caller.

@@ -244,8 +244,7 @@ pub trait AtomicStorage: Send + Sync {
     /// With [`crate::Cluster`], applied writes have been synced to disk by a majority of the members.
     ///
     /// # Errors
-    /// - `Unavailable`: it is safe to retry. Nothing was changed, unless the commit is repeatable: such a
-    ///   commit also reports a timeout or a lost connection this way, and may then have been applied.
+    /// - `Unavailable`: it is safe to retry. Nothing was changed.
     /// - `OutcomeUnknown`: the commit timed out or its response was lost, so it may or may not have been
     ///   applied; read the keys before retrying.
     /// - Other variants of [`StorageError`] say what to change.

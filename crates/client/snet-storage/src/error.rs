@@ -57,8 +57,7 @@ pub enum StorageError {
     /// The store is full. Delete keys, or raise the quota.
     #[error("the store is full: delete keys, or raise its quota")]
     NoSpace,
-    /// No member served the request. It is safe to retry. Nothing was changed, except that a repeatable
-    /// [`Commit`](crate::Commit) may have been applied.
+    /// No member served the request. It is safe to retry. Nothing was changed.
     #[error("no member of the cluster served the request, and nothing was changed: {source}")]
     Unavailable {
         /// The client's error.
@@ -82,8 +81,7 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    /// Returns whether the operation may have had an effect despite the error. A repeatable
-    /// [`Commit`](crate::Commit) may have been applied even if this returns false.
+    /// Returns whether the operation may have had an effect despite the error.
     #[must_use]
     pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, Self::OutcomeUnknown { .. } | Self::InvalidResponse(_))

@@ -201,3 +201,24 @@ async fn without_any_member_the_request_was_certainly_not_applied() {
         (ErrorKind::Unreachable, quorate_client::Outcome::NotApplied)
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeatable_transaction_without_a_response_may_have_been_applied() {
+    // The server starts an HTTP/2 connection with an empty SETTINGS frame, and never responds to a request.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let endpoint = listener.local_addr().expect("the listener has an address").to_string();
+    std::thread::spawn(move || {
+        let mut connections = Vec::new();
+        for mut connection in listener.incoming().flatten() {
+            let _ = std::io::Write::write_all(&mut connection, &[0, 0, 0, 4, 0, 0, 0, 0, 0]);
+            connections.push(connection);
+        }
+    });
+    let client = Client::builder([endpoint])
+        .request_timeout(std::time::Duration::from_secs(3))
+        .build()
+        .expect("create a client");
+    let txn = Txn::new().and_then([Op::put("k", "v")]);
+    let error = client.txn_repeatable(txn).await.expect_err("the server does not respond");
+    assert_eq!((error.kind(), error.outcome()), (ErrorKind::Timeout, quorate_client::Outcome::Unknown));
+}
