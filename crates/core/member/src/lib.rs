@@ -30,7 +30,7 @@ pub use quorate_store::{BACKUP_MAGIC, Backup, BackupError};
 pub use runtime::{
     BootstrapError, HttpConnection, InitialMembers, LOCK_FILE, PeerHttp, RunningMember, StartError,
     StopReason, bootstrap_from_backup, bootstrap_from_commands, check_data_format, enable_inline_stages,
-    has_data, start, with_current_subscriber,
+    has_data, lock_dir, start, with_current_subscriber,
 };
 pub use shutdown_drain::ShutdownDrain;
 pub use socket::{ListenAddress, RemoteAddress, Socket, SocketFile, listen_on_unix};

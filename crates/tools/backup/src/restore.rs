@@ -119,9 +119,15 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-pub fn is_backup(path: &Path) -> bool {
+fn is_backup(path: &Path) -> bool {
     let mut magic = [0; BACKUP_MAGIC.len()];
     File::open(path).and_then(|mut file| file.read_exact(&mut magic)).is_ok() && magic == *BACKUP_MAGIC
+}
+
+/// Returns whether `path` has the header of a backup that this version can restore.
+#[must_use]
+pub fn is_restorable_backup(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| Backup::open(file).is_ok())
 }
 
 fn restore_from_backup(args: &RestoreArgs, target: &NewMember) -> anyhow::Result<ExitCode> {

@@ -124,11 +124,12 @@ impl LogFile {
     /// Has `file-rotate` rename the file and prune old ones. Lines are not written through it, because it
     /// discards them after a failed rotation.
     fn rotate(&mut self, rotation: LogRotation) -> io::Result<()> {
-        // If the file was deleted there is nothing to rename, and the library may panic.
+        let rotate =
+            || FileRotate::new(&self.path, rotation, ContentLimit::None, Compression::None, None).rotate();
         let rotated = match self.path.try_exists()? {
-            true => {
-                FileRotate::new(&self.path, rotation, ContentLimit::None, Compression::None, None).rotate()
-            }
+            // The library panics if the file or its directory disappears while it works.
+            true => std::panic::catch_unwind(rotate)
+                .unwrap_or_else(|_| Err(io::Error::other("the file was moved during the rotation"))),
             false => Ok(()),
         };
         self.file = open_for_append(&self.path)?;

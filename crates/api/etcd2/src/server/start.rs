@@ -151,9 +151,13 @@ fn claim_data_dir(dir: &Path) -> Result<Vec<String>, StartError> {
 /// # Errors
 /// - [`StartError::OtherProtocol`], [`StartError::Etcd`], [`StartError::Marker`]: the directory is not known
 ///   to belong to `quorate etcd2`, and nothing was deleted. Check the path.
+/// - [`StartError::Server`]: a running machine uses the directory, or its format is that of another version.
+///   Nothing was deleted.
 /// - [`StartError::Io`]: some files may remain. Fix the cause and call it again.
 pub fn wipe(dir: &Path) -> Result<(), StartError> {
+    quorate_member::check_data_format(dir, None).map_err(|error| server::StartError::Member(error.into()))?;
     claim_data_dir(dir)?;
+    let _lock = quorate_member::lock_dir(dir).map_err(server::StartError::Member)?;
     let io_error = |source| StartError::Io { what: format!("clearing {}", dir.display()), source };
     for entry in std::fs::read_dir(dir).map_err(io_error)? {
         let entry = entry.map_err(io_error)?;
@@ -235,4 +239,20 @@ fn block_on_thread<T: Send>(work: impl Future<Output = T> + Send) -> Result<T, S
         });
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_of_a_running_machine_is_not_wiped() {
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
+        claim_data_dir(dir.path()).expect("an empty directory can be claimed");
+        let data = dir.path().join("data");
+        std::fs::write(&data, "x").expect("the file can be written");
+        let _lock = quorate_member::lock_dir(dir.path()).expect("nobody else has the lock");
+        assert!(matches!(wipe(dir.path()), Err(StartError::Server(_))));
+        assert!(data.exists());
+    }
 }

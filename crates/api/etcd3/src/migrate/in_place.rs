@@ -77,6 +77,9 @@ pub(super) fn move_committed_data(data_dir: &Path, wal_dir: Option<&Path>) -> Re
         }
         Err(error) => return Err(MigrateError::io("reading", &committed)(error)),
     };
+    // Another version may have committed this data, and only that version can finish moving it.
+    let staged_log = wal_dir.map(|wal_dir| wal_dir.join(STAGING_DIR));
+    quorate_member::check_data_format(&committed, staged_log.as_deref())?;
     if let Some(wal_dir) = wal_dir {
         let staged_log = wal_dir.join(STAGING_DIR);
         if staged_log.join(WAL_DIR).is_dir() {

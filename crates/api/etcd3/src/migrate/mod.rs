@@ -102,6 +102,9 @@ pub enum MigrateError {
     /// etcd's data cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
+    /// An interrupted migration was started by a version with another data format.
+    #[error(transparent)]
+    Format(#[from] quorate_member::UnsupportedFormat),
     /// The marker file cannot be written.
     #[error(transparent)]
     Marker(#[from] MarkerError),

@@ -9,6 +9,9 @@ use super::start::StartError;
 pub const LOCK_FILE: &str = "lock";
 
 /// Locks a data directory against other processes for as long as the returned file is open.
+///
+/// # Errors
+/// [`StartError::InUse`] if another process has the lock, or [`StartError::Io`].
 pub fn lock_dir(dir: &Path) -> Result<File, StartError> {
     let path = dir.join(LOCK_FILE);
     let io_error = |source| StartError::Io { context: path.display().to_string(), source };

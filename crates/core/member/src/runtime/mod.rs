@@ -40,7 +40,7 @@ mod urls;
 mod wake_timer;
 
 pub use data_format::check_data_format;
-pub use dir_lock::LOCK_FILE;
+pub use dir_lock::{LOCK_FILE, lock_dir};
 pub(crate) use inbox::{Inbox, InboxFull};
 pub use inline::enable_inline_stages;
 pub(crate) use inline::{LogQueue, runs_stages_inline};

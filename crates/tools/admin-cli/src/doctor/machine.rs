@@ -11,7 +11,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::Severity::{Problem, Warning};
 use super::{DAY, DoctorReport};
-use quorate_backup::restore::is_backup;
+use quorate_backup::restore::is_restorable_backup;
 
 const SYNC_SAMPLES: usize = 200;
 const SYNC_TEST_TIME_MAX: Duration = Duration::from_secs(5);
@@ -142,7 +142,8 @@ fn newest_backup(location: &Path) -> io::Result<Option<(Duration, PathBuf)>> {
     let mut backups = Vec::new();
     for path in paths {
         let is_complete = path.is_file() && path.extension().is_none_or(|extension| extension != "part");
-        if is_complete && (is_backup(&path) || quorate_bolt::snapshot::open(&path, false).is_ok()) {
+        if is_complete && (is_restorable_backup(&path) || quorate_bolt::snapshot::open(&path, false).is_ok())
+        {
             backups.push((path.metadata()?.modified()?.elapsed().unwrap_or_default(), path));
         }
     }

@@ -118,7 +118,11 @@ fn parse_private_key(algorithm: Algorithm, pem: &[u8]) -> Option<SigningKeyPair>
         }
         _ => {
             let pkcs1 = match &key {
-                PrivateKeyDer::Pkcs8(key) => unwrap_pkcs8(key.secret_pkcs8_der())?,
+                PrivateKeyDer::Pkcs8(key) => {
+                    // Unwrapping ignores the algorithm of the document, so validate the whole of it first.
+                    RsaKeyPair::from_pkcs8(key.secret_pkcs8_der()).ok()?;
+                    unwrap_pkcs8(key.secret_pkcs8_der())?
+                }
                 key => key.secret_der(),
             };
             let pair = RsaKeyPair::from_der(pkcs1).ok()?;
