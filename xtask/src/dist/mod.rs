@@ -112,11 +112,20 @@ fn binaries(options: &[&str]) -> anyhow::Result<Vec<Binary>> {
         );
         return Ok(prebuilt);
     }
-    let selected =
-        ARCHITECTURES.iter().filter(|candidate| requested.is_empty() || requested.contains(&candidate.name));
-    selected.clone().try_for_each(|architecture| architecture.check_toolchain())?;
+    let mut selected = Vec::new();
+    for architecture in
+        ARCHITECTURES.iter().filter(|candidate| requested.is_empty() || requested.contains(&candidate.name))
+    {
+        match architecture.check_toolchain() {
+            Ok(()) => selected.push(architecture),
+            Err(error) if requested.is_empty() && !architecture.is_native() => {
+                println!("skipping {}: {error:#}", architecture.name)
+            }
+            Err(error) => return Err(error),
+        }
+    }
     ensure!(
-        !use_pgo || selected.clone().any(Architecture::is_native),
+        !use_pgo || selected.iter().any(|architecture| architecture.is_native()),
         "--pgo requires building for this host's architecture"
     );
     let profile = profile.unwrap_or("dist");
@@ -127,7 +136,7 @@ fn binaries(options: &[&str]) -> anyhow::Result<Vec<Binary>> {
             target_arch.build(profile, "")
         }
     };
-    selected.map(build).collect()
+    selected.into_iter().map(build).collect()
 }
 
 /// Generates the manual pages and shell completions.

@@ -123,7 +123,7 @@ fn commit_seed() -> u64 {
 
 /// Runs `cargo test` and adds up the test runners' counts. A run without any tests is a failure.
 fn workspace_tests(job: &mut Job) -> anyhow::Result<StepOutcome> {
-    job.run(&mut workspace_command("test"))?;
+    job.run(workspace_command("test").arg("--no-fail-fast"))?;
     let (mut passed, mut ignored) = (0_u64, 0_u64);
     // test result: ok. 12 passed; 0 failed; 1 ignored; 0 measured; 0 filtered out; finished in 0.01s
     for line in job.text().lines().filter_map(|line| line.strip_prefix("test result: ok. ")) {

@@ -58,15 +58,15 @@ impl<'a> Postgres<'a> {
             ("COLONIES_DB_HOST", "localhost"),
             ("COLONIES_DB_PORT", &self.port),
             ("COLONIES_DB_USER", "postgres"),
-            // This PostgreSQL does not have the TimescaleDB extension.
-            ("COLONIES_DB_TIMESCALEDB", "true"),
             ("COLONIES_DB_PASSWORD", PASSWORD),
         ];
         all.map(|(name, value)| (name, value.to_owned())).into()
     }
 
     fn history_variables(&self) -> Vec<(&'static str, String)> {
-        [self.variables(), vec![("COLONIES_STORE", "postgres".to_owned())]].concat()
+        // The history must work whether or not this PostgreSQL has a usable TimescaleDB extension.
+        let history = [("COLONIES_STORE", "postgres"), ("COLONIES_DB_TIMESCALEDB", "true")];
+        [self.variables(), history.map(|(name, value)| (name, value.to_owned())).into()].concat()
     }
 
     fn query_text(&self, query: &str) -> anyhow::Result<String> {
