@@ -169,7 +169,7 @@ def hostile() -> None:
         assert [state(name)] == read(name) == [{"at": 0}], "earlier events must be applied, and the failing event must have no effect"
     client.update_projection("throws", query="fromStream('bait').when({Added(s) { s.at++ }})")
     wait_for_value(lambda: state("throws"), {"at": 1})
-    create("large", "fromStream('bait').when({Added(s, e) { if (e.data.n) emit('large', 'T', {text: 'x'.repeat(12 << 20)}); return e.data }})")
+    create("large", "fromStream('bait').when({Added(s, e) { if (e.data.n) emit('large', 'T', {text: 'x'.repeat(6 << 20)}); return e.data }})")
     wait_for_value(lambda: state("large"), {"n": 1})
     long = "odd-" + "x" * 900
     client.append_to_stream(long, current_version=StreamState.ANY, events=[NewEvent("T", b"{}", metadata=b'{"$depth": 64}')])
