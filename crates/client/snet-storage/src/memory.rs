@@ -75,8 +75,12 @@ impl Memory {
     /// Creates an empty storage with the given limits.
     #[must_use]
     pub fn with_limits(limits: Limits) -> Self {
-        let state =
-            MemoryState { revision: 1, keys: BTreeMap::new(), leases: BTreeMap::new(), last_lease: 0 };
+        let state = MemoryState {
+            revision: 1,
+            keys: BTreeMap::new(),
+            leases: BTreeMap::new(),
+            last_lease: random_lease_id(),
+        };
         let changed = watch::Sender::new(());
         Self { inner: Arc::new(MemoryInner { limits, state: Mutex::new(state), changed }) }
     }
@@ -233,6 +237,13 @@ impl AtomicStorage for Memory {
             Ok(result)
         })
     }
+}
+
+/// Returns the ID after which a storage numbers its leases. It is random, so that a lease from before a
+/// [`crate::Switch`] replaced the storage is not mistaken for one of the new storage.
+fn random_lease_id() -> i64 {
+    use std::hash::{BuildHasher as _, RandomState};
+    (RandomState::new().hash_one(()) >> 2) as i64
 }
 
 impl LeaseStorage for Memory {

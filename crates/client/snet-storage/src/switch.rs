@@ -25,6 +25,8 @@ pub struct Switch {
     current: RwLock<(SwitchEpoch, Arc<dyn LeaseStorage>)>,
     /// Held in shared mode by each operation, and exclusively by a switch.
     gate: tokio::sync::RwLock<()>,
+    /// Held for a whole migration, so that its source remains the storage in use.
+    migration: tokio::sync::Mutex<()>,
 }
 
 impl fmt::Debug for Switch {
@@ -37,7 +39,11 @@ impl Switch {
     /// Creates a switch that initially uses `storage`.
     #[must_use]
     pub fn new(storage: Arc<dyn LeaseStorage>) -> Self {
-        Self { current: RwLock::new((0, storage)), gate: tokio::sync::RwLock::new(()) }
+        Self {
+            current: RwLock::new((0, storage)),
+            gate: tokio::sync::RwLock::new(()),
+            migration: tokio::sync::Mutex::new(()),
+        }
     }
 
     /// Returns the storage in use.
@@ -53,7 +59,7 @@ impl Switch {
     /// Copies all data to `target`, verifies the copy, and switches to it.
     ///
     /// Most data is copied while operations continue. They are blocked only while the remaining changes are
-    /// copied and both sides are compared.
+    /// copied and both sides are compared. Concurrent migrations run one after another.
     ///
     /// The target must be empty unless `replace` is set. Locks are not copied: a held lock stays in the old
     /// storage, and commits fenced by its token fail in the new one.
@@ -65,6 +71,7 @@ impl Switch {
     /// - `NotEqual`: another process wrote to one of the storages; stop it, and retry with `replace`.
     /// - `Storage`: the copy may be partial; retry with `replace`.
     pub async fn migrate(&self, target: Arc<dyn LeaseStorage>, replace: bool) -> Result<Copied, CopyError> {
+        let _migration = self.migration.lock().await;
         let source = self.current();
         let first = copy_namespace(&*source, &*target, replace).await?;
         let _exclusive = self.gate.write().await;

@@ -55,3 +55,27 @@ async fn failed_switch_keeps_the_old_storage_in_use() {
         "v"
     );
 }
+
+#[tokio::test]
+async fn revoking_a_lease_of_the_old_storage_leaves_those_of_the_new_one() {
+    let switch = Switch::new(Arc::new(Memory::new()));
+    let old_lease = switch.grant_lease(600).await.expect("the lease is granted");
+    switch.migrate(Arc::new(Memory::new()), false).await.expect("the migration succeeds");
+    let new_lease = switch.grant_lease(600).await.expect("the lease is granted");
+    let _ = switch.revoke_lease(old_lease).await;
+    assert!(switch.lease_seconds_left(new_lease).await.expect("the lease can be queried").is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_between_two_concurrent_migrations_is_not_lost() {
+    let (cluster, namespace, _server) = crate::cluster("concurrent").await;
+    let switch = Switch::new(Arc::new(Memory::new()));
+    switch.put(b"k", b"old").await.expect("the put succeeds");
+    let to_cluster = switch.migrate(Arc::new(Prefixed::new(cluster, namespace)), false);
+    let to_memory = async {
+        switch.migrate(Arc::new(Memory::new()), false).await.expect("the migration succeeds");
+        switch.put(b"k", b"new").await.expect("the put succeeds");
+    };
+    tokio::join!(to_cluster, to_memory).0.expect("the migration succeeds");
+    assert_eq!(switch.get(b"k").await.expect("the read succeeds").expect("the key exists").value, "new");
+}
