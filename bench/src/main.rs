@@ -66,7 +66,7 @@ enum WorkloadKind {
 
 #[derive(Debug, Args)]
 struct RunOptions {
-    what: WorkloadKind,
+    workload: WorkloadKind,
     /// Comma-separated endpoints, as host:port.
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
@@ -219,7 +219,7 @@ fn run(options: &RunOptions) -> anyhow::Result<()> {
     anyhow::ensure!((1..=1_000_000_000).contains(&options.keys), "--keys: 1 to 1,000,000,000");
     anyhow::ensure!(options.value_size_bytes <= 1 << 20, "--value-size-bytes: at most 1 MiB");
     let serializable = options.serializable;
-    let (operation, order) = match options.what {
+    let (operation, order) = match options.workload {
         WorkloadKind::Put => (Operation::Put, KeyOrder::Random),
         WorkloadKind::Get => (Operation::Get { serializable }, KeyOrder::Random),
         WorkloadKind::Range => {
@@ -233,7 +233,7 @@ fn run(options: &RunOptions) -> anyhow::Result<()> {
     };
     let order = if options.sequential { KeyOrder::Sequential } else { order };
     let workload = Workload::new(operation, order, options.keys, options.value_size_bytes, options.seed);
-    let is_fill = matches!(options.what, WorkloadKind::Fill);
+    let is_fill = matches!(options.workload, WorkloadKind::Fill);
     let load = LoadSpec {
         clients: options.clients,
         connections: options.connections.unwrap_or(options.clients.min(64)),
@@ -336,8 +336,8 @@ fn compare(options: CompareOptions) -> anyhow::Result<()> {
     scale.keys = options.keys.unwrap_or(scale.keys);
     if let Some(seconds) = options.seconds {
         anyhow::ensure!((0.1..=3600.0).contains(&seconds), "--seconds: 0.1 to 3600");
-        scale.point = Duration::from_secs_f64(seconds);
-        scale.warm_up = scale.point / 5;
+        scale.measurement_time = Duration::from_secs_f64(seconds);
+        scale.warm_up = scale.measurement_time / 5;
     }
     let dir = std::path::absolute(options.dir.join(format!("compare-{}", std::process::id())))?;
     let programs =

@@ -39,7 +39,7 @@ pub struct BenchScale {
     pub keys: u64,
     pub rounds: u64,
     /// The duration of one measurement.
-    pub point: Duration,
+    pub measurement_time: Duration,
     pub warm_up: Duration,
 }
 
@@ -47,11 +47,15 @@ impl BenchScale {
     pub const QUICK: Self = Self {
         keys: 20_000,
         rounds: 3,
-        point: Duration::from_millis(1500),
+        measurement_time: Duration::from_millis(1500),
         warm_up: Duration::from_millis(300),
     };
-    pub const FULL: Self =
-        Self { keys: 1_000_000, rounds: 5, point: Duration::from_secs(10), warm_up: Duration::from_secs(2) };
+    pub const FULL: Self = Self {
+        keys: 1_000_000,
+        rounds: 5,
+        measurement_time: Duration::from_secs(10),
+        warm_up: Duration::from_secs(2),
+    };
 }
 
 /// The binaries to compare.
@@ -93,7 +97,7 @@ pub fn compare(
         }
         rounds.push(results);
     }
-    Ok(ComparisonReport { extent: scale, names: names.split_off(1), lines: lines(&rounds) })
+    Ok(ComparisonReport { scale, names: names.split_off(1), lines: lines(&rounds) })
 }
 
 /// Returns the display name of a system: the version for etcd, and the file name for a Quorate build.

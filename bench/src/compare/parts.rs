@@ -124,8 +124,9 @@ impl SystemRun {
                 })?;
             }
             BenchPart::KeepAlives => {
-                let (responses, cpu) = keep_alives::run(&all, self.scale.point, || self.cluster.cpu_time())?;
-                self.record_rate("keep-alive: throughput".to_owned(), responses, self.scale.point);
+                let (responses, cpu) =
+                    keep_alives::run(&all, self.scale.measurement_time, || self.cluster.cpu_time())?;
+                self.record_rate("keep-alive: throughput".to_owned(), responses, self.scale.measurement_time);
                 self.record_cost("keep-alive: server CPU".to_owned(), "us", micros_each(cpu, responses));
             }
             BenchPart::Watches => {
@@ -157,7 +158,7 @@ impl SystemRun {
     }
 
     fn closed_loop(&self, clients: usize) -> LoadSpec {
-        let (warm_up, until) = (self.scale.warm_up, RunLength::Elapsed(self.scale.point));
+        let (warm_up, until) = (self.scale.warm_up, RunLength::Elapsed(self.scale.measurement_time));
         LoadSpec {
             clients,
             connections: clients.min(CONNECTIONS_MAX),
@@ -284,7 +285,7 @@ impl SystemRun {
         let pause = Duration::from_secs_f64(watchers as f64 / EVENTS_PER_SECOND);
         let workload = Workload::new(Operation::Put, KeyOrder::Random, 1, VALUE_SIZE_BYTES, self.seed);
         let (each, probe) = (watchers.div_ceil(endpoints.len()), || self.cluster.kernel_counters());
-        let result = fanout::run(endpoints, each, &workload, (self.scale.point, pause), probe)?;
+        let result = fanout::run(endpoints, each, &workload, (self.scale.measurement_time, pause), probe)?;
         let cpu = result.after?.running.saturating_sub(result.before?.running);
         self.record_cost(metric("server CPU"), "us", micros_each(cpu, result.events));
         self.record_cost(metric("p99 delay"), "us", result.delays.p99_us);

@@ -43,7 +43,7 @@ pub enum BetterDirection {
 #[derive(Clone, Debug, Serialize)]
 pub struct ReportRow {
     /// The name of the metric.
-    pub what: String,
+    pub metric: String,
     pub unit: &'static str,
     pub better: BetterDirection,
     pub quorate: f64,
@@ -54,13 +54,13 @@ pub struct ReportRow {
     pub ratio_min: f64,
     pub ratio_max: f64,
     /// The target for `ratio`, if the metric has one.
-    pub aim: Option<f64>,
+    pub target_ratio: Option<f64>,
 }
 
 /// The results of a comparison, with one row for each metric.
 #[derive(Debug, Serialize)]
 pub struct ComparisonReport {
-    pub extent: BenchScale,
+    pub scale: BenchScale,
     /// The names of the competitors, in the order of their results.
     pub names: Vec<String>,
     pub lines: Vec<ReportRow>,
@@ -71,15 +71,15 @@ pub struct ComparisonReport {
 pub struct RoundResults(Vec<(String, &'static str, BetterDirection, f64)>);
 
 impl RoundResults {
-    pub fn add(&mut self, what: String, unit: &'static str, better: BetterDirection, value: f64) {
-        self.0.push((what, unit, better, value));
+    pub fn add(&mut self, metric: String, unit: &'static str, better: BetterDirection, value: f64) {
+        self.0.push((metric, unit, better, value));
     }
 }
 
 /// Computes the table rows. In each round, Quorate's results come first.
 pub fn lines(rounds: &[Vec<RoundResults>]) -> Vec<ReportRow> {
     let Some(first) = rounds.first() else { return Vec::new() };
-    let line = |(index, &(ref what, unit, better, _)): (usize, &(String, _, _, f64))| {
+    let line = |(index, &(ref metric, unit, better, _)): (usize, &(String, _, _, f64))| {
         let values_of = |system: usize| rounds.iter().map(move |round| round[system].0[index].3);
         let times_better = |quorate_value: f64, other_value: f64| match better {
             BetterDirection::More => quorate_value / other_value,
@@ -95,7 +95,7 @@ pub fn lines(rounds: &[Vec<RoundResults>]) -> Vec<ReportRow> {
             .map(|(quorate_value, other_value)| times_better(quorate_value, other_value))
             .collect();
         ReportRow {
-            what: what.clone(),
+            metric: metric.clone(),
             unit,
             better,
             quorate: medians[0],
@@ -103,7 +103,10 @@ pub fn lines(rounds: &[Vec<RoundResults>]) -> Vec<ReportRow> {
             ratio_min: ratios.iter().copied().fold(f64::INFINITY, f64::min),
             ratio_max: ratios.iter().copied().fold(0.0, f64::max),
             ratio: median(ratios),
-            aim: TARGETS.iter().find(|aim| what.starts_with(aim.0) && what.ends_with(aim.1)).map(|aim| aim.2),
+            target_ratio: TARGETS
+                .iter()
+                .find(|target_ratio| metric.starts_with(target_ratio.0) && metric.ends_with(target_ratio.1))
+                .map(|target_ratio| target_ratio.2),
         }
     };
     first[0].0.iter().enumerate().map(line).collect()
@@ -120,21 +123,23 @@ impl ComparisonReport {
     /// Returns the table as Markdown.
     #[must_use]
     pub fn table(&self) -> String {
-        let BenchScale { keys, rounds, point, .. } = self.extent;
+        let BenchScale { keys, rounds, measurement_time, .. } = self.scale;
         let mut text = format!(
-            "{keys} keys, values of {VALUE_SIZE_BYTES} B, {rounds} rounds, {point:?} per measurement; \
+            "{keys} keys, values of {VALUE_SIZE_BYTES} B, {rounds} rounds, {measurement_time:?} per measurement; \
              medians. A ratio above 1 means that Quorate beats the best competitor.\n\n| measurement | unit \
              | Quorate | {} | ratio | lowest to highest | target |\n|---|---|{}\n",
             self.names.join(" | "),
             "---:|".repeat(self.names.len() + 4),
         );
-        for ReportRow { what, unit, quorate, others, ratio, ratio_min, ratio_max, aim, .. } in &self.lines {
-            let aim = aim.map_or_else(String::new, |aim| aim.to_string());
+        for ReportRow { metric, unit, quorate, others, ratio, ratio_min, ratio_max, target_ratio, .. } in
+            &self.lines
+        {
+            let target_ratio = target_ratio.map_or_else(String::new, |target_ratio| target_ratio.to_string());
             let results = std::iter::once(quorate).chain(others);
             let results: String =
                 results.map(|value| format!(" {value:.0$} |", decimal_places(*value))).collect();
             text += &format!(
-                "| {what} | {unit} |{results} {ratio:.2} | {ratio_min:.2} to {ratio_max:.2} | {aim} |\n"
+                "| {metric} | {unit} |{results} {ratio:.2} | {ratio_min:.2} to {ratio_max:.2} | {target_ratio} |\n"
             );
         }
         text
@@ -142,12 +147,16 @@ impl ComparisonReport {
 
     /// Writes an SVG plot of the ratios that have a target, with their spread.
     pub fn plot(&self, path: &Path) -> anyhow::Result<()> {
-        let lines: Vec<&ReportRow> = self.lines.iter().filter(|line| line.aim.is_some()).rev().collect();
+        let lines: Vec<&ReportRow> =
+            self.lines.iter().filter(|line| line.target_ratio.is_some()).rev().collect();
         let area = SVGBackend::new(path, (960, 90 + 22 * u32::try_from(lines.len())?)).into_drawing_area();
         area.fill(&WHITE)?;
         let least = lines.iter().map(|line| line.ratio_min).fold(1.0, f64::min).max(0.01);
-        let most =
-            lines.iter().flat_map(|line| [Some(line.ratio_max), line.aim]).flatten().fold(2.0, f64::max);
+        let most = lines
+            .iter()
+            .flat_map(|line| [Some(line.ratio_max), line.target_ratio])
+            .flatten()
+            .fold(2.0, f64::max);
         let (least, most) = (least / 1.2, most.min(1e4) * 1.2);
         let title = format!(
             "Times better than the best of {}: median, spread, and target (x)",
@@ -162,10 +171,12 @@ impl ComparisonReport {
         let label = TextStyle::from(("sans-serif", 15)).pos(Pos::new(HPos::Right, VPos::Center));
         for (row, line) in (0..).zip(lines) {
             let (x, y) = chart.backend_coord(&(least, row));
-            area.draw_text(&line.what, &label, (x - 8, y))?;
+            area.draw_text(&line.metric, &label, (x - 8, y))?;
             chart.draw_series([PathElement::new([(line.ratio_min, row), (line.ratio_max, row)], BLUE)])?;
             chart.draw_series([Circle::new((line.ratio, row), 4, BLUE.filled())])?;
-            chart.draw_series(line.aim.map(|aim| Cross::new((aim, row), 4, BLACK)))?;
+            chart.draw_series(
+                line.target_ratio.map(|target_ratio| Cross::new((target_ratio, row), 4, BLACK)),
+            )?;
         }
         Ok(area.present()?)
     }
