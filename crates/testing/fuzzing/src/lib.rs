@@ -15,6 +15,7 @@ mod databases;
 mod dir_image;
 mod entries;
 mod files;
+mod handlers;
 mod migration;
 pub mod mutate;
 mod peers;
@@ -25,6 +26,7 @@ pub use clients::{balsa_request, etcd2_request, etcd3_json, etcd3_request, http2
 pub use databases::etcd3_database;
 pub use entries::log_entry;
 pub use files::{store_open, wal_recovery};
+pub use handlers::{colonies_request, eventstore_atom, eventstore_grpc, eventstore_tcp};
 pub use migration::etcd_data_dir;
 pub use peers::{peer_frame, raft_message};
 pub use settings::settings;
@@ -58,7 +60,7 @@ pub struct FuzzTarget {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [FuzzTarget; 14] = [
+pub const TARGETS: [FuzzTarget; 18] = [
     FuzzTarget { name: "wal_recovery", run: wal_recovery, seeds: files::wal_seeds, mutations: 2000 },
     FuzzTarget { name: "store_open", run: store_open, seeds: files::store_seeds, mutations: 2000 },
     FuzzTarget { name: "snapshot_restore", run: snapshot_restore, seeds: snapshots::seeds, mutations: 2000 },
@@ -77,5 +79,14 @@ pub const TARGETS: [FuzzTarget; 14] = [
     FuzzTarget { name: "etcd3_json", run: etcd3_json, seeds: clients::json_seeds, mutations: 4000 },
     FuzzTarget { name: "etcd2_request", run: etcd2_request, seeds: clients::etcd2_seeds, mutations: 4000 },
     FuzzTarget { name: "balsa_request", run: balsa_request, seeds: clients::balsa_seeds, mutations: 4000 },
+    FuzzTarget {
+        name: "colonies_request",
+        run: colonies_request,
+        seeds: handlers::colonies_seeds,
+        mutations: 10,
+    },
+    FuzzTarget { name: "eventstore_grpc", run: eventstore_grpc, seeds: handlers::grpc_seeds, mutations: 10 },
+    FuzzTarget { name: "eventstore_atom", run: eventstore_atom, seeds: handlers::atom_seeds, mutations: 10 },
+    FuzzTarget { name: "eventstore_tcp", run: eventstore_tcp, seeds: handlers::tcp_seeds, mutations: 10 },
     FuzzTarget { name: "settings", run: settings, seeds: settings::seeds, mutations: 2000 },
 ];

@@ -58,7 +58,7 @@ static ALLOCATOR: PeakAllocator = PeakAllocator;
 /// allocation limit, while an allocation based on an unchecked length from the input is far above it.
 const INPUT_BYTES_MAX: usize = 64 * 1024;
 const ALLOCATION_BYTES_MAX: usize = 8 << 20;
-const CORPUS_BYTES_MAX: usize = 200_000;
+const CORPUS_BYTES_MAX: usize = 250_000;
 
 fn corpus_dir(target: &FuzzTarget) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../fuzz/corpus").join(target.name)
@@ -142,7 +142,8 @@ macro_rules! corpus_tests {
 
 corpus_tests! {
     wal_recovery store_open snapshot_restore etcd_data_dir etcd3_database peer_frame raft_message log_entry
-    http2_connection etcd3_request etcd3_json etcd2_request balsa_request settings
+    http2_connection etcd3_request etcd3_json etcd2_request balsa_request
+    colonies_request eventstore_grpc eventstore_atom eventstore_tcp settings
 }
 
 #[test]
