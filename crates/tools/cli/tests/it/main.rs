@@ -16,6 +16,7 @@ mod lifecycle;
 mod lost_majority;
 mod many_clients;
 mod migrate;
+mod random_calls;
 mod restore;
 mod snet;
 mod standbys;
