@@ -117,6 +117,10 @@ impl From<RequestError> for Error {
             RequestError::TooLarge { .. } => {
                 Self::new(INVALID_FORM, cause).with_status(StatusCode::PAYLOAD_TOO_LARGE)
             }
+            // Clients retry a 5xx response on the other members.
+            RequestError::RejectedByApply { .. } => {
+                Self::new(INVALID_FORM, cause).with_status(StatusCode::UNPROCESSABLE_ENTITY)
+            }
             _ => Self::new(RAFT_INTERNAL, cause),
         }
     }

@@ -138,6 +138,9 @@ impl From<RequestError> for Status {
             RequestError::Stopped { .. } => STOPPED,
             RequestError::UnsupportedCommand => TOO_NEW,
             RequestError::Rejected { reason } => reason.into(),
+            RequestError::RejectedByApply { reason } => {
+                Self::with(Code::InvalidArgument, format!("etcdserver: {reason}"))
+            }
         }
     }
 }

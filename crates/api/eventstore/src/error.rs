@@ -51,7 +51,9 @@ impl From<RequestError> for EventStoreError {
             RequestError::TimedOut | RequestError::LeaderChanged | RequestError::ChunkLost => {
                 (Code::Aborted, format!("Operation timed out: {error}").into())
             }
-            RequestError::TooLarge { .. } => (Code::InvalidArgument, error.to_string().into()),
+            RequestError::TooLarge { .. } | RequestError::RejectedByApply { .. } => {
+                (Code::InvalidArgument, error.to_string().into())
+            }
             RequestError::NoSpace => (Code::ResourceExhausted, error.to_string().into()),
             RequestError::Rejected { .. } | RequestError::UnsupportedCommand => {
                 (Code::FailedPrecondition, error.to_string().into())

@@ -23,6 +23,7 @@ impl HttpStatus for RequestError {
             | Self::Replaying
             | Self::Stopped { .. } => StatusCode::SERVICE_UNAVAILABLE,
             Self::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::RejectedByApply { .. } => StatusCode::UNPROCESSABLE_ENTITY,
             Self::NoSpace => StatusCode::INSUFFICIENT_STORAGE,
             Self::Rejected { .. } | Self::UnsupportedCommand => StatusCode::CONFLICT,
         }

@@ -36,6 +36,9 @@ macro_rules! kinds {
             ConnectionLost,
             /// No response arrived within the request timeout. A write may or may not have been applied.
             Timeout,
+            /// Applying the request would read or write more than Quorate allows for one command. Nothing was
+            /// changed, and the message names the limit. Split the request; retrying it does not help.
+            OverBudget,
             /// The member does not implement this call.
             Unimplemented,
             /// Any other error; see [`Error::status`].
@@ -294,6 +297,9 @@ fn classify(code: Code, text: &str) -> ErrorKind {
     }
     if text.starts_with("etcdserver: request timed out") {
         return ErrorKind::ClusterTimedOut;
+    }
+    if text.starts_with("etcdserver: request exceeds the work budget") {
+        return ErrorKind::OverBudget;
     }
     match code {
         Code::Unimplemented => ErrorKind::Unimplemented,

@@ -7,6 +7,7 @@
 //! - A model owns no durable state. All of it is stored in tables, and any cache can be rebuilt from them.
 //! - A command changes nothing before it has returned its last [`ApplyStep::NeedBodies`]. A rejected command
 //!   changes nothing at all.
+//! - Every command has a work budget ([`WORK_BUDGET`]). One that exceeds it is rolled back and rejected.
 //! - A command that touches many records is applied in *slices* ([`ApplyStep::More`]). It keeps its progress
 //!   in the [`ApplyCursor`], which checkpoints persist. Readers never see a partially applied command: they
 //!   pin a revision, and a command's revision becomes visible only after its last slice.
@@ -15,6 +16,7 @@
 
 pub mod accounts;
 mod auth_records;
+mod budget;
 mod encoding;
 mod expiry_clock;
 pub mod feed;
@@ -32,6 +34,7 @@ pub use auth_records::{
     AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AUTH_RECORDS_MAX, AuthRevision,
     Authorization,
 };
+pub use budget::{ApplyRejection, CommandBudget, WORK_BUDGET};
 pub use feed::EventsEvicted;
 pub use model::{CommandKind, FeatureVersion, LeaderState, Model, ModelId, NoQuery, TableSpec};
 pub use registry::{
@@ -66,6 +69,8 @@ pub struct ApplyCursor {
     /// The bodies requested by [`ApplyStep::NeedBodies`]. They are valid for this command only and are never
     /// persisted.
     pub loaded: BTreeMap<BodyLocation, Bytes>,
+    /// The command's work budget. [`Models::apply`] maintains it, and models do not change it.
+    pub budget: CommandBudget,
 }
 
 impl ApplyCursor {

@@ -136,6 +136,20 @@ pub trait Model: Sized {
         cursor: &mut ApplyCursor,
     ) -> ApplyStep<Self::CommandResult>;
 
+    /// Restores the caches after a call to [`Self::apply`] was interrupted at an arbitrary table operation and
+    /// its changes were rolled back. The feed is not restarted. Clients can trigger this at will, so a model
+    /// whose [`Self::open`] reads an unbounded number of rows must override it.
+    fn restore_after_rollback(&mut self, tables: &Tables) {
+        *self = Self::open(tables);
+    }
+
+    /// Returns whether a command keeps its progress across [`ApplyStep::NeedBodies`] instead of repeating the
+    /// slice. What its last attempt reads then depends on the member's caches, so its reads are not counted,
+    /// and the size of the command must bound them.
+    fn resumes_after_loading(_command: &Self::Command) -> bool {
+        false
+    }
+
     /// Publishes the changes of a completed command to the feed. Returns whether the command left background
     /// work.
     fn publish(&mut self, result: &Self::CommandResult, feed: &Self::Feed) -> bool;

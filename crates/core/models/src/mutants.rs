@@ -7,6 +7,8 @@
 pub enum Mutant {
     /// An empty table that older versions do not know is included in the hash comparison between members.
     CountEmptyTables,
+    /// A command is rejected as over budget although it took a longer path for lack of cached bodies.
+    RejectBeforeLoading,
     /// Some events are never delivered to watchers.
     DropWatchEvent,
     /// After a snapshot is installed, watchers are still served the events buffered before it.

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Revision, Term, WallTime};
 use quorate_store::{Store, TableId, Tables};
 
+use crate::budget::{ApplyRejection, apply_within_budget};
 use crate::mutants::planted;
 use crate::{ApplyCursor, ApplyStep, CommandKind, EntryTimestamps, LeaderState, Model, ModelId, TableSpec};
 
@@ -59,7 +60,9 @@ macro_rules! models {
         /// The result of a command of any model.
         #[derive(Clone, Debug, PartialEq)]
         pub enum CommandResult {
-            $($name(<$model as Model>::CommandResult)),+
+            $($name(<$model as Model>::CommandResult),)+
+            /// The command was rejected without a result of its model, and changed nothing.
+            Rejected(ApplyRejection),
         }
 
         /// A query to the leader, for any model.
@@ -173,8 +176,9 @@ macro_rules! models {
                 ChangeFeeds { $($field: self.$field.feed.clone()),+ }
             }
 
-            /// Applies a command, or one slice of it, unless it fails the auth revision check. The caller
-            /// must have called [`Tables::begin_command`] once for the command.
+            /// Applies a command, or one slice of it, unless it fails the auth revision check or exceeds
+            /// the budget in `cursor`. The caller must have called [`Tables::begin_command`] once for the command.
+            /// If the caller has begun a step, it stays open; otherwise the slice is committed.
             pub fn apply(
                 &mut self,
                 tables: &mut Tables,
@@ -189,7 +193,10 @@ macro_rules! models {
                         if auth_check.rejects(<$model>::authorized_at(command)) {
                             return ApplyStep::Done(CommandResult::$name(model.stale_auth_result(auth_check.revision)));
                         }
-                        model.apply(tables, command, timestamps, cursor).map(CommandResult::$name)
+                        match apply_within_budget(model, tables, command, timestamps, cursor) {
+                            Ok(step) => step.map(CommandResult::$name),
+                            Err(rejection) => ApplyStep::Done(CommandResult::Rejected(rejection)),
+                        }
                     })+
                 }
             }
@@ -201,6 +208,7 @@ macro_rules! models {
                         let entry = &mut self.$field;
                         entry.has_background_work |= entry.model.publish(result, &entry.feed);
                     })+
+                    CommandResult::Rejected(_) => {}
                 }
             }
 
@@ -247,6 +255,7 @@ macro_rules! models {
                         LeaderState::<$model>::on_command_applied(&mut self.$field, command, result, leadership, now, &mut results);
                         results.into_iter().map(|(origin, result)| (origin, QueryResult::$name(result))).collect()
                     })+
+                    (_, CommandResult::Rejected(_)) => Vec::new(),
                     _ => unreachable!("a command and its result belong to the same model"),
                 }
             }

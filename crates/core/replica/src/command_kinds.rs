@@ -16,7 +16,7 @@
 use bytes::Bytes;
 pub use quorate_models::FeatureVersion;
 use quorate_models::{CommandKind, ModelId, TableSpec, inner_command_kind, staged, table, table_hashes};
-use quorate_store::{TableId, Tables};
+use quorate_store::{TableId, Tables, Work};
 
 use crate::peering::feature_versions::UNSUPPORTED_KIND_MESSAGE;
 
@@ -46,6 +46,8 @@ pub struct CommandKinds {
     pub model_kinds: &'static [&'static [CommandKind]],
     /// The feature version of this binary.
     pub local_version: FeatureVersion,
+    /// The work budget of each command. This is [`quorate_models::WORK_BUDGET`], except in tests.
+    pub work_budget: Work,
 }
 
 impl Default for CommandKinds {
@@ -55,6 +57,7 @@ impl Default for CommandKinds {
         Self {
             model_kinds: quorate_models::COMMAND_KINDS,
             local_version: local_version.unwrap_or(FeatureVersion::BASE),
+            work_budget: quorate_models::WORK_BUDGET,
         }
     }
 }
@@ -154,7 +157,7 @@ mod tests {
         let wrapped =
             tree::encode(&tree::Command::Authorized { authorization: authority, command: Box::new(delete) });
         let needs = |local_version| {
-            CommandKinds { model_kinds: WRAPPED_IS_NEW, local_version }
+            CommandKinds { model_kinds: WRAPPED_IS_NEW, local_version, ..CommandKinds::default() }
                 .required_version(ModelId::TREE, &wrapped)
         };
         assert_eq!((needs(FeatureVersion(2)), needs(FeatureVersion(1))), (Some(FeatureVersion(2)), None));
@@ -170,7 +173,7 @@ mod tests {
         let compact = keys::encode(&keys::Command::Compact { revision: Revision(1) });
         let commit = staged::ChunkedCommand::new(ModelId::KEYS, compact).commit(quorate_ids::LogIndex(7));
         let needs = |local_version| {
-            CommandKinds { model_kinds: STAGING_IS_OLD, local_version }
+            CommandKinds { model_kinds: STAGING_IS_OLD, local_version, ..CommandKinds::default() }
                 .required_version(ModelId::STAGED, &commit)
         };
         assert_eq!((needs(FeatureVersion(2)), needs(FeatureVersion(1))), (Some(FeatureVersion(2)), None));

@@ -13,6 +13,10 @@ use quorate_models::ModelId;
 
 use crate::fields::FieldWriter;
 
+/// The sequence number in the origin of the commands that the leader proposes by itself, such as expiries.
+/// Requests of clients are numbered from 1.
+pub(crate) const LEADER_COMMAND_SEQ: u64 = 0;
+
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 1 + 1 + 2 + 5 * 8;
 /// The maximum size of a command that fits in one log entry.

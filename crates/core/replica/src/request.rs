@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use quorate_ids::{LogIndex, MemberId, Revision, Term};
+use quorate_models::ApplyRejection;
 use quorate_store::Pin;
 
 use crate::membership::Member;
@@ -83,6 +84,10 @@ pub enum RequestError {
     /// The membership request was rejected before it entered the log, and had no effect.
     #[error("{reason}")]
     Rejected { reason: MembershipRejection },
+    /// The command entered the log, and all members rejected it when they applied it. It had no effect, and
+    /// retrying it unchanged does not help.
+    #[error("{reason}")]
+    RejectedByApply { reason: ApplyRejection },
 }
 
 /// The reason why a membership change was rejected. The messages are for operators; each API maps the

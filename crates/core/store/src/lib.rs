@@ -69,7 +69,7 @@ pub use error::{BodyError, OpenError, StoreError};
 pub use guard::{TablesReadGuard, TablesWriteGuard};
 use manifest::Manifest;
 pub use merge::MergeStep;
-pub use meter::Work;
+pub use meter::{StepBudget, StepOverBudget, Work, WorkKind};
 pub use open::OpenedStore;
 pub use paged::{FoldStep, MissingLeaf, OwnedRow, PAGED_KEY_BYTES_MAX};
 pub use pins::Pin;

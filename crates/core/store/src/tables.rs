@@ -147,7 +147,7 @@ impl Tables {
     #[must_use]
     pub fn get(&self, table: TableId, key: &[u8]) -> Option<RowRef<'_>> {
         let found = self.unpaged_rows(table).and_then(|rows| rows.get(key));
-        self.meter.count_read(1, key.len() + found.map_or(0, |(_, row)| row.len()));
+        self.meter.count_row_read(table, key.len() + found.map_or(0, |(_, row)| row.len()));
         let (body, row) = found?;
         Some(RowRef { row, body: self.to_external(body) })
     }
@@ -164,7 +164,7 @@ impl Tables {
     /// Returns the number of keys in `[from, to)` in O(log n). A `to` of `None` means the end of the table.
     #[must_use]
     pub fn count(&self, table: TableId, from: &[u8], to: Option<&[u8]>) -> u64 {
-        self.meter.count_read(1, from.len());
+        self.meter.count_row_read(table, from.len());
         self.unpaged_rows(table).map_or(0, |rows| rows.count(from, to))
     }
 
@@ -176,10 +176,10 @@ impl Tables {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], RowRef<'_>) -> ControlFlow<()>,
     ) {
-        self.meter.count_read(1, from.len());
+        self.meter.count_row_read(table, from.len());
         let Some(rows) = self.unpaged_rows(table) else { return };
         rows.scan(from, to, &mut |key, body, row| {
-            self.meter.count_read(1, key.len() + row.len());
+            self.meter.count_row_read(table, key.len() + row.len());
             visit(key, RowRef { row, body: self.to_external(body) })
         });
     }
@@ -192,10 +192,10 @@ impl Tables {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], RowRef<'_>) -> ControlFlow<()>,
     ) {
-        self.meter.count_read(1, from.len());
+        self.meter.count_row_read(table, from.len());
         let Some(rows) = self.unpaged_rows(table) else { return };
         rows.scan_reverse(from, to, &mut |key, body, row| {
-            self.meter.count_read(1, key.len() + row.len());
+            self.meter.count_row_read(table, key.len() + row.len());
             visit(key, RowRef { row, body: self.to_external(body) })
         });
     }
@@ -203,7 +203,7 @@ impl Tables {
     /// Appends a record whose body is the concatenation of `parts`. The caller must then put a row for each
     /// owner. Owner keys are limited to [`KEY_BYTES_MAX`] and the body to [`BODY_BYTES_MAX`].
     pub fn append(&mut self, owners: RecordOwners<'_>, parts: &[&[u8]]) -> BodyLocation {
-        self.meter.count_write(0, parts.iter().map(|part| part.len()).sum());
+        self.meter.count_body_write(parts.iter().map(|part| part.len()).sum());
         let at = self.append_stamped(self.next_stamp, owners, parts);
         self.next_stamp.ordinal += 1;
         self.to_external(Some(at)).expect("a location was passed")
@@ -276,7 +276,7 @@ impl Tables {
     /// paged table, the row must have been read with [`Self::get_row`] since the lock was acquired.
     pub fn put(&mut self, table: TableId, key: &[u8], row: &[u8], body: Option<BodyLocation>) {
         assert!(key.len() <= KEY_BYTES_MAX && row.len() <= ROW_BYTES_MAX, "key or row is too long");
-        self.meter.count_write(1, key.len() + row.len());
+        self.meter.count_row_write(table, key.len() + row.len());
         let internal =
             body.map(|at| self.to_internal(at).expect("the location belongs to the current generation"));
         if self.is_paged(table) {
@@ -315,7 +315,7 @@ impl Tables {
     /// row needs any more. For a paged table, the row must have been read with [`Self::get_row`] since the
     /// lock was acquired.
     pub fn remove(&mut self, table: TableId, key: &[u8]) -> bool {
-        self.meter.count_write(1, key.len());
+        self.meter.count_row_write(table, key.len());
         if self.is_paged(table) { self.remove_paged(table, key) } else { self.remove_in_memory(table, key) }
     }
 
@@ -387,10 +387,13 @@ impl Tables {
     /// Returns a body if it is in memory.
     #[must_use]
     pub fn body(&self, at: BodyLocation) -> ResidentBody {
-        self.meter.count_read(0, at.len as usize);
+        self.meter.count_body_read(at);
         match self.resolve_location(at).and_then(|at| self.resident_body(at)) {
             Some(bytes) => ResidentBody::Ready(bytes),
-            None => ResidentBody::Cold,
+            None => {
+                self.meter.record_cold_body(at);
+                ResidentBody::Cold
+            }
         }
     }
 

@@ -16,7 +16,7 @@ use crate::mutants::planted;
 use crate::paged::PagedCounters;
 use crate::rows::decode_trusted_value;
 use crate::segment::Segment;
-use crate::{RecordStamp, TableId, Tables};
+use crate::{RecordStamp, StepBudget, TableId, Tables};
 
 /// The capacity that the undo log retains between steps, so that ordinary steps allocate nothing.
 const RETAINED_ENTRIES_MAX: usize = 16 * 1024;
@@ -101,6 +101,10 @@ impl Tables {
     /// [`Self::commit_step`] or [`Self::roll_back_step`] before releasing the lock. A step that is still open
     /// is committed first.
     pub fn begin_step(&mut self) {
+        self.begin_step_with(StepBudget::default());
+    }
+
+    pub(crate) fn begin_step_with(&mut self, budget: StepBudget) {
         self.undo.close();
         self.undo.start = Some(StepStart {
             memtable: self.memtable.mark(),
@@ -108,13 +112,19 @@ impl Tables {
             next_segment_number: self.next_segment_number,
             next_stamp: self.next_stamp,
         });
-        self.meter.start();
+        self.meter.start(budget);
     }
 
     /// Ends the step and keeps its changes. Does nothing if no step is open.
     pub fn commit_step(&mut self) {
         self.undo.close();
         self.meter.stop();
+    }
+
+    /// Returns whether a step is open.
+    #[must_use]
+    pub fn is_in_step(&self) -> bool {
+        self.undo.is_open()
     }
 
     /// Returns whether the open step has changed anything.

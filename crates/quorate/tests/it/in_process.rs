@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorate::client::{ErrorKind, EventKind, Keys, Outcome, PutOptions, RangeOptions, WatchOptions};
+use quorate::client::{
+    Compare, ErrorKind, EventKind, Is, Keys, Op, Outcome, PutOptions, RangeOptions, Txn, WatchOptions,
+};
 use quorate::{Config, Server, balsa};
 use quorate_interop::free_port;
 
@@ -108,4 +110,24 @@ async fn in_process_client_of_a_balsa_node_needs_no_token() {
         "a network client without the token cannot read the key"
     );
     node.shutdown().await;
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn transaction_over_the_work_budget_is_rejected_and_changes_nothing() {
+    let server = member("budget").await;
+    let client = server.client();
+    for key in ["k/a", "k/b"] {
+        client.put(key, vec![7; 1 << 20]).await.expect("the put succeeds");
+    }
+    let compare_values = |times: usize| {
+        let compares = (0..times).map(|_| Compare::value(Keys::prefix("k/"), Is::NotEqual, "other"));
+        Txn::new().when(compares).and_then([Op::put("result", "written")])
+    };
+    let error = client.txn(compare_values(100)).await.expect_err("200 MiB exceed the budget");
+    assert_eq!((error.kind(), error.outcome()), (ErrorKind::OverBudget, Outcome::NotApplied), "{error}");
+    assert!(error.message().contains("bytes read; nothing was changed"), "{error}");
+    let result = client.range("result", RangeOptions::new()).await.expect("the range request succeeds");
+    assert!(result.kvs.is_empty());
+    assert!(client.txn(compare_values(10)).await.expect("20 MiB are within the budget").succeeded);
+    server.shutdown().await;
 }

@@ -96,6 +96,8 @@ mod planted {
         ("read-old-leaf", Mutant::Store(Store::ReadOldLeaf)),
         ("forget-superseded", Mutant::Store(Store::ForgetSuperseded)),
         ("ignore-leaves", Mutant::Store(Store::IgnoreLeaves)),
+        ("keep-rolled-back-changes", Mutant::Store(Store::KeepRolledBackChanges)),
+        ("reject-before-loading", Mutant::Models(Models::RejectBeforeLoading)),
     ];
 }
 
@@ -184,6 +186,8 @@ impl Mutant {
                         | Member::LeaveAtOnce
                 ) | Self::Consensus(quorate_consensus::mutants::Mutant::IgnoreKnownCommit)
                     | Self::Models(quorate_models::mutants::Mutant::CountEmptyTables)
+                    | Self::Models(quorate_models::mutants::Mutant::RejectBeforeLoading)
+                    | Self::Store(quorate_store::mutants::Mutant::KeepRolledBackChanges)
             )
         }
         #[cfg(not(feature = "mutants"))]

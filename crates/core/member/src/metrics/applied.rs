@@ -101,6 +101,15 @@ impl Metrics {
                 applied.seconds.with_label_values(&["v3", op, if success { "true" } else { "false" }]);
             group.iter().for_each(|_| seconds.observe(per_command.as_secs_f64()));
         }
+        self.commands_over_budget.inc_by(counters.over_budget);
+        for entry in counters.work.iter().filter(|entry| entry.has_overrun) {
+            self.budget_overruns.inc();
+            tracing::warn!(
+                index = entry.index.0,
+                work = ?entry.work,
+                "a command exceeded the work budget but could not be rejected; other writes waited for it"
+            );
+        }
         applied.puts.inc_by(counters.puts);
         applied.put_bytes.add(i64::try_from(counters.put_bytes).unwrap_or(i64::MAX));
         applied.deletes.inc_by(counters.deletes);

@@ -28,6 +28,8 @@ pub struct Metrics {
     pub applies_slow: IntCounter,
     store_sync_seconds: Histogram,
     pub checkpoint_seconds: Histogram,
+    commands_over_budget: IntCounter,
+    budget_overruns: IntCounter,
     pub records_repaired: IntCounter,
     pub records_lost: IntCounter,
     pub corrupt_files: IntCounter,
@@ -103,6 +105,14 @@ impl Metrics {
                 "quorate_store_checkpoint_duration_seconds",
                 "The duration of a store checkpoint. Checkpoints are rate-limited unless they are urgent.",
                 doubling_buckets(0.01, 14),
+            ),
+            commands_over_budget: counter(
+                "quorate_apply_over_budget_total",
+                "The number of commands that were rejected because they exceeded the work budget.",
+            ),
+            budget_overruns: counter(
+                "quorate_apply_budget_overruns_total",
+                "The number of commands that exceeded the work budget but had to run to completion.",
             ),
             records_repaired: counter(
                 "quorate_store_records_repaired_total",

@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use quorate_codec::put_varint;
 use quorate_ids::Revision;
-use quorate_store::{BODY_BYTES_MAX, BodyLocation, RecordOwners, ResidentBody, RowRef, Tables};
+use quorate_store::{BODY_BYTES_MAX, BodyLocation, RecordOwners, ResidentBody, RowRef, Tables, Work};
 
 use super::apply::{CommandProgress, Keys};
 use super::command::{DeleteRange, MovePrefix, Put, RangeEnd, RangeQuery};
@@ -111,7 +111,7 @@ impl Keys {
                 }
                 // Sorting requires the values. Those that the command itself writes earlier will be in
                 // memory.
-                LeafOp::Range(query) if query.sorts_by_value() => {
+                LeafOp::Range(query) if query.sorts_by_value() => tables.without_counting_reads(|| {
                     let at = self.range_revision(query, self.revision);
                     let mut resume = RangeResume::default();
                     while range_slice(tables, query, at, &mut resume, SLICE_RECORDS_MAX)
@@ -122,7 +122,7 @@ impl Keys {
                             load_or_request(tables, at, loaded, &mut needed);
                         }
                     }
-                }
+                }),
                 LeafOp::Move(move_prefix) => {
                     move_prefix
                         .bodies(tables)
@@ -164,7 +164,10 @@ impl Keys {
                 LeafOp::Move(move_prefix) => {
                     self.move_slice(tables, move_prefix, progress, loaded, &mut budget)
                 }
-                LeafOp::Range(query) => self.range_in_command(tables, query, progress, loaded, &mut budget),
+                // What a range reads depends on the caches and on the progress of physical compaction.
+                LeafOp::Range(query) => tables.without_counting_reads(|| {
+                    self.range_in_command(tables, query, progress, loaded, &mut budget)
+                }),
             };
             let Some(result) = result else { return false };
             self.output.results.push(result);
@@ -402,10 +405,19 @@ pub(super) fn body_in_memory(
     location: BodyLocation,
     loaded: &LoadedBodies,
 ) -> Option<Bytes> {
-    loaded.get(&location).cloned().or_else(|| match tables.body(location) {
+    if let Some(body) = loaded.get(&location) {
+        charge_loaded_body(tables, location);
+        return Some(body.clone());
+    }
+    match tables.body(location) {
         ResidentBody::Ready(body) => Some(body),
         ResidentBody::Cold => None,
-    })
+    }
+}
+
+/// Counts a body that was loaded earlier, as a member that has it cached counts [`Tables::body`].
+fn charge_loaded_body(tables: &Tables, location: BodyLocation) {
+    tables.charge(Work { bytes_read: location.len.into(), ..Work::default() });
 }
 
 /// Adds a body to `loaded` if it is cached. Otherwise adds its location to `needed`.
@@ -416,7 +428,7 @@ pub(super) fn load_or_request(
     needed: &mut Vec<BodyLocation>,
 ) {
     if loaded.contains_key(&location) {
-        return;
+        return charge_loaded_body(tables, location);
     }
     match tables.body(location) {
         ResidentBody::Ready(body) => {

@@ -103,6 +103,7 @@ impl Model for Streams {
     ) -> ApplyStep<StreamsResult> {
         // The store itself caches the leaves that were loaded.
         cursor.loaded.clear();
+        self.deadlines.begin_step();
         let resumed = self.suspended.take().filter(|(index, _)| *index == timestamps.index);
         let mut progress = resumed.map(|(_, progress)| progress).unwrap_or_default();
         let SuspendedWork { validated, search } = &mut progress;
@@ -129,6 +130,17 @@ impl Model for Streams {
                 ApplyStep::NeedBodies(vec![leaf])
             }
         }
+    }
+
+    fn restore_after_rollback(&mut self, tables: &Tables) {
+        // Reopening the deadlines would read every consumer.
+        let mut deadlines = std::mem::take(&mut self.deadlines);
+        deadlines.roll_back();
+        *self = Self { deadlines, uploads: OpenUploads::open(tables), suspended: None };
+    }
+
+    fn resumes_after_loading(command: &Command) -> bool {
+        !matches!(command.without_auth(), Command::Subscription(_))
     }
 
     fn publish(&mut self, _: &StreamsResult, (): &()) -> bool {

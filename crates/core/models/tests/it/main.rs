@@ -1,5 +1,6 @@
 //! Integration tests of the models through their public API.
 
+mod budget;
 mod clock;
 mod copying;
 mod jobs;

@@ -469,7 +469,7 @@ impl ApplyStage {
             for _ in 0..COMMANDS_PER_LOCK_MAX {
                 if self.running.is_none() {
                     let Some(committed) = self.entries.pop_front() else { break };
-                    self.running = Some(RunningEntry::start(committed)?);
+                    self.running = Some(RunningEntry::start(committed, self.config.kinds.work_budget)?);
                     tables.begin_command(self.applied.next());
                 }
                 if budget == WorkBudget::Brief && self.running.as_ref().is_some_and(RunningEntry::is_staged) {
@@ -560,7 +560,7 @@ impl ApplyStage {
     }
 
     fn finish(&mut self, reply: Option<ProposalResult>, pin: &Arc<Pin>, responses: &mut Vec<StageOutput>) {
-        let RunningEntry { committed, envelope, command, .. } =
+        let RunningEntry { committed, envelope, command, cursor, .. } =
             self.running.take().expect("a command is running");
         let entry = &committed.entry;
         assert_eq!(entry.index, self.applied.next(), "entries must be applied without gaps");
@@ -574,6 +574,7 @@ impl ApplyStage {
         self.snapshot_meta.wall_time = self.snapshot_meta.wall_time.max(envelope.wall_time);
         if let (Some(command), Some(ProposalResult::Model(reply))) = (&command, &reply) {
             self.counters.count(command, reply);
+            self.counters.count_work(self.applied, &cursor.budget, reply);
             if let Some(LeaderTerm { term, model_leaders, .. }) = &mut self.leading {
                 let decided = model_leaders.on_command_applied(
                     command,
@@ -590,9 +591,14 @@ impl ApplyStage {
             && let Some(reply) = reply
         {
             let rejection = committed.decision.and_then(|decision| decision.outcome.err());
-            let outcome = match rejection {
-                Some(reason) => Err(RequestError::Rejected { reason }),
-                None => Ok(AppliedResult { index: self.applied, term: self.term, reply, pin: pin.clone() }),
+            let outcome = match (rejection, reply) {
+                (Some(reason), _) => Err(RequestError::Rejected { reason }),
+                (None, ProposalResult::Model(ModelReply::Rejected(reason))) => {
+                    Err(RequestError::RejectedByApply { reason })
+                }
+                (None, reply) => {
+                    Ok(AppliedResult { index: self.applied, term: self.term, reply, pin: pin.clone() })
+                }
             };
             responses.push(Effect::Respond { seq, outcome }.into());
         }

@@ -25,7 +25,7 @@ static TABLE: &[&[CommandKind]] = &[&[
 fn cluster_with_versions(versions: [FeatureVersion; 2]) -> TwoMembers {
     let mut cluster = TwoMembers::bootstrap_with(|member, config| {
         let local_version = if member == IDS[0] { versions[0] } else { versions[1] };
-        config.log_loop.kinds = CommandKinds { model_kinds: TABLE, local_version };
+        config.log_loop.kinds = CommandKinds { model_kinds: TABLE, local_version, ..CommandKinds::default() };
     });
     cluster.run_until("a leader has committed an entry of its term", |cluster| {
         cluster.leader().is_some_and(|at| cluster.committed(at) > 1)
@@ -108,9 +108,11 @@ fn member_stops_with_error_at_unsupported_command() {
     cluster.members[leader]
         .log_loop
         .step(LogInput::Frame { from: IDS[1 - leader], frame: version_frame }, now);
-    cluster.members[1 - leader]
-        .log_loop
-        .set_command_kinds(CommandKinds { model_kinds: TABLE, local_version: OLD });
+    cluster.members[1 - leader].log_loop.set_command_kinds(CommandKinds {
+        model_kinds: TABLE,
+        local_version: OLD,
+        ..CommandKinds::default()
+    });
     propose(&mut cluster, leader, 2, grant());
     cluster.run_until("the follower stops", |cluster| {
         cluster.members[1 - leader].log_loop.status().failed.is_some()

@@ -1,8 +1,19 @@
 //! Counters of the commands and operations that the apply stage has applied. They are used only for metrics.
 
+use quorate_ids::LogIndex;
 use quorate_models::accounts::UsersChange;
 use quorate_models::keys::{Command, KeysResult, LeaseQuery, LeaseStatus, Op, Txn, TxnResult};
-use quorate_models::{Query, QueryResult};
+use quorate_models::{ApplyRejection, CommandBudget, CommandResult, Query, QueryResult};
+use quorate_store::Work;
+
+/// The work that was counted for the command of one log entry. It is the same on all members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EntryWork {
+    pub index: LogIndex,
+    pub work: Work,
+    /// Whether the command exceeded its budget when it could not be rejected.
+    pub has_overrun: bool,
+}
 
 /// The counters of one iteration of the apply stage.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -22,14 +33,26 @@ pub struct ApplyCounters {
     pub leases_revoked: u64,
     pub leases_expired: u64,
     pub leases_renewed: u64,
+    /// The work of each command, of any model.
+    pub work: Vec<EntryWork>,
+    /// The number of commands that were rejected for exceeding their work budget.
+    pub over_budget: u64,
 }
 
 impl ApplyCounters {
     pub(crate) fn clear(&mut self) {
-        let Self { mut commands, mut granted_seconds, .. } = std::mem::take(self);
+        let Self { mut commands, mut granted_seconds, mut work, .. } = std::mem::take(self);
         commands.clear();
         granted_seconds.clear();
-        (self.commands, self.granted_seconds) = (commands, granted_seconds);
+        work.clear();
+        (self.commands, self.granted_seconds, self.work) = (commands, granted_seconds, work);
+    }
+
+    /// Counts the work of a completed command.
+    pub(crate) fn count_work(&mut self, index: LogIndex, budget: &CommandBudget, result: &CommandResult) {
+        self.work.push(EntryWork { index, work: budget.used(), has_overrun: budget.has_overrun() });
+        self.over_budget +=
+            u64::from(matches!(result, CommandResult::Rejected(ApplyRejection::OverBudget { .. })));
     }
 
     /// Counts a served query.

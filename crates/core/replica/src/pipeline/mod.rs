@@ -72,7 +72,7 @@ pub const INBOX_MAX: usize = 16 * 1024;
 
 pub use apply::{ApplyStage, CheckpointThresholds};
 pub use checkpoint::{CheckpointInput, CheckpointStage};
-pub use counters::ApplyCounters;
+pub use counters::{ApplyCounters, EntryWork};
 pub use divergence::COMPARE_EVERY;
 pub use log_loop::{LogLoop, LogLoopConfig, QueueLengths, envelope_of};
 pub use log_writer::LogWriter;

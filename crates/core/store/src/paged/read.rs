@@ -42,7 +42,7 @@ impl Tables {
     /// lock is held.
     pub fn get_row(&self, table: TableId, key: &[u8]) -> Result<Option<OwnedRow>, MissingLeaf> {
         let found = self.get_row_with(table, key, &LoadedLeaves::new())?;
-        self.meter.count_read(1, key.len() + found.as_ref().map_or(0, |found| found.row.len()));
+        self.meter.count_row_read(table, key.len() + found.as_ref().map_or(0, |found| found.row.len()));
         Ok(found)
     }
 
@@ -56,7 +56,8 @@ impl Tables {
     /// one leaf.
     pub fn nth(&self, table: TableId, position: u64) -> Result<Option<(Vec<u8>, OwnedRow)>, MissingLeaf> {
         let found = self.nth_with(table, position, &LoadedLeaves::new())?;
-        self.meter.count_read(1, found.as_ref().map_or(0, |(key, found)| key.len() + found.row.len()));
+        self.meter
+            .count_row_read(table, found.as_ref().map_or(0, |(key, found)| key.len() + found.row.len()));
         Ok(found)
     }
 
@@ -122,7 +123,11 @@ impl Tables {
             return Ok(leaf.clone());
         }
         let cached = self.leaf_cache().get(leaf_ref.at);
-        cached.ok_or_else(|| MissingLeaf(self.to_external(Some(leaf_ref.at)).expect("a location was passed")))
+        cached.ok_or_else(|| {
+            let at = self.to_external(Some(leaf_ref.at)).expect("a location was passed");
+            self.meter.record_missing_leaf(at);
+            MissingLeaf(at)
+        })
     }
 
     /// Returns the row that the leaves hold for `key`, even if it is superseded.
@@ -213,7 +218,7 @@ impl Tables {
         if !self.is_paged(table) {
             return Ok(self.count(table, from, to));
         }
-        self.meter.count_read(1, from.len());
+        self.meter.count_row_read(table, from.len());
         let end = match to {
             Some(to) => self.rank_with(table, to, loaded)?,
             None => self.len(table),
@@ -292,9 +297,9 @@ impl Tables {
             }
             return Ok(());
         }
-        self.meter.count_read(1, from.len());
+        self.meter.count_row_read(table, from.len());
         let visit: RowRefVisitor<'_> = &mut |key, entry| {
-            self.meter.count_read(1, key.len() + entry.row.len());
+            self.meter.count_row_read(table, key.len() + entry.row.len());
             visit(key, entry)
         };
         let (mut low, mut high) = (from.to_vec(), to.map(<[u8]>::to_vec));

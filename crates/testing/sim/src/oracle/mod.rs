@@ -11,10 +11,12 @@
 //!   with the log order this is linearizability. It covers unknown outcomes too, which may enter the log at
 //!   any later time or never;
 //! - a read at a revision returns what the reference model holds at that revision;
+//! - all members count the same work for each command;
 //! - the tables have equal hashes at equal applied indexes;
 //! - no lease expires earlier than a client may expect after it was granted or renewed.
 
 // The simulator reuses the reference models from the tests of the models.
+mod budget;
 #[path = "../../../../core/models/tests/it/streams/subscription_reference.rs"]
 mod group_reference;
 mod jobs;
@@ -41,6 +43,7 @@ use quorate_replica::envelope::Envelope;
 use quorate_replica::{MemberList, MembershipRequest};
 
 use crate::events::EventHash;
+pub use budget::BudgetOracle;
 pub use jobs::JobsOracle;
 pub use members::MembersOracle;
 pub use reference::KeysReference;
@@ -114,6 +117,7 @@ pub struct Oracle {
     pub subscriptions: group_reference::ReferenceSubscriptions,
     pub staged: StagedReference,
     pub members: MembersOracle,
+    pub budget: BudgetOracle,
     pub counts: OracleCounts,
     /// The number of user commands, not counting the members' own requests.
     commands: u64,
@@ -271,6 +275,9 @@ impl Oracle {
             self.members.apply(timestamps.index, &request);
             return Ok(None);
         }
+        if let Some(rejection) = self.budget.expected_rejection(command) {
+            return Ok(Some(quorate_models::CommandResult::Rejected(rejection)));
+        }
         let command = quorate_models::Command::decode(model, command).map_err(|error| undecodable(&error))?;
         Ok(Some(match command {
             quorate_models::Command::Keys(command) => {
@@ -360,6 +367,17 @@ impl Oracle {
         self.started.remove(&origin);
         self.observe(index, Revision(self.revisions[index.0 as usize - 1]));
         Ok(())
+    }
+
+    /// Checks that a command which the members rejected when they applied it had to be rejected.
+    pub fn check_rejected_by_apply(
+        &mut self,
+        origin: RequestOrigin,
+        reason: quorate_models::ApplyRejection,
+    ) -> CheckResult {
+        let expected = self.started.get(&origin).and_then(|request| request.expected.as_ref());
+        let index = expected.map_or(LogIndex::ZERO, |(index, _)| *index);
+        self.check_response(origin, index, Some(&quorate_models::CommandResult::Rejected(reason)))
     }
 
     /// Checks a membership change that was reported to the operator as committed, or as rejected when it was

@@ -7,6 +7,7 @@
 //! ([`Script::wait_until`], `ensure!`), so that it cannot pass vacuously.
 
 mod auth;
+mod budget;
 mod compaction;
 mod durability;
 mod elections;
@@ -129,6 +130,7 @@ pub const ALL: &[&[Scenario]] = &[
     watches::ALL,
     snapshots::ALL,
     queues::ALL,
+    budget::ALL,
     leases::ALL,
     auth::ALL,
     feature_versions::ALL,

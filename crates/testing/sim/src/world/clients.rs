@@ -402,6 +402,10 @@ impl World {
             ) => {
                 self.on_keep_alive_failed(client);
             }
+            (
+                PendingOperation::Command { origin, .. },
+                ClientResponse::Rejected(RequestError::RejectedByApply { reason }),
+            ) => self.oracle.check_rejected_by_apply(origin, reason)?,
             (PendingOperation::Command { origin, .. }, ClientResponse::Rejected(error)) => {
                 let is_definite = !matches!(
                     error,
@@ -489,6 +493,11 @@ impl World {
                 self.clients[client].streams.on_result(&reply);
                 self.nodes[member].served += u64::from(!self.faults_active);
                 return self.oracle.check_response(origin, applied.index, Some(&ModelReply::Streams(reply)));
+            }
+            Replied::Model(ModelReply::Rejected(reason)) => {
+                return Err(Violation(format!(
+                    "{origin:?} was acknowledged, but with the rejection: {reason}"
+                )));
             }
             Replied::Members(_) => {
                 return Err(Violation(format!("{origin:?} unexpectedly returned a member list")));

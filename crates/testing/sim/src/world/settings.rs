@@ -1,5 +1,8 @@
 //! The sizes, timings and limits of the members in a seed.
 
+use quorate_models::WORK_BUDGET;
+use quorate_store::Work;
+
 use super::MILLI;
 use crate::rng::Rng;
 
@@ -25,6 +28,8 @@ pub struct MemberSettings {
     pub apply_lag_entries_max: u64,
     /// The extra transfer time per KiB of a snapshot. It is nonzero only in seeds with large snapshots.
     pub snapshot_kib_nanos: u64,
+    /// The work budget of each command. Only scenarios reduce it.
+    pub work_budget: Work,
 }
 
 /// The inverse of the share of seeds that have large snapshots.
@@ -75,6 +80,7 @@ impl MemberSettings {
             reads_max: *rng.pick(&[1024, 1024, 1024, 1]),
             apply_lag_entries_max: *rng.pick(&[5_000, 5_000, 5_000, 10]),
             snapshot_kib_nanos: 0,
+            work_budget: WORK_BUDGET,
         }
     }
 }

@@ -475,6 +475,10 @@ impl World {
                 if stage.is_applying() { "apply: started inline, then handed off" } else { "apply: inline" };
             *self.counts.entry(counter).or_default() += 1;
         }
+        if is_checked {
+            let oracle = self.other_oracles.get_mut(&cluster).unwrap_or(&mut self.oracle);
+            stage.counters().work.iter().try_for_each(|entry| oracle.budget.check_work(member, entry))?;
+        }
         let due = stage.next_work_at().map(|at| at.since(time.monotonic));
         let has_more_work = stage.has_work() || !running.queues[Stage::Apply as usize].waiting.is_empty();
         let background = stage.has_background_work();

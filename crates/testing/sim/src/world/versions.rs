@@ -61,7 +61,11 @@ impl World {
     pub(super) fn command_kinds(&self, member: usize) -> CommandKinds {
         let is_first_start = self.nodes[member].epoch == 0;
         let is_old = self.plan.is_rolling_upgrade() && is_first_start && member.is_multiple_of(2);
-        CommandKinds { model_kinds: &*TABLE, local_version: if is_old { OLD_VERSION } else { NEW_VERSION } }
+        CommandKinds {
+            model_kinds: &*TABLE,
+            local_version: if is_old { OLD_VERSION } else { NEW_VERSION },
+            work_budget: self.settings.work_budget,
+        }
     }
 
     pub(super) fn runs_older_binary(&self, member: usize) -> bool {

@@ -20,7 +20,18 @@ pub enum DeadlineOwner {
 
 /// All subscription deadlines, earliest first.
 #[derive(Debug, Default)]
-pub struct SubscriptionDeadlines(BTreeSet<(u64, DeadlineOwner)>);
+pub struct SubscriptionDeadlines {
+    deadlines: BTreeSet<(u64, DeadlineOwner)>,
+    /// The changes of the current step, in order.
+    changes: Vec<DeadlineChange>,
+}
+
+#[derive(Debug)]
+struct DeadlineChange {
+    owner: DeadlineOwner,
+    from: Option<u64>,
+    to: Option<u64>,
+}
 
 impl SubscriptionDeadlines {
     pub fn open(tables: &Tables) -> Self {
@@ -38,22 +49,57 @@ impl SubscriptionDeadlines {
             deadlines.insert((deadline, DeadlineOwner::Session(session)));
             ControlFlow::Continue(())
         });
-        Self(deadlines)
+        Self { deadlines, changes: Vec::new() }
+    }
+
+    /// Keeps the changes made so far.
+    pub fn begin_step(&mut self) {
+        self.changes.clear();
+    }
+
+    /// Undoes the changes since [`Self::begin_step`].
+    pub fn roll_back(&mut self) {
+        while let Some(DeadlineChange { owner, from, to }) = self.changes.pop() {
+            self.move_deadline(owner, to, from);
+        }
+    }
+
+    fn move_deadline(&mut self, owner: DeadlineOwner, from: Option<u64>, to: Option<u64>) {
+        from.map(|from| self.deadlines.remove(&(from, owner)));
+        self.deadlines.extend(to.map(|to| (to, owner)));
     }
 
     pub(super) fn reschedule(&mut self, owner: DeadlineOwner, from: Option<u64>, to: Option<u64>) {
         if from != to {
-            from.map(|from| self.0.remove(&(from, owner)));
-            self.0.extend(to.map(|to| (to, owner)));
+            self.move_deadline(owner, from, to);
+            self.changes.push(DeadlineChange { owner, from, to });
         }
     }
 
     /// Returns the owner of the earliest deadline, if it has passed by `time`.
     pub(super) fn first_expired(&self, time: u64) -> Option<DeadlineOwner> {
-        self.0.first().filter(|(deadline, _)| *deadline <= time).map(|(_, owner)| *owner)
+        self.deadlines.first().filter(|(deadline, _)| *deadline <= time).map(|(_, owner)| *owner)
     }
 
     pub fn first(&self) -> Option<ClusterTime> {
-        self.0.first().map(|(deadline, _)| ClusterTime(*deadline))
+        self.deadlines.first().map(|(deadline, _)| ClusterTime(*deadline))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rollback_undoes_only_the_current_step() {
+        let (first, second) = (DeadlineOwner::Consumer(1, 1), DeadlineOwner::Consumer(1, 2));
+        let mut deadlines = SubscriptionDeadlines::default();
+        deadlines.reschedule(first, None, Some(10));
+        deadlines.begin_step();
+        deadlines.reschedule(first, Some(10), Some(20));
+        deadlines.reschedule(second, None, Some(5));
+        deadlines.reschedule(first, Some(20), None);
+        deadlines.roll_back();
+        assert_eq!(Vec::from_iter(deadlines.deadlines), [(10, first)]);
     }
 }

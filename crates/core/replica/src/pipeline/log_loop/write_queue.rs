@@ -10,6 +10,7 @@ use quorate_models::{ModelId, keys};
 use super::outbox::Outbox;
 use super::proposer::Proposer;
 use super::{LogLoopConfig, is_leader};
+use crate::envelope::LEADER_COMMAND_SEQ;
 use crate::frame::{ForwardRejection, ForwardedBody, ForwardedRequest, Frame, Priority};
 use crate::membership::MembershipRequest;
 use crate::mutants::planted;
@@ -158,7 +159,7 @@ impl WriteQueue {
                 continue;
             }
             let request = ProposalRequest::Command { model: expiry.model, command: expiry.command.clone() };
-            match proposer.propose(proposer.config.origin(0), request, now) {
+            match proposer.propose(proposer.config.origin(LEADER_COMMAND_SEQ), request, now) {
                 // The model repeats an expiry that is too new for some member. It must not block other
                 // requests.
                 Ok(_) | Err(ForwardRejection::UnsupportedCommand) => {}

@@ -1,6 +1,6 @@
 //! Script operations that send client requests and wait for their results.
 
-use quorate_models::CommandResult as ModelReply;
+use quorate_models::{ApplyRejection, CommandResult as ModelReply};
 
 use super::*;
 use crate::world::clients::keep_alive;
@@ -47,6 +47,16 @@ impl Script {
         let (client, operation) = self.begin_request(member);
         self.world.propose(client, operation, member, model, command)?;
         Ok(PendingRequest(client))
+    }
+
+    /// Declares that the members must reject `command` whenever it is committed from now on.
+    pub fn expect_rejection(&mut self, command: &Command, rejection: ApplyRejection) {
+        self.world.oracle.budget.expect_rejection(keys::encode(command), rejection);
+    }
+
+    /// Declares that commands may exceed the work budget without being rejected.
+    pub fn allow_overruns(&mut self) {
+        self.world.oracle.budget.allows_overruns = true;
     }
 
     /// Sends a linearizable read of one key.
