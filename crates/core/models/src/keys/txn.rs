@@ -55,12 +55,9 @@ fn all_compares_hold(
     loaded: &LoadedBodies,
 ) -> Result<bool, TxnBlocked> {
     let mut needed = Vec::new();
-    for compare in compares {
-        if !compare_holds(tables, compare, loaded, &mut needed) {
-            return Ok(false);
-        }
-    }
-    if needed.is_empty() { Ok(true) } else { Err(TxnBlocked::NeedBodies(needed)) }
+    let holds = compares.iter().all(|compare| compare_holds(tables, compare, loaded, &mut needed));
+    // Even a false result waits for the values, because a member that has them may have done less work.
+    if needed.is_empty() { Ok(holds) } else { Err(TxnBlocked::NeedBodies(needed)) }
 }
 
 /// Returns whether a comparison is true for the values available. Values that must be loaded first are added
