@@ -7,31 +7,37 @@
 //! - A change is completed within one slice: the node, the event and the index are updated under a single
 //!   acquisition of the tables' lock. Later slices do only invisible work, removing detached nodes and events
 //!   outside the history window. Expiring several nodes in one command counts as several changes.
-//! - Between commands, no detached nodes remain and the history fits its window.
+//! - Between commands, the history fits its window.
+//! - One command expires or sweeps at most [`COMMAND_WORK_MAX`] records' worth of nodes. While detached nodes
+//!   remain, an expiry is due, so the leader keeps proposing commands that remove them.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_codec::{ByteReader, put_varint};
 use quorate_ids::{ClusterTime, LogIndex, TreeIndex, WallTime};
 use quorate_store::{BODY_BYTES_MAX, Tables};
 
 use super::auth::{self, AuthChange, AuthRevision};
-use super::change::{TreeChange, remove_orphans, trim_history};
+use super::change::{TreeChange, WorkAllowance, remove_orphans, trim_history};
 use super::command::{Command, Conditions, HISTORY_EVENTS_MAX, ImportedNode, NodeWrite};
-use super::nodes::{StoredNode, find, find_directories, get_child, is_empty_dir, node_of, path_of, value_at};
+use super::nodes::{
+    StoredNode, ancestry, find, find_directories, get_child, is_empty_dir, node_of, value_at,
+};
 use super::path::Path;
+use super::progress::TreeProgress;
 use super::result::{
     CompareFailure, Node, TreeAction, TreeError, TreeEvent, TreeImportError, TreeResult, TreeStatistics,
     Value,
 };
-use super::rows::{DirId, NodeExpiry, NodeRow, TreeState, statistics, write_statistics};
+use super::rows::{DirId, NodeExpiry, NodeRow, TreeState, deadline_key, statistics, write_statistics};
 use super::{history, import};
 use crate::mutants::planted;
-use crate::tree::tables::{TREE, TREE_DEADLINES};
+use crate::tree::tables::{TREE, TREE_DEADLINES, TREE_ORPHANS};
 use crate::{ApplyCursor, ApplyStep, EntryTimestamps, SLICE_RECORDS_MAX, scans};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
+/// The work after which a command stops expiring and sweeping nodes. It is part of the commands' meaning.
+const COMMAND_WORK_MAX: usize = 4096;
 
 /// The tree model. It holds only caches, which [`Tree::open`] rebuilds.
 pub struct Tree {
@@ -54,48 +60,6 @@ enum TreeBlocked {
 impl From<TreeError> for TreeBlocked {
     fn from(error: TreeError) -> Self {
         Self::Rejected(error)
-    }
-}
-
-/// The progress of a sliced command, as stored in [`ApplyCursor::state`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TreeProgress {
-    /// The change with this index is made, and the nodes that it detached are being removed.
-    Changed(u64),
-    /// This many nodes have expired so far.
-    Expired(u64),
-    /// The history window is set, and events outside it are being removed.
-    Window,
-    /// An import is ending, and its temporary value rows are being removed.
-    Importing,
-}
-
-const CURSOR_FORMAT_VERSION: u8 = 1;
-
-impl TreeProgress {
-    fn encode(self, cursor: &mut ApplyCursor) {
-        let out = &mut cursor.state;
-        out.clear();
-        let (kind, number) = match self {
-            Self::Changed(index) => (1, index),
-            Self::Expired(nodes) => (2, nodes),
-            Self::Window => (3, 0),
-            Self::Importing => (4, 0),
-        };
-        out.extend_from_slice(&[CURSOR_FORMAT_VERSION, kind]);
-        put_varint(out, number);
-    }
-
-    fn decode(state: &[u8]) -> Option<Self> {
-        let mut reader = ByteReader::new(state);
-        let (version, kind, number) = (reader.u8()?, reader.u8()?, reader.varint()?);
-        match (version, kind) {
-            (CURSOR_FORMAT_VERSION, 1) => Some(Self::Changed(number)),
-            (CURSOR_FORMAT_VERSION, 2) => Some(Self::Expired(number)),
-            (CURSOR_FORMAT_VERSION, 3) => Some(Self::Window),
-            (CURSOR_FORMAT_VERSION, 4) => Some(Self::Importing),
-            _ => None,
-        }
     }
 }
 
@@ -152,7 +116,7 @@ impl Tree {
         TreeIndex(self.state.index)
     }
 
-    /// Returns the cluster time at which the next node expires.
+    /// Returns the cluster time at which the next `Expire` command has work to do.
     #[must_use]
     pub fn next_deadline(&self) -> Option<ClusterTime> {
         self.next_deadline
@@ -181,15 +145,14 @@ impl Tree {
             return ApplyStep::Done(rejection);
         }
         let step = match (command.without_auth(), progress) {
-            (_, Some(TreeProgress::Changed(index))) => {
+            (_, Some(TreeProgress::Changed { index, work_left })) => {
                 let event = self.pending_event(tables, timestamps.index, index);
-                self.finish_change(tables, event, cursor)
+                self.finish_change(tables, event, work_left, cursor)
             }
             (Command::Expire { term, nodes_max }, progress) => {
-                let expired = if let Some(TreeProgress::Expired(nodes)) = progress { nodes } else { 0 };
                 let is_due = *term == timestamps.term && self.state.importing.is_none();
                 let nodes_max = if is_due { u64::from(*nodes_max) } else { 0 };
-                self.expire(tables, timestamps, nodes_max, expired, cursor)
+                self.expire(tables, timestamps, nodes_max, progress, cursor)
             }
             (Command::SetHistoryWindow { events }, _) => self.set_window(tables, *events, cursor),
             (Command::SetInitialIndex { index }, _) => {
@@ -204,7 +167,8 @@ impl Tree {
                 Ok(event) => {
                     self.record_statistics(tables, command, true);
                     self.current_event = Some((timestamps.index, event.clone()));
-                    self.finish_change(tables, event, cursor)
+                    let detaches = event.action.deletes() && event.node.dir;
+                    self.finish_change(tables, event, if detaches { COMMAND_WORK_MAX } else { 0 }, cursor)
                 }
                 Err(TreeBlocked::NeedBody(location)) => return ApplyStep::NeedBodies(vec![location]),
                 Err(TreeBlocked::Rejected(error)) => {
@@ -244,20 +208,25 @@ impl Tree {
         &mut self,
         tables: &mut Tables,
         event: Arc<TreeEvent>,
+        work_left: usize,
         cursor: &mut ApplyCursor,
     ) -> ApplyStep<TreeResult> {
-        let mut budget = self.records_per_slice;
-        if self.clean_up(tables, &mut budget) {
+        let mut work = self.allowance(work_left);
+        if self.clean_up(tables, &mut work) {
             return ApplyStep::Done(TreeResult::Changed(event));
         }
-        TreeProgress::Changed(event.index.0).encode(cursor);
+        TreeProgress::Changed { index: event.index.0, work_left: work.command }.encode(cursor);
         ApplyStep::More
     }
 
-    /// Removes detached nodes and events outside the history window. Returns whether none remain.
-    fn clean_up(&mut self, tables: &mut Tables, budget: &mut usize) -> bool {
-        let done = remove_orphans(tables, &mut self.scratch, budget)
-            && trim_history(tables, &mut self.state, budget);
+    fn allowance(&self, work_left: usize) -> WorkAllowance {
+        WorkAllowance { slice: self.records_per_slice, command: work_left }
+    }
+
+    /// Removes detached nodes and events outside the history window. Returns whether the command is done.
+    fn clean_up(&mut self, tables: &mut Tables, work: &mut WorkAllowance) -> bool {
+        let done = remove_orphans(tables, &mut self.scratch, work)
+            && trim_history(tables, &mut self.state, &mut work.slice);
         self.state.write(tables, &mut self.scratch);
         done
     }
@@ -411,31 +380,40 @@ impl Tree {
         tables: &mut Tables,
         timestamps: &EntryTimestamps,
         nodes_max: u64,
-        mut expired: u64,
+        progress: Option<TreeProgress>,
         cursor: &mut ApplyCursor,
     ) -> ApplyStep<TreeResult> {
-        let mut budget = self.records_per_slice;
-        loop {
-            // The contents of an expired directory must be removed before the next deadline is looked up,
-            // because their own deadlines no longer apply.
-            if !self.clean_up(tables, &mut budget) || budget == 0 {
-                TreeProgress::Expired(expired).encode(cursor);
-                return ApplyStep::More;
-            }
-            let due =
-                first_deadline(tables).filter(|(deadline, _)| is_due(*deadline, timestamps.cluster_time));
-            let Some((_, key)) = due.filter(|_| expired < nodes_max) else {
-                return ApplyStep::Done(TreeResult::Expired { index: self.index(), nodes: expired });
+        let (mut expired, mut work) = match progress {
+            Some(TreeProgress::Expired { nodes, work_left }) => (nodes, self.allowance(work_left)),
+            _ => (0, self.allowance(COMMAND_WORK_MAX)),
+        };
+        // Expiry comes before sweeping, so that a large delete does not delay it.
+        while !work.is_exhausted()
+            && expired < nodes_max
+            && let Some((deadline, key)) = first_deadline(tables)
+            && is_due(deadline, timestamps.cluster_time)
+        {
+            let parent = ancestry(tables, DirId::from_key(&key));
+            let path = parent.path.map(|parent| parent.child_unchecked(&key[8..]));
+            work.spend(1 + parent.links, path.as_ref().map_or(key.len(), |path| path.as_bytes().len()));
+            let Some(path) = path else {
+                // The node was deleted with its directory, and has not been swept yet.
+                tables.remove(TREE_DEADLINES, &deadline_key(deadline, &key));
+                continue;
             };
             let entry = tables.get(TREE, &key).expect("a deadline belongs to a node");
-            let path = path_of(tables, DirId::from_key(&key)).child_unchecked(&key[8..]);
             let node = StoredNode::from_entry(key, entry);
             self.remove(tables, TreeAction::Expire, &path, &node, timestamps);
             self.statistics.expire_count += 1;
             write_statistics(tables, &self.statistics, &mut self.scratch);
             expired += 1;
-            budget -= 1;
         }
+        let is_interrupted = work.slice == 0;
+        if self.clean_up(tables, &mut work) && !is_interrupted {
+            return ApplyStep::Done(TreeResult::Expired { index: self.index(), nodes: expired });
+        }
+        TreeProgress::Expired { nodes: expired, work_left: work.command }.encode(cursor);
+        ApplyStep::More
     }
 
     fn set_initial_index(&mut self, tables: &mut Tables, index: TreeIndex) -> TreeResult {
@@ -527,8 +505,7 @@ impl Tree {
             );
         }
         self.state.window = events;
-        let mut budget = self.records_per_slice;
-        if self.clean_up(tables, &mut budget) {
+        if self.clean_up(tables, &mut self.allowance(0)) {
             return ApplyStep::Done(TreeResult::HistoryWindow { index: self.index(), events });
         }
         TreeProgress::Window.encode(cursor);
@@ -552,8 +529,12 @@ fn find_deletable(tables: &Tables, path: &Path, dir: bool, recursive: bool) -> R
     }
 }
 
-/// Returns the time at which the next node expires. No node expires during an import.
+/// Returns the time at which the next node expires, or a time in the past if detached nodes remain. No node
+/// expires during an import.
 fn next_deadline(tables: &Tables, state: &TreeState) -> Option<ClusterTime> {
+    if tables.len(TREE_ORPHANS) > 0 {
+        return Some(ClusterTime(0));
+    }
     let first = state.importing.is_none().then(|| first_deadline(tables)).flatten();
     first.map(|(deadline, _)| deadline)
 }
@@ -616,25 +597,4 @@ fn check_conditions(
         return Ok(());
     }
     Err(TreeError::CompareFailed(failure).into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn progress_round_trips_through_the_cursor() {
-        for progress in [
-            TreeProgress::Changed(1 << 40),
-            TreeProgress::Expired(7),
-            TreeProgress::Window,
-            TreeProgress::Importing,
-        ] {
-            let mut cursor = ApplyCursor::default();
-            progress.encode(&mut cursor);
-            assert_eq!(TreeProgress::decode(&cursor.state), Some(progress));
-        }
-        assert_eq!(TreeProgress::decode(&[1, 9, 0]), None);
-        assert_eq!(TreeProgress::decode(&[2, 1, 0]), None);
-    }
 }

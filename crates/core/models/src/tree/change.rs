@@ -5,8 +5,10 @@
 //! - Every value that an event in the history refers to is readable. `TREE_VALUES` stores it under the index
 //!   that created it, until the last such event is removed.
 //! - A node's record is retired once neither `TREE` nor `TREE_VALUES` refers to it.
-//! - A detached subtree is unreachable immediately. Its rows are removed later in the same command.
+//! - A detached subtree is unreachable immediately. The same command removes a bounded number of its rows,
+//!   and the leader's `Expire` commands remove the rest.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use quorate_ids::{TreeIndex, WallTime};
@@ -21,6 +23,30 @@ use super::rows::{
 };
 use crate::scans;
 use crate::tree::tables::{TREE, TREE_DEADLINES, TREE_DIRS, TREE_EVENTS, TREE_ORPHANS, TREE_VALUES};
+
+/// The length of a name or path that counts as much work as one record.
+const BYTES_PER_RECORD: usize = 1024;
+
+/// The work that a command may still do, in records.
+pub(super) struct WorkAllowance {
+    /// Once this is used up, the command continues in its next slice.
+    pub slice: usize,
+    /// Once this is used up, expiry and sweeping are left to later commands. This determines the contents of
+    /// the tables, so it is the same on all members.
+    pub command: usize,
+}
+
+impl WorkAllowance {
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.slice == 0 || self.command == 0
+    }
+
+    pub(super) fn spend(&mut self, records: usize, bytes: usize) {
+        let cost = records + bytes / BYTES_PER_RECORD;
+        self.slice = self.slice.saturating_sub(cost);
+        self.command = self.command.saturating_sub(cost);
+    }
+}
 
 /// A change in progress. It gets the index after the current one.
 pub(super) struct TreeChange<'a> {
@@ -178,20 +204,23 @@ fn mark_orphaned(tables: &mut Tables, dir: DirId, name: &[u8]) {
     }
 }
 
-/// Removes up to `budget` detached nodes. Returns whether none remain.
-pub(super) fn remove_orphans(tables: &mut Tables, scratch: &mut Vec<u8>, budget: &mut usize) -> bool {
+/// Removes detached nodes within the allowance. Returns whether the command is done with them.
+pub(super) fn remove_orphans(tables: &mut Tables, scratch: &mut Vec<u8>, work: &mut WorkAllowance) -> bool {
     loop {
+        if work.command == 0 {
+            return true;
+        }
         let first = scans::first(tables, TREE_ORPHANS, (&[], None), |key, _| DirId::from_key(key));
         let Some(dir) = first else { return true };
-        if *budget == 0 {
+        if work.slice == 0 {
             return false;
         }
-        let end = number_prefix_end(dir.0);
-        let range = (&dir.key()[..], end.as_ref().map(|end| &end[..]));
-        let children = scans::take(tables, TREE, range, *budget, |key, entry| {
-            StoredNode::from_entry(key.to_vec(), entry)
+        let (mut children, end) = (Vec::new(), number_prefix_end(dir.0));
+        tables.scan(TREE, &dir.key(), end.as_ref().map(|end| &end[..]), &mut |key, entry| {
+            children.push(StoredNode::from_entry(key.to_vec(), entry));
+            work.spend(1, key.len());
+            if work.is_exhausted() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
-        *budget -= children.len();
         children.iter().for_each(|child| drop_orphan(tables, scratch, child));
         if is_empty_dir(tables, dir) {
             tables.remove(TREE_ORPHANS, &dir.key());

@@ -23,6 +23,7 @@ mod import;
 mod model;
 mod nodes;
 mod path;
+mod progress;
 mod query;
 mod result;
 mod rows;

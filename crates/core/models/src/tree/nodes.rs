@@ -87,8 +87,15 @@ pub(super) fn is_empty_dir(tables: &Tables, dir: DirId) -> bool {
     tables.count(TREE, &dir.key(), end.as_ref().map(|end| &end[..])) == 0
 }
 
-/// Returns the path of the directory with this ID.
-pub(super) fn path_of(tables: &Tables, dir: DirId) -> Path {
+/// The result of following a directory's parent links.
+pub(super) struct Ancestry {
+    /// The directory's path, or `None` if it is in a detached subtree.
+    pub path: Option<Path>,
+    /// The number of links followed.
+    pub links: usize,
+}
+
+pub(super) fn ancestry(tables: &Tables, dir: DirId) -> Ancestry {
     let mut names = Vec::new();
     let mut current = dir;
     while current != DirId::ROOT {
@@ -96,9 +103,10 @@ pub(super) fn path_of(tables: &Tables, dir: DirId) -> Path {
         let range = (&current.key()[..], end.as_ref().map(|end| &end[..]));
         let stored =
             scans::first(tables, TREE_DIRS, range, |key, entry| (key[8..].to_vec(), read_parent(entry.row)));
-        let (name, parent) = stored.expect("every directory has a row in TREE_DIRS");
+        let Some((name, parent)) = stored else { return Ancestry { path: None, links: names.len() } };
         names.push(name);
         current = parent;
     }
-    names.iter().rev().fold(Path::root(), |path, name| path.child_unchecked(name))
+    let path = names.iter().rev().fold(Path::root(), |path, name| path.child_unchecked(name));
+    Ancestry { path: Some(path), links: names.len() }
 }

@@ -16,7 +16,7 @@ pub const TREE_EVENTS: TableId = TableId(0x22);
 pub const TREE_VALUES: TableId = TableId(0x23);
 /// Nodes by expiry time.
 pub const TREE_DEADLINES: TableId = TableId(0x24);
-/// Detached directories whose contents have yet to be removed. Empty between commands.
+/// Detached directories whose contents have yet to be removed.
 pub const TREE_ORPHANS: TableId = TableId(0x25);
 /// The index, the history window and the counters.
 pub const TREE_META: TableId = TableId(0x26);

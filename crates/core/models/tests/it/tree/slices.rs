@@ -1,6 +1,8 @@
 //! Tests of large changes that are applied in slices.
 
-use quorate_models::tree::{Command, GetQuery, TreeResult, get};
+use quorate_ids::{ClusterTime, Term};
+use quorate_models::tree::tables::{TREE, TREE_DEADLINES};
+use quorate_models::tree::{Command, EXPIRED_PER_COMMAND_MAX, GetQuery, NodeWrite, TreeResult, get};
 use quorate_models::{Model as _, SLICE_RECORDS_MAX};
 
 use super::machine::{TreeMachine, file, path_of, read};
@@ -19,6 +21,7 @@ fn large_directory_disappears_atomically_and_is_removed_in_slices() {
     machine.apply(&Command::Set(file("/other", "stays")));
     let delete = Command::Delete { path: path_of("/big"), dir: false, recursive: true };
     let mut pauses = 0;
+    machine.records_per_slice = 1000;
     machine.apply_with(&delete, &mut |store, _| {
         pauses += 1;
         let (_, _, descendants) = read(store, &path_of("/"), true).expect("the root exists");
@@ -26,7 +29,38 @@ fn large_directory_disappears_atomically_and_is_removed_in_slices() {
         assert!(read(store, &path_of("/big/3"), true).is_err());
     });
     assert!(pauses >= 1, "the delete must take more than one slice");
+    assert!(machine.store.read().len(TREE) > 500, "the delete leaves the rest to later commands");
+    machine.apply(&Command::Set(file("/big/3/new", "between the steps")));
+    assert_eq!(machine.tree.next_deadline(), Some(ClusterTime(0)), "the leader must propose the next step");
+    machine.apply(&expire());
+    assert_eq!((machine.store.read().len(TREE), machine.tree.next_deadline()), (4, None));
     machine.assert_matches_reference();
+}
+
+fn expire() -> Command {
+    Command::Expire { term: Term(1), nodes_max: EXPIRED_PER_COMMAND_MAX }
+}
+
+#[test]
+fn nodes_awaiting_removal_neither_expire_nor_delay_other_expiries() {
+    let with_ttl =
+        |path: &str, seconds| Command::Set(NodeWrite { ttl_seconds: Some(seconds), ..file(path, "v") });
+    let hashes = [SLICE_RECORDS_MAX, 13].map(|records_per_slice| {
+        let mut machine = filled(2 * SLICE_RECORDS_MAX + 500);
+        (machine.records_per_slice, machine.restarts) = (records_per_slice, true);
+        machine.apply(&with_ttl("/big/last/deleted", 1));
+        machine.apply(&with_ttl("/live", 2));
+        machine.apply(&Command::Delete { path: path_of("/big"), dir: false, recursive: true });
+        assert_eq!(machine.store.read().len(TREE_DEADLINES), 2);
+        machine.seconds = 5;
+        assert!(matches!(machine.apply(&expire()), TreeResult::Expired { nodes: 1, .. }));
+        assert!(machine.store.read().len(TREE) > 0, "the sweep is not finished");
+        let hash = machine.store.read().hash(TREE);
+        machine.apply(&expire());
+        machine.assert_matches_reference();
+        hash
+    });
+    assert_eq!(hashes[0], hashes[1], "the size of slices must not affect what a command removes");
 }
 
 #[test]
