@@ -25,6 +25,7 @@ impl CallContext<'_> {
         self.check_space()?;
         let name = QueueName::new(&request.name);
         let lease = self.lease_or_grant(request.lease).await?;
+        let pin = self.handle().store().pin();
         let entry = self.enqueue(&name, lease, request.value.clone()).await?;
         if let Some(existing) = &entry.existing {
             let value = responses::value(self.handle(), existing.value.clone()).await?;
@@ -32,6 +33,7 @@ impl CallContext<'_> {
                 self.proclaim_as(&entry.key, entry.created, lease, request.value).await?;
             }
         }
+        drop(pin);
         if self.wait_until_first(&name, &entry).await?.is_none() {
             return Err(ELECTION_NOT_LEADER);
         }
@@ -61,7 +63,7 @@ impl CallContext<'_> {
         if key.is_empty() {
             return Err(EMPTY_KEY);
         }
-        self.propose_txn(txn_if_created_at(key, created, op)).await
+        Ok(self.propose_txn(txn_if_created_at(key, created, op)).await?.output)
     }
 
     pub(super) async fn proclaim(&self, request: pb::ProclaimRequest) -> Result<UnaryResponse, Status> {

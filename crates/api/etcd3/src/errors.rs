@@ -191,6 +191,7 @@ impl From<KeysError> for Status {
             KeysError::TooManyNested { .. } => TOO_MANY_OPS,
             KeysError::KeyTooLong { .. }
             | KeysError::ValueTooLong { .. }
+            | KeysError::TxnOverLimit { .. }
             | KeysError::MoveIntoItself
             | KeysError::MoveIncomplete { .. }
             | KeysError::MoveOntoKeys { .. }

@@ -5,28 +5,31 @@ use std::time::Instant;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_models::keys::{
-    self, Command, KeysError, KeysResult, RANGE_SLICE_KEYS, RangeQuery, RangeResult, RangeResume, ReadStep,
-    ReadTxn, ScanProgress, SortOrder, SortTarget, Txn, TxnResult, Value, current_revision, finish_range,
-    range_slice, resolve_revision, unreadable_error,
+    self, Command, KeysResult, RangeQuery, RangeReader, RangeResult, ReadTxn, SortOrder, SortTarget, Txn,
+    TxnResult,
 };
 use quorate_net::grpc;
+use quorate_net::listener::MemoryReservation;
 
 use super::access::{CallContext, RequiredPermission};
 use super::call::UnaryResponse;
 use super::errors::{CANCELED, Code, NOT_SUPPORTED_FOR_LEARNER, Status, applied_but_over_budget};
 use super::methods::Method;
+use super::reading::{ReadError, Reserved};
 use super::requests;
 use super::responses::{self, RangeResponseEncoder};
 use super::streams::ResponseStream;
-use super::yielder::Yielder;
 
 /// The number of keys in the first message of a streamed range. It doubles for each later message while the
 /// messages stay small.
 const STREAM_KEYS_FIRST: u64 = 10;
 const STREAM_KEYS_MAX: u64 = 8192;
 const STREAM_QUEUED_BYTES_MAX: usize = 256 * 1024;
-/// The number of attempts for a read-only transaction whose revision is compacted while it runs.
-const READ_TXN_ATTEMPTS_MAX: usize = 5;
+/// The size after which a message of a streamed range gets no further keys.
+const STREAM_MESSAGE_BYTES: usize = 1 << 20;
+/// The memory that a complete response takes, as a multiple of its size. It exists as a message and in
+/// encoded form at the same time.
+const RESPONSE_COPIES: usize = 2;
 /// The interval for polling the progress of a physical compaction.
 const COMPACTION_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
 
@@ -34,6 +37,12 @@ const COMPACTION_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_
 /// of hidden.
 pub(super) fn unexpected_result(reply: &KeysResult) -> Status {
     Status::with(Code::Internal, format!("etcdserver: the model returned an unexpected result: {reply:?}"))
+}
+
+/// The result of a range, with its reservation unless it is known to be small.
+struct RangeRead {
+    reply: RangeResult,
+    reservation: Option<MemoryReservation>,
 }
 
 impl CallContext<'_> {
@@ -55,73 +64,78 @@ impl CallContext<'_> {
         }
         self.wait_until_readable(serializable).await?;
         let pin = self.handle().store().pin();
-        let reply = self.read_range(&query).await?;
+        let RangeRead { reply, reservation } = self.read_and_reserve(&query).await?;
         self.handle().metrics().ranges_read(1);
         let header = self.header(reply.revision);
-        self.range_response(RangeResponseEncoder::new(header, reply, pin)?).await
+        self.range_response(RangeResponseEncoder::new(header, reply, pin, reservation)?).await
     }
 
-    /// Reads a range in slices, yielding to other tasks between them.
+    /// Reads a range that returns only a few keys.
     pub(super) async fn read_range(&self, query: &RangeQuery) -> Result<RangeResult, Status> {
+        Ok(self.read_and_reserve(query).await?.reply)
+    }
+
+    async fn read_and_reserve(&self, query: &RangeQuery) -> Result<RangeRead, Status> {
         self.authorize(&RequiredPermission::Read(&query.key, &query.end)).await?;
         let started_at = Instant::now();
         let fast_path = keys::newest_version(&self.handle().store().read(), query);
-        let reply = match fast_path {
-            Some(reply) => Ok(reply),
+        let read = match fast_path {
+            Some(reply) => Ok(RangeRead { reply, reservation: None }),
             None => Box::pin(self.read_in_slices(query)).await,
         };
-        self.shared.metrics.requests.record_range(started_at, reply.is_ok());
-        reply
+        self.shared.metrics.requests.record_range(started_at, read.is_ok());
+        read
     }
 
-    async fn read_in_slices(&self, query: &RangeQuery) -> Result<RangeResult, Status> {
-        let store = self.handle().store();
-        let mut resume = RangeResume::default();
-        let (current, read_revision, mut progress) = {
-            let tables = store.read();
-            let read_revision = resolve_revision(&tables, query.revision)?;
-            let progress = range_slice(&tables, query, read_revision, &mut resume, RANGE_SLICE_KEYS)?;
-            (current_revision(&tables), read_revision, progress)
+    async fn read_in_slices(&self, query: &RangeQuery) -> Result<RangeRead, Status> {
+        // Values are loaded one at a time, as the response is sent.
+        let response_bytes = |reply: &RangeResult, held_bytes: usize| {
+            held_bytes + RESPONSE_COPIES * reply.kvs.iter().map(responses::kv_bytes).max().unwrap_or(0)
         };
-        let mut yielder = Yielder::new();
-        while progress == ScanProgress::More {
-            yielder.yield_now().await;
-            progress = range_slice(&store.read(), query, read_revision, &mut resume, RANGE_SLICE_KEYS)?;
-        }
-        if query.sorts_by_value() {
-            for kv in &mut resume.kvs {
-                let value = std::mem::replace(&mut kv.value, Value::Absent);
-                kv.value = Value::Inline(responses::value(self.handle(), value).await?);
+        let read =
+            self.read_within_budget(|tables| RangeReader::start(tables, query), response_bytes).await?;
+        Ok(RangeRead { reply: read.output, reservation: Some(read.reservation) })
+    }
+
+    /// Proposes a command, reads the keys of its result if they are deferred, and reserves the memory for its
+    /// response. Hold a pin on the store from before this call until the result's values have been read.
+    async fn propose_and_read(&self, command: &Command) -> Result<Reserved<KeysResult>, Status> {
+        let response_bytes = |reply: &KeysResult, held_bytes: usize| {
+            held_bytes.max(RESPONSE_COPIES * responses::result_bytes(reply))
+        };
+        match self.propose(command).await? {
+            KeysResult::Deferred(deferred) => {
+                let read = Box::pin(self.read_within_budget(|_| Ok(deferred.reader()), response_bytes));
+                read.await.map_err(ReadError::after_apply)
+            }
+            output => {
+                let reservation = self.shared.response_budget.reserve(response_bytes(&output, 0));
+                Ok(Reserved { output, reservation: reservation.map_err(applied_but_over_budget)? })
             }
         }
-        let not_loaded = |_| unreadable_error("a value needed for sorting was not loaded").into();
-        finish_range(query, resume, current, &mut |value| value.inline_or_location().map_err(not_loaded))
     }
 
     pub(super) async fn put(&self, request: pb::PutRequest) -> Result<UnaryResponse, Status> {
         let put = requests::put(request)?;
         self.check_space()?;
+        if put.prev_kv {
+            return Box::pin(self.put_with_previous(put)).await;
+        }
         match self.propose(&Command::Put(put)).await? {
-            KeysResult::Put(keys::PutResult { revision, previous: None }) => {
-                Ok(UnaryResponse::message(&pb::PutResponse {
-                    header: Some(self.header(revision)),
-                    prev_kv: None,
-                }))
-            }
             KeysResult::Put(reply) => {
-                let header = self.header(reply.revision);
-                let reservation = self
-                    .shared
-                    .response_budget
-                    .reserve(responses::put_bytes(&reply))
-                    .map_err(applied_but_over_budget)?;
-                Ok(UnaryResponse::with_reservation(
-                    &Box::pin(responses::put(self.handle(), Some(header), reply)).await?,
-                    reservation,
-                ))
+                let header = Some(self.header(reply.revision));
+                Ok(UnaryResponse::message(&pb::PutResponse { header, prev_kv: None }))
             }
             other => Err(unexpected_result(&other)),
         }
+    }
+
+    async fn put_with_previous(&self, put: keys::Put) -> Result<UnaryResponse, Status> {
+        let _pin = self.handle().store().pin();
+        let Reserved { output, reservation } = self.propose_and_read(&Command::Put(put)).await?;
+        let KeysResult::Put(reply) = output else { return Err(unexpected_result(&output)) };
+        let response = responses::put(self.handle(), Some(self.header(reply.revision)), reply).await?;
+        Ok(UnaryResponse::with_reservation(&response, reservation))
     }
 
     pub(super) async fn delete_range(
@@ -130,21 +144,12 @@ impl CallContext<'_> {
     ) -> Result<UnaryResponse, Status> {
         let delete = requests::delete_range(request)?;
         self.shared.alarms.check_not_corrupt(self.handle())?;
-        match self.propose(&Command::DeleteRange(delete)).await? {
-            KeysResult::DeleteRange(reply) => {
-                let header = self.header(reply.revision);
-                let reservation = self
-                    .shared
-                    .response_budget
-                    .reserve(2 * responses::delete_bytes(&reply))
-                    .map_err(applied_but_over_budget)?;
-                Ok(UnaryResponse::with_reservation(
-                    &responses::delete_range(self.handle(), Some(header), reply).await?,
-                    reservation,
-                ))
-            }
-            other => Err(unexpected_result(&other)),
-        }
+        let _pin = self.handle().store().pin();
+        let Reserved { output, reservation } = self.propose_and_read(&Command::DeleteRange(delete)).await?;
+        let KeysResult::DeleteRange(reply) = output else { return Err(unexpected_result(&output)) };
+        let response =
+            responses::delete_range(self.handle(), Some(self.header(reply.revision)), reply).await?;
+        Ok(UnaryResponse::with_reservation(&response, reservation))
     }
 
     pub(super) async fn txn(&self, request: pb::TxnRequest) -> Result<UnaryResponse, Status> {
@@ -162,17 +167,17 @@ impl CallContext<'_> {
         result
     }
 
+    /// Runs a read-only transaction without the log. Concurrent writes do not affect it.
     async fn read_only_txn(&self, txn: &Txn, serializable: bool) -> Result<UnaryResponse, Status> {
         self.wait_until_readable(serializable).await?;
+        self.authorize(&RequiredPermission::ReadTxn(txn)).await?;
         let _pin = self.handle().store().pin();
-        let reply = self.read_txn(txn).await?;
-        self.handle().metrics().ranges_read(responses::count_ranges(&reply));
-        let header = self.header(reply.revision);
-        let reservation = self.shared.response_budget.reserve(2 * responses::txn_bytes(&reply))?;
-        Ok(UnaryResponse::with_reservation(
-            &responses::txn(self.handle(), Some(header), reply).await?,
-            reservation,
-        ))
+        let response_bytes = |reply: &TxnResult, held_bytes: usize| {
+            held_bytes.max(RESPONSE_COPIES * responses::txn_bytes(reply))
+        };
+        let read = self.read_within_budget(|tables| Ok(ReadTxn::start(tables, txn)), response_bytes).await?;
+        self.handle().metrics().ranges_read(responses::count_ranges(&read.output));
+        self.txn_response(read).await
     }
 
     async fn write_txn(&self, txn: Txn) -> Result<UnaryResponse, Status> {
@@ -181,61 +186,21 @@ impl CallContext<'_> {
         } else {
             self.shared.alarms.check_not_corrupt(self.handle())?;
         }
-        let reply = self.propose_txn(txn).await?;
-        let header = self.header(reply.revision);
-        let reservation = self
-            .shared
-            .response_budget
-            .reserve(2 * responses::txn_bytes(&reply))
-            .map_err(applied_but_over_budget)?;
-        Ok(UnaryResponse::with_reservation(
-            &responses::txn(self.handle(), Some(header), reply).await?,
-            reservation,
-        ))
+        let _pin = self.handle().store().pin();
+        self.txn_response(self.propose_txn(txn).await?).await
     }
 
-    pub(super) async fn propose_txn(&self, txn: Txn) -> Result<TxnResult, Status> {
-        match self.propose(&Command::Txn(txn)).await? {
-            KeysResult::Txn(reply) => Ok(reply),
-            other => Err(unexpected_result(&other)),
-        }
+    async fn txn_response(&self, reply: Reserved<TxnResult>) -> Result<UnaryResponse, Status> {
+        let header = self.header(reply.output.revision);
+        let response = responses::txn(self.handle(), Some(header), reply.output).await?;
+        Ok(UnaryResponse::with_reservation(&response, reply.reservation))
     }
 
-    /// Runs a read-only transaction without the log, in slices, yielding to other tasks between them.
-    /// Concurrent writes do not affect it. If its revision is compacted meanwhile, it restarts at a newer
-    /// one.
-    async fn read_txn(&self, txn: &Txn) -> Result<TxnResult, Status> {
-        self.authorize(&RequiredPermission::ReadTxn(txn)).await?;
-        for _ in 0..READ_TXN_ATTEMPTS_MAX {
-            match self.try_read_txn(txn).await? {
-                Some(reply) => return Ok(reply),
-                None => tokio::task::yield_now().await,
-            }
-        }
-        Err(super::errors::COMPACTED)
-    }
-
-    /// Runs one attempt. Returns `None` if its revision was compacted meanwhile.
-    async fn try_read_txn(&self, txn: &Txn) -> Result<Option<TxnResult>, Status> {
-        let store = self.handle().store();
-        let mut reader = ReadTxn::start(&store.read(), txn);
-        loop {
-            let step = reader.step(&store.read(), RANGE_SLICE_KEYS);
-            match step {
-                Ok(ReadStep::Done(reply)) => return Ok(Some(reply)),
-                Ok(ReadStep::More) => {}
-                Ok(ReadStep::NeedBodies(bodies)) => {
-                    for location in bodies {
-                        reader
-                            .loaded(location, self.handle().load(location).await.map_err(unreadable_error)?);
-                    }
-                }
-                Err(KeysError::Compacted { requested, .. }) if requested == reader.revision() => {
-                    return Ok(None);
-                }
-                Err(error) => return Err(error.into()),
-            }
-            tokio::task::yield_now().await;
+    /// Runs a transaction through the log, as [`Self::propose_and_read`] does.
+    pub(super) async fn propose_txn(&self, txn: Txn) -> Result<Reserved<TxnResult>, Status> {
+        match self.propose_and_read(&Command::Txn(txn)).await? {
+            Reserved { output: KeysResult::Txn(output), reservation } => Ok(Reserved { output, reservation }),
+            other => Err(unexpected_result(&other.output)),
         }
     }
 
@@ -316,7 +281,8 @@ impl ResponseStream<'_> {
         if query.sort_target == SortTarget::Key || query.count_only {
             self.send_in_key_order(query).await
         } else {
-            self.send_sorted(self.call.read_range(&query).await?).await
+            let RangeRead { reply, reservation: _reservation } = self.call.read_and_reserve(&query).await?;
+            self.send_sorted(reply).await
         }
     }
 
@@ -326,7 +292,7 @@ impl ResponseStream<'_> {
         let (mut count, mut current, mut key_limit) = (None, None, STREAM_KEYS_FIRST);
         loop {
             query.limit = remaining.min(key_limit);
-            let reply = self.call.read_range(&query).await?;
+            let RangeRead { reply, reservation: _reservation } = self.call.read_and_reserve(&query).await?;
             // The total count and the store's revision come from the first slice.
             let count = *count.get_or_insert(reply.count);
             let revision = *current.get_or_insert(reply.revision);
@@ -360,9 +326,39 @@ impl ResponseStream<'_> {
         }
     }
 
+    /// Sends keys in one message, or in several if their values are large.
+    async fn send_part(
+        &self,
+        mut reply: RangeResult,
+        is_last: bool,
+        key_limit: &mut u64,
+    ) -> Result<(), Status> {
+        let mut kvs = std::mem::take(&mut reply.kvs).into_iter();
+        loop {
+            let mut part = reply.clone();
+            let mut bytes = 0;
+            while bytes < STREAM_MESSAGE_BYTES
+                && let Some(kv) = kvs.next()
+            {
+                bytes += responses::kv_bytes(&kv);
+                part.kvs.push(kv);
+            }
+            let is_part_done = kvs.as_slice().is_empty();
+            self.send_message(part, is_last && is_part_done, key_limit).await?;
+            if is_part_done {
+                return Ok(());
+            }
+        }
+    }
+
     /// Sends one message and updates `key_limit` to the number of keys for the next. Only the last message
     /// has the header, `count` and `more`.
-    async fn send_part(&self, reply: RangeResult, is_last: bool, key_limit: &mut u64) -> Result<(), Status> {
+    async fn send_message(
+        &self,
+        reply: RangeResult,
+        is_last: bool,
+        key_limit: &mut u64,
+    ) -> Result<(), Status> {
         let header = is_last.then(|| self.call.header(reply.revision));
         let mut response = responses::range(self.call.handle(), header, reply).await?;
         if !is_last {

@@ -33,6 +33,7 @@ mod monitoring;
 mod queues;
 mod quota;
 mod ranges;
+mod reading;
 mod request_summary;
 pub mod requests;
 pub mod responses;

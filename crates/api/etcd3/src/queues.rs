@@ -151,7 +151,7 @@ impl CallContext<'_> {
         let get = Op::Range(RangeQuery::point(key.clone()));
         let put = Op::Put(Put::new(key.clone(), value, lease));
         let txn = Txn { failure: vec![get], ..txn_if_created_at(&key, Revision::ZERO, put) };
-        let reply = self.propose_txn(txn).await?;
+        let reply = self.propose_txn(txn).await?.output;
         let existing = match reply.responses.first() {
             Some(OpResult::Range(range)) => range.kvs.first().cloned(),
             _ => None,

@@ -42,6 +42,20 @@ impl KeyRangeSet {
         self.0.insert(from, to);
     }
 
+    /// Returns whether the set contains all keys of a sorted collection. `first_key_from` returns the first key
+    /// that is not less than its argument, and is called at most once for each range and once more.
+    pub fn covers_all(&self, mut first_key_from: impl FnMut(&[u8]) -> Option<Bytes>) -> bool {
+        let mut from: &[u8] = &[];
+        while let Some(key) = first_key_from(from) {
+            match self.0.range::<Bytes, _>(..=&key).next_back() {
+                Some((_, None)) => return true,
+                Some((_, Some(to))) if key < *to => from = to,
+                _ => return false,
+            }
+        }
+        true
+    }
+
     /// Returns whether the set contains the whole range.
     pub fn covers(&self, key: &[u8], end: &RangeEnd) -> bool {
         let at_or_before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
@@ -52,5 +66,29 @@ impl KeyRangeSet {
             RangeEnd::Before(end) => key < &to[..] && end <= to,
             RangeEnd::Unbounded => false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn collection_is_checked_with_one_lookup_per_range() {
+        let mut set = KeyRangeSet::default();
+        set.add(&"a".into(), &RangeEnd::Before("b".into()));
+        set.add(&"c".into(), &RangeEnd::Single);
+        set.add(&"x".into(), &RangeEnd::Unbounded);
+        let covers = |keys: &[&'static str]| {
+            let mut lookups = 0;
+            let covers = set.covers_all(|from| {
+                lookups += 1;
+                keys.iter().find(|key| key.as_bytes() >= from).map(|key| Bytes::from(*key))
+            });
+            assert!(lookups <= 3, "{lookups} lookups");
+            covers
+        };
+        assert!(covers(&[]) && covers(&["a", "a1", "a2", "a3", "c", "x", "y"]));
+        assert!(!covers(&["0"]) && !covers(&["a", "b"]) && !covers(&["a", "c", "c0", "x"]));
     }
 }

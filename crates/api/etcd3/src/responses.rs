@@ -13,9 +13,10 @@ use quorate_etcd3_wire::{etcdserverpb as pb, mvccpb};
 use quorate_ids::Revision;
 use quorate_member::MemberHandle;
 use quorate_models::keys::{
-    DeleteResult, KeyMeta, KeyValue, KeysError, OpResult, PutResult, RangeResult, TxnResult, Value,
-    unreadable_error, value_in,
+    DeleteResult, KeyMeta, KeyValue, KeysError, KeysResult, OpResult, PutResult, RANGE_SLICE_KEYS,
+    RangeResult, TxnResult, Value, unreadable_error, value_in,
 };
+use quorate_net::listener::MemoryReservation;
 use quorate_store::Pin;
 
 use super::errors::Status;
@@ -51,6 +52,9 @@ async fn key_values(handle: &MemberHandle, kvs: Vec<KeyValue>) -> Result<Vec<mvc
     let mut out = Vec::with_capacity(kvs.len());
     for kv in kvs {
         out.push(key_value(handle, kv).await?);
+        if out.len().is_multiple_of(RANGE_SLICE_KEYS) {
+            tokio::task::yield_now().await;
+        }
     }
     Ok(out)
 }
@@ -125,7 +129,7 @@ pub async fn txn(
 }
 
 /// Returns the approximate size of a key version in a response.
-fn kv_bytes(kv: &KeyValue) -> usize {
+pub(crate) fn kv_bytes(kv: &KeyValue) -> usize {
     const META_BYTES: usize = 64;
     kv.key.len() + value_len(kv).unwrap_or(0) + META_BYTES
 }
@@ -152,6 +156,16 @@ pub fn txn_bytes(reply: &TxnResult) -> usize {
         OpResult::Txn(reply) => txn_bytes(reply),
     };
     reply.responses.iter().map(per_op).sum()
+}
+
+/// Returns the approximate size of the values in the response to a command.
+pub(crate) fn result_bytes(reply: &KeysResult) -> usize {
+    match reply {
+        KeysResult::Put(reply) => put_bytes(reply),
+        KeysResult::DeleteRange(reply) => delete_bytes(reply),
+        KeysResult::Txn(reply) => txn_bytes(reply),
+        _ => 0,
+    }
 }
 
 /// Returns the number of range operations that a transaction executed.
@@ -257,11 +271,18 @@ pub struct RangeResponseEncoder {
     len: usize,
     /// Keeps the stored values from being reclaimed.
     _pin: Pin,
+    _reservation: Option<MemoryReservation>,
 }
 
 impl RangeResponseEncoder {
-    /// Creates the response. `pin` must have been taken before the range was read.
-    pub fn new(header: pb::ResponseHeader, reply: RangeResult, pin: Pin) -> Result<Self, Status> {
+    /// Creates the response. `pin` must have been taken before the range was read. It and `reservation` are
+    /// held until the response is dropped.
+    pub fn new(
+        header: pb::ResponseHeader,
+        reply: RangeResult,
+        pin: Pin,
+        reservation: Option<MemoryReservation>,
+    ) -> Result<Self, Status> {
         let RangeResult { kvs, more, count, .. } = reply;
         let header_len = header.encoded_len();
         let mut len = TAG_BYTES + encoded_len_varint(header_len as u64) + header_len;
@@ -272,7 +293,15 @@ impl RangeResponseEncoder {
             let kv_len = key_value_len(kv, value_len);
             len += TAG_BYTES + encoded_len_varint(kv_len as u64) + kv_len;
         }
-        Ok(Self { header: Some(header), kvs: kvs.into_iter(), more, count, len, _pin: pin })
+        Ok(Self {
+            header: Some(header),
+            kvs: kvs.into_iter(),
+            more,
+            count,
+            len,
+            _pin: pin,
+            _reservation: reservation,
+        })
     }
 
     /// Returns the length of the encoded message in bytes.

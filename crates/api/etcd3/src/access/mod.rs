@@ -20,7 +20,7 @@ use ::http::request::Parts;
 use bytes::Bytes;
 use quorate_member::MemberHandle;
 use quorate_models::accounts::users_state;
-use quorate_models::keys::{self, Command, Keys, RangeEnd, Txn, lease_keys};
+use quorate_models::keys::{self, Command, Keys, RangeEnd, Txn, first_lease_key};
 use quorate_models::{AuthRevision, Authorization};
 use quorate_net::listener::ClientCertNames;
 use quorate_net::passwords::{COST_DEFAULT, PasswordHasher};
@@ -39,8 +39,6 @@ pub(super) use self::permissions::{ROOT, UserPermissions};
 pub(super) const AUTH_ATTEMPTS_MAX: usize = 16;
 /// The maximum number of users whose permissions are cached.
 const CACHED_USERS_MAX: usize = 10_000;
-/// The number of a lease's keys read per acquisition of the store's lock.
-const SLICE_KEYS: usize = 256;
 
 /// The authentication settings.
 #[derive(Clone, Debug)]
@@ -261,17 +259,7 @@ impl RequiredPermission<'_> {
 
 /// Returns whether a user may write all keys attached to a lease, which are deleted when it ends.
 fn may_write_lease_keys(handle: &MemberHandle, permissions: &UserPermissions, id: i64) -> bool {
-    let mut last: Option<Bytes> = None;
-    loop {
-        let keys = lease_keys(&handle.store().read(), id, last.as_deref(), SLICE_KEYS);
-        if !keys.iter().all(|key| permissions.may_write(key, &RangeEnd::Single)) {
-            return false;
-        }
-        if keys.len() < SLICE_KEYS {
-            return true;
-        }
-        last = keys.last().cloned();
-    }
+    permissions.may_write_all(|from| first_lease_key(&handle.store().read(), id, from))
 }
 
 /// The context of one call on a network thread.

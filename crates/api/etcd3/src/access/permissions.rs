@@ -1,5 +1,6 @@
 //! One user's effective permissions, precomputed for fast checks.
 
+use bytes::Bytes;
 use quorate_models::accounts::{self, Permission};
 use quorate_models::keys::{Command, Op, RangeEnd, RangeQuery, Txn};
 use quorate_store::Tables;
@@ -42,6 +43,11 @@ impl UserPermissions {
 
     pub fn may_write(&self, key: &[u8], end: &RangeEnd) -> bool {
         self.is_root || self.write.covers(key, end)
+    }
+
+    /// Returns whether the user may write all keys of a collection; see [`KeyRangeSet::covers_all`].
+    pub(super) fn may_write_all(&self, first_key_from: impl FnMut(&[u8]) -> Option<Bytes>) -> bool {
+        self.is_root || self.write.covers_all(first_key_from)
     }
 
     fn may_query(&self, query: &RangeQuery) -> bool {

@@ -9,6 +9,7 @@
 //! - A streaming call returns one `{"result":...}` object per line.
 
 mod json;
+mod response_json;
 mod socket;
 
 use std::sync::{Arc, OnceLock};
@@ -28,6 +29,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 use self::json::{JsonRequestReader, MethodTypes};
+use self::response_json::ResponseJson;
 use super::errors::{Code, Status};
 use super::methods::{Method, RpcKind, at_gateway_path};
 use super::{Etcd3Thread, call};
@@ -36,8 +38,8 @@ use super::{Etcd3Thread, call};
 const METADATA_PREFIX: &str = "grpc-metadata-";
 /// The maximum bytes of responses queued for one client. Beyond that, the call's responses are not read.
 const QUEUED_BYTES_MAX: usize = 256 * 1024;
-/// The memory that a response takes, as a multiple of its message size. It exists in encoded, decoded and
-/// JSON form at the same time.
+/// The memory reserved for a response before it is received, as a multiple of its message size. It exists in
+/// encoded and JSON form at the same time.
 const RESPONSE_COPIES: usize = 4;
 
 /// The gateway's shared state. The message descriptors are loaded on first use.
@@ -146,7 +148,9 @@ async fn respond(
         return Err(Status::new(Code::Internal, "the call ended without a response"));
     };
     if kind == RpcKind::Unary {
-        let text = json::to_json(types.output, first.message)?;
+        let mut json = ResponseJson::new(&responses.thread.shared.response_budget, first.reservation);
+        json.push_message(types.output, first.message).await?;
+        let text = json.finish()?;
         // An error after the message is still the call's result.
         return match responses.next().await? {
             None => Ok(reply(StatusCode::OK, JSON, text)),
@@ -186,7 +190,7 @@ fn call_head(method: Method, headers: &HeaderMap) -> Request<()> {
 /// A response message with its reservation in the response memory budget.
 struct ResponseMessage {
     message: Bytes,
-    _reservation: MemoryReservation,
+    reservation: MemoryReservation,
 }
 
 /// Reads a call's response messages one by one.
@@ -240,7 +244,7 @@ impl ResponseReader {
             return Ok(None);
         }
         self.buffer.advance(grpc::PREFIX_BYTES);
-        Ok(Some(ResponseMessage { message: self.buffer.split_to(len).freeze(), _reservation: reservation }))
+        Ok(Some(ResponseMessage { message: self.buffer.split_to(len).freeze(), reservation }))
     }
 }
 
@@ -284,23 +288,24 @@ async fn stream_responses(
     mut forwarder: RequestForwarder,
     outgoing: &BodySender,
 ) -> Result<(), Status> {
-    let push = |message: ResponseMessage| {
-        let text = json::to_json(output.clone(), message.message)?;
-        Ok::<_, Status>(outgoing.push([&b"{\"result\":"[..], &text, b"}\n"].concat().into()))
-    };
-    push(first)?;
+    let mut response = first;
     loop {
-        tokio::select! {
-            message = responses.next() => {
-                let Some(message) = message? else { return Ok(()) };
-                push(message)?;
-                if !outgoing.wait_until_below(QUEUED_BYTES_MAX).await {
-                    return Ok(());
-                }
-            }
+        let mut json = ResponseJson::new(&responses.thread.shared.response_budget, response.reservation);
+        json.push_str("{\"result\":");
+        json.push_message(output.clone(), response.message).await?;
+        json.push_str("}\n");
+        outgoing.push(json.finish()?);
+        if !outgoing.wait_until_below(QUEUED_BYTES_MAX).await {
+            return Ok(());
+        }
+        response = tokio::select! {
+            message = responses.next() => match message? {
+                Some(message) => message,
+                None => return Ok(()),
+            },
             status = forwarder.forward() => return Err(status),
             () = outgoing.disconnected() => return Ok(()),
-        }
+        };
     }
 }
 

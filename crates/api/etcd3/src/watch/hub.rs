@@ -18,8 +18,10 @@ use bytes::Bytes;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_models::AuthRevision;
-use quorate_models::keys::watch::{RevisionEvents, WatchId, WatchMatches, WatchSet, Watcher};
-use quorate_models::keys::{KeysError, RangeEnd, history_slice};
+use quorate_models::keys::watch::{
+    BATCH_BYTES_MAX, RevisionEvents, WatchId, WatchMatches, WatchSet, Watcher,
+};
+use quorate_models::keys::{KeyEvent, KeysError, RangeEnd, history_slice};
 use quorate_net::grpc;
 use quorate_net::listener::BodySender;
 use quorate_replica::VisibleState;
@@ -367,7 +369,13 @@ impl WatchHub {
                 Ok(revisions) if revisions.is_empty() => return false,
                 Ok(revisions) => {
                     let deliver = |revision: Arc<RevisionEvents>| (state.set.deliver(&revision), revision);
-                    let batch: Vec<_> = revisions.into_iter().map(deliver).collect();
+                    let mut bytes = 0;
+                    let fits = |revision: &Arc<RevisionEvents>| {
+                        let fits = bytes < BATCH_BYTES_MAX;
+                        bytes += revision.events().iter().map(KeyEvent::loaded_bytes).sum::<usize>();
+                        fits
+                    };
+                    let batch: Vec<_> = revisions.into_iter().take_while(fits).map(deliver).collect();
                     (batch, Revision(state.set.next_revision().0 - 1))
                 }
                 Err(_) => {

@@ -127,6 +127,8 @@ async fn canceled_waiter_leaves_the_queue() {
     await_lock(spawn_lock(&cluster, a).await).await.expect("the lock is acquired");
     let second = spawn_lock(&cluster, b).await;
     wait_for_queue(&cluster, 2).await;
+    // The key is readable before the lock call learns its result. Results are delivered in log order.
+    grant_lease(&cluster, 60).await;
     second.abort();
     assert_eq!(wait_for_queue(&cluster, 1).await, [format!("q/{a:x}")]);
 }

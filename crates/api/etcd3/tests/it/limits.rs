@@ -130,6 +130,45 @@ async fn response_over_memory_budget_is_rejected() {
 }
 
 #[tokio::test]
+async fn keys_of_ranges_count_against_the_memory_budget() {
+    use pb::request_op::Request;
+    let cluster = Cluster::start_with(|config, _| config.response_bytes_max = 300_000).await;
+    let mut client = KvClient::new(cluster.channel().await);
+    let txn = |requests: Vec<Request>| pb::TxnRequest {
+        success: requests.into_iter().map(|request| pb::RequestOp { request: Some(request) }).collect(),
+        ..Default::default()
+    };
+    for batch in 0..30 {
+        let puts = (0..100).map(|key| Request::RequestPut(put(&format!("k{batch:02}{key:02}"), "v")));
+        client.txn(txn(puts.collect())).await.expect("the puts succeed");
+    }
+    let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+    let rejection = client.range(all.clone()).await.expect_err("all keys exceed the budget");
+    assert_eq!(rejection.code(), Code::ResourceExhausted);
+
+    // Each of these ranges needs more than half of the budget, so they wait for each other.
+    let most = pb::RangeRequest { limit: 1100, ..all.clone() };
+    let (mut first, mut second) = (client.clone(), client.clone());
+    let (first, second) = tokio::join!(first.range(most.clone()), second.range(most.clone()));
+    for response in [first, second] {
+        assert_eq!(response.expect("the range gets its memory").into_inner().kvs.len(), 1100);
+    }
+
+    let mut requests = vec![Request::RequestRange(most); 127];
+    requests.push(Request::RequestPut(put("k", "first")));
+    let rejection = client.txn(txn(requests)).await.expect_err("the ranges exceed the budget");
+    assert!(rejection.message().starts_with("etcdserver: the change was applied, but "), "{rejection:?}");
+
+    let by_value = pb::RangeRequest { limit: 1, sort_target: 4, ..all };
+    let requests = vec![Request::RequestRange(by_value), Request::RequestPut(put("k", "a"))];
+    let response = client.txn(txn(requests)).await.expect("a limited range needs little memory").into_inner();
+    let Some(pb::response_op::Response::ResponseRange(range)) = &response.responses[0].response else {
+        panic!("{response:?}")
+    };
+    assert_eq!((range.count, &range.kvs[0].value[..]), (3001, &b"first"[..]));
+}
+
+#[tokio::test]
 async fn large_revision_is_fragmented_only_on_request() {
     let cluster = Cluster::start_with(|config, _| config.request_bytes_max = 1_200_000).await;
     let mut client = KvClient::new(cluster.channel().await);

@@ -47,12 +47,26 @@ impl MemoryBudget {
 
     /// Reserves `bytes` bytes. Fails if the total would exceed the limit.
     pub fn reserve(&self, bytes: usize) -> Result<MemoryReservation, BudgetExceeded> {
-        let reserved = if bytes <= UNCOUNTED_BYTES_MAX { 0 } else { bytes };
-        let add = |current: usize| current.checked_add(reserved).filter(|sum| *sum <= self.bytes_max);
-        if reserved > 0 && self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+        let mut reservation = MemoryReservation { reserved: 0, bytes: Arc::clone(&self.bytes) };
+        self.resize(&mut reservation, bytes)?;
+        Ok(reservation)
+    }
+
+    /// Changes a reservation in this budget to `bytes` bytes. If the total would exceed the limit, it fails
+    /// and leaves the reservation as it was.
+    pub fn resize(&self, reservation: &mut MemoryReservation, bytes: usize) -> Result<(), BudgetExceeded> {
+        let (old, new) = (reservation.reserved, if bytes <= UNCOUNTED_BYTES_MAX { 0 } else { bytes });
+        let change = |total: usize| (total - old).checked_add(new).filter(|sum| *sum <= self.bytes_max);
+        if new != old && self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change).is_err() {
             return Err(BudgetExceeded { bytes, bytes_max: self.bytes_max });
         }
-        Ok(MemoryReservation { reserved, bytes: Arc::clone(&self.bytes) })
+        reservation.reserved = new;
+        Ok(())
+    }
+
+    /// Like [`Self::resize`], but never shrinks the reservation.
+    pub fn grow(&self, reservation: &mut MemoryReservation, bytes: usize) -> Result<(), BudgetExceeded> {
+        self.resize(reservation, bytes.max(reservation.reserved))
     }
 }
 

@@ -6,9 +6,10 @@
 //!   command that changes no key creates none.
 //! - The revision in `KEYS_META` advances only in a command's last slice, so readers pinned at it see nothing
 //!   of a command in progress.
-//! - Everything that determines what later slices write is in the cursor. Only the result and the events are
-//!   kept solely in memory ([`CommandOutput`]). After a restart between slices no client is waiting for that
-//!   result, and watchers read that revision from `HISTORY`.
+//! - Everything that determines what later slices write is in the cursor. Only the result, the events and the
+//!   progress of comparisons are kept solely in memory ([`CommandOutput`]). After a restart between slices no
+//!   client is waiting for that result, watchers read that revision from `HISTORY`, and comparisons start over.
+//! - The size of a result is proportional to its command. Keys and values are read afterwards; see `deferred`.
 
 use std::sync::Arc;
 
@@ -17,17 +18,18 @@ use quorate_ids::{LogIndex, Revision};
 use quorate_store::Tables;
 
 use super::command::Command;
-use super::compact::CompactionProgress;
+use super::compact::{CompactionProgress, HistoryPins};
+use super::compare::{CompareProgress, CompareStep};
+use super::deferred::{DeferredRange, DeferredResult};
 use super::moves;
-use super::ops::LeafOp;
-use super::query::RangeResume;
-use super::result::{KeyEvent, KeyValue, KeysError, KeysResult, OpResult};
+use super::ops::{LeafOp, plan_slice};
+use super::result::{KeyEvent, KeysError, KeysResult, OpResult};
 use super::rows::{
     Rev, compacted_revision, current_revision, last_imported_change, set_compacted_revision,
     set_current_revision,
 };
-use super::txn::{TxnBlocked, choose_path, flatten, nest_results};
-use super::watch::{REVISION_EVENTS_BYTES_MAX, RevisionEvents, event_bytes};
+use super::txn::{flatten, nest_results};
+use super::watch::{REVISION_EVENTS_BYTES_MAX, REVISION_LOADED_BYTES_MAX, RevisionEvents, event_bytes};
 use crate::accounts::{AuthCheck, users_state};
 use crate::{ApplyCursor, ApplyStep, EntryTimestamps};
 
@@ -36,6 +38,7 @@ pub struct Keys {
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
     pub(super) compaction: CompactionProgress,
+    pub(super) history_pins: HistoryPins,
     /// The last imported change, while an import is in progress.
     pub(super) importing: Option<Rev>,
     pub(super) scratch: Vec<u8>,
@@ -51,17 +54,16 @@ pub(super) struct CommandOutput {
     /// The log index of the command. It distinguishes this state from that of another command.
     index: LogIndex,
     pub results: Vec<OpResult>,
-    pub deleted: Vec<KeyValue>,
-    pub range: RangeResume,
+    pub deferred: Vec<DeferredRange>,
+    comparisons: CompareProgress,
     /// The leases that the command has removed.
     pub ended_leases: Vec<i64>,
     events: Vec<KeyEvent>,
     events_bytes: usize,
+    events_loaded_bytes: usize,
     /// Set if the events are too large for memory or some were produced before a restart. Watchers then read
     /// this revision from `HISTORY`.
     events_lost: bool,
-    /// Set if the member restarted between slices, so no client is waiting for the result.
-    pub result_lost: bool,
 }
 
 impl CommandOutput {
@@ -70,7 +72,10 @@ impl CommandOutput {
             return;
         }
         self.events_bytes += event_bytes(&event);
-        if self.events_bytes > REVISION_EVENTS_BYTES_MAX {
+        self.events_loaded_bytes += event.loaded_bytes();
+        if self.events_bytes > REVISION_EVENTS_BYTES_MAX
+            || self.events_loaded_bytes > REVISION_LOADED_BYTES_MAX
+        {
             self.events_lost = true;
             self.events = Vec::new();
         }
@@ -89,7 +94,7 @@ pub(super) struct CommandProgress {
     pub op_index: usize,
     /// The number of keys that this operation has deleted so far.
     pub deleted: u64,
-    /// The branch that each transaction takes, outermost first.
+    /// The branch that each transaction takes, outermost first. Empty until all are chosen.
     pub path: Vec<bool>,
 }
 
@@ -148,6 +153,7 @@ impl Keys {
             revision: current_revision(tables),
             compacted: compacted_revision(tables),
             compaction: CompactionProgress::open(tables),
+            history_pins: HistoryPins::default(),
             importing: last_imported_change(tables),
             scratch: Vec::new(),
             output: CommandOutput::default(),
@@ -195,13 +201,16 @@ impl Keys {
                 self.run_ops(tables, command, &[LeafOp::Delete(delete)], cursor, progress)
             }
             Command::Txn(txn) => {
-                if cursor.is_at_start()
-                    && let Err(blocked) = choose_path(tables, txn, &cursor.loaded, &mut progress.path)
-                {
-                    return match blocked {
-                        TxnBlocked::NeedBodies(bodies) => ApplyStep::NeedBodies(bodies),
-                        TxnBlocked::Rejected(error) => self.reject(error),
-                    };
+                if progress.path.is_empty() {
+                    match self.output.comparisons.step(tables, txn, &mut cursor.loaded) {
+                        CompareStep::Chosen(path) => progress.path = path,
+                        CompareStep::More(comparisons) => {
+                            self.output.comparisons = comparisons;
+                            return self.end_slice(&progress, cursor);
+                        }
+                        CompareStep::NeedBodies(bodies) => return ApplyStep::NeedBodies(bodies),
+                        CompareStep::Rejected(error) => return self.reject(error),
+                    }
                 }
                 let mut leaves = Vec::new();
                 flatten(txn, &mut progress.path.iter().copied(), &mut leaves);
@@ -240,8 +249,7 @@ impl Keys {
         let progress = CommandProgress::decode(&cursor.state).expect("the cursor was written by this model");
         assert_eq!(progress.next.main, self.revision.next().0, "the cursor must belong to the next revision");
         if self.output.index != index {
-            self.output =
-                CommandOutput { index, events_lost: true, result_lost: true, ..CommandOutput::default() };
+            self.output = CommandOutput { index, events_lost: true, ..CommandOutput::default() };
         }
         progress
     }
@@ -256,6 +264,8 @@ impl Keys {
         cursor: &mut ApplyCursor,
     ) -> ApplyStep<KeysResult> {
         progress.encode(&mut cursor.state);
+        // Each slice reads different bodies.
+        cursor.loaded.clear();
         ApplyStep::More
     }
 
@@ -267,20 +277,16 @@ impl Keys {
         cursor: &mut ApplyCursor,
         mut progress: CommandProgress,
     ) -> ApplyStep<KeysResult> {
-        if cursor.is_at_start()
-            && let Err(error) = self.validate_ops(tables, leaves)
-        {
+        let is_first_slice = progress.op_index == 0 && !progress.has_changes();
+        if is_first_slice && let Err(error) = self.validate_ops(tables, leaves) {
             return self.reject(error);
         }
-        let needed = self.collect_bodies(
-            tables,
-            leaves.get(progress.op_index..).unwrap_or_default(),
-            &mut cursor.loaded,
-        );
-        if !needed.is_empty() {
-            return ApplyStep::NeedBodies(needed);
+        let plan = plan_slice(tables, leaves, &progress, &mut cursor.loaded);
+        if !plan.needed.is_empty() {
+            return ApplyStep::NeedBodies(plan.needed);
         }
-        if !self.run_slice(tables, leaves, &mut progress, &cursor.loaded) {
+        self.run_slice(tables, &leaves[..plan.ops_end], &mut progress, &cursor.loaded);
+        if progress.op_index < leaves.len() {
             return self.end_slice(&progress, cursor);
         }
         let revision = self.finish(tables, &progress);
@@ -292,7 +298,7 @@ impl Keys {
             results.splice(0..0, leaves[..missing].iter().map(|leaf| leaf.empty_result(revision)));
         }
         let mut results = results.into_iter();
-        ApplyStep::Done(match command {
+        let outline = match command {
             Command::Txn(txn) => {
                 KeysResult::Txn(nest_results(txn, &mut progress.path.iter().copied(), &mut results, revision))
             }
@@ -302,7 +308,13 @@ impl Keys {
                 Some(OpResult::DeleteRange(delete)) => KeysResult::DeleteRange(delete),
                 _ => unreachable!("a put or delete has exactly one result"),
             },
-        })
+        };
+        if self.output.deferred.is_empty() {
+            return ApplyStep::Done(outline);
+        }
+        let ranges = std::mem::take(&mut self.output.deferred);
+        let pin = self.history_pins.pin(self.compacted);
+        ApplyStep::Done(KeysResult::Deferred(Box::new(DeferredResult { outline, ranges, pin })))
     }
 
     /// Completes a command and makes its changes visible.

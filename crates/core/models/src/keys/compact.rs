@@ -13,7 +13,11 @@
 //! Invariants:
 //!
 //! - Nothing at or above the target revision is removed, nor anything that a reader at the target can see.
+//! - No pass has a target above a [`HistoryPin`].
 //! - The progress of a pass is not visible in any read or in any hashed table.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_codec::{ByteReader, put_varint, put_varints};
@@ -75,6 +79,42 @@ pub fn physically_compacted_revision(tables: &Tables) -> Revision {
     Revision(CompactionProgress::open(tables).completed_revision)
 }
 
+/// Returns the revision below which this member may have removed versions.
+pub(super) fn purge_target(tables: &Tables) -> Revision {
+    let progress = CompactionProgress::open(tables);
+    Revision(progress.pass.map_or(progress.completed_revision, |pass| pass.target))
+}
+
+/// Keeps this member from removing the versions that were readable when the pin was created. It holds the
+/// compacted revision of that time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct HistoryPin(Arc<Revision>);
+
+/// The history pins that may still be held, oldest first. All pins of one compacted revision share an entry.
+#[derive(Default)]
+pub(super) struct HistoryPins(VecDeque<Arc<Revision>>);
+
+impl HistoryPins {
+    pub(super) fn pin(&mut self, compacted: Revision) -> HistoryPin {
+        if let Some(newest) = self.0.back().filter(|newest| ***newest == compacted) {
+            return HistoryPin(Arc::clone(newest));
+        }
+        self.remove_released();
+        let pin = Arc::new(compacted);
+        self.0.push_back(Arc::clone(&pin));
+        HistoryPin(pin)
+    }
+
+    fn oldest(&mut self) -> Option<Revision> {
+        self.remove_released();
+        self.0.front().map(|oldest| **oldest)
+    }
+
+    fn remove_released(&mut self) {
+        self.0.retain(|pin| Arc::strong_count(pin) > 1);
+    }
+}
+
 /// A change visited by a compaction pass.
 struct VisitedChange {
     rev: Rev,
@@ -85,15 +125,19 @@ struct VisitedChange {
 
 impl Keys {
     /// Runs one slice of physical compaction, covering at most `budget_records` changes, and returns whether
-    /// more remains. This is not replicated. Call it under the write lock, between commands or between
-    /// slices.
+    /// more remains, which includes work that a deferred result delays. This is not replicated. Call it under
+    /// the write lock, between commands or between slices.
     pub fn compact_step(&mut self, tables: &mut Tables, budget_records: usize) -> bool {
         assert!(budget_records > 0, "the slice budget must be positive");
-        if self.compaction.pass.is_none() && self.compaction.completed_revision < self.compacted.0 {
+        let oldest_pin = self.history_pins.oldest();
+        let target = oldest_pin.unwrap_or(self.compacted).0;
+        if self.compaction.pass.is_none() && self.compaction.completed_revision < target {
             let next = Rev { main: self.compaction.completed_revision, sub: 0 };
-            self.compaction.pass = Some(CompactionPass { target: self.compacted.0, next });
+            self.compaction.pass = Some(CompactionPass { target, next });
         }
-        let Some(CompactionPass { target, next }) = self.compaction.pass else { return false };
+        let Some(CompactionPass { target, next }) = self.compaction.pass else {
+            return self.compaction.completed_revision < self.compacted.0;
+        };
         let changes = scan_changes(tables, next, target, budget_records);
         for change in &changes {
             compact_change(tables, change, target);

@@ -12,10 +12,11 @@ use quorate_ids::Revision;
 use quorate_store::{BodyError, Store, Tables};
 
 use super::command::RangeQuery;
-use super::query::{check_compacted, load_value, range, unreadable_error, value_at, value_in};
+use super::query::{check_compacted, load_value, unreadable_error, value_at, value_in};
+use super::range_reader::range;
 use super::result::{EventKind, KeyEvent, KeyMeta, KeyValue, KeysError, Value};
 use super::rows::{HistoryRow, Rev, compacted_revision, current_revision, history_key};
-use super::watch::RevisionEvents;
+use super::watch::{BATCH_BYTES_MAX, REVISION_LOADED_BYTES_MAX, RevisionEvents};
 use crate::keys::tables::HISTORY;
 
 /// The position at which a history read resumes.
@@ -39,7 +40,7 @@ impl HistoryResume {
 }
 
 /// Returns up to `budget` changes, grouped by revision, from `resume` through revision `to` (capped at the
-/// current one).
+/// current one). It returns fewer if their values are large.
 ///
 /// A revision is returned in full unless it alone exceeds the budget. It is then split into parts, and all
 /// but the last are marked incomplete. An empty result means that no changes remain through `to`.
@@ -59,16 +60,19 @@ pub fn history_slice(
     }
     let end = Rev { main: to.0 + 1, sub: 0 };
     let mut revisions: Vec<(u64, Vec<KeyEvent>)> = Vec::new();
-    let (mut visited, mut first_unread) = (0, None);
+    let (mut visited, mut bytes, mut first_unread) = (0, 0, None);
     tables.scan(HISTORY, &resume.next.key(), Some(&end.key()), &mut |key, entry| {
         let rev = Rev::from_key(key);
-        if visited >= budget {
+        let continues_revision = revisions.last().is_some_and(|(main, _)| *main == rev.main);
+        let bytes_max = if continues_revision { REVISION_LOADED_BYTES_MAX } else { BATCH_BYTES_MAX };
+        if visited >= budget || bytes >= bytes_max {
             first_unread = Some(rev);
             return ControlFlow::Break(());
         }
         visited += 1;
         let row = HistoryRow::decode(rev, entry.row);
         let event = past_event(tables, rev, &row, entry.body, compacted);
+        bytes += event.loaded_bytes();
         match revisions.last_mut() {
             Some((main, events)) if *main == rev.main => events.push(event),
             _ => revisions.push((rev.main, vec![event])),

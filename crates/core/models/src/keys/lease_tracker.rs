@@ -7,6 +7,7 @@
 //! - A lease expires only through a log command that includes the term in which the expiry was decided.
 //! - A keep-alive counts only after a quorum has confirmed the leadership since it arrived.
 //! - A keep-alive for a lease whose expiry is in flight waits for the outcome.
+//! - Fewer than two full expiry commands are in flight, so other commands are applied between them.
 
 use std::collections::BTreeMap;
 
@@ -47,9 +48,15 @@ pub struct LeaseTracker {
     /// `None` until an entry of the current term is applied.
     clock: Option<LeaseClock>,
     pending_queries: BTreeMap<i64, Vec<(RequestOrigin, LeaseQuery)>>,
+    /// The number of leases whose expiry has been proposed and not yet applied.
+    expiring: usize,
 }
 
 impl LeaseTracker {
+    fn may_propose_expiry(&self) -> bool {
+        self.expiring < EXPIRED_PER_COMMAND_MAX
+    }
+
     fn resolve_pending(&mut self, id: i64, now: Monotonic, results: &mut Vec<(RequestOrigin, LeaseStatus)>) {
         for (origin, query) in self.pending_queries.remove(&id).unwrap_or_default() {
             results.extend(self.query(origin, query, now).map(|status| (origin, status)));
@@ -74,7 +81,7 @@ impl LeaderState<Keys> for LeaseTracker {
         &mut self,
         command: &Command,
         result: &KeysResult,
-        _: (Term, ClusterTime),
+        (term, _): (Term, ClusterTime),
         now: Monotonic,
         results: &mut Vec<(RequestOrigin, LeaseStatus)>,
     ) {
@@ -87,7 +94,10 @@ impl LeaderState<Keys> for LeaseTracker {
                 clock.on_ended(*id);
                 self.resolve_pending(*id, now, results);
             }
-            (Command::LeaseExpire { ids, .. }, KeysResult::LeaseExpire { expired, .. }) => {
+            (Command::LeaseExpire { term: proposed_term, ids }, KeysResult::LeaseExpire { expired, .. }) => {
+                if *proposed_term == term {
+                    self.expiring = self.expiring.saturating_sub(ids.len());
+                }
                 for id in ids {
                     if expired.contains(id) {
                         clock.on_ended(*id);
@@ -119,11 +129,15 @@ impl LeaderState<Keys> for LeaseTracker {
     }
 
     fn next_deadline(&self, _: &Keys) -> Option<Monotonic> {
-        self.clock.as_ref()?.next_deadline()
+        self.clock.as_ref().filter(|_| self.may_propose_expiry())?.next_deadline()
     }
 
     fn next_due_command(&mut self, _: &Keys, term: Term, now: Monotonic, _: WallTime) -> Option<Bytes> {
+        if !self.may_propose_expiry() {
+            return None;
+        }
         let ids = self.clock.as_mut()?.take_expired(now, EXPIRED_PER_COMMAND_MAX);
+        self.expiring += ids.len();
         (!ids.is_empty()).then(|| encode(&Command::LeaseExpire { term, ids }))
     }
 }

@@ -4,6 +4,8 @@
 //! Invariant: `LEASE_KEYS` contains (lease, key) if and only if the key's row in `KEYS` names that lease, and
 //! that lease exists.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use quorate_codec::{ByteReader, put_varint, unzigzag, zigzag};
 use quorate_ids::{ClusterTime, Term};
@@ -11,6 +13,7 @@ use quorate_store::Tables;
 
 use super::apply::{CommandProgress, Keys};
 use super::command::Command;
+use super::ops::SliceBudget;
 use super::result::{KeysError, KeysResult};
 use super::rows::KeyRow;
 use crate::keys::tables::{ALARMS, KEYS, LEASE_KEYS, LEASES};
@@ -82,6 +85,15 @@ pub fn lease_keys(tables: &Tables, id: i64, after: Option<&[u8]>, budget: usize)
     })
 }
 
+/// Returns a lease's first key that is not less than `from`.
+#[must_use]
+pub fn first_lease_key(tables: &Tables, id: i64, from: &[u8]) -> Option<Bytes> {
+    let to = attached_end(id);
+    scans::first(tables, LEASE_KEYS, (&attached_key(id, from), to.as_ref().map(|to| &to[..])), |key, _| {
+        Bytes::copy_from_slice(&key[LEASE_KEY_BYTES..])
+    })
+}
+
 /// The size that a lease counts toward the data size. It has no record on disk, but it uses memory.
 pub const LEASE_BYTES: u64 = 128;
 
@@ -149,6 +161,9 @@ impl Keys {
 
     /// Removes leases and deletes their keys, all in one revision. The operation index in `progress` counts
     /// the completed leases.
+    ///
+    /// Only the removal of one lease must be atomic. An expiry therefore ends with the lease at which it has
+    /// deleted a slice's worth of keys, and the leader proposes the others again.
     pub(super) fn end_leases(
         &mut self,
         tables: &mut Tables,
@@ -170,16 +185,19 @@ impl Keys {
             }
             _ => unreachable!("only lease revocations and expiries end leases"),
         };
-        let mut budget = SLICE_RECORDS_MAX;
+        let mut budget = SliceBudget::new();
         while let Some(id) = ids.get(progress.op_index) {
-            if budget == 0 || !self.delete_attached(tables, *id, &mut progress, &mut budget) {
+            if budget.is_exhausted() || !self.delete_attached(tables, *id, &mut progress, &mut budget) {
                 return self.end_slice(&progress, cursor);
             }
-            budget -= 1;
+            budget.spend(0);
             if tables.remove(LEASES, &lease_row_key(*id)) {
                 self.output.ended_leases.push(*id);
             }
             progress.op_index += 1;
+            if progress.next.sub as usize >= SLICE_RECORDS_MAX {
+                break;
+            }
         }
         let revision = self.finish(tables, &progress);
         let expired = std::mem::take(&mut self.output.ended_leases);
@@ -197,17 +215,22 @@ impl Keys {
         tables: &mut Tables,
         id: i64,
         progress: &mut CommandProgress,
-        budget: &mut usize,
+        budget: &mut SliceBudget,
     ) -> bool {
         // Deleted keys are also removed from `LEASE_KEYS`, so each slice starts from the beginning.
-        for key in lease_keys(tables, id, None, *budget) {
+        let (mut keys, to) = (Vec::new(), attached_end(id));
+        tables.scan(LEASE_KEYS, &lease_row_key(id), to.as_ref().map(|to| &to[..]), &mut |key, _| {
+            keys.push(Bytes::copy_from_slice(&key[LEASE_KEY_BYTES..]));
+            budget.spend(key.len());
+            if budget.is_exhausted() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        for key in keys {
             let entry = tables.get(KEYS, &key).expect("an attached key exists");
             let row = KeyRow::decode(entry.row);
             assert_eq!(row.lease, id, "an attached key's row must name its lease");
             let location = entry.body.expect("a version has a body");
             self.delete_key(tables, key, &row, location, progress);
-            *budget -= 1;
         }
-        *budget > 0
+        !budget.is_exhausted()
     }
 }

@@ -6,7 +6,8 @@
 //!
 //! - `command` and `result`: the commands and their results.
 //! - `apply`: how commands change the tables.
-//! - `query` and `history`: reads.
+//! - `query`, `range_reader` and `history`: reads.
+//! - `deferred`: the parts of results that are read after `apply`.
 //! - `compact`: the removal of old versions.
 //! - `watch`: change notifications.
 
@@ -14,7 +15,9 @@ mod apply;
 mod codec;
 mod command;
 mod compact;
+mod compare;
 mod copy;
+mod deferred;
 mod hash;
 mod history;
 mod import;
@@ -25,9 +28,11 @@ mod model;
 mod moves;
 mod ops;
 mod query;
+mod range_reader;
 mod read_txn;
 mod result;
 mod rows;
+mod sliced_read;
 pub mod tables;
 mod txn;
 mod users;
@@ -41,17 +46,20 @@ pub use command::{
     SortTarget, Txn,
 };
 pub use compact::physically_compacted_revision;
+pub use compare::COMPARED_VALUES_MAX;
 pub use copy::{CopiedChange, CopyScan, KeysCopy};
+pub use deferred::{DeferredReader, DeferredResult};
 pub use hash::{KeysHash, hash_kv};
 pub use history::{HistoryResume, history_slice, load_previous};
 pub use lease_clock::LeaseClock;
 pub use lease_tracker::{LeaseQuery, LeaseStatus, LeaseTracker};
-pub use leases::{LEASE_BYTES, Lease, alarms, data_bytes, lease_keys, leases};
+pub use leases::{LEASE_BYTES, Lease, alarms, data_bytes, first_lease_key, lease_keys, leases};
 pub use query::{
-    RANGE_SLICE_KEYS, RangeResume, ScanProgress, finish_range, load_value, newest_version, range,
-    range_slice, resolve_revision, unreadable_error, value_in,
+    RANGE_SLICE_KEYS, RangeResume, ScanProgress, load_value, newest_version, range_slice, resolve_revision,
+    unreadable_error, value_in,
 };
-pub use read_txn::{ReadStep, ReadTxn};
+pub use range_reader::{RangeReader, range};
+pub use read_txn::ReadTxn;
 pub use result::{
     DeleteResult, EventKind, KeyEvent, KeyMeta, KeyValue, KeysError, KeysResult, OpResult, PutResult,
     RangeResult, TxnResult, Value,
@@ -60,4 +68,5 @@ pub use rows::{
     BodyShapeError, REVISION_FIRST, USER_KEY_BYTES_MAX, compacted_revision, current_revision,
     split_key_and_value,
 };
+pub use sliced_read::{ReadStep, SlicedRead, read_blocking};
 pub use txn::NESTED_TXNS_MAX;

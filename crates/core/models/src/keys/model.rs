@@ -74,6 +74,13 @@ impl Model for Keys {
         self.apply(tables, command, timestamps, cursor)
     }
 
+    fn restore_after_rollback(&mut self, tables: &Tables) {
+        // The results of earlier commands may still be waiting to be read.
+        let history_pins = std::mem::take(&mut self.history_pins);
+        *self = Self::open(tables);
+        self.history_pins = history_pins;
+    }
+
     fn publish(&mut self, result: &KeysResult, feed: &KeysFeed) -> bool {
         if matches!(result, KeysResult::UsersChanged { .. }) {
             feed.set_auth_check(self.auth_check);

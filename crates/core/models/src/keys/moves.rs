@@ -14,7 +14,7 @@ use quorate_store::{BodyLocation, Tables};
 
 use super::apply::{CommandProgress, Keys};
 use super::command::{Command, DeleteRange, MovePrefix, Put, RangeEnd};
-use super::ops::{LeafOp, LoadedBodies, value_in_memory};
+use super::ops::{LeafOp, LoadedBodies, SliceBudget, value_in_memory};
 use super::query::TableBounds;
 use super::result::{DeleteResult, KeysError, KeysResult, OpResult};
 use super::rows::KeyRow;
@@ -54,7 +54,7 @@ impl MovePrefix {
                 return ControlFlow::Break(());
             }
             let row = KeyRow::decode(entry.row);
-            bytes += row.value_len as usize;
+            bytes += key.len() + row.value_len as usize;
             batch.push((Bytes::copy_from_slice(key), row, entry.body.expect("a version has a body")));
             ControlFlow::Continue(())
         });
@@ -90,12 +90,7 @@ impl Keys {
         }
         let deletes = cleared.iter().map(LeafOp::Delete);
         let leaves: Vec<LeafOp<'_>> = deletes.chain([LeafOp::Move(move_prefix)]).collect();
-        let step = self.run_ops(tables, command, &leaves, cursor, progress);
-        if matches!(step, ApplyStep::More) {
-            // Each slice reads different bodies.
-            cursor.loaded.clear();
-        }
-        step
+        self.run_ops(tables, command, &leaves, cursor, progress)
     }
 
     /// Moves the next batch of keys. Returns `None` if more remain.
@@ -105,11 +100,11 @@ impl Keys {
         move_prefix: &MovePrefix,
         progress: &mut CommandProgress,
         loaded: &LoadedBodies,
-        budget: &mut usize,
+        budget: &mut SliceBudget,
     ) -> Option<OpResult> {
         // Moved keys no longer exist under `from`, so each slice starts from the beginning.
         let (mut batch, mut more) = move_prefix.next_batch(tables);
-        let keys_max = *budget / 2;
+        let keys_max = budget.records / 2;
         more |= batch.len() > keys_max;
         batch.truncate(keys_max);
         for (key, row, location) in batch {
@@ -121,7 +116,6 @@ impl Keys {
             progress.deleted += 1;
         }
         if more {
-            *budget = 0;
             return None;
         }
         let (revision, deleted) = (progress.revision(), progress.deleted);

@@ -4,7 +4,7 @@
 //! revision. It has a `HISTORY` row, which is restored if compaction dropped it, and the new row links to it.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_codec::put_varint;
@@ -13,9 +13,9 @@ use quorate_store::{BODY_BYTES_MAX, BodyLocation, RecordOwners, ResidentBody, Ro
 
 use super::apply::{CommandProgress, Keys};
 use super::command::{DeleteRange, MovePrefix, Put, RangeEnd, RangeQuery};
-use super::query::{
-    RangeResume, ScanProgress, TableBounds, check_compacted, finish_range, range_slice, value_at,
-};
+use super::deferred::DeferredRange;
+use super::query::{ReadPoint, TableBounds, check_compacted};
+use super::range_reader::PlannedRange;
 use super::result::{
     DeleteResult, EventKind, KeyEvent, KeyMeta, KeyValue, KeysError, OpResult, PutResult, RangeResult, Value,
 };
@@ -23,15 +23,40 @@ use super::rows::{
     HistoryRow, KEY_IN_ROW_BYTES_MAX, KeyRow, Rev, USER_KEY_BYTES_MAX, long_key, read_rev,
     split_key_and_value, write_rev,
 };
+use crate::SLICE_RECORDS_MAX;
 use crate::keys::tables::{GRAVEYARD, HISTORY, HISTORY_KEYS, KEYS};
-use crate::{SLICE_RECORDS_MAX, scans};
 
-/// The maximum number of uncached bodies that one [`crate::ApplyStep::NeedBodies`] requests.
-pub(super) const NEED_BODIES_MAX: usize = 1024;
+/// The size of keys and values after which a slice ends.
+const SLICE_BYTES_MAX: usize = 4 << 20;
+/// The maximum size of the values that several puts of one transaction may keep with `ignore_value`. Each is
+/// written again, so a small command could otherwise write gigabytes.
+const KEPT_BYTES_MAX: u64 = 64 << 20;
 
 /// The maximum combined size of a key and its value. The rest of a record's body is reserved for the length
 /// prefix.
 const RECORD_BYTES_MAX: usize = BODY_BYTES_MAX - 10;
+
+/// The work that the current slice may still do. A slice handles at least one record, of any size.
+pub(super) struct SliceBudget {
+    pub records: usize,
+    bytes: usize,
+}
+
+impl SliceBudget {
+    pub(super) fn new() -> Self {
+        Self { records: SLICE_RECORDS_MAX, bytes: SLICE_BYTES_MAX }
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.records == 0 || self.bytes == 0
+    }
+
+    /// Accounts for one record of this size.
+    pub(super) fn spend(&mut self, bytes: usize) {
+        self.records = self.records.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(bytes);
+    }
+}
 
 /// One operation of a command.
 #[derive(Clone, Copy)]
@@ -61,6 +86,45 @@ impl LeafOp<'_> {
 /// The bodies loaded for the current command, by location.
 pub(super) type LoadedBodies = BTreeMap<BodyLocation, Bytes>;
 
+/// The operations that the next slice may run.
+pub(super) struct SlicePlan {
+    /// The index of the first operation that it may not run.
+    pub ops_end: usize,
+    /// The bodies that must be read from disk first.
+    pub needed: Vec<BodyLocation>,
+}
+
+/// Chooses the operations of the next slice, and adds the cached bodies that they will read to `loaded`.
+pub(super) fn plan_slice(
+    tables: &Tables,
+    leaves: &[LeafOp<'_>],
+    progress: &CommandProgress,
+    loaded: &mut LoadedBodies,
+) -> SlicePlan {
+    let mut plan = SlicePlan { ops_end: progress.op_index, needed: Vec::new() };
+    let mut budget = SliceBudget::new();
+    while let Some(leaf) = leaves.get(plan.ops_end).filter(|_| !budget.is_exhausted()) {
+        plan.ops_end += 1;
+        match leaf {
+            LeafOp::Put(put) if put.ignore_value => {
+                if let Some(at) = tables.get(KEYS, &put.key).and_then(|entry| entry.body) {
+                    budget.spend(at.len as usize);
+                    load_or_request(tables, at, loaded, &mut plan.needed);
+                }
+            }
+            LeafOp::Move(move_prefix) => {
+                move_prefix
+                    .bodies(tables)
+                    .for_each(|at| load_or_request(tables, at, loaded, &mut plan.needed));
+            }
+            // A long delete gets its slices to itself, so that they do not each load the same later bodies.
+            LeafOp::Delete(_) if progress.deleted > 0 => break,
+            LeafOp::Put(_) | LeafOp::Range(_) | LeafOp::Delete(_) => {}
+        }
+    }
+    plan
+}
+
 impl Keys {
     /// Validates the operations against the state of the tables before any of them runs.
     pub(super) fn validate_ops(&self, tables: &Tables, leaves: &[LeafOp<'_>]) -> Result<(), KeysError> {
@@ -79,7 +143,7 @@ impl Keys {
                 LeafOp::Range(_) | LeafOp::Delete(_) | LeafOp::Move(_) => {}
             }
         }
-        Ok(())
+        if leaves.len() > 1 { check_kept_bytes(tables, leaves) } else { Ok(()) }
     }
 
     fn check_put(&self, tables: &Tables, put: &Put) -> Result<(), KeysError> {
@@ -93,120 +157,47 @@ impl Keys {
         Ok(())
     }
 
-    /// Adds the cached bodies that these operations will read to `loaded`, and returns those that must be
-    /// read from disk first.
-    pub(super) fn collect_bodies(
-        &self,
-        tables: &Tables,
-        leaves: &[LeafOp<'_>],
-        loaded: &mut LoadedBodies,
-    ) -> Vec<BodyLocation> {
-        let mut needed = Vec::new();
-        for leaf in leaves {
-            match leaf {
-                LeafOp::Put(put) if put.ignore_value => {
-                    if let Some(at) = tables.get(KEYS, &put.key).and_then(|entry| entry.body) {
-                        load_or_request(tables, at, loaded, &mut needed);
-                    }
-                }
-                // Sorting requires the values. Those that the command itself writes earlier will be in
-                // memory.
-                LeafOp::Range(query) if query.sorts_by_value() => tables.without_counting_reads(|| {
-                    let at = self.range_revision(query, self.revision);
-                    let mut resume = RangeResume::default();
-                    while range_slice(tables, query, at, &mut resume, SLICE_RECORDS_MAX)
-                        == Ok(ScanProgress::More)
-                    {}
-                    for kv in resume.kvs {
-                        if let Value::Stored(at) = kv.value {
-                            load_or_request(tables, at, loaded, &mut needed);
-                        }
-                    }
-                }),
-                LeafOp::Move(move_prefix) => {
-                    move_prefix
-                        .bodies(tables)
-                        .for_each(|at| load_or_request(tables, at, loaded, &mut needed));
-                }
-                LeafOp::Put(_) | LeafOp::Range(_) | LeafOp::Delete(_) => {}
-            }
-        }
-        needed.truncate(NEED_BODIES_MAX);
-        needed
-    }
-
-    /// Returns the revision at which a range inside a command reads. It sees the command's own writes unless
-    /// it requests an earlier revision.
-    fn range_revision(&self, query: &RangeQuery, newest: Revision) -> Revision {
-        if query.revision == Revision::ZERO { newest } else { query.revision }
-    }
-
-    /// Runs operations starting at `progress`. Returns false if the slice's budget is exhausted; the next
-    /// slice continues from `progress`.
+    /// Runs operations starting at `progress`, until they are done or the slice's budget is exhausted.
     pub(super) fn run_slice(
         &mut self,
         tables: &mut Tables,
         leaves: &[LeafOp<'_>],
         progress: &mut CommandProgress,
         loaded: &LoadedBodies,
-    ) -> bool {
-        let mut budget = SLICE_RECORDS_MAX;
-        while let Some(leaf) = leaves.get(progress.op_index) {
-            if budget == 0 {
-                return false;
-            }
+    ) {
+        let mut budget = SliceBudget::new();
+        while let Some(leaf) = leaves.get(progress.op_index).filter(|_| !budget.is_exhausted()) {
             let result = match leaf {
                 LeafOp::Put(put) => {
-                    budget -= 1;
+                    budget.spend(put.key.len() + put.value.len());
                     Some(OpResult::Put(self.put(tables, put, progress, loaded)))
                 }
                 LeafOp::Delete(delete) => self.delete_slice(tables, delete, progress, &mut budget),
                 LeafOp::Move(move_prefix) => {
                     self.move_slice(tables, move_prefix, progress, loaded, &mut budget)
                 }
-                // What a range reads depends on the caches and on the progress of physical compaction.
-                LeafOp::Range(query) => tables.without_counting_reads(|| {
-                    self.range_in_command(tables, query, progress, loaded, &mut budget)
-                }),
+                LeafOp::Range(query) => {
+                    // A range sees the command's earlier writes, unless it requests a revision.
+                    let before = match query.revision {
+                        Revision::ZERO => progress.next,
+                        revision => Rev { main: revision.next().0, sub: 0 },
+                    };
+                    self.defer_range(RangeQuery::clone(query), before, progress);
+                    Some(leaf.empty_result(progress.revision()))
+                }
             };
-            let Some(result) = result else { return false };
+            let Some(result) = result else { return };
             self.output.results.push(result);
             progress.op_index += 1;
             progress.deleted = 0;
         }
-        true
     }
 
-    fn range_in_command(
-        &mut self,
-        tables: &Tables,
-        query: &RangeQuery,
-        progress: &CommandProgress,
-        loaded: &LoadedBodies,
-        budget: &mut usize,
-    ) -> Option<OpResult> {
-        let revision = progress.revision();
-        if self.output.result_lost {
-            return Some(LeafOp::Range(query).empty_result(revision));
-        }
-        let at = self.range_revision(query, revision);
-        let mut resume = std::mem::take(&mut self.output.range);
-        let count_before = resume.kvs.len();
-        let scan_progress = range_slice(tables, query, at, &mut resume, *budget).expect(
-            "the revision was validated when the command started, and no other command has run since",
-        );
-        *budget -= (resume.kvs.len() - count_before).min(*budget);
-        if scan_progress == ScanProgress::More {
-            self.output.range = resume;
-            // Counting visits rows without returning any, and must also use up the slice.
-            *budget = 0;
-            return None;
-        }
-        let in_memory = |at| value_in_memory(tables, at, loaded).unwrap_or_default();
-        let value_of =
-            &mut |value: &Value| Ok::<_, Infallible>(value.inline_or_location().unwrap_or_else(in_memory));
-        let Ok(range_result) = finish_range(query, resume, revision, value_of);
-        Some(OpResult::Range(range_result))
+    /// Records that the result of the current operation contains a range, as it was before a change.
+    fn defer_range(&mut self, query: RangeQuery, before: Rev, progress: &CommandProgress) {
+        let range =
+            PlannedRange { query, point: ReadPoint::pinned_before(before), revision: progress.revision() };
+        self.output.deferred.push(DeferredRange { op_index: progress.op_index, range });
     }
 
     pub(super) fn put(
@@ -248,14 +239,16 @@ impl Keys {
         }
         let version = |row: KeyRow, value| KeyValue { key: put.key.clone(), meta: row.meta(), value };
         let previous = old.map(|(old, location)| version(old, Value::Stored(location)));
+        let result = PutResult {
+            revision: progress.revision(),
+            previous: previous.as_ref().filter(|_| put.prev_kv).cloned(),
+        };
         self.output.push_event(KeyEvent {
             kind: EventKind::Put,
             kv: version(row, Value::Inline(value)),
             previous,
         });
-        let previous =
-            old.filter(|_| put.prev_kv).map(|(old, location)| version(old, value_at(tables, location)));
-        PutResult { revision: progress.revision(), previous }
+        result
     }
 
     pub(super) fn write_version(
@@ -308,38 +301,44 @@ impl Keys {
         tables: &mut Tables,
         delete: &DeleteRange,
         progress: &mut CommandProgress,
-        budget: &mut usize,
+        budget: &mut SliceBudget,
     ) -> Option<OpResult> {
-        let version = |key: Bytes, entry: RowRef<'_>| {
-            (key, KeyRow::decode(entry.row), entry.body.expect("a version has a body"))
+        let (mut to_delete, mut has_more) = (Vec::new(), false);
+        let mut visit = |key: &[u8], entry: RowRef<'_>| {
+            has_more = budget.is_exhausted();
+            if has_more {
+                return ControlFlow::Break(());
+            }
+            budget.spend(key.len());
+            let location = entry.body.expect("a version has a body");
+            to_delete.push((Bytes::copy_from_slice(key), KeyRow::decode(entry.row), location));
+            ControlFlow::Continue(())
         };
-        let mut to_delete = if delete.end == RangeEnd::Single {
-            Vec::from_iter(tables.get(KEYS, &delete.key).map(|entry| version(delete.key.clone(), entry)))
-        } else {
+        if delete.end != RangeEnd::Single {
             // Deleted keys are no longer in `KEYS`, so each slice starts from the beginning.
             let TableBounds { from, to } = TableBounds::new(&delete.key, &delete.end);
-            scans::take(tables, KEYS, (&from, to.as_deref()), *budget + 1, |key, entry| {
-                version(Bytes::copy_from_slice(key), entry)
-            })
-        };
-        let has_more = to_delete.len() > *budget;
-        to_delete.truncate(*budget);
-        *budget -= to_delete.len();
+            tables.scan(KEYS, &from, to.as_deref(), &mut visit);
+        } else if let Some(entry) = tables.get(KEYS, &delete.key) {
+            let _ = visit(&delete.key, entry);
+        }
+        if to_delete.is_empty() {
+            budget.spend(0);
+        }
         progress.deleted += to_delete.len() as u64;
         for (key, row, location) in to_delete {
-            if delete.prev_kv {
-                let kv = KeyValue { key: key.clone(), meta: row.meta(), value: Value::Stored(location) };
-                self.output.deleted.push(kv);
-            }
             self.delete_key(tables, key, &row, location, progress);
         }
         if has_more {
-            *budget = 0;
             return None;
         }
-        let previous = std::mem::take(&mut self.output.deleted);
-        let result = DeleteResult { revision: progress.revision(), deleted: progress.deleted, previous };
-        Some(OpResult::DeleteRange(result))
+        if delete.prev_kv && progress.deleted > 0 {
+            // The previous keys are the range as it was before this operation's first change.
+            let changes = u32::try_from(progress.deleted).expect("each deleted key has a sub-revision");
+            let before = Rev { sub: progress.next.sub - changes, ..progress.next };
+            self.defer_range(RangeQuery::new(delete.key.clone(), delete.end.clone()), before, progress);
+        }
+        let (revision, deleted) = (progress.revision(), progress.deleted);
+        Some(OpResult::DeleteRange(DeleteResult { revision, deleted, previous: Vec::new() }))
     }
 
     /// Deletes one key, whose current version is `old`.
@@ -371,6 +370,18 @@ impl Keys {
     }
 }
 
+fn check_kept_bytes(tables: &Tables, leaves: &[LeafOp<'_>]) -> Result<(), KeysError> {
+    let kept = leaves.iter().filter_map(|leaf| match leaf {
+        LeafOp::Put(put) if put.ignore_value => tables.get(KEYS, &put.key),
+        _ => None,
+    });
+    let lengths: Vec<u64> = kept.map(|entry| KeyRow::decode(entry.row).value_len.into()).collect();
+    if lengths.len() > 1 && lengths.iter().sum::<u64>() > KEPT_BYTES_MAX {
+        return Err(KeysError::TxnOverLimit { max: KEPT_BYTES_MAX, unit: "bytes kept with ignore_value" });
+    }
+    Ok(())
+}
+
 /// Checks that a key and its value fit in a record.
 pub(super) fn check_lengths(key: &[u8], value: &[u8]) -> Result<(), KeysError> {
     if key.len() > USER_KEY_BYTES_MAX {
@@ -391,7 +402,7 @@ pub(super) fn take_tombstone(tables: &mut Tables, key: &[u8]) -> Option<Rev> {
     Some(rev)
 }
 
-/// Returns a value that is cached or that [`Keys::collect_bodies`] has loaded.
+/// Returns a value that is cached or that [`plan_slice`] has loaded.
 pub(super) fn value_in_memory(
     tables: &Tables,
     location: BodyLocation,
@@ -400,11 +411,7 @@ pub(super) fn value_in_memory(
     split_key_and_value(&body_in_memory(tables, location, loaded)?).ok().map(|(_, value)| value)
 }
 
-pub(super) fn body_in_memory(
-    tables: &Tables,
-    location: BodyLocation,
-    loaded: &LoadedBodies,
-) -> Option<Bytes> {
+fn body_in_memory(tables: &Tables, location: BodyLocation, loaded: &LoadedBodies) -> Option<Bytes> {
     if let Some(body) = loaded.get(&location) {
         charge_loaded_body(tables, location);
         return Some(body.clone());

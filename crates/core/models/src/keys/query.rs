@@ -18,17 +18,49 @@ use quorate_ids::Revision;
 use quorate_store::{BodyLocation, ResidentBody, Store, Tables};
 
 use super::command::{RangeEnd, RangeQuery, SortOrder, SortTarget};
+use super::compact::purge_target;
 use super::result::{EventKind, KeyMeta, KeyValue, KeysError, RangeResult, Value};
 use super::rows::{
     HistoryRow, KeyRow, Rev, compacted_revision, current_revision, history_key, read_rev, split_key_and_value,
 };
 use crate::keys::tables::{GRAVEYARD, HISTORY, KEYS};
 
-/// The number of keys that [`range`] visits per acquisition of the store's lock.
+/// The number of keys that a read visits per acquisition of the store's lock.
 pub const RANGE_SLICE_KEYS: usize = 256;
 /// The total size of cached values that one range returns inline. Further values are returned as locations
 /// and read when needed, so that a large result does not hold on to memory.
 const INLINE_VALUES_BYTES_MAX: usize = 1 << 20;
+
+/// The maximum size of a record that [`newest_version`] returns. Larger results must count against a memory
+/// budget.
+const FAST_PATH_BYTES_MAX: u32 = 64 << 10;
+
+/// A point in the history, which may lie between two changes of one revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ReadPoint {
+    /// The first change that a read at this point does not see.
+    before: Rev,
+    /// Whether a history pin protects the point, so that it remains readable after it is compacted.
+    is_pinned: bool,
+}
+
+impl ReadPoint {
+    pub(super) fn at(revision: Revision) -> Self {
+        Self { before: Rev { main: revision.0 + 1, sub: 0 }, is_pinned: false }
+    }
+
+    pub(super) fn pinned_before(before: Rev) -> Self {
+        Self { before, is_pinned: true }
+    }
+
+    fn check_readable(self, tables: &Tables) -> Result<(), KeysError> {
+        let requested = Revision(self.before.main - 1);
+        if self.is_pinned && requested >= purge_target(tables) {
+            return Ok(());
+        }
+        check_compacted(tables, requested)
+    }
+}
 
 /// Whether a sliced operation has more work to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,12 +142,6 @@ pub(super) fn newest_change(tables: &Tables) -> Option<Rev> {
     newest
 }
 
-/// Returns whether the tables contain changes after `revision`. If so, readers at `revision` must look up
-/// earlier versions.
-fn changed_since(tables: &Tables, revision: Revision) -> bool {
-    newest_change(tables).is_some_and(|newest| newest.main > revision.0)
-}
-
 /// Returns the revision at which a query reads, or an error if it is compacted or in the future.
 pub fn resolve_revision(tables: &Tables, requested: Revision) -> Result<Revision, KeysError> {
     let current = current_revision(tables);
@@ -162,7 +188,7 @@ impl RangeQuery {
         (self.limit > 0 && by_key && !self.has_revision_filter()).then_some(self.limit)
     }
 
-    fn is_reverse(&self) -> bool {
+    pub(super) fn is_reverse(&self) -> bool {
         self.sort_order == SortOrder::Descend && self.scan_limit().is_some()
     }
 
@@ -174,8 +200,8 @@ impl RangeQuery {
 }
 
 /// The fast path for reading the current version of one key with a single lookup. Returns `None` if
-/// [`range_slice`] is required: for any other query, for a missing key, or for a key changed by a command
-/// that is still in progress.
+/// [`range_slice`] is required: for any other query, for a missing key, for a large value, or for a key
+/// changed by a command that is still in progress.
 #[must_use]
 pub fn newest_version(tables: &Tables, query: &RangeQuery) -> Option<RangeResult> {
     let is_plain = query.revision == Revision::ZERO
@@ -187,12 +213,13 @@ pub fn newest_version(tables: &Tables, query: &RangeQuery) -> Option<RangeResult
     }
     let (entry, revision) = (tables.get(KEYS, &query.key)?, current_revision(tables));
     let row = Some(KeyRow::decode(entry.row)).filter(|row| row.rev.main <= revision.0)?;
-    let kv = KeyValue { key: query.key.clone(), meta: row.meta(), value: value_at(tables, entry.body?) };
+    let body = entry.body.filter(|body| body.len <= FAST_PATH_BYTES_MAX)?;
+    let kv = KeyValue { key: query.key.clone(), meta: row.meta(), value: value_at(tables, body) };
     Some(RangeResult { revision, kvs: vec![kv], more: false, count: 1 })
 }
 
 /// Runs one slice of a range at `revision`, which must have been visible and not compacted when the caller
-/// pinned it. [`finish_range`] applies sorting, filters and any limit that follows them.
+/// pinned it. [`super::RangeReader`] adds sorting, filters and any limit that follows them.
 pub fn range_slice(
     tables: &Tables,
     query: &RangeQuery,
@@ -200,10 +227,20 @@ pub fn range_slice(
     resume: &mut RangeResume,
     budget: usize,
 ) -> Result<ScanProgress, KeysError> {
+    range_slice_at(tables, query, ReadPoint::at(revision), resume, budget)
+}
+
+pub(super) fn range_slice_at(
+    tables: &Tables,
+    query: &RangeQuery,
+    point: ReadPoint,
+    resume: &mut RangeResume,
+    budget: usize,
+) -> Result<ScanProgress, KeysError> {
     assert!(budget > 0, "the slice budget must be positive");
-    check_compacted(tables, revision)?;
-    let slice =
-        RangeSlice { tables, query, revision, bounds: TableBounds::new(&query.key, &query.end), budget };
+    point.check_readable(tables)?;
+    let bounds = TableBounds::new(&query.key, &query.end);
+    let slice = RangeSlice { tables, query, before: point.before, bounds, budget };
     match resume.phase {
         RangePhase::Walk if query.count_only => slice.start_count(resume),
         RangePhase::Walk | RangePhase::WalkToCount => slice.walk(resume),
@@ -225,7 +262,8 @@ impl RangeResume {
 struct RangeSlice<'a> {
     tables: &'a Tables,
     query: &'a RangeQuery,
-    revision: Revision,
+    /// The first change that the read does not see.
+    before: Rev,
     bounds: TableBounds,
     budget: usize,
 }
@@ -244,8 +282,14 @@ struct CandidateScan {
 }
 
 impl RangeSlice<'_> {
+    /// Returns the latest change, unless the read sees it. If there is one, the read must look up earlier
+    /// versions.
+    fn newest_unseen_change(&self) -> Option<Rev> {
+        newest_change(self.tables).filter(|newest| *newest >= self.before)
+    }
+
     fn walk(&self, resume: &mut RangeResume) {
-        let done = if changed_since(self.tables, self.revision) {
+        let done = if self.newest_unseen_change().is_some() {
             self.walk_past(resume)
         } else {
             self.walk_current(resume)
@@ -350,7 +394,7 @@ impl RangeSlice<'_> {
                 Candidate::Current(row, body) => self.emit(resume, &key, row.meta(), body),
                 Candidate::Chain(newest) => {
                     let from = resume.chain.take().unwrap_or(newest);
-                    match version_at(self.tables, from, self.revision, &mut links) {
+                    match version_at(self.tables, from, self.before, &mut links) {
                         ChainLookup::Version(meta, body) => self.emit(resume, &key, meta, Some(body)),
                         ChainLookup::Absent => {}
                         ChainLookup::Continue(rev) => {
@@ -377,10 +421,10 @@ impl RangeSlice<'_> {
             visited += 1;
             let candidate = if table == GRAVEYARD {
                 let rev = read_rev(entry.row);
-                (rev.main > self.revision.0).then_some(Candidate::Chain(rev))
+                (rev >= self.before).then_some(Candidate::Chain(rev))
             } else {
                 let row = KeyRow::decode(entry.row);
-                let is_newer = row.rev.main > self.revision.0;
+                let is_newer = row.rev >= self.before;
                 Some(if is_newer { Candidate::Chain(row.rev) } else { Candidate::Current(row, entry.body) })
             };
             scanned.candidates.extend(candidate.map(|candidate| (key.to_vec(), candidate)));
@@ -404,7 +448,7 @@ impl RangeSlice<'_> {
             resume.kvs.push(KeyValue { key, meta, value: Value::Absent });
             return;
         }
-        let value = if resume.inline_value_bytes < INLINE_VALUES_BYTES_MAX {
+        let value = if resume.inline_value_bytes + body.len as usize <= INLINE_VALUES_BYTES_MAX {
             value_at(self.tables, body)
         } else {
             Value::Stored(body)
@@ -420,12 +464,11 @@ impl RangeSlice<'_> {
     fn start_count(&self, resume: &mut RangeResume) {
         let (from, to) = (&*self.bounds.from, self.bounds.to.as_deref());
         let current_count = self.tables.count(KEYS, from, to);
-        let last = newest_change(self.tables).filter(|last| last.main > self.revision.0);
-        let Some(last) = last else {
+        let Some(last) = self.newest_unseen_change() else {
             resume.count = current_count;
             return self.finish(resume);
         };
-        let next = Rev { main: self.revision.0 + 1, sub: 0 };
+        let next = self.before;
         let changes = self.tables.count(HISTORY, &next.key(), None);
         if changes > current_count + self.tables.count(GRAVEYARD, from, to) {
             // The range has fewer rows than there are changes, so rescan it from the start and only count.
@@ -477,9 +520,9 @@ pub(super) enum ChainLookup {
     Continue(Rev),
 }
 
-/// Follows a key's version chain from a change back to the version at `revision`, using at most `links`
-/// links.
-pub(super) fn version_at(tables: &Tables, from: Rev, revision: Revision, links: &mut usize) -> ChainLookup {
+/// Follows a key's version chain from a change back to the last version before `before`, using at most
+/// `links` links.
+pub(super) fn version_at(tables: &Tables, from: Rev, before: Rev, links: &mut usize) -> ChainLookup {
     let mut rev = from;
     loop {
         if *links == 0 {
@@ -490,7 +533,7 @@ pub(super) fn version_at(tables: &Tables, from: Rev, revision: Revision, links: 
         // present.
         let Some(entry) = tables.get(HISTORY, &rev.key()) else { return ChainLookup::Absent };
         let row = HistoryRow::decode(rev, entry.row);
-        if rev.main <= revision.0 {
+        if rev < before {
             return match row.kind {
                 EventKind::Put => {
                     ChainLookup::Version(row.meta(rev), entry.body.expect("a version has a body"))
@@ -513,87 +556,6 @@ pub(super) fn value_at(tables: &Tables, location: BodyLocation) -> Value {
         }
         ResidentBody::Cold => Value::Stored(location),
     }
-}
-
-/// Sorts, filters and truncates the results of [`range_slice`], as etcd does. `value_of` loads a value when
-/// the order depends on it. `revision` is the store's current revision.
-pub fn finish_range<E>(
-    query: &RangeQuery,
-    resume: RangeResume,
-    revision: Revision,
-    value_of: &mut dyn FnMut(&Value) -> Result<Bytes, E>,
-) -> Result<RangeResult, E> {
-    assert!(matches!(resume.phase, RangePhase::Done), "the range is not complete");
-    let RangeResume { mut kvs, count, mut more, .. } = resume;
-    if query.has_revision_filter() {
-        let within = |revision: Revision, min: Revision, max: Revision| {
-            revision >= min && (max == Revision::ZERO || revision <= max)
-        };
-        kvs.retain(|kv| {
-            within(kv.meta.mod_revision, query.min_mod_revision, query.max_mod_revision)
-                && within(kv.meta.create_revision, query.min_create_revision, query.max_create_revision)
-        });
-    }
-    // A scan that applied the limit itself has already produced the right order.
-    if query.scan_limit().is_none() {
-        sort(query, &mut kvs, value_of)?;
-        if query.limit > 0 && kvs.len() as u64 > query.limit {
-            kvs.truncate(usize::try_from(query.limit).unwrap_or(usize::MAX));
-            more = true;
-        }
-    }
-    if query.keys_only {
-        kvs.iter_mut().for_each(|kv| kv.value = Value::Absent);
-    }
-    Ok(RangeResult { revision, kvs, more, count })
-}
-
-/// Sorts the results. Ties stay in ascending key order, in both directions.
-fn sort<E>(
-    query: &RangeQuery,
-    kvs: &mut Vec<KeyValue>,
-    value_of: &mut dyn FnMut(&Value) -> Result<Bytes, E>,
-) -> Result<(), E> {
-    let descends = query.sort_order == SortOrder::Descend;
-    let by_number = |kvs: &mut Vec<KeyValue>, number: fn(&KeyMeta) -> u64| {
-        kvs.sort_by_key(|kv| if descends { u64::MAX - number(&kv.meta) } else { number(&kv.meta) });
-    };
-    match query.sort_target {
-        SortTarget::Key if descends => kvs.reverse(),
-        SortTarget::Key => {}
-        SortTarget::Version => by_number(kvs, |meta| meta.version),
-        SortTarget::Create => by_number(kvs, |meta| meta.create_revision.0),
-        SortTarget::Mod => by_number(kvs, |meta| meta.mod_revision.0),
-        SortTarget::Value => {
-            let mut keyed = Vec::with_capacity(kvs.len());
-            for kv in kvs.drain(..) {
-                keyed.push((value_of(&kv.value)?, kv));
-            }
-            keyed.sort_by(|(a, _), (b, _)| if descends { b.cmp(a) } else { a.cmp(b) });
-            kvs.extend(keyed.into_iter().map(|(_, kv)| kv));
-        }
-    }
-    Ok(())
-}
-
-/// Reads a complete range at the current or requested revision, in slices of [`RANGE_SLICE_KEYS`]. Uncached
-/// values are returned as [`Value::Stored`], so hold a [`Store::pin`] from before this call until they have
-/// been read.
-pub fn range(store: &Store, query: &RangeQuery) -> Result<RangeResult, KeysError> {
-    let mut resume = RangeResume::default();
-    let _pin = store.pin();
-    let mut tables = store.read();
-    if let Some(result) = newest_version(&tables, query) {
-        return Ok(result);
-    }
-    let current = current_revision(&tables);
-    let revision = resolve_revision(&tables, query.revision)?;
-    while range_slice(&tables, query, revision, &mut resume, RANGE_SLICE_KEYS)? == ScanProgress::More {
-        drop(tables);
-        tables = store.read();
-    }
-    drop(tables);
-    finish_range(query, resume, current, &mut |value| load_value(store, value))
 }
 
 /// Returns the bytes of a value. This may read from disk, so never call it while holding the store's lock.

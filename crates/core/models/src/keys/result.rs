@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_ids::Revision;
 use quorate_store::BodyLocation;
 
+use super::deferred::DeferredResult;
 use crate::AuthRevision;
 
 /// A value, or the location from which to read it. The bodies in a result are read after `apply`.
@@ -59,12 +60,27 @@ pub struct KeyEvent {
     pub previous: Option<KeyValue>,
 }
 
+impl KeyEvent {
+    /// Returns the approximate size of the event once its value and its previous value are loaded.
+    #[must_use]
+    pub fn loaded_bytes(&self) -> usize {
+        let version_bytes = |kv: &KeyValue| match &kv.value {
+            Value::Inline(value) => kv.key.len() + value.len(),
+            Value::Stored(location) => location.len as usize,
+            Value::Absent => kv.key.len(),
+        };
+        version_bytes(&self.kv) + self.previous.as_ref().map_or(0, version_bytes)
+    }
+}
+
 /// The result of a command of the keys model.
 #[derive(Clone, Debug, PartialEq)]
 pub enum KeysResult {
     Put(PutResult),
     DeleteRange(DeleteResult),
     Txn(TxnResult),
+    /// A delete or transaction whose result contains keys. They must be read to obtain the result itself.
+    Deferred(Box<DeferredResult>),
     Move {
         revision: Revision,
         moved: u64,
@@ -168,6 +184,8 @@ pub enum KeysError {
     UnknownAlarm { alarm: u8 },
     #[error("the transaction contains more than {max} nested transactions")]
     TooManyNested { max: usize },
+    #[error("the transaction exceeds the limit of {max} {unit}; split it or narrow its ranges")]
+    TxnOverLimit { max: u64, unit: &'static str },
     #[error("cannot move keys to a prefix that is longer than the source prefix or starts with it")]
     MoveIntoItself,
     #[error("cannot move keys: expected {expected} under the source prefix but there are {actual}")]

@@ -1,98 +1,15 @@
-//! Evaluates the comparisons of a transaction and assembles its result.
-//!
-//! Invariant: as in etcd, all comparisons, including those of nested transactions, are evaluated against the
-//! tables as they were before the command's first change. The chosen branches (the *path*) then apply to the
-//! whole command.
-
-use std::ops::ControlFlow;
-
-use quorate_store::{BodyLocation, Tables};
+//! The rules of transactions that those in the log share with read-only ones: what a comparison means, which
+//! operations run on a path, and how their results nest.
 
 use super::command::{Compare, CompareOp, CompareTarget, Op, Txn};
-use super::ops::{LeafOp, LoadedBodies, NEED_BODIES_MAX, body_in_memory};
-use super::query::TableBounds;
-use super::result::{KeyMeta, KeysError, OpResult, TxnResult};
-use super::rows::{KeyRow, split_key_and_value};
-use crate::keys::tables::KEYS;
+use super::ops::LeafOp;
+use super::result::{KeyMeta, OpResult, TxnResult};
 
 /// The maximum number of nested transactions that one transaction may run. Its path must fit in a cursor.
 pub const NESTED_TXNS_MAX: usize = 4096;
 
-/// The reason why a transaction cannot proceed. Nothing was changed.
-pub(super) enum TxnBlocked {
-    NeedBodies(Vec<BodyLocation>),
-    Rejected(KeysError),
-}
-
-/// Appends to `path` the branch that each transaction takes, outermost first and in execution order.
-pub(super) fn choose_path(
-    tables: &Tables,
-    txn: &Txn,
-    loaded: &LoadedBodies,
-    path: &mut Vec<bool>,
-) -> Result<(), TxnBlocked> {
-    if path.len() > NESTED_TXNS_MAX {
-        return Err(TxnBlocked::Rejected(KeysError::TooManyNested { max: NESTED_TXNS_MAX }));
-    }
-    let succeeded = all_compares_hold(tables, &txn.compare, loaded)?;
-    path.push(succeeded);
-    for op in branch(txn, succeeded) {
-        if let Op::Txn(nested) = op {
-            choose_path(tables, nested, loaded, path)?;
-        }
-    }
-    Ok(())
-}
-
 pub(super) fn branch(txn: &Txn, succeeded: bool) -> &[Op] {
     if succeeded { &txn.success } else { &txn.failure }
-}
-
-/// Returns whether all comparisons are true.
-fn all_compares_hold(
-    tables: &Tables,
-    compares: &[Compare],
-    loaded: &LoadedBodies,
-) -> Result<bool, TxnBlocked> {
-    let mut needed = Vec::new();
-    let holds = compares.iter().all(|compare| compare_holds(tables, compare, loaded, &mut needed));
-    // Even a false result waits for the values, because a member that has them may have done less work.
-    if needed.is_empty() { Ok(holds) } else { Err(TxnBlocked::NeedBodies(needed)) }
-}
-
-/// Returns whether a comparison is true for the values available. Values that must be loaded first are added
-/// to `needed`.
-fn compare_holds(
-    tables: &Tables,
-    compare: &Compare,
-    loaded: &LoadedBodies,
-    needed: &mut Vec<BodyLocation>,
-) -> bool {
-    let (mut any, mut all) = (false, true);
-    let bounds = TableBounds::new(&compare.key, &compare.end);
-    tables.scan(KEYS, &bounds.from, bounds.to.as_deref(), &mut |_, entry| {
-        any = true;
-        let row = KeyRow::decode(entry.row);
-        all = match &compare.target {
-            CompareTarget::Value(expected) => {
-                let location = entry.body.expect("a version has a body");
-                let Some(body) = body_in_memory(tables, location, loaded) else {
-                    needed.push(location);
-                    return if needed.len() < NEED_BODIES_MAX {
-                        ControlFlow::Continue(())
-                    } else {
-                        ControlFlow::Break(())
-                    };
-                };
-                // The store's checksums rule out a malformed body.
-                let (_, value) = split_key_and_value(&body).expect("a version's body is well formed");
-                satisfies(compare.op, value.cmp(expected))
-            }
-            target => holds_for_number(compare.op, &row.meta(), target),
-        };
-        if all { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    });
-    if any { all } else { holds_for_empty_range(compare) }
 }
 
 /// Evaluates a comparison for a range that contains no keys.

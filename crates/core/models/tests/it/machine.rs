@@ -76,6 +76,15 @@ impl KeysMachine {
         command: &Command,
         between: &mut dyn FnMut(&Store, &mut Keys),
     ) -> KeysResult {
+        self.apply_only(command, between).complete(&self.store).expect("the result is readable")
+    }
+
+    /// Like [`Self::apply_with`], but leaves a deferred result unread.
+    pub fn apply_only(
+        &mut self,
+        command: &Command,
+        between: &mut dyn FnMut(&Store, &mut Keys),
+    ) -> KeysResult {
         let encoded = keys::encode(command);
         assert_eq!(
             keys::decode(&encoded).as_ref(),

@@ -3,6 +3,7 @@
 mod budget;
 mod clock;
 mod copying;
+mod isolation;
 mod jobs;
 mod machine;
 mod model;

@@ -6,9 +6,8 @@ use proptest::prelude::*;
 use quorate_ids::{Revision, Term};
 use quorate_models::keys::{
     self, Command, Compare, CompareOp, CompareTarget, DeleteRange, HistoryResume, KeyEvent, KeyValue, Keys,
-    KeysError, KeysResult, MovePrefix, Op, OpResult, Put, RangeEnd, RangeQuery, RangeResult, RangeResume,
-    ReadStep, ReadTxn, ScanProgress, SortOrder, SortTarget, Txn, TxnResult, finish_range, history_slice,
-    load_value, range_slice,
+    KeysError, KeysResult, MovePrefix, Op, OpResult, Put, RangeEnd, RangeQuery, RangeReader, RangeResult,
+    ReadStep, ReadTxn, SlicedRead, SortOrder, SortTarget, Txn, TxnResult, history_slice, load_value,
 };
 use quorate_store::Store;
 
@@ -213,6 +212,7 @@ fn outcome_of(store: &Store, result: &KeysResult) -> CommandOutcome {
         | KeysResult::Import { revision } => CommandOutcome::Ok(revision.0),
         KeysResult::LeaseExpire { revision, expired } => CommandOutcome::Expired(revision.0, expired.clone()),
         KeysResult::Rejected { revision, .. } => CommandOutcome::Rejected(revision.0),
+        KeysResult::Deferred(_) => unreachable!("the result has been completed"),
         KeysResult::StaleAuth { .. } | KeysResult::UsersChanged { .. } => {
             unreachable!("users and roles are tested separately")
         }
@@ -238,25 +238,13 @@ fn change(store: &Store, event: &KeyEvent) -> KeyChange {
     }
 }
 
-/// Reads a range in very small slices, to exercise resumption.
-fn range_in_slices(store: &Store, query: &RangeQuery, at: Revision, budget: usize) -> RangeResult {
-    let mut resume = RangeResume::default();
-    while range_slice(&store.read(), query, at, &mut resume, budget).expect("the revision is readable")
-        == ScanProgress::More
-    {}
-    let current = keys::current_revision(&store.read());
-    finish_range(query, resume, current, &mut |value| load_value(store, value))
-        .expect("the values can be loaded")
-}
-
-/// Runs a read-only transaction outside the log, calling `between` between its slices.
-pub fn read_txn_in_slices(
+/// Runs a read in very small slices, to exercise resumption, and calls `between` between them.
+pub fn read_in_slices<R: SlicedRead>(
     store: &Store,
-    txn: &Txn,
+    mut reading: R,
     budget: usize,
-    between: &mut dyn FnMut(),
-) -> Result<TxnResult, KeysError> {
-    let mut reading = ReadTxn::start(&store.read(), txn);
+    between: &mut dyn FnMut(&R),
+) -> Result<R::Output, KeysError> {
     loop {
         let step = reading.step(&store.read(), budget)?;
         match step {
@@ -269,7 +257,7 @@ pub fn read_txn_in_slices(
                 }
             }
         }
-        between();
+        between(&reading);
     }
 }
 
@@ -277,7 +265,8 @@ pub fn read_txn_in_slices(
 fn check_read_txn(machine: &KeysMachine, reference: &ReferenceKeys, txn: &Txn) {
     let expected = reference.clone().apply(&Command::Txn(txn.clone()), machine.term);
     for budget in [1, 2, 1000] {
-        let actual = match read_txn_in_slices(&machine.store, txn, budget, &mut || {}) {
+        let reading = ReadTxn::start(&machine.store.read(), txn);
+        let actual = match read_in_slices(&machine.store, reading, budget, &mut |_| {}) {
             Ok(result) => txn_outcome(&machine.store, &result),
             Err(_) => CommandOutcome::Rejected(reference.revision()),
         };
@@ -348,7 +337,10 @@ pub fn check(actions: Vec<TestAction>) {
                 let query = RangeQuery { revision: at, ..query };
                 let expected = reference.range(&query).expect("the revision is readable");
                 for budget in [1, 2, 1000] {
-                    let result = range_in_slices(&machine.store, &query, at, budget);
+                    let reading = RangeReader::start(&machine.store.read(), &query);
+                    let result = reading
+                        .and_then(|reading| read_in_slices(&machine.store, reading, budget, &mut |_| {}))
+                        .expect("the revision is readable");
                     assert_eq!(
                         range_outcome(&machine.store, &result),
                         expected,
@@ -408,12 +400,43 @@ fn check_events(machine: &KeysMachine, reference: &ReferenceKeys) {
     assert_eq!(live, expected);
 }
 
+/// Applies all commands, compacts all history, and only then reads the deferred results.
+fn check_deferred_results(commands: &[Command], budget: usize) {
+    let (mut machine, mut reference) = (KeysMachine::cold(), ReferenceKeys::new());
+    let mut unread = Vec::new();
+    for command in commands {
+        let expected = reference.apply(command, machine.term);
+        if let KeysResult::Deferred(deferred) = machine.apply_only(command, &mut |_, _| {}) {
+            unread.push((deferred, expected));
+        }
+        machine.keys.compact_step(&mut machine.store.write(), budget);
+    }
+    machine.apply(&Command::Compact { revision: machine.keys.revision() });
+    machine.checkpoint();
+    for (deferred, expected) in unread {
+        for _ in 0..3 {
+            machine.keys.compact_step(&mut machine.store.write(), 1000);
+        }
+        let result = read_in_slices(&machine.store, deferred.reader(), budget, &mut |_| {});
+        assert_eq!(outcome_of(&machine.store, &result.expect("the history is pinned")), expected);
+    }
+    machine.compact_fully();
+    assert_eq!(keys::physically_compacted_revision(&machine.store.read()), machine.keys.revision());
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn random_commands_reads_and_compactions_agree_with_the_reference(actions in prop::collection::vec(action(), 1..60)) {
         check(actions);
+    }
+
+    #[test]
+    fn deferred_results_show_their_own_entry_after_later_changes_and_compaction(
+        commands in prop::collection::vec(command(), 1..40), budget in 1..5usize
+    ) {
+        check_deferred_results(&commands, budget);
     }
 
     #[test]

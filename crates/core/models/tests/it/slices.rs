@@ -4,8 +4,8 @@ use bytes::Bytes;
 use quorate_ids::{ClusterTime, LogIndex, Revision, Term, WallTime};
 use quorate_models::keys::{
     self, Command, Compare, CompareOp, CompareTarget, DeleteRange, HistoryResume, Keys, KeysResult,
-    MovePrefix, Op, RangeEnd, RangeQuery, RangeResume, ReadStep, ReadTxn, ScanProgress, Txn, history_slice,
-    range_slice,
+    MovePrefix, Op, RangeEnd, RangeQuery, RangeResume, ReadStep, ReadTxn, ScanProgress, SlicedRead, Txn,
+    history_slice, range_slice,
 };
 use quorate_models::{ApplyCursor, ApplyStep, EntryTimestamps, SLICE_RECORDS_MAX};
 use quorate_store::Store;

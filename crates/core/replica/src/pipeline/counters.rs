@@ -67,7 +67,7 @@ impl ApplyCounters {
         if let (quorate_models::Command::Keys(command), quorate_models::CommandResult::Keys(reply)) =
             (command, reply)
         {
-            self.count_keys(command, reply);
+            self.count_keys(command, reply.outline());
         }
     }
 

@@ -215,6 +215,7 @@ impl KeysReference {
             KeysResult::LeaseExpire { expired, .. } => KeysResult::LeaseExpire { revision, expired },
             KeysResult::Alarm { .. } => KeysResult::Alarm { revision },
             KeysResult::Import { .. } => unreachable!("import commands are handled earlier"),
+            KeysResult::Deferred(_) => unreachable!("the reference builds complete results"),
             KeysResult::UsersChanged { current, .. } => KeysResult::UsersChanged { revision, current },
             KeysResult::StaleAuth { current, .. } => KeysResult::StaleAuth { revision, current },
             KeysResult::Rejected { error, .. } => KeysResult::Rejected { revision, error },

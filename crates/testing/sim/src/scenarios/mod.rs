@@ -14,6 +14,7 @@ mod elections;
 mod feature_versions;
 mod force_new_cluster;
 mod joins;
+mod large_work;
 mod leases;
 mod members;
 mod queues;
@@ -131,6 +132,7 @@ pub const ALL: &[&[Scenario]] = &[
     snapshots::ALL,
     queues::ALL,
     budget::ALL,
+    large_work::ALL,
     leases::ALL,
     auth::ALL,
     feature_versions::ALL,

@@ -44,9 +44,9 @@ fn load_op(store: &Store, reply: OpResult) -> Result<OpResult, KeysError> {
     })
 }
 
-/// Loads every value that a command result references.
+/// Reads the keys of a deferred result, and loads every value that the result references.
 pub(super) fn load_reply(store: &Store, reply: KeysResult) -> Result<KeysResult, KeysError> {
-    Ok(match reply {
+    Ok(match reply.complete(store)? {
         KeysResult::Put(put) => match load_op(store, OpResult::Put(put))? {
             OpResult::Put(put) => KeysResult::Put(put),
             _ => unreachable!("loading a put returns a put"),

@@ -368,6 +368,7 @@ impl World {
         };
         let Some(running) = &self.nodes[member].running else { return Ok(()) };
         let loaded = load_reply(&running.stages.store, reply.clone()).ok();
+        let reply = loaded.clone().unwrap_or_else(|| reply.outline().clone());
         let checked = loaded.map(quorate_models::CommandResult::Keys);
         self.oracle.check_response(origin, applied.index, checked.as_ref())?;
         let faults_active = self.faults_active;

@@ -15,6 +15,11 @@ use crate::keys::result::{KeyEvent, Value};
 /// `HISTORY`.
 pub const REVISION_EVENTS_BYTES_MAX: usize = 4 << 20;
 
+/// The [loaded size](KeyEvent::loaded_bytes) after which a batch of events gets no further revisions.
+pub const BATCH_BYTES_MAX: usize = 4 << 20;
+/// The loaded size beyond which the events of one revision are read from `HISTORY`, in parts.
+pub(in crate::keys) const REVISION_LOADED_BYTES_MAX: usize = 64 << 20;
+
 /// The changes of one revision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RevisionEvents {

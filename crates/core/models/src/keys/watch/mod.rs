@@ -11,6 +11,6 @@ mod feed;
 mod intervals;
 mod set;
 
-pub(super) use feed::event_bytes;
-pub use feed::{KeysFeed, REVISION_EVENTS_BYTES_MAX, RevisionEvents};
+pub use feed::{BATCH_BYTES_MAX, KeysFeed, REVISION_EVENTS_BYTES_MAX, RevisionEvents};
+pub(super) use feed::{REVISION_LOADED_BYTES_MAX, event_bytes};
 pub use set::{WatchId, WatchMatches, WatchSet, Watcher};
