@@ -17,8 +17,8 @@ use quorate_store::{BodyLocation, StepBudget, StepOverBudget, Tables, Work, Work
 use crate::mutants::planted;
 use crate::{ApplyCursor, ApplyStep, EntryTimestamps, Model, TABLES};
 
-/// The work budget of feature version 1. It determines which commands are rejected, so changing it, or changing
-/// the work that a released command does, requires a new feature version.
+/// The work budget of feature version 1. It determines which commands are rejected, so changing it, or
+/// changing the work that a released command does, requires a new feature version.
 pub const WORK_BUDGET: Work =
     Work { rows_read: 1_500_000, bytes_read: 160 << 20, rows_written: 500_000, bytes_written: 160 << 20 };
 
@@ -27,8 +27,8 @@ const BYTES_PER_COMMAND_BYTE: u64 = 2;
 /// The number of rows that a sliced command may read, beyond the budget, for each row that it writes.
 const READS_PER_ROW_WRITTEN: u64 = 16;
 
-/// Whether each table is counted, by table ID. Local tables are not, because members compact them at their own
-/// pace.
+/// Whether each table is counted, by table ID. Local tables are not, because members compact them at their
+/// own pace.
 static COUNTED_TABLES: [bool; 256] = {
     let (mut counted, mut model) = ([false; 256], 0);
     while model < TABLES.len() {
@@ -42,8 +42,8 @@ static COUNTED_TABLES: [bool; 256] = {
     counted
 };
 
-/// The reason why a command that is in the log was rejected, independently of its model. All members reject it
-/// alike, and it changed nothing.
+/// The reason why a command that is in the log was rejected, independently of its model. All members reject
+/// it alike, and it changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyRejection {
     #[error(
@@ -168,8 +168,8 @@ pub(crate) fn apply_within_budget<M: Model>(
     Ok(step)
 }
 
-/// Rejects a command whose slice was interrupted, unless the slice was missing data. A member that has the data
-/// in memory may take a shorter path, so the command then starts again once the data is loaded.
+/// Rejects a command whose slice was interrupted, unless the slice was missing data. A member that has the
+/// data in memory may take a shorter path, so the command then starts again once the data is loaded.
 fn reject_or_restart<R>(
     cursor: &mut ApplyCursor,
     work: Work,

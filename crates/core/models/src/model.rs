@@ -136,9 +136,9 @@ pub trait Model: Sized {
         cursor: &mut ApplyCursor,
     ) -> ApplyStep<Self::CommandResult>;
 
-    /// Restores the caches after a call to [`Self::apply`] was interrupted at an arbitrary table operation and
-    /// its changes were rolled back. The feed is not restarted. Clients can trigger this at will, so a model
-    /// whose [`Self::open`] reads an unbounded number of rows must override it.
+    /// Restores the caches after a call to [`Self::apply`] was interrupted at an arbitrary table operation
+    /// and its changes were rolled back. The feed is not restarted. Clients can trigger this at will, so a
+    /// model whose [`Self::open`] reads an unbounded number of rows must override it.
     fn restore_after_rollback(&mut self, tables: &Tables) {
         *self = Self::open(tables);
     }

@@ -4,8 +4,8 @@
 //! caches, on the layout of leaves, or on whether a body is in memory.
 //!
 //! The operation that crosses a limit does not return. It unwinds with a private payload, which bypasses the
-//! panic hook and is caught in [`Tables::run_step`]. Callers therefore cannot ignore a limit, and need no code
-//! to handle one.
+//! panic hook and is caught in [`Tables::run_step`]. Callers therefore cannot ignore a limit, and need no
+//! code to handle one.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -213,8 +213,8 @@ fn take_distinct(locations: &mut Mutex<Vec<BodyLocation>>) -> Vec<BodyLocation> 
 }
 
 impl Tables {
-    /// Begins a step and runs `step` in it. If `step` returns or panics, the step is still open, and the caller
-    /// commits it or rolls it back.
+    /// Begins a step and runs `step` in it. If `step` returns or panics, the step is still open, and the
+    /// caller commits it or rolls it back.
     ///
     /// # Errors
     /// The step exceeded a limit of `budget`. It was stopped at that operation and rolled back. State outside
@@ -247,7 +247,8 @@ impl Tables {
 
     /// Adds work that the tables do not see, such as parsing, sorting or building a large result, to the open
     /// step. Charge it before doing it, as the reads or writes of about the same cost. The amount must be the
-    /// same on all members. Reads are charged only where reads are counted, and nothing is outside a step.
+    /// same on all members. Charged reads are ignored wherever real ones are, and outside a step this does
+    /// nothing.
     pub fn charge(&self, work: Work) {
         if self.meter.counts_reads() {
             self.meter.add(WorkKind::RowsRead, work.rows_read);

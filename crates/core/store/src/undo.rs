@@ -7,8 +7,8 @@
 //!
 //! - A step begins and ends under one acquisition of the write lock. No reader sees its changes before it
 //!   ends, and no background work adds to the memtable in between.
-//! - Each change is recorded before control returns to the model, so a step can be rolled back after the model
-//!   has panicked.
+//! - Each change is recorded before control returns to the model, so a step can be rolled back after the
+//!   model has panicked.
 
 use crate::hash::row_hash;
 use crate::memtable::MemtableMark;

@@ -15,8 +15,8 @@ struct FirstCount {
     entry: EntryWork,
 }
 
-/// Checks that all members count the same work for a command, in replay too. The reference models do not count
-/// work, so a scenario declares which commands exceed the budget.
+/// Checks that all members count the same work for a command, in replay too. The reference models do not
+/// count work, so a scenario declares which commands exceed the budget.
 #[derive(Default)]
 pub struct BudgetOracle {
     counts: BTreeMap<LogIndex, FirstCount>,
