@@ -150,10 +150,10 @@ impl BackupState {
             return names.and_then(|names| find_root_user(names.0.first()?)).is_some();
         };
         let Some(hash) = find_root_user(&name).and_then(|user| user.password) else {
-            let _ = self.passwords.verify_dummy(&name).await;
+            let _ = self.passwords.verify_dummy(&name, &password).await;
             return false;
         };
-        matches!(self.passwords.verify(auth_state.revision, &name, &password, &hash).await, Ok(true))
+        matches!(self.passwords.verify(&name, &password, &hash).await, Ok(true))
     }
 
     /// Returns a checkpoint that contains everything applied so far.

@@ -11,6 +11,7 @@ use quorate_models::keys::{
     self, Command, DeleteRange, Keys, KeysError, KeysResult, Put, RANGE_SLICE_KEYS, RangeEnd, RangeQuery,
     RangeResume, ScanProgress, range_slice, resolve_revision,
 };
+use quorate_net::fairness;
 use quorate_replica::AppliedResult;
 use serde_json::json;
 
@@ -86,7 +87,7 @@ impl BalsaState {
                 "the encoded request is {bytes} bytes; the limit is {bytes_max}"
             )));
         }
-        let applied = self.handle.propose::<Keys>(command).await?;
+        let applied = fairness::propose::<Keys>(&self.handle, command).await?;
         match applied.reply {
             KeysResult::Rejected { error, .. } => Err(error.into()),
             _ => Ok(applied),
@@ -157,7 +158,7 @@ impl BalsaState {
         for _ in 0..LEASE_ATTEMPTS_MAX {
             let grant =
                 keys::encode(&Command::LeaseGrant { id: lease::next_id(&self.lease_ids), ttl_seconds });
-            match self.handle.propose::<Keys>(grant).await?.reply {
+            match fairness::propose::<Keys>(&self.handle, grant).await?.reply {
                 KeysResult::LeaseGrant { id, ttl_seconds, .. } => return Ok((id, ttl_seconds)),
                 KeysResult::Rejected { error: KeysError::LeaseExists { .. }, .. } => {}
                 KeysResult::Rejected { error, .. } => return Err(error.into()),

@@ -206,9 +206,14 @@ impl BalsaState {
         let (head, body) = request.into_parts();
         let mut parameters = Parameters::default();
         parameters.add(head.uri.query().unwrap_or("").as_bytes())?;
-        if !endpoint.is_public() && !self.has_valid_token(&head.headers, &parameters) {
+        if endpoint.is_public() {
+            // Anyone may call these endpoints, and they need no body.
+            return self.dispatch(endpoint, &parameters, false, Bytes::new()).await;
+        }
+        if !self.has_valid_token(&head.headers, &parameters) {
             return Err(BalsaResponse::unauthorized());
         }
+        self.reject_if_etcd_auth_enabled()?;
         let is_form = parameters::is_form(&head.headers)?;
         // Hold the reservation until the response is ready, because the body or data derived from it stays in
         // memory until then.
@@ -217,21 +222,17 @@ impl BalsaState {
         if is_form {
             parameters.add_form(&body)?;
         }
-        if !endpoint.is_public() && !self.has_valid_token(&head.headers, &parameters) {
+        if !self.has_valid_token(&head.headers, &parameters) {
             return Err(BalsaResponse::unauthorized());
         }
-        if !endpoint.is_public() {
-            self.reject_if_etcd_auth_enabled()?;
-        }
+        self.reject_if_etcd_auth_enabled()?;
         if endpoint.changes_cluster(&parameters) {
             self.reject_if_any_auth_enabled().await?;
         }
         let response = self.dispatch(endpoint, &parameters, is_form, body).await;
         // Check again: authentication may have been enabled while the request ran, and the result could
         // reflect later state.
-        if !endpoint.is_public() {
-            self.reject_if_etcd_auth_enabled()?;
-        }
+        self.reject_if_etcd_auth_enabled()?;
         response
     }
 

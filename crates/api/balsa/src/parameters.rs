@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
-use quorate_net::forms::{media_type, pairs, unescape};
+use quorate_net::forms::{PAIRS_MAX, media_type, pairs, unescape};
 
 use super::BalsaResponse;
 
@@ -40,6 +40,9 @@ pub(super) fn is_form(headers: &HeaderMap) -> Result<bool, BalsaResponse> {
 impl Parameters {
     /// Adds the parameters of a query string or form.
     pub fn add(&mut self, text: &[u8]) -> Result<(), BalsaResponse> {
+        if pairs(text).nth(PAIRS_MAX).is_some() {
+            return Err(BalsaResponse::bad_request(&format!("more than {PAIRS_MAX} parameters")));
+        }
         for (name, value) in pairs(text) {
             let name = String::from_utf8(decode(name)?)
                 .map_err(|_| BalsaResponse::bad_request("a parameter name is not valid UTF-8"))?;

@@ -445,3 +445,12 @@ async fn body_over_memory_budget_is_rejected_and_accepted_on_retry() {
     quorate_raw_http::poll_until("the entire budget is released", async || budget.bytes_left() == 1000).await;
     assert_eq!(node.send("POST", "/set", content_type, form.as_bytes()).await.status, 200);
 }
+
+#[tokio::test]
+async fn image_on_another_site_cannot_set_a_key() {
+    let node = Node::start().await;
+    for (site, status) in [("cross-site", 403), ("none", 200)] {
+        let headers = format!("Host: localhost\r\nSec-Fetch-Site: {site}\r\n");
+        assert_eq!(node.send("GET", "/set?key=k&value=v", &headers, b"").await.status, status, "{site}");
+    }
+}

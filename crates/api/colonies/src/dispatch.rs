@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_models::jobs::{
     self, ColonyMember, Command, Identity, Jobs, JobsAction, Name, ObjectId, ObjectNumber, Salt,
 };
+use quorate_net::fairness;
 use quorate_store::BodyLocation;
 
 use super::ColoniesState;
@@ -153,7 +154,7 @@ impl ColoniesState {
             Box::pin(self.wait_for_history()).await;
         }
         let command = jobs::encode(&Command { sender: signer, action });
-        match self.handle.propose::<Jobs>(command).await {
+        match fairness::propose::<Jobs>(&self.handle, command).await {
             Ok(applied) => match applied.reply {
                 jobs::JobsResult::Rejected(rejection) => Err(ProposalError::Rejected(rejection)),
                 result => Ok(result),

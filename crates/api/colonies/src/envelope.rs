@@ -10,7 +10,7 @@ use http::header::{
 use http::{Response, StatusCode};
 use quorate_colonies_wire::{normalize_json, recover};
 use quorate_models::jobs::Identity;
-use quorate_net::json::estimated_tree_bytes;
+use quorate_net::json::{estimated_tree_bytes, has_more_values_than};
 use quorate_net::listener::{Body, BodyReservation};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -24,6 +24,8 @@ use super::signers::SignerCache;
 const UNSIGNED: [&str; 2] = ["versionmsg", "getserverinfomsg"];
 /// The message types in which `spec` is user-defined.
 const USER_DEFINED_SPEC: [&str; 2] = ["addblueprintmsg", "updateblueprintmsg"];
+/// The maximum number of JSON values in an envelope, which needs three.
+const ENVELOPE_VALUES_MAX: usize = 64;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -82,8 +84,7 @@ pub(super) fn serialize(outcome: &Result<ResponsePayload, ColoniesError>) -> Str
     }
 }
 
-/// Reserves memory for the parsed form of a JSON text before parsing it. This is needed because anyone can
-/// sign a request.
+/// Reserves memory for the parsed form of a JSON text before parsing it.
 async fn reserve_for_parsing(json: &[u8], reservation: &BodyReservation) -> Result<(), ColoniesError> {
     const WAITED_FOR_BYTES_MAX: usize = 1 << 20;
     let bytes = estimated_tree_bytes(json);
@@ -95,12 +96,24 @@ async fn reserve_for_parsing(json: &[u8], reservation: &BodyReservation) -> Resu
     reserved.map_err(|error| ColoniesError::new(503, error.to_string()))
 }
 
+/// A request whose signer has been recovered, and whose payload has not been decoded yet.
+pub(super) struct SignedPayload {
+    kind: String,
+    pub signer: Identity,
+    pub base64: String,
+}
+
 /// Unwraps a request and recovers its signer. The memory used is counted in `reservation`.
-pub(super) async fn parse_signed_call(
+pub(super) async fn open(
     body: &[u8],
     signers: &SignerCache,
     reservation: &BodyReservation,
-) -> Result<SignedCall, ColoniesError> {
+) -> Result<SignedPayload, ColoniesError> {
+    if has_more_values_than(body, ENVELOPE_VALUES_MAX) {
+        let reason =
+            format!("the request has more than {ENVELOPE_VALUES_MAX} JSON values outside its payload");
+        return Err(ColoniesError::bad_request(reason));
+    }
     reserve_for_parsing(body, reservation).await?;
     let invalid_json = |error: serde_json::Error| {
         ColoniesError::bad_request(format!("the request is not valid JSON: {error}"))
@@ -118,6 +131,14 @@ pub(super) async fn parse_signed_call(
         };
         signer.map(Identity).map_err(|error| ColoniesError::new(403, error.to_string()))?
     };
+    Ok(SignedPayload { kind, signer: identity, base64: payload })
+}
+
+/// Decodes and parses a payload. The memory used is counted in `reservation`.
+pub(super) async fn parse_payload(
+    SignedPayload { kind, signer, base64: payload }: SignedPayload,
+    reservation: &BodyReservation,
+) -> Result<SignedCall, ColoniesError> {
     let payload = STANDARD
         .decode(payload.trim())
         .map_err(|error| ColoniesError::bad_request(format!("the payload is not valid base64: {error}")))?;
@@ -135,7 +156,7 @@ pub(super) async fn parse_signed_call(
             "Failed to handle {kind}, msg.MsgType does not match payloadType"
         )));
     }
-    Ok(SignedCall { kind, signer: identity, message })
+    Ok(SignedCall { kind, signer, message })
 }
 
 pub(super) fn ok_response(body: Bytes) -> Response<Body> {
@@ -153,7 +174,7 @@ fn text_response(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     // Any origin is allowed because every request is signed. A web page can do only what its user's key
-    // permits.
+    // permits. The listener rejects other origins while a published key is in use.
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     response
 }

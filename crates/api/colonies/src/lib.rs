@@ -30,6 +30,7 @@ mod import;
 mod logs;
 mod message;
 mod processes;
+mod published_keys;
 mod pubsub;
 mod recurring;
 mod registrations;
@@ -50,11 +51,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request, Response};
 use quorate_member::MemberHandle;
-use quorate_models::jobs::{self, JobsRejection};
+use quorate_models::jobs::{self, Identity, JobsRejection};
+use quorate_net::fairness::{self, ClientId};
 use quorate_net::listener::websocket::{self, WebSocketAcceptor};
 use quorate_net::listener::{
-    Api, ApiHandler, ApiKind, Body, BodyBudget, BodyReservation, MemoryBudget, RequestBody, ResponseFuture,
-    ShutdownSignal, SpanName, read_full_body,
+    Api, ApiHandler, ApiKind, Body, BodyBudget, BodyReservation, CrossSiteAccess, MemoryBudget, RequestBody,
+    ResponseFuture, ShutdownSignal, SpanName, read_full_body,
 };
 
 use envelope::ResponsePayload;
@@ -67,6 +69,9 @@ pub use replays::NoncePolicy;
 
 /// How long a client may take to send a request's body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The largest encoded payload that is parsed for an unknown signer. Anyone can sign a request, but small
+/// ones still get the specific error of their message type.
+const UNKNOWN_SIGNER_PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 
 /// The configuration of the Colonies API.
 #[derive(Clone, Debug)]
@@ -195,6 +200,14 @@ impl ApiHandler for ColoniesThreadApi {
         matches!(path, "/api" | "/health" | "/pubsub")
     }
 
+    /// Every call is signed, so a page can do only what its own key permits, unless it knows a published one.
+    fn cross_site_access(&self, _: &str, _: Option<&str>) -> CrossSiteAccess {
+        match published_keys::published_identity(&self.0.handle) {
+            Some(_) => CrossSiteAccess::Denied,
+            None => CrossSiteAccess::Full,
+        }
+    }
+
     fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         let shared = Arc::clone(&self.0);
         Box::pin(async move { shared.handle_http(request).await })
@@ -247,12 +260,34 @@ impl ColoniesState {
         if is_bootstrapped { Ok(()) } else { Err(ProposalError::Rejected(JobsRejection::NoOwner).into()) }
     }
 
+    /// Charges the request to the signer's colony. Returns `false` if the signer has no rights in the
+    /// cluster.
+    fn identify(&self, signer: Identity) -> bool {
+        let tables = self.handle.store().read();
+        let client = if jobs::check_server_owner(&tables, signer).is_ok() {
+            // No colony has the number 0.
+            Some(ClientId::Colony(0))
+        } else {
+            jobs::colony_of_identity(&tables, signer).map(|colony| ClientId::Colony(colony.0))
+        };
+        client.map(fairness::identify).is_some()
+    }
+
     async fn admit(
         &self,
         body: &[u8],
         reservation: &BodyReservation,
     ) -> Result<dispatch::SignedCall, ColoniesError> {
-        let call = envelope::parse_signed_call(body, &self.signers, reservation).await?;
+        let payload = envelope::open(body, &self.signers, reservation).await?;
+        if !self.identify(payload.signer) && payload.base64.len() > UNKNOWN_SIGNER_PAYLOAD_BYTES_MAX {
+            self.check_bootstrapped()?;
+            // This member may not have applied the signer's registration yet.
+            self.read_index().await?;
+            if !self.identify(payload.signer) {
+                return Err(ColoniesError::new(403, "Access denied: the signer is not known to this server"));
+            }
+        }
+        let call = envelope::parse_payload(payload, reservation).await?;
         self.check_bootstrapped()?;
         self.reject_replay(&call).await?;
         Ok(call)

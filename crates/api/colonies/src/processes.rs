@@ -11,6 +11,7 @@ use quorate_models::jobs::{
     Name, ObjectNumber, Process, ProcessOutcome, ProcessState, ProcessTags, Resources, Selection,
     StoredObject,
 };
+use quorate_net::fairness;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -209,7 +210,7 @@ impl ColoniesState {
         let shared = Arc::clone(self);
         // Run in a separate task, so that the process is given back if the client disconnects in the
         // meantime.
-        tokio::spawn(async move {
+        fairness::spawn(async move {
             let outcome = shared.propose_with_retries(signer, action).await;
             if let Err(Ok(JobsResult::Assigned(process))) = sender.send(outcome) {
                 // If this fails, the process eventually times out on that executor.

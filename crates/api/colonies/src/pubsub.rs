@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_models::jobs::{self, JobsEvent, JobsEventKind, Name, ObjectNumber, ProcessState};
+use quorate_net::fairness;
 use quorate_net::listener::websocket::{ClientDisconnected, WebSocketReceiver, WebSocketSender};
 use serde::Serialize;
 use tokio::sync::{broadcast, mpsc};
@@ -68,7 +69,8 @@ pub(super) async fn serve(shared: Arc<ColoniesState>, mut from: WebSocketReceive
             let error = tokio::select! {
                 Some(message) = messages.recv() => match admit(&shared, &message, subscriptions.len()).await {
                     Ok(call) => {
-                        subscriptions.spawn(subscribe(Arc::clone(&shared), call, to.clone()));
+                        let subscription = subscribe(Arc::clone(&shared), call, to.clone());
+                        subscriptions.spawn(fairness::for_current_client(subscription));
                         continue;
                     }
                     Err(error) => error,

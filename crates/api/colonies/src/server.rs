@@ -10,6 +10,7 @@ use quorate_server::server::{self, MemberStopped};
 use quorate_server::validation::ConfigError;
 use quorate_tls::TlsSettings;
 
+use crate::published_keys::published_identity;
 use crate::{BootstrapError, ClusterSettings, Colonies, NoncePolicy, ServerPorts, bootstrap};
 
 /// The name of the setting that identifies the API port.
@@ -177,12 +178,28 @@ pub async fn bootstrap_cluster(
     loop {
         let handle: MemberHandle = member.handle();
         match bootstrap(&handle, policy).await {
-            Ok(()) => return Ok(()),
+            Ok(()) => {
+                warn_of_published_key(member);
+                return Ok(());
+            }
             Err(BootstrapError::Request(_)) if handle.status().failed.is_none() => {
                 tokio::time::sleep(BOOTSTRAP_RETRY_INTERVAL).await;
             }
             Err(BootstrapError::Request(_)) => return Err(member.stopped().await.into()),
             Err(error) => return Err(NotReadyError::Bootstrap(error)),
         }
+    }
+}
+
+/// Warns if other machines can reach the API while a key from the documentation of Colonies has rights.
+fn warn_of_published_key(member: &server::Server) {
+    let exposed = member.api_addrs(API_PORT_SETTING).iter().find(|addr| !addr.ip().is_loopback());
+    if let Some((address, id)) = exposed.zip(published_identity(&member.handle())) {
+        tracing::warn!(
+            %address,
+            %id,
+            "the private key of this ID is published in the documentation of Colonies, so anyone who reaches \
+             the port can use it; create your own key with 'colonies security generate' and replace the ID"
+        );
     }
 }

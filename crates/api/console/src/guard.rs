@@ -1,17 +1,13 @@
 //! Prevents other sites and stored data from acting on behalf of the console's user.
 //!
-//! - DNS rebinding: a site can point its own name at this port. Without TLS, the console accepts only host
-//!   names that such a site cannot have.
-//! - CSRF: a site can make a browser send requests with the user's certificate. API calls require a custom
-//!   header, which a cross-origin page can send only with CORS permission, and the console never grants it.
+//! - DNS rebinding and CSRF: the listener rejects both. In addition, API calls require a custom header, which
+//!   a cross-origin page can send only with CORS permission, and the console never grants it.
 //! - Stored XSS: stored data may be HTML. API responses are served as untyped bytes, and the pages run only
 //!   their own script files.
 
 use http::header::{CONTENT_TYPE, HeaderValue, UPGRADE};
 use http::{HeaderMap, Request, Response, StatusCode};
-use quorate_net::listener::{Body, RequestBody, TEXT, host, is_grpc, is_trusted_host, reply};
-
-use super::AllowedHosts;
+use quorate_net::listener::{Body, RequestBody, TEXT, is_grpc, reply};
 
 const CONSOLE_HEADER: &str = "quorate-console";
 /// The header with the index from which watches on the etcd v2 tree resume.
@@ -30,27 +26,11 @@ const SECURITY_HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
 ];
 
-impl AllowedHosts {
-    fn allows(&self, host: &str) -> bool {
-        let Self::Named(names) = self else { return true };
-        is_trusted_host(names, host)
-    }
-}
-
 /// Returns the error response if the request must be rejected. `is_api_call` is set unless the request is for
 /// a static file.
-pub(super) fn check_request(
-    request: &Request<RequestBody>,
-    hosts: &AllowedHosts,
-    is_api_call: bool,
-) -> Option<Response<Body>> {
+pub(super) fn check_request(request: &Request<RequestBody>, is_api_call: bool) -> Option<Response<Body>> {
     let headers = request.headers();
-    let is_cross_site = headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin");
-    let (status, message) = if !hosts.allows(host(request)) {
-        let message = "without TLS, the console must be accessed by its IP address, as localhost, or by the name \
-             given in --console\n";
-        (StatusCode::MISDIRECTED_REQUEST, message)
-    } else if is_api_call && (is_cross_site || !headers.contains_key(CONSOLE_HEADER)) {
+    let (status, message) = if is_api_call && !headers.contains_key(CONSOLE_HEADER) {
         (
             StatusCode::FORBIDDEN,
             "this endpoint is only for the console's pages; programs must use the client ports\n",

@@ -22,28 +22,18 @@ use std::sync::{Arc, Once, OnceLock};
 use http::{Method, Request, Response, StatusCode, Uri};
 use quorate_member::MemberHandle;
 use quorate_net::listener::{
-    Api, ApiHandler, ApiKind, Body, FromConsole, JSON, RequestBody, ResponseFuture, ShutdownSignal,
-    into_head_response, not_allowed, not_found, reply,
+    Api, ApiHandler, ApiKind, Body, CrossSiteAccess, FromConsole, JSON, RequestBody, ResponseFuture,
+    ShutdownSignal, into_head_response, not_allowed, not_found, reply,
 };
 use serde_json::json;
 
 use cluster::StatusHistory;
-
-/// The host names that the console's port accepts.
-#[derive(Clone, Debug)]
-pub enum AllowedHosts {
-    /// Any name. The port uses TLS, so its certificate restricts the names.
-    AnyOverTls,
-    /// IP addresses, `localhost`, and the listed names.
-    Named(Vec<String>),
-}
 
 /// The API that serves the web console.
 pub struct WebConsole(Arc<ConsoleState>);
 
 struct ConsoleState {
     handle: MemberHandle,
-    hosts: AllowedHosts,
     /// The available APIs, sorted by [`ApiKind`].
     apis: Vec<(ApiKind, Arc<dyn Api>)>,
     history: Arc<StatusHistory>,
@@ -53,12 +43,12 @@ struct ConsoleState {
 impl WebConsole {
     /// Creates a console for those of `apis` that identify themselves with an [`ApiKind`].
     #[must_use]
-    pub fn new(handle: MemberHandle, hosts: AllowedHosts, apis: Vec<Arc<dyn Api>>) -> Self {
+    pub fn new(handle: MemberHandle, apis: Vec<Arc<dyn Api>>) -> Self {
         let mut apis: Vec<_> =
             apis.into_iter().filter_map(|handler| Some((handler.kind()?, handler))).collect();
         apis.sort_by_key(|(api, _)| *api);
         apis.dedup_by_key(|(api, _)| *api);
-        Self(Arc::new(ConsoleState { handle, hosts, apis, history: Arc::default(), sampling: Once::new() }))
+        Self(Arc::new(ConsoleState { handle, apis, history: Arc::default(), sampling: Once::new() }))
     }
 }
 
@@ -86,6 +76,10 @@ struct ConsoleHandler(Arc<ConsoleThread>);
 impl ApiHandler for ConsoleHandler {
     fn handles_path(&self, _: &str) -> bool {
         true
+    }
+
+    fn cross_site_access(&self, path: &str, _: Option<&str>) -> CrossSiteAccess {
+        if path.starts_with("/api/") { CrossSiteAccess::Denied } else { CrossSiteAccess::SafeMethods }
     }
 
     fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
@@ -119,7 +113,7 @@ impl ConsoleThread {
     async fn respond(&self, request: Request<RequestBody>) -> Response<Body> {
         let uri = request.uri().clone();
         let call = uri.path_and_query().and_then(|all| all.as_str().strip_prefix("/api/"));
-        if let Some(rejection) = guard::check_request(&request, &self.state.hosts, call.is_some()) {
+        if let Some(rejection) = guard::check_request(&request, call.is_some()) {
             return rejection;
         }
         match (uri.path(), call, request.method()) {

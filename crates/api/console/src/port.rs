@@ -11,7 +11,7 @@ use quorate_server::console::ConsoleAddress;
 use quorate_server::server::{ApiBinder, StartError};
 use quorate_server::validation::ValidatedConfig;
 
-use crate::{AllowedHosts, WebConsole};
+use crate::WebConsole;
 
 /// The number of connections reserved for the console when clients have exhausted the connection limit.
 const RESERVED_CONNECTIONS: usize = 32;
@@ -22,14 +22,13 @@ struct ConsoleApiBinder {
     /// The APIs of the other ports.
     port_apis: Vec<ApiSet>,
     console_apis: ApiSet,
-    hosts: AllowedHosts,
 }
 
 impl ApiBinder for ConsoleApiBinder {
     fn bind(&self, member: &RunningMember) -> Result<(), StartError> {
         self.inner.bind(member)?;
         let apis = self.port_apis.iter().flat_map(ApiSet::current).collect();
-        self.console_apis.replace(vec![Arc::new(WebConsole::new(member.handle(), self.hosts.clone(), apis))]);
+        self.console_apis.replace(vec![Arc::new(WebConsole::new(member.handle(), apis))]);
         Ok(())
     }
 }
@@ -46,13 +45,13 @@ pub fn add_console_port(
     // require client certificates when other ports do not.
     let tls = listen.ports.iter().find_map(|port| port.tls.clone());
     let names = config.config.clients.web.hosts.iter().cloned().chain([host]);
-    let hosts = if tls.is_some() { AllowedHosts::AnyOverTls } else { AllowedHosts::Named(names.collect()) };
     let (port_apis, console_apis) =
         (listen.ports.iter().map(|port| port.apis.clone()).collect(), ApiSet::default());
     listen.ports.push(ListenPort {
         tls,
+        required_hosts: Some(names.collect()),
         reserved_connections: RESERVED_CONNECTIONS,
         ..ListenPort::plain(ListenAddress::Tcp(addr), console_apis.clone())
     });
-    Box::new(ConsoleApiBinder { inner, port_apis, console_apis, hosts })
+    Box::new(ConsoleApiBinder { inner, port_apis, console_apis })
 }

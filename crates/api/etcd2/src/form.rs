@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use http::{Method, request};
 use quorate_net::HttpStatus as _;
-use quorate_net::forms::{BadEscape, media_type, pairs, unescape};
+use quorate_net::forms::{BadEscape, PAIRS_MAX, media_type, pairs, unescape};
 use quorate_net::listener::{self, BodyError, BodyReservation};
 
 use super::errors::{Error, INVALID_FORM, RAFT_INTERNAL};
@@ -23,6 +23,9 @@ impl Form {
     /// Appends percent-encoded `name=value` pairs that are separated by `&`.
     pub fn read(&mut self, text: &[u8]) -> Result<(), Error> {
         for (name, value) in pairs(text) {
+            if self.pairs.len() == PAIRS_MAX {
+                return Err(Error::new(INVALID_FORM, format!("more than {PAIRS_MAX} parameters")));
+            }
             self.pairs.push((unescape(name, true)?, unescape(value, true)?));
         }
         Ok(())
@@ -171,5 +174,11 @@ mod tests {
         const LONG: &str = "value=0123456789012345678901234567890123456789012345678901234567890123456789";
         let long = read(&head(Method::PUT, "/", FORM), LONG).await.expect_err("the body is too long");
         assert_eq!(long.status(), http::StatusCode::PAYLOAD_TOO_LARGE);
+    }
+
+    #[test]
+    fn number_of_parameters_is_limited() {
+        let read = |count| Form::default().read("a&".repeat(count).as_bytes()).is_ok();
+        assert!(read(PAIRS_MAX) && !read(PAIRS_MAX + 1));
     }
 }

@@ -5,6 +5,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, request};
 use quorate_ids::{LogIndex, Term, TreeIndex};
 use quorate_models::tree::{self, Tree};
+use quorate_net::fairness;
 use quorate_net::listener::{Body, JSON};
 use quorate_replica::AppliedResult;
 use tokio::sync::OwnedSemaphorePermit;
@@ -307,7 +308,7 @@ impl Etcd2Thread {
             let init_result = self.handle().propose::<Tree>(tree::encode(&begin)).await;
             init_result.map_err(|error| Error::from(error).at_index(self.index()))?;
         }
-        let result = self.handle().propose::<Tree>(tree::encode(command)).await;
+        let result = fairness::propose::<Tree>(self.handle(), tree::encode(command)).await;
         result.map_err(|error| Error::from(error).at_index(self.index()))
     }
 

@@ -41,7 +41,8 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use quorate_member::{CLUSTER_TOKEN_DEFAULT, MemberHandle};
 use quorate_models::tree::{self, Tree};
 use quorate_net::listener::{
-    Api, ApiHandler, ApiKind, Body, BodyBudget, RequestBody, ResponseFuture, ShutdownSignal, TEXT, reply,
+    Api, ApiHandler, ApiKind, Body, BodyBudget, CrossSiteAccess, RequestBody, ResponseFuture, ShutdownSignal,
+    TEXT, reply,
 };
 use quorate_net::passwords::{COST_DEFAULT, PasswordHasher};
 use quorate_replica::{RequestError, VisibleState};
@@ -70,7 +71,7 @@ pub struct Config {
     /// Whether to forward requests to the leader instead of redirecting clients to it. The 2.x dialect always
     /// forwards.
     pub forward: bool,
-    /// The origins allowed by CORS. `*` allows all.
+    /// The origins allowed by CORS, in addition to those that the port allows. `*` allows all.
     pub cors_origins: Vec<String>,
     /// The number of past events retained for watchers. `None` keeps the tree's current setting.
     pub history_events: Option<u64>,
@@ -97,10 +98,7 @@ impl Config {
             dialect,
             name: name.into(),
             forward: dialect == Dialect::V2,
-            cors_origins: match dialect {
-                Dialect::V04 => Vec::new(),
-                Dialect::V2 => vec!["*".to_owned()],
-            },
+            cors_origins: Vec::new(),
             history_events: None,
             initial_index: 0,
             initial_cluster_token: CLUSTER_TOKEN_DEFAULT.to_owned(),
@@ -116,6 +114,8 @@ impl Config {
 const LARGE_READS_MAX: usize = 8;
 /// The delay between attempts to apply a cluster-wide setting.
 const SETTING_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The minimum interval between checks whether only this API lacks authentication.
+const AUTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The etcd v2 API. Register it with [`quorate_net::listener::serve`]. In the 2.x dialect, register it before
 /// the API that serves the remaining paths.
@@ -189,6 +189,30 @@ impl Etcd2State {
     }
 }
 
+/// Logs a warning as soon as the other APIs require authentication and this one does not. It stays open, as
+/// in etcd, because existing clusters serve v2 clients without credentials next to v3 users.
+async fn warn_if_unprotected(
+    shared: Weak<Etcd2State>,
+    mut visible: tokio::sync::watch::Receiver<VisibleState>,
+) {
+    let is_unprotected = |shared: Arc<Etcd2State>| {
+        shared.handle.feed().auth_check().enabled && !tree::auth_state(&shared.handle.store().read()).enabled
+    };
+    while let Some(is_unprotected) = shared.upgrade().map(is_unprotected) {
+        if is_unprotected {
+            tracing::warn!(
+                "etcd v3 authentication is enabled, but anyone can read and write the keys of the v2 API; \
+                 enable its authentication too (PUT /v2/auth/enable), or stop serving it"
+            );
+            return;
+        }
+        if visible.changed().await.is_err() {
+            return;
+        }
+        tokio::time::sleep(AUTH_CHECK_INTERVAL).await;
+    }
+}
+
 impl Etcd2Api {
     #[must_use]
     pub fn new(handle: MemberHandle, config: Config) -> Self {
@@ -217,6 +241,7 @@ impl Api for Etcd2Api {
         let shared = Arc::clone(&self.shared);
         if !shared.tasks_started.swap(true, Ordering::Relaxed) {
             tokio::spawn(Arc::clone(&shared).set_initial_index());
+            tokio::spawn(warn_if_unprotected(Arc::downgrade(&shared), shared.handle.visible()));
             if let Some(events) = shared.config.history_events {
                 tokio::spawn(Arc::clone(&shared).set_history_window(events));
             }
@@ -254,6 +279,18 @@ impl ApiHandler for Etcd2Handler {
         match self.0.dialect() {
             Dialect::V04 => true,
             Dialect::V2 => path == "/v2" || path.starts_with("/v2/"),
+        }
+    }
+
+    fn cross_site_access(&self, path: &str, origin: Option<&str>) -> CrossSiteAccess {
+        let is_allowed = |allowed: &String| allowed == "*" || Some(allowed.as_str()) == origin;
+        if self.0.shared.config.cors_origins.iter().any(is_allowed) {
+            CrossSiteAccess::Full
+        } else if path == "/v2/speedTest" {
+            // This endpoint writes keys in response to `GET`.
+            CrossSiteAccess::Denied
+        } else {
+            CrossSiteAccess::SafeMethods
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use http::header::{HeaderValue, LOCATION};
+use http::header::{CONTENT_LENGTH, HeaderValue, LOCATION};
 use http::{Method, Response, StatusCode, request};
 use quorate_net::forms::unescape;
 use quorate_net::listener::{Body, BodyReservation, JSON, RequestBody, TEXT, not_allowed, not_found, reply};
@@ -18,6 +18,15 @@ use super::{Dialect, Etcd2Thread, HandlerResult, VERSION_04, is_read, keys, set_
 const ESCAPED_FACTOR: usize = 3;
 /// The allowance for a form's other fields.
 const FORM_EXTRA_BYTES: usize = 64 * 1024;
+/// A larger form is read only after the request has been authorized.
+const UNAUTHORIZED_FORM_BYTES_MAX: usize = 16 * 1024;
+
+/// Returns whether a request has a form that is large or of unknown length.
+fn may_have_large_form(head: &request::Parts) -> bool {
+    let length = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+    matches!(head.method, Method::PUT | Method::POST)
+        && length.is_none_or(|length: usize| length > UNAUTHORIZED_FORM_BYTES_MAX)
+}
 
 /// Returns an error in the format that etcd 2.x uses outside `/v2/keys`.
 pub(super) fn message_response(status: StatusCode, message: &str) -> Response<Body> {
@@ -74,6 +83,12 @@ impl Etcd2Thread {
         key: &[u8],
         body: RequestBody,
     ) -> HandlerResult {
+        if may_have_large_form(head)
+            && let Err(error) = self.authorize_key(head, key).await
+        {
+            body.discard().await;
+            return Err(error);
+        }
         let parsed = async {
             let form = self.form(head, body).await?;
             let operation = params::parse_request(self.dialect(), &head.method, &form)?;
@@ -92,6 +107,13 @@ impl Etcd2Thread {
             }
             KeysRequest::Write(write) => self.write(head, path, write, &permission).await,
         }
+    }
+
+    /// Checks the permission that every request for `key` needs, regardless of its parameters.
+    async fn authorize_key(&self, head: &request::Parts, key: &[u8]) -> Result<(), Error> {
+        let path = keys::parse_path(key).map_err(|error| self.with_dialect_index(error))?;
+        self.authorize(head, &RequiredPermission::for_key(head, key, &path, false)).await?;
+        Ok(())
     }
 
     /// Adds the tree's index to a parse error in the 0.4 dialect. etcd 2.x does not report it for such

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_models::tree;
+use quorate_net::fairness;
 use tokio::task::JoinSet;
 
 use super::errors::Error;
@@ -22,12 +23,12 @@ impl Etcd2Thread {
         let mut writers = JoinSet::new();
         for _ in 0..WRITERS {
             let (thread, set) = (Arc::clone(self), set.clone());
-            writers.spawn(async move {
+            writers.spawn(fairness::for_current_client(async move {
                 for _ in 0..WRITES / WRITERS {
                     thread.propose_change(&set).await?;
                 }
                 Ok::<(), Error>(())
-            });
+            }));
         }
         while let Some(result) = writers.join_next().await {
             // A writer's panic has already been logged.

@@ -15,6 +15,7 @@ use http::{Response, request};
 use quorate_ids::TreeIndex;
 use quorate_member::MemberHandle;
 use quorate_models::tree::{self, FeedEvent, HistorySearch, WatchId, WatchSet};
+use quorate_net::fairness;
 use quorate_net::listener::{Body, BodySender, body_channel};
 use quorate_replica::VisibleState;
 use tokio::sync::Notify;
@@ -377,7 +378,7 @@ impl Etcd2Thread {
         cursor.pending = cursor.next_from_history().await?;
         let body = if options.stream || self.dialect() == super::Dialect::V2 {
             let (outgoing, body) = body_channel();
-            tokio::spawn(cursor.send(outgoing, options.stream));
+            fairness::spawn(cursor.send(outgoing, options.stream));
             body
         } else {
             cursor.next_text().await?.map_or_else(Body::empty, Body::full)

@@ -7,6 +7,7 @@ use ::http::{HeaderMap, Request, Response};
 use bytes::Bytes;
 use quorate_member::MemberHandle;
 use quorate_models::is_auth_enabled;
+use quorate_net::fairness;
 use quorate_net::grpc::{self, MessageReader};
 use quorate_net::listener::{Body, BodySender, MemoryReservation, RequestBody, body_channel};
 
@@ -19,6 +20,7 @@ use super::methods::{AuthRequirement, Method, RetrySafety, RpcKind, at_path};
 use super::metrics::CallMetrics;
 use super::responses::RangeResponseEncoder;
 use super::traces::CallSpans;
+use super::txn_decoding::decode_txn;
 use super::yielder::Yielder;
 use super::{Etcd3Thread, slow, streams, watch};
 
@@ -32,6 +34,8 @@ const QUEUED_BYTES_MAX: usize = 256 * 1024;
 const LARGE_RESPONSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
 /// The maximum message size that gRPC clients accept.
 const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
+/// The maximum size of a message from an unauthenticated client while authentication is enabled.
+const UNAUTHENTICATED_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
 /// The response of a unary call.
 pub enum UnaryResponse {
@@ -70,17 +74,17 @@ pub async fn handle_call(thread: Arc<Etcd3Thread>, request: Request<RequestBody>
     if let Err(status) = thread.check_preconditions(method, &head.headers) {
         return metrics.reject(&status);
     }
-    let messages = MessageReader::new(body, config.message_bytes_max(), config.bodies.reservation());
     let timeout = match grpc::timeout(&head.headers) {
         Ok(timeout) => timeout,
         Err(status) => return metrics.reject(&status),
     };
-    if let Err(status) = (CallContext { thread: &thread, head: &head }).authorize_method(method).await {
+    let call = CallContext { thread: &thread, head: &head };
+    if let Err(status) = call.authorize_method(method).await {
         return metrics.reject(&status);
     }
+    let messages = MessageReader::new(body, call.message_bytes_max(method), config.bodies.reservation());
     match method.entry().kind {
         RpcKind::Unary => {
-            let call = CallContext { thread: &thread, head: &head };
             // Pin the futures in place, because a future that is moved into another one takes its space
             // twice.
             let result = {
@@ -140,7 +144,7 @@ fn respond(
         }
         Ok(UnaryResponse::Range(range)) => {
             let (outgoing, body) = body_channel();
-            tokio::spawn(send_range(thread.handle().clone(), range, outgoing, metrics));
+            fairness::spawn(send_range(thread.handle().clone(), range, outgoing, metrics));
             grpc::response(body)
         }
         Err(status) => metrics.reject(&status),
@@ -239,8 +243,20 @@ impl Etcd3Thread {
 }
 
 impl CallContext<'_> {
+    /// Returns the size limit for the messages of a call that has passed [`Self::authorize_method`].
+    pub(super) fn message_bytes_max(&self, method: Method) -> usize {
+        let admits_anyone = matches!(
+            method.entry().auth,
+            AuthRequirement::Public | AuthRequirement::OptionalToken | AuthRequirement::EachRequest
+        );
+        if admits_anyone && !self.is_authenticated() {
+            return UNAUTHENTICATED_MESSAGE_BYTES_MAX;
+        }
+        self.shared.config.message_bytes_max()
+    }
+
     /// Checks that the caller may use this method at all.
-    async fn authorize_method(&self, method: Method) -> Result<(), Status> {
+    pub(super) async fn authorize_method(&self, method: Method) -> Result<(), Status> {
         let permission = match method.entry().auth {
             AuthRequirement::Public | AuthRequirement::EachRequest => return Ok(()),
             AuthRequirement::OptionalToken => {
@@ -276,7 +292,7 @@ impl CallContext<'_> {
     async fn execute_other_unary(&self, method: Method, message: Bytes) -> Result<UnaryResponse, Status> {
         match method {
             Method::DeleteRange => self.delete_range(grpc::decode(message)?).await,
-            Method::Txn => self.txn(grpc::decode(message)?).await,
+            Method::Txn => self.txn(decode_txn(message)?).await,
             Method::Compact => self.compact(&grpc::decode(message)?).await,
             Method::LeaseGrant => self.lease_grant(&grpc::decode(message)?).await,
             Method::LeaseRevoke => self.lease_revoke(&grpc::decode(message)?).await,

@@ -44,6 +44,7 @@ mod slow;
 mod snapshot;
 mod streams;
 mod traces;
+mod txn_decoding;
 mod txn_keys;
 pub mod user_records;
 mod users;
@@ -61,7 +62,8 @@ use quorate_ids::{Revision, Term};
 use quorate_member::{CLUSTER_TOKEN_DEFAULT, MemberHandle};
 use quorate_net::grpc;
 use quorate_net::listener::{
-    Api, ApiHandler, ApiKind, BodyBudget, MemoryBudget, RequestBody, ResponseFuture, ShutdownSignal,
+    Api, ApiHandler, ApiKind, BodyBudget, CrossSiteAccess, MemoryBudget, RequestBody, ResponseFuture,
+    ShutdownSignal,
 };
 use quorate_replica::VisibleState;
 
@@ -254,6 +256,10 @@ struct Etcd3Handler(Arc<Etcd3Thread>);
 impl ApiHandler for Etcd3Handler {
     fn handles_path(&self, _path: &str) -> bool {
         true
+    }
+
+    fn cross_site_access(&self, _: &str, _: Option<&str>) -> CrossSiteAccess {
+        CrossSiteAccess::SafeMethods
     }
 
     fn call(&self, request: Request<RequestBody>) -> ResponseFuture {

@@ -7,8 +7,8 @@ use ::http::{Method, Request, Response, StatusCode};
 use quorate_admin::alarms::{ALARM_CORRUPT, ALARM_NO_SPACE};
 use quorate_models::keys;
 use quorate_net::listener::{
-    Api, ApiHandler, Body, JSON, RequestBody, ResponseFuture, ShutdownSignal, TEXT, into_head_response,
-    not_allowed, not_found, reply,
+    Api, ApiHandler, Body, CrossSiteAccess, JSON, RequestBody, ResponseFuture, ShutdownSignal, TEXT,
+    into_head_response, not_allowed, not_found, reply,
 };
 use serde_json::json;
 
@@ -64,6 +64,10 @@ impl Api for MonitoringApi {
 impl ApiHandler for MonitoringApi {
     fn handles_path(&self, path: &str) -> bool {
         is_monitoring_path(path)
+    }
+
+    fn cross_site_access(&self, _: &str, _: Option<&str>) -> CrossSiteAccess {
+        CrossSiteAccess::SafeMethods
     }
 
     fn call(&self, request: Request<RequestBody>) -> ResponseFuture {

@@ -8,6 +8,7 @@ use ::http::request::Parts;
 use bytes::Bytes;
 use quorate_etcd3_wire::{etcdserverpb as pb, health, v3electionpb};
 use quorate_models::keys::RangeQuery;
+use quorate_net::fairness;
 use quorate_net::grpc::{self, MessageReader};
 use quorate_net::listener::{Body, BodySender, RequestBody, body_channel};
 
@@ -67,7 +68,7 @@ pub(super) async fn serve(
             Err(status) => return metrics.reject(&status),
         };
     let (outgoing, body) = body_channel();
-    tokio::spawn(async move {
+    fairness::spawn(async move {
         let call = CallContext { thread: &thread, head: &head };
         let stream = ResponseStream { call, outgoing: &outgoing, metrics: &metrics };
         let result = match stream_request {

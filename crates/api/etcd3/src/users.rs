@@ -158,12 +158,12 @@ impl CallContext<'_> {
             return Err(AUTH_NOT_ENABLED);
         };
         if !lookup.as_ref().is_ok_and(|(caller, _)| caller.permissions.password.is_some()) {
-            access.passwords.verify_dummy(&request.name).await?;
+            access.passwords.verify_dummy(&request.name, request.password.as_bytes()).await?;
         }
         let Ok((caller, secret)) = lookup else { return Err(AUTH_FAILED) };
         let Some(stored_hash) = &caller.permissions.password else { return Err(AUTH_FAILED) };
         let password = request.password.as_bytes();
-        if !access.passwords.verify(caller.revision, &caller.name, password, stored_hash).await? {
+        if !access.passwords.verify(&caller.name, password, stored_hash).await? {
             return Err(AUTH_FAILED);
         }
         if let Some(jwt) = access.jwt() {

@@ -20,6 +20,7 @@ use ::http::request::Parts;
 use quorate_models::accounts::{self, AuthCheck};
 use quorate_models::streams::{Command, StreamsResult, stream};
 use quorate_models::{AuthRevision, Authorization};
+use quorate_net::fairness::{self, ClientId};
 use quorate_net::json;
 use quorate_net::listener::ClientCertNames;
 use quorate_net::passwords::basic_auth;
@@ -251,7 +252,12 @@ impl EventStoreState {
                 return Ok(Caller { revision, ..Caller::default() });
             }
             let error = match self.identify(credentials, revision).await {
-                Ok(caller) => return Ok(caller),
+                Ok(caller) => {
+                    if let Some(name) = &caller.name {
+                        fairness::identify(ClientId::user(name));
+                    }
+                    return Ok(caller);
+                }
                 Err(error) => error,
             };
             // This node may not have applied the user's creation yet, so catch up and retry.
@@ -279,10 +285,10 @@ impl EventStoreState {
             }
             Credentials::Password(name, password) => {
                 let Some((caller, Some(hash))) = find(name) else {
-                    self.passwords.verify_dummy(name).await.map_err(|_| TOO_BUSY)?;
+                    self.passwords.verify_dummy(name, password).await.map_err(|_| TOO_BUSY)?;
                     return Err(UNAUTHENTICATED.into());
                 };
-                match self.passwords.verify(caller.revision, name, password, &hash).await {
+                match self.passwords.verify(name, password, &hash).await {
                     Ok(true) => Ok(Caller { password_hash: Some(hash), ..caller }),
                     Ok(false) => Err(UNAUTHENTICATED.into()),
                     Err(_) => Err(TOO_BUSY.into()),

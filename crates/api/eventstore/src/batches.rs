@@ -11,6 +11,7 @@ use quorate_eventstore_wire::eventstore::{
     wrong_expected_version as wrong,
 };
 use quorate_models::streams::ExpectedState;
+use quorate_net::fairness;
 use quorate_net::grpc::{self, Code};
 use quorate_net::listener::{Body, BodySender, body_channel};
 use tokio::sync::mpsc;
@@ -60,7 +61,7 @@ impl CallContext {
         stopping: quorate_net::listener::ShutdownSignal,
     ) -> Response<Body> {
         let (outgoing, body) = body_channel();
-        tokio::spawn(async move {
+        fairness::spawn(async move {
             let ended = tokio::select! {
                 ended = self.process_batches(&mut messages, &outgoing) => ended,
                 () = stopping.wait() => Err(super::error::STOPPED.into()),

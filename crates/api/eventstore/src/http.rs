@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use ::http::header::{HOST, HeaderValue, ORIGIN, WWW_AUTHENTICATE};
-use ::http::request::Parts;
+use ::http::header::{HeaderValue, WWW_AUTHENTICATE};
 use ::http::{Method, Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
 use quorate_eventstore_wire::eventstore::gossip::member_info::VNodeState;
@@ -33,15 +32,6 @@ pub(super) fn query_parameter<'a>(query: &'a str, name: &str) -> Option<&'a str>
 pub(super) fn segments_after_first(path: &str) -> Vec<String> {
     let parts = path.split('/').filter(|part| !part.is_empty()).skip(1);
     parts.map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned()).collect()
-}
-
-/// Returns whether the request comes from a page on another origin. Browsers attach saved credentials to such
-/// requests too.
-fn is_cross_origin(head: &Parts) -> bool {
-    let text = |name| head.headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let request_host = text(HOST).or(head.uri.authority().map(|authority| authority.as_str()));
-    text(ORIGIN)
-        .is_some_and(|origin| origin.split_once("://").is_none_or(|(_, site)| Some(site) != request_host))
 }
 
 /// Returns a 401 response with a Basic authentication challenge.
@@ -88,11 +78,6 @@ impl EventStoreState {
             Ok(caller) => Arc::new(caller),
             Err(error) => return error_page(&error),
         };
-        // This applies even without authentication, because a web page could otherwise start projection
-        // scripts or stop the node.
-        if !head.method.is_safe() && is_cross_origin(&head) {
-            return reply(StatusCode::FORBIDDEN, TEXT, "cross-origin requests may not change anything\n");
-        }
         let request = Request::from_parts(head, body);
         let call = CallContext { shared: self, caller };
         if call.is_denied_everything() {

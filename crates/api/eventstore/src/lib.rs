@@ -58,8 +58,8 @@ use quorate_member::MemberHandle;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_net::grpc::{self, MessageReader, Status};
 use quorate_net::listener::{
-    Api, ApiHandler, ApiKind, Body, BodyBudget, Protocol, RequestBody, ResponseFuture, ShutdownSignal,
-    is_grpc,
+    Api, ApiHandler, ApiKind, Body, BodyBudget, CrossSiteAccess, Protocol, RequestBody, ResponseFuture,
+    ShutdownSignal, is_grpc,
 };
 use quorate_net::passwords::{COST_DEFAULT, PasswordHasher};
 use quorate_replica::RequestError;
@@ -239,6 +239,10 @@ impl ApiHandler for EventStoreHandler {
 
     fn handles_path(&self, _: &str) -> bool {
         true
+    }
+
+    fn cross_site_access(&self, _: &str, _: Option<&str>) -> CrossSiteAccess {
+        CrossSiteAccess::SafeMethods
     }
 
     fn call(&self, request: Request<RequestBody>) -> ResponseFuture {

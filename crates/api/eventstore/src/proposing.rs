@@ -8,6 +8,7 @@ use quorate_models::streams::{
     AppendCommand, Command, Streams, StreamsResult, UploadCommand, UploadResult, decode, encode,
     encode_authorized,
 };
+use quorate_net::fairness;
 use quorate_net::grpc::{Code, Status};
 use quorate_replica::RequestError;
 
@@ -59,7 +60,7 @@ impl EventStoreState {
     }
 
     async fn propose_encoded(&self, command: Bytes) -> Result<StreamsResult, EventStoreError> {
-        let applied = self.handle.propose::<Streams>(command).await;
+        let applied = fairness::propose::<Streams>(&self.handle, command).await;
         Ok(applied.map_err(|error| self.proposal_error(error))?.reply)
     }
 

@@ -8,6 +8,7 @@ use quorate_eventstore_wire::eventstore::streams::read_req::options::{
 };
 use quorate_eventstore_wire::eventstore::streams::{ReadReq, ReadResp, read_req, read_resp};
 use quorate_models::streams::{StoredEvent, StreamRow, TOMBSTONE, read_all, read_stream, stream};
+use quorate_net::fairness;
 use quorate_net::grpc;
 use quorate_net::listener::{Body, BodySender, ShutdownSignal, body_channel};
 
@@ -182,7 +183,7 @@ impl CallContext {
         });
         // A short response completes immediately and is sent together with its headers.
         if futures_util::FutureExt::now_or_never(&mut sending).is_none() {
-            tokio::spawn(sending);
+            fairness::spawn(sending);
         }
         grpc::response(body)
     }

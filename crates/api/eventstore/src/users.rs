@@ -236,9 +236,7 @@ impl CallContext {
         self.require(self.caller.is_in(ADMINS) || is_own)?;
         if let Some(current) = current {
             let stored_hash = find_user(&self.handle.store().read(), login)?.password.unwrap_or_default();
-            let auth_revision = self.handle.feed().auth_check().revision;
-            let is_correct =
-                self.passwords.verify(auth_revision, login, current.as_bytes(), &stored_hash).await;
+            let is_correct = self.passwords.verify(login, current.as_bytes(), &stored_hash).await;
             self.require(is_correct.map_err(|_| TOO_BUSY)?)?;
         }
         let hash = self.hash_password(new).await?;

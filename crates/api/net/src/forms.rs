@@ -2,6 +2,10 @@
 
 use http::header::{CONTENT_TYPE, HeaderMap};
 
+/// The maximum number of parameters in a form or query string. Each takes many times its two bytes once
+/// parsed.
+pub const PAIRS_MAX: usize = 1024;
+
 /// Returns the media type of a request's body, in lower case and without parameters. It is empty if there is
 /// no `Content-Type`.
 pub fn media_type(headers: &HeaderMap) -> String {

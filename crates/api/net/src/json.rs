@@ -54,6 +54,15 @@ pub fn estimated_tree_bytes(text: &[u8]) -> usize {
     text.iter().map(byte_cost).sum()
 }
 
+/// Returns whether `text` has more than about `values_max` values, at any depth. It stops reading at the
+/// limit.
+pub fn has_more_values_than(text: &[u8], values_max: usize) -> bool {
+    let mut scanner = JsonDepthScanner::default();
+    // Each value in an object or array follows an opening bracket or a comma.
+    let mut separators = text.iter().filter(|&&byte| scanner.advance(byte) && b"{[,".contains(&byte));
+    text.len() > values_max && separators.nth(values_max).is_some()
+}
+
 /// Returns the fields of an object as raw JSON, so that a value that cannot be parsed does not hide the other
 /// fields. Returns `None` if `text` is not an object.
 pub fn fields(text: &[u8]) -> Option<BTreeMap<String, &RawValue>> {
@@ -99,5 +108,11 @@ mod tests {
             let text = format!("\u{feff}{{\"odd\": {unparsable}, \"n\": 7}}");
             assert_eq!(field(text.as_bytes(), "n"), Some(7), "{unparsable}");
         }
+    }
+
+    #[test]
+    fn values_are_counted_at_any_depth_but_not_in_strings() {
+        let text = br#"{"a":[1,2,"{[,,,"]}"#;
+        assert!(has_more_values_than(text, 3) && !has_more_values_than(text, 4));
     }
 }

@@ -1,6 +1,6 @@
 //! The network layer that all client APIs share: the listener with HTTP/1, HTTP/2 and WebSockets, gRPC
-//! framing, password checks, tracing spans, and parsers for forms and JSON. It knows no client protocol; an
-//! API implements [`listener::Api`].
+//! framing, fair sharing between clients, password checks, tracing spans, and parsers for forms and JSON. It
+//! knows no client protocol; an API implements [`listener::Api`].
 //!
 //! Invariants:
 //! - Only [`listener`] binds client ports.
@@ -9,6 +9,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod fairness;
 pub mod forms;
 pub mod grpc;
 mod http_status;

@@ -13,6 +13,7 @@ use quorate_net::listener::{Api, ApiSet, BodyBudget, ListenConfig, ListenPort};
 use quorate_tls::{TlsAcceptor, TlsError};
 
 use crate::tls::{self, ListenAddresses};
+use crate::url::Url;
 use crate::validation::ValidatedConfig;
 
 /// The interval used when keep-alive pings are disabled by a configured interval of zero.
@@ -27,6 +28,7 @@ pub struct ApiPort {
     pub(crate) urls: Vec<String>,
     /// The port's own TLS settings. `None` uses those of the other client ports.
     pub(crate) tls: Option<tls::TlsSettings>,
+    host_names: Vec<String>,
     make_api: Arc<ApiFactory>,
 }
 
@@ -47,6 +49,7 @@ impl ApiPort {
             setting,
             urls,
             tls: None,
+            host_names: Vec::new(),
             make_api: Arc::new(move |handle, bodies| Arc::new(make_api(handle, bodies))),
         }
     }
@@ -55,6 +58,13 @@ impl ApiPort {
     #[must_use]
     pub fn tls(self, settings: tls::TlsSettings) -> Self {
         Self { tls: Some(settings), ..self }
+    }
+
+    /// Sets host names by which browsers may reach the server without TLS, in addition to IP addresses,
+    /// `localhost` and the names that the server advertises.
+    #[must_use]
+    pub fn host_names(self, host_names: Vec<String>) -> Self {
+        Self { host_names, ..self }
     }
 }
 
@@ -85,6 +95,7 @@ impl AdditionalPorts {
             });
             let apis = ApiSet::default();
             config.ports.extend(ports(addresses, port_tls.transpose()?.as_ref().or(tls), &apis));
+            config.trusted_hosts.extend_from_slice(&port.host_names);
             groups.push((port.clone(), apis));
         }
         Ok(Self { groups, bodies: validated.bodies.clone() })
@@ -142,6 +153,8 @@ pub fn listen_config(
     let mut config = ListenConfig::with_ports(ports(&validated.listen_client.addresses, tls, apis));
     config.local = apis.clone();
     config.bodies = validated.bodies.clone();
+    let advertised = validated.advertise_client.iter().flatten().filter_map(Url::host).map(str::to_owned);
+    config.trusted_hosts = advertised.chain(validated.config.clients.web.hosts.iter().cloned()).collect();
     config.reuse_port = validated.config.clients.reuse_port;
     config.keepalive_interval = match validated.config.clients.keepalive_interval {
         Duration::ZERO => KEEPALIVE_NEVER,

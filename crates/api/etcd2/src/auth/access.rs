@@ -10,6 +10,7 @@
 use http::header::AUTHORIZATION;
 use http::request;
 use quorate_models::tree::{self, AuthRevision, Authorization, Role, User};
+use quorate_net::fairness::{self, ClientId};
 use quorate_net::listener::ClientCertNames;
 use quorate_net::passwords::{HasherOverloaded, basic_auth};
 
@@ -138,8 +139,8 @@ impl Etcd2Thread {
         permission: &RequiredPermission,
     ) -> (AuthRevision, Result<Option<String>, AccessDenied>) {
         let (revision, principal) = self.resolve_principal(credentials);
-        if let (Principal::Unknown, Credentials::Password { user, .. }) = (&principal, credentials)
-            && let Err(busy) = self.shared.passwords.verify_dummy(user).await
+        if let (Principal::Unknown, Credentials::Password { user, password }) = (&principal, credentials)
+            && let Err(busy) = self.shared.passwords.verify_dummy(user, password).await
         {
             return (revision, Err(busy.into()));
         }
@@ -161,7 +162,7 @@ impl Etcd2Thread {
                 let is_verified = match credentials {
                     Credentials::Password { password, .. } if !is_verified => {
                         let passwords = &self.shared.passwords;
-                        passwords.verify(revision, &user.name, password, &user.password).await
+                        passwords.verify(&user.name, password, &user.password).await
                     }
                     _ => Ok(is_verified),
                 };
@@ -186,7 +187,12 @@ impl Etcd2Thread {
         for _ in 0..AUTH_ATTEMPTS_MAX {
             let (revision, result) = self.check_access(&credentials, permission).await;
             match result {
-                Ok(user) => return Ok(Authorization { revision, user }),
+                Ok(user) => {
+                    if let Some(name) = &user {
+                        fairness::identify(ClientId::user(name));
+                    }
+                    return Ok(Authorization { revision, user });
+                }
                 Err(AccessDenied::Unauthorized) if rejected_at != Some(revision) => {
                     // This member may lag behind a recent change to the users, so catch up before rejecting.
                     if self.handle().read_index().await.is_err() {

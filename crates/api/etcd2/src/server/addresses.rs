@@ -48,15 +48,20 @@ impl HostPort {
         Ok(Self { host, port })
     }
 
-    /// Parses a listen address. Without `text`, it is the wildcard address. The port defaults to the
-    /// advertised port.
+    /// Parses a listen address. Without `text`, it is the advertised address if that is a loopback address,
+    /// and otherwise the wildcard address. The port defaults to the advertised port.
     pub fn listen(
         setting: &'static str,
         text: Option<&str>,
         advertised: &Self,
     ) -> Result<SocketAddr, AddressError> {
         let Some(text) = text else {
-            return Ok(SocketAddr::from((Ipv4Addr::UNSPECIFIED, advertised.port)));
+            let ip = match advertised.host.parse::<IpAddr>() {
+                Ok(ip) if ip.is_loopback() => ip,
+                _ if advertised.host == "localhost" => Ipv4Addr::LOCALHOST.into(),
+                _ => Ipv4Addr::UNSPECIFIED.into(),
+            };
+            return Ok(SocketAddr::new(ip, advertised.port));
         };
         let (host, port) = split(setting, text)?;
         if host.is_empty() {
@@ -184,5 +189,16 @@ mod tests {
              must use the same"
         );
         assert!(peer_url("peers", "h", false).is_err());
+    }
+
+    #[test]
+    fn machine_that_advertises_a_loopback_address_listens_only_there() {
+        for (addr, expected) in
+            [("127.0.0.1:1", "127.0.0.1:1"), ("LocalHost:1", "127.0.0.1:1"), ("[::1]:1", "[::1]:1")]
+        {
+            let addr = HostPort::advertised("addr", addr).expect("the address is valid");
+            let listen = HostPort::listen("bind-addr", None, &addr).expect("the default is valid");
+            assert_eq!(listen.to_string(), expected);
+        }
     }
 }

@@ -56,11 +56,12 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The `HOST:PORT` advertised to clients.
     pub addr: String,
-    /// The address to listen on for clients. Defaults to all addresses.
+    /// The address to listen on for clients. Defaults to all addresses, unless `addr` is a loopback address.
     pub bind_addr: Option<String>,
     /// The `HOST:PORT` advertised to the other machines.
     pub peer_addr: String,
-    /// The address to listen on for the other machines. Defaults to all addresses.
+    /// The address to listen on for the other machines. Defaults to all addresses, unless `peer_addr` is a
+    /// loopback address.
     pub peer_bind_addr: Option<String>,
     /// The peer addresses of machines in the cluster to join. If the list is empty, the machine bootstraps a
     /// new cluster.

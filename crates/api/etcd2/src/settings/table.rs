@@ -87,8 +87,8 @@ pub const FLAGS: &[Flag] = &[
         "bind-addr",
         Text,
         "",
-        "HOST:PORT to listen on for clients. Defaults to all addresses. A host without a port uses the \
-         port of -addr.",
+        "HOST:PORT to listen on for clients. Defaults to all addresses, unless -addr is a loopback address. \
+         A host without a port uses the port of -addr.",
     ),
     flag("peer-addr", Text, "127.0.0.1:7001", "HOST:PORT advertised to the other machines."),
     flag(

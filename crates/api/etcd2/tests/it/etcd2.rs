@@ -498,7 +498,7 @@ async fn cors_allows_only_configured_origins() {
     let machine = TestMember::start_single(config).await;
     for (origin, allowed_origin) in [("http://a", Some("http://a")), ("http://b", None)] {
         let mut stream = TcpStream::connect(machine.addr).await.expect("the port is open");
-        let request = "OPTIONS /v2/keys/a HTTP/1.1\r\nHost: a\r\nConnection: close\r\nOrigin: ";
+        let request = "OPTIONS /v2/keys/a HTTP/1.1\r\nHost: [::1]\r\nConnection: close\r\nOrigin: ";
         stream
             .write_all(format!("{request}{origin}\r\n\r\n").as_bytes())
             .await

@@ -214,6 +214,15 @@ async fn roles_determine_client_permissions() {
 }
 
 #[tokio::test]
+async fn large_form_is_authorized_before_it_is_parsed() {
+    let machine = TestMember::with_dialect(Dialect::V2).await;
+    enable_auth(machine.addr).await;
+    let malformed = format!("value={}%", "v".repeat(100_000));
+    expect(machine.addr, "", "PUT", "/v2/keys/a/w", &malformed, 401, KEY_INSUFFICIENT).await;
+    assert_eq!(send_as(machine.addr, ALICE, "PUT", "/v2/keys/a/w", &malformed).await.status, 400);
+}
+
+#[tokio::test]
 async fn password_change_and_role_revocation_take_effect_immediately() {
     let machine = TestMember::with_dialect(Dialect::V2).await;
     let addr = machine.addr;

@@ -22,6 +22,7 @@ use quorate_member::MemberHandle;
 use quorate_models::accounts::users_state;
 use quorate_models::keys::{self, Command, Keys, RangeEnd, Txn, first_lease_key};
 use quorate_models::{AuthRevision, Authorization};
+use quorate_net::fairness::{self, ClientId};
 use quorate_net::listener::ClientCertNames;
 use quorate_net::passwords::{COST_DEFAULT, PasswordHasher};
 use quorate_replica::RequestError;
@@ -285,7 +286,13 @@ impl CallContext<'_> {
         let Some(caller) = self.shared.access.authenticate(self.handle(), self.head)? else {
             return Ok(None);
         };
+        fairness::identify(ClientId::user(&caller.name));
         if permission.is_met(self.handle(), &caller) { Ok(Some(caller)) } else { Err(PERMISSION_DENIED) }
+    }
+
+    /// Returns whether the caller has valid credentials or needs none, according to this member's state.
+    pub fn is_authenticated(&self) -> bool {
+        self.check_permission(&RequiredPermission::AnyUser).is_ok()
     }
 
     /// Checks that the caller has `permission`, and returns the user. Returns `None` if authentication is
@@ -343,7 +350,7 @@ impl Etcd3State {
         if command.len() > self.config.request_bytes_max {
             return Err(super::errors::REQUEST_TOO_LARGE);
         }
-        Ok(self.handle.propose::<Keys>(command).await?.reply)
+        Ok(fairness::propose::<Keys>(&self.handle, command).await?.reply)
     }
 
     /// Proposes a command on behalf of the member itself.

@@ -6,7 +6,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
 use quorate_net::grpc;
-use quorate_net::json::JsonDepthScanner;
+use quorate_net::json::{JsonDepthScanner, has_more_values_than};
 use quorate_net::listener::{BodyReservation, RequestBody};
 use serde::de::IgnoredAny;
 use serde_json::Deserializer;
@@ -24,6 +24,25 @@ pub struct MethodTypes {
 pub fn bytes_max(message_bytes_max: usize) -> usize {
     const NAMES_BYTES: usize = 64 * 1024;
     message_bytes_max.saturating_mul(2).saturating_add(NAMES_BYTES)
+}
+
+/// The limits on the JSON of one request message.
+#[derive(Clone, Copy)]
+pub struct JsonLimits {
+    bytes_max: usize,
+    /// A value can take three bytes of text and hundreds once parsed.
+    values_max: usize,
+}
+
+impl JsonLimits {
+    pub fn new(message_bytes_max: usize, txn_ops_max: usize) -> Self {
+        /// Enough for a comparison and two operations that set all of their fields.
+        const VALUES_PER_TXN_OP: usize = 64;
+        /// Leaves space for nested transactions.
+        const VALUES_MIN: usize = 32 * 1024;
+        let values_max = txn_ops_max.saturating_mul(VALUES_PER_TXN_OP).max(VALUES_MIN);
+        Self { bytes_max: bytes_max(message_bytes_max), values_max }
+    }
 }
 
 /// Converts an encoded message to JSON.
@@ -61,7 +80,7 @@ pub struct JsonRequestReader {
     descriptor: MessageDescriptor,
     /// Whether the body may contain several messages, each of which is returned as soon as it is complete.
     is_streaming: bool,
-    bytes_max: usize,
+    limits: JsonLimits,
     buffer: BytesMut,
     /// The number of buffered bytes that have been scanned, and the scanner's state after them.
     scanned: (usize, JsonDepthScanner),
@@ -75,14 +94,14 @@ impl JsonRequestReader {
         body: RequestBody,
         descriptor: MessageDescriptor,
         is_streaming: bool,
-        bytes_max: usize,
+        limits: JsonLimits,
         reservation: BodyReservation,
     ) -> Self {
         Self {
             body,
             descriptor,
             is_streaming,
-            bytes_max,
+            limits,
             buffer: BytesMut::new(),
             scanned: Default::default(),
             reservation,
@@ -113,9 +132,9 @@ impl JsonRequestReader {
                 }
                 Some(Ok(frame)) => {
                     let Ok(data) = frame.into_data() else { continue };
-                    if self.buffer.len().saturating_add(data.len()) > self.bytes_max {
+                    if self.buffer.len().saturating_add(data.len()) > self.limits.bytes_max {
                         let message_text =
-                            format!("the request has more than {} bytes of JSON", self.bytes_max);
+                            format!("the request has more than {} bytes of JSON", self.limits.bytes_max);
                         return Err(Status::with(Code::ResourceExhausted, message_text));
                     }
                     self.buffer.extend_from_slice(&data);
@@ -141,6 +160,10 @@ impl JsonRequestReader {
             Some(Err(error)) if error.is_eof() && !self.ended => return Ok(None),
             Some(Err(error)) => return Err(invalid_json(&error)),
         };
+        if has_more_values_than(&self.buffer[..end], self.limits.values_max) {
+            let text = format!("the request has more than {} JSON values", self.limits.values_max);
+            return Err(Status::with(Code::InvalidArgument, text));
+        }
         let message = from_json(self.descriptor.clone(), &self.buffer[..end])?;
         self.buffer.advance(end);
         self.scanned = Default::default();

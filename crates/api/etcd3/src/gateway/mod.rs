@@ -15,11 +15,13 @@ mod socket;
 use std::sync::{Arc, OnceLock};
 
 use ::http::header::CONTENT_TYPE;
+use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method as Verb, Request, Response, StatusCode};
 use bytes::{Buf as _, Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
+use quorate_net::fairness;
 use quorate_net::grpc;
 use quorate_net::listener::websocket::{self, WebSocketAcceptor};
 use quorate_net::listener::{
@@ -28,8 +30,9 @@ use quorate_net::listener::{
 use serde_json::json;
 use tokio::sync::mpsc;
 
-use self::json::{JsonRequestReader, MethodTypes};
+use self::json::{JsonLimits, JsonRequestReader, MethodTypes};
 use self::response_json::ResponseJson;
+use super::access::CallContext;
 use super::errors::{Code, Status};
 use super::methods::{Method, RpcKind, at_gateway_path};
 use super::{Etcd3Thread, call};
@@ -117,15 +120,20 @@ async fn respond(
     {
         head.extensions_mut().insert(names.clone());
     }
-    let bytes_max = json::bytes_max(thread.shared.config.message_bytes_max());
-    let reservation = thread.shared.config.bodies.reservation();
-    let mut requests = JsonRequestReader::new(
-        request.into_body(),
-        types.input,
-        is_body_open || kind == RpcKind::Bidi,
-        bytes_max,
-        reservation,
-    );
+    let (head, ()) = head.into_parts();
+    let limits = match authorize(&thread, &head, method).await {
+        Ok(limits) => limits,
+        Err(status) => {
+            if !is_body_open {
+                request.into_body().discard().await;
+            }
+            return Err(status);
+        }
+    };
+    let (is_streaming, reservation) =
+        (is_body_open || kind == RpcKind::Bidi, thread.shared.config.bodies.reservation());
+    let mut requests =
+        JsonRequestReader::new(request.into_body(), types.input, is_streaming, limits, reservation);
 
     let first = tokio::time::timeout(thread.shared.config.request_timeout, requests.next()).await;
     let first = first.map_err(|_| Status::new(Code::DeadlineExceeded, "timed out reading the request"))??;
@@ -136,7 +144,8 @@ async fn respond(
     let sender = (kind == RpcKind::Bidi).then_some(sender);
     let mut forwarder = RequestForwarder { requests, sender, pending: None };
     let response =
-        call::handle_call(Arc::clone(&thread), head.map(|()| RequestBody::InProcess(receiver))).await;
+        call::handle_call(Arc::clone(&thread), Request::from_parts(head, RequestBody::InProcess(receiver)))
+            .await;
     let mut responses = ResponseReader::new(thread, response);
 
     // Keep forwarding requests, because the first response may belong to a later request.
@@ -158,7 +167,7 @@ async fn respond(
         };
     }
     let (outgoing, body) = body_channel();
-    tokio::spawn(async move {
+    fairness::spawn(async move {
         if let Err(status) = stream_responses(&types.output, first, responses, forwarder, &outgoing).await {
             let line = json!({ "error": error_json(&status, true) });
             outgoing.push(format!("{line}\n").into());
@@ -168,6 +177,19 @@ async fn respond(
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
     Ok(response)
+}
+
+/// Authorizes a call before its body is read, and returns the limits for the caller's messages.
+async fn authorize(thread: &Etcd3Thread, head: &Parts, method: Method) -> Result<JsonLimits, Status> {
+    let call = CallContext { thread, head };
+    // Whether an authenticated user may call this method is left to the call.
+    if !call.is_authenticated()
+        && let Err(status) = call.authorize_method(method).await
+    {
+        thread.shared.metrics.start(method).end(status.code);
+        return Err(status);
+    }
+    Ok(JsonLimits::new(call.message_bytes_max(method), thread.shared.config.txn_ops_max))
 }
 
 /// Builds the head of the gRPC request from the HTTP headers.

@@ -17,6 +17,7 @@ use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_models::keys::RangeEnd;
 use quorate_models::keys::watch::Watcher;
+use quorate_net::fairness;
 use quorate_net::grpc::{self, MessageReader};
 use quorate_net::listener::{Body, BodySender, RequestBody, body_channel};
 use tokio::sync::Notify;
@@ -43,7 +44,7 @@ pub fn serve(
 ) -> Response<Body> {
     let (outgoing, body) = body_channel();
     let outgoing = Arc::new(outgoing);
-    tokio::spawn(async move {
+    fairness::spawn(async move {
         let parked = Arc::new(Notify::new());
         let stream = thread.watch_hub.open(Arc::clone(&outgoing), Arc::clone(&parked));
         let mut task = WatchStreamTask { thread, head, outgoing, messages, metrics, stream };

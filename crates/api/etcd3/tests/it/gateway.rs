@@ -311,3 +311,42 @@ async fn a_websocket_carries_a_call() {
         base64("b")
     );
 }
+
+#[tokio::test]
+async fn request_is_authenticated_and_measured_before_it_is_parsed() {
+    let cluster = Cluster::start_with(|config, _| config.access.bcrypt_cost = 4).await;
+    let addr = cluster.addr;
+    let empty_operations = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(100_000));
+    let response = post_text(addr, "/v3/kv/txn", &empty_operations).await;
+    assert!(response.status == 400 && response.body.contains("JSON values"), "{response:?}");
+
+    post_ok(addr, "/v3/auth/user/add", json!({"name": "root", "password": "r"})).await;
+    post_ok(addr, "/v3/auth/user/grant", json!({"user": "root", "role": "root"})).await;
+    post_ok(addr, "/v3/auth/enable", json!({})).await;
+    for body in [&empty_operations, "not JSON"] {
+        let response = post_text(addr, "/v3/kv/txn", body).await;
+        assert!(response.status == 400 && response.body.contains("user name is empty"), "{response:?}");
+    }
+    let login = json!({"name": "root", "password": "r".repeat(70_000)});
+    let (status, response) = post(addr, "/v3/auth/authenticate", &login).await;
+    assert_eq!(status, 429, "{response}");
+}
+
+#[tokio::test]
+async fn web_pages_cannot_call_the_gateway_by_default() {
+    let cluster = Cluster::start().await;
+    let body = r#"{"name":"root","password":"r"}"#;
+    for (headers, status) in [
+        ("Host: 127.0.0.1\r\nOrigin: http://evil.example", 403),
+        ("Host: evil.example\r\nOrigin: http://evil.example", 421),
+        ("Host: any.example", 200),
+    ] {
+        let request = format!(
+            "POST /v3/auth/user/add HTTP/1.1\r\n{headers}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        // The last request would fail if an earlier one had added the user.
+        let response = send(cluster.addr, &request).await;
+        assert_eq!(response.status, status, "{headers}: {response:?}");
+    }
+}

@@ -71,6 +71,29 @@ async fn connections_over_the_limit_are_closed() {
         .expect("the first connection is still served");
 }
 
+/// Linux routes all of 127.0.0.0/8 to the loopback interface.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn address_that_takes_all_connections_does_not_lock_out_another() {
+    let cluster = Cluster::start_with(|_, listen| {
+        listen.connections_max = 40;
+        listen.handshake_timeout = Duration::from_secs(600);
+    })
+    .await;
+    let connect = async || {
+        let socket = tokio::net::TcpSocket::new_v4().expect("a socket is available");
+        socket.bind(([127, 0, 0, 2], 0).into()).expect("the address is local");
+        socket.connect(cluster.addr).await.expect("the port is open")
+    };
+    let mut flood = Vec::new();
+    for _ in 0..40 {
+        flood.push(connect().await);
+    }
+    let closed = tokio::time::timeout(TIMEOUT, connect().await.read(&mut [0])).await;
+    assert_eq!(closed.expect("the connection over the limit is closed").unwrap_or(0), 0);
+    assert_alive(&cluster).await;
+}
+
 #[tokio::test]
 async fn http_and_grpc_share_a_port() {
     let cluster = Cluster::start().await;

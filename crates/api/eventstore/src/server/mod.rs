@@ -15,7 +15,7 @@ use std::time::Duration;
 use quorate_admin::backup::{self, BackupApi};
 use quorate_member::{InitialState, JoinConfig, RunningMember};
 use quorate_models::staged::COMMAND_BYTES_MAX;
-use quorate_net::listener::{Api, ApiSet, HostGuard, ListenPort, ProtocolSlot};
+use quorate_net::listener::{ApiSet, ListenPort, ProtocolSlot};
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
 use quorate_server::ports::{ApiPort, listen_config};
@@ -468,11 +468,7 @@ impl ApiBinder for NodeApiBinder {
         );
         let api = Arc::new(EventStore::new(handle, self.api_config.clone()));
         self.tcp_protocol.replace(api.tcp());
-        let with_host_check = |api: Arc<dyn Api>| -> Arc<dyn Api> {
-            let names = self.validated.config.clients.web.hosts.clone();
-            if self.api_config.has_tls { api } else { Arc::new(HostGuard { inner: api, names }) }
-        };
-        self.apis.replace(vec![with_host_check(Arc::new(backups)), with_host_check(api)]);
+        self.apis.replace(vec![Arc::new(backups), api]);
         Ok(())
     }
 }
@@ -485,6 +481,7 @@ pub fn port(
     nodes: Vec<NodeAddress>,
     projections: Option<ProjectionsConfig>,
 ) -> ApiPort {
+    let host_names = nodes.iter().map(|node| node.host.clone()).collect();
     ApiPort::new("eventstore-port", urls, move |handle, bodies| {
         let config = crate::Config {
             nodes: nodes.clone(),
@@ -492,9 +489,9 @@ pub fn port(
             projections: projections.clone(),
             ..crate::Config::default()
         };
-        let api: Arc<dyn Api> = Arc::new(EventStore::new(handle.clone(), config));
-        HostGuard { inner: api, names: nodes.iter().map(|node| node.host.clone()).collect() }
+        EventStore::new(handle.clone(), config)
     })
+    .host_names(host_names)
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use quorate_models::streams::subscriptions::{
     self, DeliveryOutcome, DeliveryPosition, DeliverySource, IN_FLIGHT_MAX, InFlightEvent, NodeSession,
     PersistentSubscription, Settlement, SubscriptionCommand, SubscriptionName, SubscriptionResult,
 };
+use quorate_net::fairness;
 use quorate_net::grpc::{self, Code};
 use quorate_net::listener::{Body, BodySender, ShutdownSignal, body_channel};
 
@@ -99,7 +100,7 @@ impl CallContext {
             Err(error) => return error.response(),
         };
         let (outgoing, body) = body_channel();
-        tokio::spawn(async move {
+        fairness::spawn(async move {
             let result = tokio::select! {
                 result = self.serve_consumer(&mut consumer, &mut messages, &outgoing) => result,
                 () = stopping.wait() => Err(STOPPED.into()),

@@ -32,7 +32,7 @@ use tokio::sync::mpsc;
 
 use super::access::{ADMINS, Credentials, Requirement, StreamPermission};
 use super::appending::{AppendBatch, AppendOutcome, check_name, expected_from_number, number_of_revision};
-use super::error::EventStoreError;
+use super::error::{EventStoreError, UNAUTHENTICATED};
 use super::record::{ProposedEvent, id_to_wire};
 use super::{CallContext, EventStoreState};
 use packages::{CorrelationId, Package, decode_package, package, swap_event_id_byte_order};
@@ -52,6 +52,9 @@ const TRANSACTIONS_MAX: usize = 100;
 const TRANSACTION_IDS: u128 = 1 << 53;
 /// The maximum size of a message that carries no events.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// The largest message that is decoded for an anonymous client without any rights. Decoding is needed to
+/// respond with the command's own "access denied".
+const ANONYMOUS_MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 /// The command codes. A response has the code of its request plus one.
 mod command {
@@ -285,6 +288,9 @@ impl TcpSession {
             login.map_or(Credentials::Anonymous, |(name, password)| Credentials::Password(name, password));
         let caller = self.shared.authenticate(&credentials).await?;
         let call = CallContext { shared: Arc::clone(&self.shared), caller: Arc::new(caller) };
+        if body.len() > ANONYMOUS_MESSAGE_BYTES_MAX && call.is_denied_everything() {
+            return Err(UNAUTHENTICATED.into());
+        }
         match command {
             // With authentication disabled, every client is accepted.
             command::AUTHENTICATE if call.caller.name.is_none() && !call.caller.is_in(ADMINS) => {

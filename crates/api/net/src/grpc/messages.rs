@@ -15,7 +15,7 @@ use crate::listener::BodyReservation;
 pub const PREFIX_BYTES: usize = 5;
 /// The maximum number of fields in a message, counting each element of a repeated field. Two encoded bytes
 /// can take hundreds of bytes once decoded.
-const FIELDS_MAX: usize = 1 << 17;
+pub const FIELDS_MAX: usize = 1 << 17;
 
 /// Encodes a message with its prefix.
 #[must_use]

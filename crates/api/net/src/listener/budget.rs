@@ -4,13 +4,13 @@
 //! A reservation that does not fit is rejected immediately. Request bodies wait for memory instead (see
 //! [`BodyBudget`](super::BodyBudget)). Streamed data holds almost no memory and is not counted.
 //!
-//! Invariant: the reserved total never exceeds the limit, and a reservation is released when its
-//! [`MemoryReservation`] is dropped.
-
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+//! Invariant: one client never holds more than the limit, and clients that hold little can exceed it by a
+//! quarter in total (see [`crate::fairness`]). A reservation is released when its [`MemoryReservation`] is
+//! dropped.
 
 use bytes::Bytes;
+
+use crate::fairness::{FairPool, Permit, current_client};
 
 /// Reservations up to this size are not counted.
 pub(super) const UNCOUNTED_BYTES_MAX: usize = 64 * 1024;
@@ -18,14 +18,13 @@ pub(super) const UNCOUNTED_BYTES_MAX: usize = 64 * 1024;
 /// A memory budget with a fixed limit in bytes.
 pub struct MemoryBudget {
     bytes_max: usize,
-    bytes: Arc<AtomicUsize>,
+    pool: FairPool,
 }
 
 /// A reservation in a memory budget, which is released on drop.
 #[derive(Debug)]
 pub struct MemoryReservation {
-    reserved: usize,
-    bytes: Arc<AtomicUsize>,
+    permit: Permit,
 }
 
 /// The error for a reservation that does not fit in the budget.
@@ -42,31 +41,32 @@ pub struct BudgetExceeded {
 impl MemoryBudget {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, bytes: Arc::default() }
+        Self { bytes_max, pool: FairPool::new(bytes_max) }
     }
 
-    /// Reserves `bytes` bytes. Fails if the total would exceed the limit.
+    /// Reserves `bytes` bytes for the current request's client. Fails if they exceed its share.
     pub fn reserve(&self, bytes: usize) -> Result<MemoryReservation, BudgetExceeded> {
-        let mut reservation = MemoryReservation { reserved: 0, bytes: Arc::clone(&self.bytes) };
+        let mut reservation = MemoryReservation { permit: self.pool.empty_permit(current_client()) };
         self.resize(&mut reservation, bytes)?;
         Ok(reservation)
     }
 
-    /// Changes a reservation in this budget to `bytes` bytes. If the total would exceed the limit, it fails
-    /// and leaves the reservation as it was.
+    /// Changes a reservation in this budget to `bytes` bytes. If that would exceed its client's share, it
+    /// fails and leaves the reservation as it was.
     pub fn resize(&self, reservation: &mut MemoryReservation, bytes: usize) -> Result<(), BudgetExceeded> {
-        let (old, new) = (reservation.reserved, if bytes <= UNCOUNTED_BYTES_MAX { 0 } else { bytes });
-        let change = |total: usize| (total - old).checked_add(new).filter(|sum| *sum <= self.bytes_max);
-        if new != old && self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change).is_err() {
-            return Err(BudgetExceeded { bytes, bytes_max: self.bytes_max });
+        let (permit, counted) =
+            (&mut reservation.permit, if bytes <= UNCOUNTED_BYTES_MAX { 0 } else { bytes });
+        if counted > permit.units() {
+            let additional = self.pool.try_acquire(permit.client(), counted - permit.units());
+            permit.merge(additional.ok_or(BudgetExceeded { bytes, bytes_max: self.bytes_max })?);
         }
-        reservation.reserved = new;
+        permit.shrink_to(counted);
         Ok(())
     }
 
     /// Like [`Self::resize`], but never shrinks the reservation.
     pub fn grow(&self, reservation: &mut MemoryReservation, bytes: usize) -> Result<(), BudgetExceeded> {
-        self.resize(reservation, bytes.max(reservation.reserved))
+        self.resize(reservation, bytes.max(reservation.permit.units()))
     }
 }
 
@@ -88,12 +88,6 @@ impl MemoryReservation {
     }
 }
 
-impl Drop for MemoryReservation {
-    fn drop(&mut self) {
-        self.bytes.fetch_sub(self.reserved, Ordering::Relaxed);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -111,5 +105,20 @@ mod tests {
         let again = budget.reserve(300_000).expect("the whole budget is available again");
         drop((small, again));
         assert!(budget.reserve(usize::MAX).is_err());
+    }
+
+    #[tokio::test]
+    async fn user_who_exhausts_the_budget_does_not_starve_another() {
+        use crate::fairness::{ClientId, identify, tests::connection_from};
+        let (budget, connection) = (&MemoryBudget::new(100 << 20), connection_from("10.0.0.1"));
+        let reserve = |user, bytes| {
+            connection.scope(async move {
+                identify(ClientId::user(user));
+                budget.reserve(bytes)
+            })
+        };
+        let _all = reserve("mallory", 100 << 20).await.expect("one user may take the whole budget");
+        assert!(reserve("mallory", 1 << 20).await.is_err());
+        assert!(reserve("ann", 4 << 20).await.is_ok());
     }
 }

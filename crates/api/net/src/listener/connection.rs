@@ -20,8 +20,9 @@ use super::protocol::ProtocolSlot;
 use super::request_body::RequestBody;
 use super::{
     ApiHandler, Body, ClientCertNames, ListenConfig, ListenPort, RequestFilter, ResponseFuture,
-    ShutdownSignal, TEXT, http2, not_found, reply, web,
+    ShutdownSignal, TEXT, browsers, http2, not_found, reply, web,
 };
+use crate::fairness::ClientConnection;
 
 /// The maximum number of reads used to drain a plaintext client on a TLS port. The next constant limits the
 /// time.
@@ -81,11 +82,12 @@ impl ConnectionHandler {
     {
         let Some(protocol) = slot.get() else { return };
         let stopping = ShutdownSignal::new(self.stopping.clone());
+        let client = ClientConnection::new(peer, self.config.proposals.clone());
         let Some(tls) = self.port.as_ref().and_then(|port| port.tls.clone()) else {
-            return protocol.serve(Box::new(stream), stopping).await;
+            return client.scope(protocol.serve(Box::new(stream), stopping)).await;
         };
         if let Some(stream) = self.tls_handshake(&tls, stream, peer).await {
-            protocol.serve(Box::new(stream), stopping).await;
+            client.scope(protocol.serve(Box::new(stream), stopping)).await;
         }
     }
 
@@ -165,10 +167,10 @@ impl ConnectionHandler {
     {
         let result = match protocol {
             DetectedProtocol::Http2 => {
-                let service = self.service(names);
+                let service = self.service(peer, names);
                 http2::serve(stream, service, self.stopping).await.map_err(BoxError::from)
             }
-            DetectedProtocol::Http1 => self.serve_http1(stream, names).await,
+            DetectedProtocol::Http1 => self.serve_http1(stream, peer, names).await,
             DetectedProtocol::Tls | DetectedProtocol::Unknown => {
                 self.log_closed(peer, "uses neither HTTP/1 nor HTTP/2");
                 Ok(())
@@ -200,12 +202,18 @@ impl ConnectionHandler {
         let _ = tokio::time::timeout(PLAIN_TEXT_TIMEOUT, respond).await;
     }
 
-    fn service(&self, names: Option<ClientCertNames>) -> RequestRouter {
+    fn service(&self, peer: RemoteAddress, names: Option<ClientCertNames>) -> RequestRouter {
         let (apis, config) = (Arc::clone(&self.apis), Arc::clone(&self.config));
-        RequestRouter { apis, config, port: self.port.clone(), names }
+        let client = ClientConnection::new(peer, config.proposals.clone());
+        RequestRouter { apis, config, port: self.port.clone(), names, client }
     }
 
-    async fn serve_http1<S>(self, stream: S, names: Option<ClientCertNames>) -> Result<(), BoxError>
+    async fn serve_http1<S>(
+        self,
+        stream: S,
+        peer: RemoteAddress,
+        names: Option<ClientCertNames>,
+    ) -> Result<(), BoxError>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -219,7 +227,7 @@ impl ConnectionHandler {
             // Use title case as Go servers do, because users' scripts search for headers in that form.
             .title_case_headers(true)
             .max_buf_size(config.header_bytes_max.max(BUFFER_BYTES_MIN));
-        let service = self.service(names);
+        let service = self.service(peer, names);
         let service = service_fn(move |request: Request<Incoming>| {
             let response_future = service.call(request.map(RequestBody::Http1));
             async move { Ok::<_, Infallible>(response_future.await) }
@@ -241,6 +249,7 @@ pub(super) struct RequestRouter {
     pub config: Arc<ListenConfig>,
     pub port: Option<Arc<ListenPort>>,
     pub names: Option<ClientCertNames>,
+    pub client: Arc<ClientConnection>,
 }
 
 impl RequestRouter {
@@ -250,22 +259,23 @@ impl RequestRouter {
             return ready(reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "this server is not a proxy\n"));
         }
         let Some(handler) = self.apis.handler_for(request.uri().path()) else { return ready(not_found()) };
-        let Some(port) = &self.port else { return self.dispatch(&*handler, request) };
-        if port.request_filter.is_none() && port.web.is_none() {
-            return self.dispatch(&*handler, request);
-        }
-        let is_grpc = web::is_grpc(request.headers());
-        if port.request_filter.is_some_and(|filter| is_grpc != (filter == RequestFilter::Grpc)) {
+        let (port, is_grpc) = (self.port.as_deref(), web::is_grpc(request.headers()));
+        let filter = port.and_then(|port| port.request_filter);
+        if filter.is_some_and(|filter| is_grpc != (filter == RequestFilter::Grpc)) {
             return ready(not_found());
         }
-        // A web page can label its request as gRPC, but no browser uses HTTP/2 without TLS. Apply the web
-        // rules to all HTTP/1 requests.
-        let is_web = !is_grpc || matches!(request.body(), RequestBody::Http1(_));
-        let Some(rules) = port.web.as_ref().filter(|_| is_web) else {
+        // A web page can label its request as gRPC, but no browser uses HTTP/2 without TLS, and with TLS this
+        // content type needs a CORS preflight request, which is checked.
+        if is_grpc && !matches!(request.body(), RequestBody::Http1(_)) {
             return self.dispatch(&*handler, request);
-        };
-        let origin = rules.origin(request.headers());
-        let response_future = match rules.intercept(&request, port.tls.is_some(), &self.config.log_limiter) {
+        }
+        let rules = port.and_then(|port| port.web.as_ref());
+        let has_tls = port.is_some_and(|port| port.tls.is_some());
+        let origin = rules.and_then(|rules| rules.origin(request.headers()));
+        let response = rules
+            .and_then(|rules| rules.intercept(&request, has_tls, &self.config.log_limiter))
+            .or_else(|| browsers::reject_web_page(&request, &*handler, port, &self.config.trusted_hosts));
+        let response_future = match response {
             Some(response) => ready(response),
             None => self.dispatch(&*handler, request),
         };
@@ -281,10 +291,10 @@ impl RequestRouter {
         if let Some(names) = &self.names {
             request.extensions_mut().insert(names.clone());
         }
-        match &self.config.traces {
+        Box::pin(self.client.scope(match &self.config.traces {
             None => handler.call(request),
             Some(traces) => super::traced::call_traced(traces, handler, request),
-        }
+        }))
     }
 }
 

@@ -12,11 +12,13 @@
 //!
 //! - The number of connections, the size of headers and the time to identify the protocol are limited. A
 //!   connection that exceeds a limit is closed and logged.
+//! - No request reaches an API before it has passed the checks against web pages (see [`CrossSiteAccess`]).
 //! - A TLS port sends no plaintext, except for an error that says that it requires TLS.
 //! - [`RunningListener::stop`] returns within its timeout.
 
 mod api_set;
 mod body;
+mod browsers;
 mod budget;
 mod connection;
 mod detect;
@@ -25,7 +27,6 @@ mod http2;
 mod open_files;
 mod port;
 mod protocol;
-mod rebinding;
 mod request_body;
 mod response;
 mod shutdown;
@@ -44,16 +45,17 @@ use std::time::Duration;
 use http::{Request, Response};
 use quorate_member::{ListenAddress, LogRateLimiter};
 
+use crate::fairness::{FairPool, PROPOSAL_SLOTS};
+
 pub use api_set::ApiSet;
 pub use body::{Body, BodyAborted, BodySender, body_channel};
+pub use browsers::CrossSiteAccess;
 pub use budget::{BudgetExceeded, MemoryBudget, MemoryReservation};
 pub use handoff::HandoffServer;
 #[doc(hidden)]
 pub use http2::fuzzing;
 pub use port::{ListenPort, RequestFilter};
 pub use protocol::{Connection, ConnectionFuture as ServingConnection, Protocol, ProtocolSlot};
-pub use rebinding::HostGuard;
-pub use rebinding::is_trusted_host;
 pub use request_body::read_full_body;
 pub use request_body::{
     BODIES_BYTES_MAX, BodyBudget, BodyError, BodyReservation, RequestAborted, RequestBody,
@@ -62,7 +64,6 @@ pub use response::{JSON, TEXT, into_head_response, not_allowed, not_found, reply
 pub use shutdown::ShutdownSignal;
 pub use threads::{LocalPort, RunningListener};
 pub use traced::SpanName;
-pub use web::host;
 pub use web::{WebRules, is_grpc};
 
 /// The future with which a network thread handles a request.
@@ -101,6 +102,12 @@ pub trait ApiHandler: Send + Sync + 'static {
     /// Handles a request. The future is dropped if the client disconnects.
     fn call(&self, request: Request<RequestBody>) -> ResponseFuture;
 
+    /// Returns what a web page from another origin may do with `path`, unless the port's [`WebRules`] allow
+    /// the origin. `origin` is the page's origin, if the browser disclosed it.
+    fn cross_site_access(&self, _path: &str, _origin: Option<&str>) -> CrossSiteAccess {
+        CrossSiteAccess::Denied
+    }
+
     /// Returns the API's name in the spans that the listener creates for its requests. `None` means that the
     /// API creates its own spans, or none.
     fn trace_name(&self) -> Option<&'static str> {
@@ -130,8 +137,9 @@ pub struct ListenConfig {
     pub local: ApiSet,
     /// The number of network threads. 0 means one per core.
     pub net_threads: usize,
-    /// The maximum number of open connections. Further ones are closed immediately. The limit is lowered if
-    /// the limit on open files, minus a reserve for other uses, is smaller.
+    /// The number of open connections beyond which only addresses with few connections are accepted, up to a
+    /// quarter more. Others are closed immediately. The limit is lowered if the limit on open files, minus a
+    /// reserve for other uses, is smaller.
     pub connections_max: usize,
     /// The maximum number of concurrent requests on one HTTP/2 connection.
     pub streams_max: u32,
@@ -149,6 +157,11 @@ pub struct ListenConfig {
     /// How long [`RunningListener::stop`] waits for in-flight requests.
     pub stop_timeout: Duration,
     pub reuse_port: bool,
+    /// The host names that browsers may use without TLS, besides IP addresses and `localhost`. `*` allows
+    /// all.
+    pub trusted_hosts: Vec<String>,
+    /// The slots for the proposals of all clients.
+    pub(crate) proposals: FairPool,
     /// The tracer for requests. `None` disables tracing.
     pub traces: Option<crate::traces::Tracer>,
     /// The rate limiter for log lines that any client can trigger.
@@ -179,6 +192,8 @@ impl ListenConfig {
             keepalive_timeout: Duration::from_secs(20),
             stop_timeout: Duration::from_secs(7),
             reuse_port: false,
+            trusted_hosts: Vec::new(),
+            proposals: FairPool::new(PROPOSAL_SLOTS),
             traces: None,
             log_limiter: Arc::default(),
         }

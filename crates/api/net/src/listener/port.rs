@@ -31,9 +31,11 @@ pub struct ListenPort {
     pub apis: ApiSet,
     /// Restricts the port to one kind of request; the others get 404. `None` accepts all.
     pub request_filter: Option<RequestFilter>,
-    /// The CORS and host rules for non-gRPC requests to any of the port's APIs. With `None`, each API applies
-    /// its own rules.
+    /// etcd's CORS and host options, for non-gRPC requests to any of the port's APIs. The checks against web
+    /// pages also apply without them.
     pub web: Option<WebRules>,
+    /// Without TLS, restricts all clients, not only browsers, to IP addresses, `localhost` and these names.
+    pub required_hosts: Option<Vec<String>>,
     /// The protocol that the port serves instead of HTTP, if any.
     pub raw_protocol: Option<ProtocolSlot>,
     /// The number of connections allowed beyond [`ListenConfig::connections_max`], so that operators can
@@ -51,6 +53,7 @@ impl ListenPort {
             apis,
             request_filter: None,
             web: None,
+            required_hosts: None,
             raw_protocol: None,
             reserved_connections: 0,
         }

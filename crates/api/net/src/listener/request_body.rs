@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //!
-//! - The reservations never exceed the budget.
+//! - One client never holds more than the budget, and clients that hold little can exceed it by a quarter in
+//!   total (see [`crate::fairness`]).
 //! - A client that sends nothing holds nothing.
 //! - No request waits forever, so requests that wait for each other's memory cannot deadlock.
 
@@ -20,9 +21,10 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use http_body::Frame;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 
 use super::http2::Http2Body;
+use crate::fairness::{ClientId, FairPool, Permit, current_client};
 
 /// The default budget for all request bodies of a member, which is twice the largest body.
 pub const BODIES_BYTES_MAX: usize = 128 << 20;
@@ -31,6 +33,8 @@ const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of bytes beyond a request's limit that are still read and discarded. A client that is
 /// disconnected while sending may never read the error.
 const DISCARDED_BYTES_MAX: usize = 32 << 20;
+/// How long the body of a rejected request is read and discarded.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The body of an incoming request.
 pub enum RequestBody {
@@ -40,6 +44,22 @@ pub enum RequestBody {
     Http2(Http2Body),
     /// Chunks sent from within this process.
     InProcess(mpsc::Receiver<Bytes>),
+}
+
+impl RequestBody {
+    /// Reads and discards the body of a rejected request, within a time and size limit. A client that is
+    /// disconnected while sending may never read the error.
+    pub async fn discard(mut self) {
+        let read = async {
+            let mut bytes = 0;
+            while bytes <= DISCARDED_BYTES_MAX
+                && let Some(Ok(frame)) = self.frame().await
+            {
+                bytes += frame.data_ref().map_or(0, Bytes::len);
+            }
+        };
+        let _ = tokio::time::timeout(DISCARD_TIMEOUT, read).await;
+    }
 }
 
 /// The error of a request body that was interrupted.
@@ -82,14 +102,14 @@ impl http_body::Body for RequestBody {
 /// The memory budget for request bodies. Clones share the same budget.
 #[derive(Clone)]
 pub struct BodyBudget {
-    semaphore: Arc<Semaphore>,
+    pool: FairPool,
     bytes_max: usize,
     timeout: Duration,
 }
 
 impl fmt::Debug for BodyBudget {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "BodyBudget({} of {} bytes left)", self.semaphore.available_permits(), self.bytes_max)
+        write!(out, "BodyBudget({} of {} bytes left)", self.pool.available(), self.bytes_max)
     }
 }
 
@@ -100,11 +120,10 @@ impl Default for BodyBudget {
 }
 
 impl BodyBudget {
-    /// Creates a budget of `bytes_max` bytes, capped at 4 GiB.
+    /// Creates a budget of `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        let bytes_max = bytes_max.min(u32::MAX as usize);
-        Self { semaphore: Arc::new(Semaphore::new(bytes_max)), bytes_max, timeout: RESERVE_TIMEOUT }
+        Self { pool: FairPool::new(bytes_max), bytes_max, timeout: RESERVE_TIMEOUT }
     }
 
     /// Sets how long a body waits for memory.
@@ -116,18 +135,18 @@ impl BodyBudget {
     /// Returns the number of bytes that are currently available.
     #[must_use]
     pub fn bytes_left(&self) -> usize {
-        self.semaphore.available_permits()
+        self.pool.available()
     }
 
-    /// Reserves `bytes` bytes if they are available immediately.
-    pub(super) fn try_reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.semaphore).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
+    /// Reserves `bytes` bytes if they are available to `client` immediately.
+    pub(super) fn try_reserve(&self, client: ClientId, bytes: usize) -> Option<Permit> {
+        self.pool.try_acquire(client, bytes)
     }
 
     /// Returns an empty reservation for one request.
     #[must_use]
     pub fn reservation(&self) -> BodyReservation {
-        BodyReservation { budget: self.clone(), permit: Arc::default() }
+        BodyReservation { budget: self.clone(), permits: Arc::default() }
     }
 }
 
@@ -135,44 +154,33 @@ impl BodyBudget {
 #[derive(Clone, Debug)]
 pub struct BodyReservation {
     budget: BodyBudget,
-    permit: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
+    /// Memory is charged to the request's client at the time, which changes when it is authenticated.
+    permits: Arc<Mutex<Vec<Permit>>>,
 }
 
 impl BodyReservation {
     /// Grows the reservation by `bytes` bytes, waiting for memory if necessary.
     async fn grow_by(&self, bytes: usize) -> Result<(), BodyError> {
-        let additional = match self.budget.try_reserve(bytes) {
-            Some(additional) => additional,
-            None => self.wait_for(bytes).await?,
-        };
-        self.add_permit(additional);
+        let BodyBudget { pool, bytes_max, timeout } = &self.budget;
+        let additional = pool.acquire(current_client(), bytes, *timeout).await;
+        self.add_permit(additional.ok_or(BodyError::OverBudget { bytes_max: *bytes_max })?);
         Ok(())
     }
 
-    fn add_permit(&self, additional: OwnedSemaphorePermit) {
-        let mut permit = self.lock();
-        match permit.as_mut() {
+    fn add_permit(&self, additional: Permit) {
+        let mut permits = self.lock();
+        match permits.iter_mut().find(|permit| permit.client() == additional.client()) {
             Some(permit) => permit.merge(additional),
-            None => *permit = Some(additional),
+            None => permits.push(additional),
         }
     }
 
     fn bytes(&self) -> usize {
-        self.lock().as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
+        self.lock().iter().map(Permit::units).sum()
     }
 
-    async fn wait_for(&self, bytes: usize) -> Result<OwnedSemaphorePermit, BodyError> {
-        let exhausted = || BodyError::OverBudget { bytes_max: self.budget.bytes_max };
-        let count =
-            u32::try_from(bytes).ok().filter(|_| bytes <= self.budget.bytes_max).ok_or_else(exhausted)?;
-        let acquire = Arc::clone(&self.budget.semaphore).acquire_many_owned(count);
-        let additional = tokio::time::timeout(self.budget.timeout, acquire).await.map_err(|_| exhausted())?;
-        // The semaphore is never closed.
-        additional.map_err(|_| exhausted())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<OwnedSemaphorePermit>> {
-        self.permit.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Vec<Permit>> {
+        self.permits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Grows the reservation to at least `bytes` bytes, waiting for memory if necessary.
@@ -184,21 +192,24 @@ impl BodyReservation {
     /// Grows the reservation to at least `bytes` bytes without waiting. A large waiting reservation would
     /// block all later ones.
     pub fn try_grow_to(&self, bytes: usize) -> Result<(), BodyError> {
-        let additional = self.budget.try_reserve(bytes.saturating_sub(self.bytes()));
+        let additional = self.budget.try_reserve(current_client(), bytes.saturating_sub(self.bytes()));
         self.add_permit(additional.ok_or(BodyError::OverBudget { bytes_max: self.budget.bytes_max })?);
         Ok(())
     }
 
     /// Releases whatever the reservation holds beyond `bytes` bytes.
     pub fn shrink_to(&self, bytes: usize) {
-        if let Some(permit) = self.lock().as_mut() {
-            drop(permit.split(permit.num_permits().saturating_sub(bytes)));
-        }
+        let mut remaining = bytes;
+        self.lock().retain_mut(|permit| {
+            permit.shrink_to(remaining);
+            remaining -= permit.units();
+            permit.units() > 0
+        });
     }
 
     /// Releases the whole reservation. The request continues without holding budgeted memory.
     pub fn release(&self) {
-        *self.lock() = None;
+        self.lock().clear();
     }
 }
 
@@ -274,7 +285,7 @@ mod tests {
             tokio::spawn(async move { read_full_body(body(100), 1000, &third).await.map(|body| body.len()) });
         drop(first);
         assert_eq!(waiting.await.expect("the task does not panic"), Ok(100));
-        assert_eq!(budget.semaphore.available_permits(), 100, "the whole budget is available again");
+        assert_eq!(budget.bytes_left(), 100, "the whole budget is available again");
     }
 
     #[tokio::test]
@@ -285,7 +296,7 @@ mod tests {
             read_full_body(body(81), 80, &reservation).await,
             Err(BodyError::TooLong { bytes_max: 80 })
         );
-        assert_eq!(budget.semaphore.available_permits(), 100);
+        assert_eq!(budget.bytes_left(), 100);
         assert_eq!(
             read_full_body(body(101), 1000, &reservation).await,
             Err(BodyError::OverBudget { bytes_max: 100 })

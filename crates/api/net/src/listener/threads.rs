@@ -19,6 +19,7 @@ use super::connection::ConnectionHandler;
 use super::open_files;
 use super::port::{BoundPort, Listener};
 use super::{ListenConfig, ListenPort, ShutdownSignal};
+use crate::fairness::{ClientId, FairPool, Permit};
 
 /// The maximum number of accepted connections queued for one network thread. Further ones wait in the port's
 /// backlog.
@@ -69,7 +70,8 @@ impl LocalPort {
         let acceptor = self.0.upgrade().ok_or_else(stopped)?;
         let (client_end, server_end) = tokio::io::duplex(LOCAL_BUFFER_BYTES);
         let refused = |reason| io::Error::new(io::ErrorKind::ConnectionRefused, reason);
-        let slot = acceptor.take_slot(0).map_err(refused)?;
+        let slot = acceptor.connections.try_acquire(ClientId::Local, 1);
+        let slot = slot.ok_or_else(|| refused(acceptor.limit_message()))?;
         match acceptor.try_enqueue((AcceptedConnection::Local(server_end), slot)) {
             None => Ok(client_end),
             Some(_) => Err(refused("the network threads are too busy to accept the connection".to_owned())),
@@ -91,7 +93,8 @@ impl RunningListener {
             local: LocalPort(Weak::new()),
         };
         let config = Arc::new(config);
-        let connections_max = config.connections_max.min(open_files::connections_max());
+        let connections = FairPool::within(config.connections_max, open_files::connections_max());
+        let connections_max = connections.capacity();
         if connections_max < config.connections_max {
             let configured = config.connections_max;
             tracing::info!(
@@ -114,8 +117,7 @@ impl RunningListener {
             queues.push(sender);
         }
         let acceptor = Arc::new(ConnectionAcceptor {
-            connections_max,
-            connections: Arc::default(),
+            connections,
             log_limiter: Arc::clone(&config.log_limiter),
             queues: queues.into(),
             next: AtomicUsize::new(0),
@@ -190,14 +192,8 @@ struct NetThread {
     stopping: watch::Receiver<bool>,
 }
 
-/// A guard that counts a connection as open until it is dropped.
-struct ConnectionSlot(Arc<AtomicUsize>);
-
-impl Drop for ConnectionSlot {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
+/// A permit that counts a connection as open until it is dropped.
+type ConnectionSlot = Permit;
 
 impl NetThread {
     fn run(
@@ -279,10 +275,15 @@ fn cannot_serve(peer: RemoteAddress, error: &io::Error) {
     tracing::warn!(%peer, %error, "cannot serve a connection");
 }
 
+/// A port with the connections that are reserved for it beyond the limit.
+struct AcceptingPort {
+    port: Arc<ListenPort>,
+    reserved: FairPool,
+}
+
 /// Accepts connections on all ports and distributes them to the network threads.
 struct ConnectionAcceptor {
-    connections_max: usize,
-    connections: Arc<AtomicUsize>,
+    connections: FairPool,
     queues: Box<[mpsc::Sender<(AcceptedConnection, ConnectionSlot)>]>,
     next: AtomicUsize,
     log_limiter: Arc<LogRateLimiter>,
@@ -298,14 +299,16 @@ impl ConnectionAcceptor {
         runtime.block_on(async {
             let mut tasks = tokio::task::JoinSet::new();
             for BoundPort { listener, port } in ports {
-                tasks.spawn(Arc::clone(&self).accept(listener, Arc::new(port)));
+                tasks.spawn(Arc::clone(&self).accept(listener, port));
             }
             // An error means that the sender was dropped, which also counts as a shutdown.
             let _ = stopping.wait_for(|stopping| *stopping).await;
         });
     }
 
-    async fn accept(self: Arc<Self>, listener: Listener, port: Arc<ListenPort>) {
+    async fn accept(self: Arc<Self>, listener: Listener, port: ListenPort) {
+        let reserved = FairPool::within(port.reserved_connections, port.reserved_connections);
+        let port = AcceptingPort { port: Arc::new(port), reserved };
         match listener {
             Listener::Tcp(listener) => match tokio::net::TcpListener::from_std(listener) {
                 Ok(listener) => loop {
@@ -332,7 +335,7 @@ impl ConnectionAcceptor {
         }
     }
 
-    async fn handle_accept(&self, accepted: io::Result<(Socket, RemoteAddress)>, port: &Arc<ListenPort>) {
+    async fn handle_accept(&self, accepted: io::Result<(Socket, RemoteAddress)>, port: &AcceptingPort) {
         match accepted {
             Ok((socket, peer)) => self.enqueue(socket, peer, port).await,
             Err(error) => {
@@ -355,29 +358,22 @@ impl ConnectionAcceptor {
         }
     }
 
-    /// Takes a connection slot, allowing `reserve` slots beyond the limit. On failure, returns the reason.
-    fn take_slot(&self, reserve: usize) -> Result<ConnectionSlot, String> {
-        let slot = ConnectionSlot(Arc::clone(&self.connections));
-        let open = self.connections.fetch_add(1, Ordering::Relaxed);
-        if open < self.connections_max.saturating_add(reserve) {
-            return Ok(slot);
-        }
-        Err(format!("the connection limit is reached (connections_max={})", self.connections_max))
+    fn limit_message(&self) -> String {
+        format!("the connection limit is reached (connections_max={})", self.connections.capacity())
     }
 
     /// Passes a connection to the next network thread whose queue has room, and waits if none has. A
     /// connection over the limit is closed.
-    async fn enqueue(&self, socket: Socket, peer: RemoteAddress, port: &Arc<ListenPort>) {
-        let slot = match self.take_slot(port.reserved_connections) {
-            Ok(slot) => slot,
-            Err(reason) => {
-                if let Some(suppressed) = self.log_limiter.permit("connection limit") {
-                    tracing::warn!(%peer, suppressed, "closed a connection: {reason}");
-                }
-                return;
+    async fn enqueue(&self, socket: Socket, peer: RemoteAddress, port: &AcceptingPort) {
+        let client = ClientId::of_peer(peer);
+        let slot = self.connections.try_acquire(client, 1).or_else(|| port.reserved.try_acquire(client, 1));
+        let Some(slot) = slot else {
+            if let Some(suppressed) = self.log_limiter.permit("connection limit") {
+                tracing::warn!(%peer, suppressed, "closed a connection: {}", self.limit_message());
             }
+            return;
         };
-        let mut pending = (AcceptedConnection::Socket(socket, peer, Arc::clone(port)), slot);
+        let mut pending = (AcceptedConnection::Socket(socket, peer, Arc::clone(&port.port)), slot);
         while let Some(returned) = self.try_enqueue(pending) {
             pending = returned;
             tokio::time::sleep(HANDOFF_RETRY_INTERVAL).await;

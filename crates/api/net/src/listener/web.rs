@@ -1,9 +1,5 @@
-//! The rules for all non-gRPC requests, regardless of their API: which origins CORS allows, and which host
-//! names a port without TLS accepts.
-//!
-//! A page from another site can reach a member that only the browser's machine can reach, by pointing its own
-//! host name at the member (DNS rebinding, CVE-2018-5702). The list of allowed hosts prevents that. With TLS,
-//! the certificate does.
+//! etcd's options for non-gRPC requests: which origins CORS allows, and which host names a port without TLS
+//! accepts. They are applied together with the checks in `browsers`, which need no configuration.
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE,
@@ -16,14 +12,16 @@ use super::{Body, TEXT, reply};
 
 const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
 const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
-const ALL: &str = "*";
+pub(super) const ALL: &str = "*";
 
 /// The allowed CORS origins and host names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WebRules {
-    /// The origins that CORS allows. An empty list or `*` allows all.
+    /// The origins whose pages may call the port. `*` allows all, and an empty list allows none.
     pub origins: Vec<String>,
-    /// The host names and addresses accepted on ports without TLS. An empty list or `*` allows all.
+    /// The host names and addresses accepted on ports without TLS. `*` allows all. With an empty list,
+    /// browsers may use IP addresses, `localhost` and the advertised names, and other clients may use any
+    /// name.
     pub hosts: Vec<String>,
 }
 
@@ -44,7 +42,7 @@ impl WebRules {
         has_tls: bool,
         log_limiter: &LogRateLimiter,
     ) -> Option<Response<Body>> {
-        if !has_tls && !allows(&self.hosts, host(request)) {
+        if !has_tls && !self.hosts.is_empty() && !allows(&self.hosts, host(request)) {
             let host = host(request);
             if let Some(suppressed) = log_limiter.permit("host-whitelist") {
                 tracing::warn!(
@@ -89,11 +87,11 @@ fn misdirected_message(host: &str) -> String {
 }
 
 fn allows(allowed: &[String], name: &str) -> bool {
-    allowed.is_empty() || allowed.iter().any(|allowed| allowed == ALL || allowed == name)
+    allowed.iter().any(|allowed| allowed == ALL || allowed == name)
 }
 
 /// Returns the host that a request is addressed to, without the port.
-pub fn host<B>(request: &Request<B>) -> &str {
+pub(super) fn host<B>(request: &Request<B>) -> &str {
     let authority = request.headers().get(HOST).and_then(|host| host.to_str().ok());
     let authority =
         authority.or_else(|| request.uri().authority().map(http::uri::Authority::as_str)).unwrap_or("");
@@ -165,7 +163,8 @@ mod tests {
             let rules = WebRules { origins: texts(origins), ..WebRules::default() };
             rules.origin(&headers).map(|origin| origin.to_str().expect("the header is ASCII").to_owned())
         };
-        assert_eq!(origin(&[], None).as_deref(), Some("*"));
+        assert_eq!(origin(&[], Some("http://b")), None);
+        assert_eq!(origin(&["*"], None).as_deref(), Some("*"));
         assert_eq!(origin(&["http://a", "*"], Some("http://b")).as_deref(), Some("*"));
         assert_eq!(origin(&["http://a"], Some("http://a")).as_deref(), Some("http://a"));
         assert_eq!(origin(&["http://a"], Some("http://b")), None);

@@ -79,7 +79,7 @@ pub use ids::{Identity, ObjectId, ObjectNumber, Salt};
 pub use leases::busy_executors;
 pub use logs::{LogMessage, LogQuery, LogSource, log, logs};
 pub use model::Jobs;
-pub use nonces::{Nonce, is_known_identity};
+pub use nonces::{Nonce, colony_of_identity, is_known_identity};
 pub use numbering::number_at;
 pub use object_rows::{
     Blueprint, BlueprintChange, BlueprintDefinition, Colony, Cron, DurationStats, Executor, ExecutorState,

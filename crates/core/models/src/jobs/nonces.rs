@@ -36,13 +36,20 @@ pub struct Nonce {
 /// keys, so nothing is stored for unknown identities.
 #[must_use]
 pub fn is_known_identity(tables: &Tables, identity: Identity) -> bool {
-    let mut known = access::check_server_owner(tables, identity).is_ok()
-        || !rows::keys_with_prefix(tables, JOBS_IDENTITIES, &identity.0, 1).is_empty();
+    access::check_server_owner(tables, identity).is_ok() || colony_of_identity(tables, identity).is_some()
+}
+
+/// Returns the oldest colony in which `identity` is a user or an executor, or else one that it owns.
+pub fn colony_of_identity(tables: &Tables, identity: Identity) -> Option<ObjectNumber> {
+    if let Some(key) = rows::keys_with_prefix(tables, JOBS_IDENTITIES, &identity.0, 1).first() {
+        return Some(ObjectNumber::from_key(&key[identity.0.len()..]));
+    }
+    let mut owned = None;
     objects::list::<Colony>(tables, ObjectNumber(0), b"", |colony| {
-        known |= colony.value.id == identity;
-        if known { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        owned = (colony.value.id == identity).then_some(colony.number);
+        if owned.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
-    known
+    owned
 }
 
 pub(super) fn use_nonce(tables: &mut Tables, nonce: &Nonce) -> ActionResult {

@@ -96,6 +96,40 @@ fn servers_require_certificates_and_reject_replayed_requests() {
     assert!(output.status.success(), "the command line sends nonces: {output:?}");
 }
 
+#[test]
+fn published_key_is_reported_and_unusable_for_web_pages_and_unknown_signers_are_not_parsed() {
+    const PUBLISHED_KEY: &str = "fcc79953d8a751bf41db661592dc34d30004b1a651ffa0725b03ac227641499d";
+    let (_guard, dir) = scratch();
+    let (published, port) = (PUBLISHED_KEY.parse::<PrivateKey>().expect("the key is valid"), free_ports(3));
+    let line = format!(
+        "colonies server start --insecure --port {port} --etcdname s --etcdhost 127.0.0.1 --etcdclientport {} \
+         --etcdpeerport {} --etcddatadir .",
+        port + 1,
+        port + 2
+    );
+    let mut command = Command::new(binary());
+    command.args(line.split(' ')).current_dir(&dir).env_clear();
+    command.env("COLONIES_SERVER_ID", hex::encode(published.identity()));
+    let mut server = Process::start(&mut command, &dir.join("log")).expect("the process starts");
+    server.wait_for_output("is published in the documentation").expect("the warning is logged");
+
+    let url = format!("http://127.0.0.1:{port}/api");
+    let post = |key: &PrivateKey, message: &Value, origin: &str| {
+        curl(&["-H", &format!("Origin:{origin}"), "-d", &sign_message(key, message), &url])
+    };
+    let (own_key, list) =
+        (PrivateKey::generate().expect("a key can be generated"), json!({ "msgtype": "getcoloniesmsg" }));
+    assert_eq!(post(&published, &list, "http://page.example").0, 403);
+    let large = json!({ "msgtype": "getcoloniesmsg", "ballast": "x".repeat(20_000) });
+    let (status, response) = post(&own_key, &large, "");
+    assert!(status == 403 && decode_payload(&response).contains("signer is not known"), "{response}");
+    assert_eq!(post(&published, &large, "").0, 200);
+
+    let change = json!({ "msgtype": "changeserveridmsg", "serverid": hex::encode(own_key.identity()) });
+    assert_eq!(post(&published, &change, "").0, 200);
+    assert_eq!(post(&own_key, &list, "http://page.example").0, 200);
+}
+
 /// A `quorate dev` cluster, with the environment variables that let commands reach its colony.
 struct DevColony {
     _dev: Process,

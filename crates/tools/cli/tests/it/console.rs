@@ -13,7 +13,7 @@ use super::{binary, curl, quorate, scratch};
 const RANGE_PATH: &str = "api/etcd3/v3/kv/range";
 
 struct ConsoleUnderTest {
-    _process: Process,
+    process: Process,
     url: String,
     /// The curl arguments added to every request.
     tls_args: String,
@@ -39,7 +39,7 @@ impl ConsoleUnderTest {
             console_request(&url, "api/about", tls_args).1.contains("\"hasLeader\":true")
         };
         wait_until("a leader", has_leader).expect("the wait does not time out");
-        Self { _process: process, url, tls_args: tls_args.to_owned() }
+        Self { process, url, tls_args: tls_args.to_owned() }
     }
 
     fn call(&self, path: &str, arguments: &str) -> (u16, String) {
@@ -86,6 +86,14 @@ fn server_command_line(scheme: &str, extra: &str) -> String {
         "server --listen-client-urls={scheme}://127.0.0.1:PORT1 --advertise-client-urls={scheme}://127.0.0.1:PORT1 \
          --listen-peer-urls=http://127.0.0.1:PORT2 --initial-advertise-peer-urls=http://127.0.0.1:PORT2 --bcrypt-cost=4 {extra}"
     )
+}
+
+#[test]
+fn open_v2_api_is_reported_once_v3_requires_authentication() {
+    let (_guard, dir) = scratch();
+    let mut console = ConsoleUnderTest::start(&dir, &server_command_line("http", "--enable-v2"), "");
+    console.enable_users();
+    console.process.wait_for_output("the keys of the v2 API").expect("the warning is logged");
 }
 
 #[test]

@@ -73,12 +73,13 @@ pub(super) const FLAGS: &[Flag] = &[
     ),
     Security.flag("tls-min-version", Text, "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3."),
     Security.flag("tls-max-version", Text, "", "Maximum TLS version: TLS1.2 or TLS1.3. Defaults to TLS1.3."),
-    Security.flag("cors", List, "*", "Origins allowed by CORS. * or an empty value allows all."),
+    Security.flag("cors", List, "", "Origins whose web pages may call the client ports. * allows all."),
     Security.flag(
         "host-whitelist",
         List,
-        "*",
-        "Host names accepted in non-gRPC requests without TLS. * or an empty value allows all.",
+        "",
+        "Host names accepted in non-gRPC requests without TLS. * allows all. By default, only browsers are \
+         restricted, to IP addresses, localhost and the advertised names.",
     ),
     Auth.flag(
         "auth-token",

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use http::Request;
+use quorate_member::RemoteAddress;
 
 use super::frames::{self, DATA, END_HEADERS, END_STREAM, ErrorCode, HEADERS};
 use super::session::Http2Session;
+use crate::fairness::ClientConnection;
 use crate::listener::api_set::ThreadApis;
 use crate::listener::connection::RequestRouter;
 use crate::listener::{
@@ -46,7 +48,8 @@ impl Api for SharedHandler {
 pub(super) fn service(handler: Arc<dyn ApiHandler>, config: ListenConfig) -> RequestRouter {
     let stopping = ShutdownSignal::new(tokio::sync::watch::Sender::new(false).subscribe());
     let apis = Arc::new(ThreadApis::new(ApiSet::of(SharedHandler(handler)), stopping));
-    RequestRouter { apis, config: Arc::new(config), port: None, names: None }
+    let client = ClientConnection::new(RemoteAddress::InProcess, config.proposals.clone());
+    RequestRouter { apis, config: Arc::new(config), port: None, names: None, client }
 }
 
 /// Feeds `bytes` to a connection in chunks of `chunk_bytes`. Returns the output, and whether all input was

@@ -11,10 +11,10 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use bytes::Bytes;
 use http_body::Frame;
-use tokio::sync::OwnedSemaphorePermit;
 
-use super::super::request_body::{BodyBudget, RequestAborted};
+use super::super::request_body::RequestAborted;
 use super::session::STREAM_WINDOW_BYTES;
+use crate::fairness::Permit;
 
 /// The number of bytes that a call must consume before the client is sent a window update.
 const WINDOW_UPDATE_THRESHOLD_BYTES: u32 = STREAM_WINDOW_BYTES / 2;
@@ -80,7 +80,7 @@ struct BodyBuffer {
     /// Body bytes that have been received but not yet read.
     data: Vec<u8>,
     /// The part of the request body budget that is reserved for `data`.
-    reservation: Option<OwnedSemaphorePermit>,
+    reservation: Option<Permit>,
     end: Option<Result<(), RequestAborted>>,
     reader: Option<Waker>,
     /// The number of bytes consumed since the last window update.
@@ -116,18 +116,23 @@ impl StreamShared {
         self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Appends `data` to the request body and counts `padding_bytes` as consumed. Returns false if the
-    /// request body budget is exhausted.
-    pub(super) fn push(&self, data: &[u8], padding_bytes: u32, budget: &BodyBudget) -> bool {
+    /// Appends `data` to the request body and counts `padding_bytes` as consumed. Returns false if
+    /// `reserve` cannot take the bytes from the request body budget.
+    pub(super) fn push(
+        &self,
+        data: &[u8],
+        padding_bytes: u32,
+        reserve: impl FnOnce(usize) -> Option<Permit>,
+    ) -> bool {
         let mut buffer = self.lock();
         buffer.consumed_bytes = buffer.consumed_bytes.saturating_add(padding_bytes);
         if buffer.dropped {
             return true;
         }
-        let reserved = buffer.reservation.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let reserved = buffer.reservation.as_ref().map_or(0, Permit::units);
         let needed = buffer.data.len() + data.len();
         if needed > UNREAD_BYTES_FREE && needed > reserved {
-            let Some(more) = budget.try_reserve(needed - reserved) else { return false };
+            let Some(more) = reserve(needed - reserved) else { return false };
             match &mut buffer.reservation {
                 Some(reserved) => reserved.merge(more),
                 none => *none = Some(more),

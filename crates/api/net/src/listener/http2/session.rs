@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use http::{Method, Request, Response, StatusCode};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::frames::{
     self, ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, ErrorCode, Frame, GOAWAY, HEADERS, PING,
@@ -24,6 +23,7 @@ use super::head::{RequestHeadBuilder, RequestHeadError};
 use super::hpack::{HpackDecoder, HpackEncoder};
 use super::ready_queue::{Http2Body, ReadyQueue, StreamShared, poll_on};
 use super::sending::{ResponseWriter, SendProgress};
+use crate::fairness::Permit;
 use crate::listener::connection::RequestRouter;
 use crate::listener::request_body::{RequestAborted, RequestBody};
 use crate::listener::{Body, ResponseFuture};
@@ -69,7 +69,7 @@ struct Http2Stream {
     /// Whether the stream is in the send queue.
     is_queued: bool,
     /// The body budget reserved for a request that is still arriving.
-    reservation: Option<OwnedSemaphorePermit>,
+    reservation: Option<Permit>,
 }
 
 enum StreamPhase {
@@ -272,7 +272,8 @@ impl Http2Session {
             let rest = remaining.checked_sub(data.len() as u64);
             *remaining = rest.ok_or(ProtocolError::Stream(frame.stream, ErrorCode::Protocol))?;
         }
-        if len > 0 && !stream.shared.push(data, len - data.len() as u32, &self.service.config.bodies) {
+        let reserve = |bytes| self.service.config.bodies.try_reserve(self.service.client.address, bytes);
+        if len > 0 && !stream.shared.push(data, len - data.len() as u32, reserve) {
             return Err(ProtocolError::Stream(frame.stream, ErrorCode::EnhanceYourCalm));
         }
         if frame.has(END_STREAM) { self.end_request(frame.stream) } else { Ok(()) }
@@ -532,7 +533,7 @@ impl Http2Session {
             return;
         }
         let bytes = if self.unfinished < UNFINISHED_FREE { 0 } else { UNFINISHED_BYTES };
-        match self.service.config.bodies.try_reserve(bytes) {
+        match self.service.config.bodies.try_reserve(self.service.client.address, bytes) {
             Some(reservation) => {
                 stream.reservation = Some(reservation);
                 self.unfinished += 1;

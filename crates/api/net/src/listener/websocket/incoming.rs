@@ -12,6 +12,9 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use super::super::budget::{MemoryBudget, MemoryReservation, UNCOUNTED_BYTES_MAX};
 
+/// The size of the header of a masked control frame.
+const CONTROL_HEADER_BYTES: usize = 6;
+
 /// Tracks the memory used by the incoming message of one socket. Clones share the same state.
 #[derive(Clone)]
 pub struct MessageMemoryTracker {
@@ -46,6 +49,15 @@ impl MessageMemoryTracker {
             message.reservation = Some(reservation.map_err(to_io_error)?);
         }
         Ok(())
+    }
+
+    /// Stops counting a ping or pong, which may arrive between the frames of a message.
+    pub fn release_control_frame(&self, payload_bytes: usize) {
+        let mut message = self.message.lock().unwrap_or_else(PoisonError::into_inner);
+        message.bytes = message.bytes.saturating_sub(CONTROL_HEADER_BYTES + payload_bytes);
+        if message.bytes <= UNCOUNTED_BYTES_MAX {
+            *message = PartialMessage { bytes: message.bytes, ..PartialMessage::default() };
+        }
     }
 
     /// Releases the reservation once the message is complete and has been handed to the caller.

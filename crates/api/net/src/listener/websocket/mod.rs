@@ -23,10 +23,11 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use tokio::io::{ReadHalf, WriteHalf};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Mutex;
 
 use self::incoming::{MessageMemoryTracker, MeteredReader};
 use super::{Body, MemoryBudget, TEXT, reply};
+use crate::fairness::{self, FairPool, current_client};
 
 /// The maximum number of open WebSockets. An upgraded connection does not count against the listener's
 /// connection limit.
@@ -50,14 +51,14 @@ pub fn is_upgrade_request(headers: &HeaderMap) -> bool {
 
 /// Accepts an API's WebSockets, and limits their number and the memory for their incoming messages.
 pub struct WebSocketAcceptor {
-    permits: Arc<Semaphore>,
+    permits: FairPool,
     incoming_budget: Arc<MemoryBudget>,
 }
 
 impl Default for WebSocketAcceptor {
     fn default() -> Self {
         Self {
-            permits: Arc::new(Semaphore::new(SOCKETS_MAX)),
+            permits: FairPool::new(SOCKETS_MAX),
             incoming_budget: Arc::new(MemoryBudget::new(INCOMING_BYTES_MAX)),
         }
     }
@@ -90,12 +91,12 @@ impl WebSocketAcceptor {
             return response;
         };
         let accept_value = accept_key(key.as_bytes());
-        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
+        let Some(permit) = self.permits.try_acquire(current_client(), 1) else {
             return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "too many WebSockets are open\n");
         };
         let memory = MessageMemoryTracker::new(Arc::clone(&self.incoming_budget));
         let upgrade = hyper::upgrade::on(&mut request);
-        tokio::spawn(async move {
+        fairness::spawn(async move {
             match upgrade.await {
                 Ok(stream) => {
                     let (receiver, sender) = split_socket(stream, memory, message_bytes_max);
@@ -136,6 +137,8 @@ fn split_socket(
     let read = MeteredReader::new(read, memory.clone());
     let (mut read, write) = after_handshake_split(read, write, Role::Server);
     read.set_max_message_size(message_bytes_max);
+    // Pings are answered in `WebSocketReceiver::next`, which must see them to release their memory.
+    read.set_auto_pong(false);
     let sender = WebSocketSender(Arc::new(Mutex::new(write)));
     (WebSocketReceiver { read, sender: sender.clone(), memory, message_bytes_max }, sender)
 }
@@ -160,7 +163,13 @@ impl WebSocketReceiver {
             let frame = self.read.read_frame(&mut |frame| sender.send(frame)).await.ok()?;
             match frame.opcode {
                 OpCode::Close => return None,
-                OpCode::Ping | OpCode::Pong => continue,
+                OpCode::Ping | OpCode::Pong => {
+                    self.memory.release_control_frame(frame.payload.len());
+                    if frame.opcode == OpCode::Ping {
+                        sender.send(Frame::pong(frame.payload)).await.ok()?;
+                    }
+                    continue;
+                }
                 OpCode::Text | OpCode::Binary | OpCode::Continuation => {}
             }
             if message.len().saturating_add(frame.payload.len()) > self.message_bytes_max {
@@ -224,5 +233,39 @@ mod tests {
             !is_upgrade_request(&headers("Upgrade", "h2c"))
                 && !is_upgrade_request(&headers("close", "websocket"))
         );
+    }
+
+    #[tokio::test]
+    async fn pings_are_answered_and_do_not_use_up_the_memory_budget() {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        const PINGS: usize = 4000;
+        // Without a budget, anything beyond the allowance for small messages closes the socket.
+        let incoming_budget = Arc::new(MemoryBudget::new(0));
+        let acceptor = WebSocketAcceptor { incoming_budget, ..WebSocketAcceptor::default() };
+        let service = hyper::service::service_fn(move |request| {
+            let response = acceptor.accept(request, None, 1 << 20, async |mut from, to| {
+                if let Some(message) = from.next().await {
+                    let _ = to.send_text(&message).await;
+                }
+            });
+            std::future::ready(Ok::<_, std::convert::Infallible>(response))
+        });
+        let (mut client, server) = tokio::io::duplex(1 << 20);
+        let builder = hyper::server::conn::http1::Builder::new();
+        tokio::spawn(builder.serve_connection(TokioIo::new(server), service).with_upgrades());
+        let upgrade = "GET / HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+             Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: a2V5\r\n\r\n";
+        client.write_all(upgrade.as_bytes()).await.expect("the connection is open");
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(client.read_u8().await.expect("the upgrade is accepted"));
+        }
+        let masked_frame = |first: u8| [&[first, 0x80 | 100, 0, 0, 0, 0][..], &[b'x'; 100]].concat();
+        for (sent, expected) in std::iter::repeat_n((0x89, 0x8a), PINGS).chain([(0x81, 0x81)]) {
+            client.write_all(&masked_frame(sent)).await.expect("the socket is open");
+            let mut frame = [0; 102];
+            client.read_exact(&mut frame).await.expect("the frame is answered");
+            assert_eq!(frame[0], expected);
+        }
     }
 }

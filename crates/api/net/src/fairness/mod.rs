@@ -1,0 +1,201 @@
+//! Fair sharing of a member's resources between its clients (see `docs/decisions/0050-fair-shares.md`).
+//!
+//! The listener runs every request in a scope that names its client. At first the client is the remote
+//! address. Once an API has authenticated the request, it calls [`identify`], and the client is the user or
+//! colony. Connections, WebSockets, request bodies, responses and proposals are each taken from a pool that
+//! charges the client of the current scope, so an API does not pass the client around.
+//!
+//! Invariant: a name that a client merely claims never becomes its [`ClientId`]. Otherwise it could use up
+//! another client's share, or invent any number of shares.
+
+mod pool;
+
+use std::cell::Cell;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_member::{MemberHandle, RemoteAddress};
+use quorate_models::RegisteredModel;
+use quorate_replica::{AppliedResult, RequestError};
+
+pub(crate) use pool::{FairPool, Permit};
+
+/// The capacity for proposals in flight, in slots. With its reserve it stays below the member's own limits,
+/// which reject proposals regardless of their client.
+pub(crate) const PROPOSAL_SLOTS: usize = 8192;
+/// A proposal takes one slot, and another one for each multiple of this size.
+const PROPOSAL_SLOT_BYTES: usize = 4096;
+/// The most slots that one proposal takes. The member sends larger commands in chunks, a few at a time.
+const SLOTS_PER_PROPOSAL_MAX: usize = 1024;
+/// How long a proposal waits for its slots.
+const PROPOSAL_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The party to which a resource is charged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ClientId {
+    /// The member itself, and clients in the same process.
+    Local,
+    /// An unauthenticated client: an IPv4 address or an IPv6 network.
+    Address(IpAddr),
+    /// An authenticated user, as a hash of the name.
+    User(u64),
+    /// The owner, users and executors of the colony with this number.
+    Colony(u64),
+}
+
+impl ClientId {
+    /// Returns the ID of an authenticated user.
+    #[must_use]
+    pub fn user(name: &str) -> Self {
+        let mut hasher = DefaultHasher::new();
+        name.hash(&mut hasher);
+        Self::User(hasher.finish())
+    }
+
+    pub(crate) fn of_peer(peer: RemoteAddress) -> Self {
+        if matches!(peer, RemoteAddress::InProcess) {
+            return Self::Local;
+        }
+        Self::Address(match peer.ip().to_canonical() {
+            // One host can usually choose any address in its /64 network.
+            IpAddr::V6(ip) => IpAddr::V6(Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64)),
+            ip @ IpAddr::V4(_) => ip,
+        })
+    }
+}
+
+/// What the requests of one connection have in common.
+pub(crate) struct ClientConnection {
+    pub address: ClientId,
+    /// The number of password checks on this connection that have failed or are not finished.
+    pub unproven_logins: AtomicU32,
+    proposals: FairPool,
+}
+
+impl ClientConnection {
+    pub fn new(peer: RemoteAddress, proposals: FairPool) -> Arc<Self> {
+        Arc::new(Self { address: ClientId::of_peer(peer), unproven_logins: AtomicU32::new(0), proposals })
+    }
+
+    /// Runs `future` as a request of this connection that has not been authenticated yet.
+    pub fn scope<F: Future>(self: &Arc<Self>, future: F) -> impl Future<Output = F::Output> + use<F> {
+        let scope = RequestScope { connection: Arc::clone(self), client: Cell::new(self.address) };
+        SCOPE.scope(Some(scope), future)
+    }
+}
+
+#[derive(Clone)]
+struct RequestScope {
+    connection: Arc<ClientConnection>,
+    client: Cell<ClientId>,
+}
+
+tokio::task_local! {
+    static SCOPE: Option<RequestScope>;
+}
+
+/// Calls `read` with the current request's scope. Returns `None` outside a request.
+fn with_scope<T>(read: impl FnOnce(&RequestScope) -> T) -> Option<T> {
+    SCOPE.try_with(|scope| scope.as_ref().map(read)).ok().flatten()
+}
+
+pub(crate) fn current_client() -> ClientId {
+    with_scope(|scope| scope.client.get()).unwrap_or(ClientId::Local)
+}
+
+pub(crate) fn current_connection() -> Option<Arc<ClientConnection>> {
+    with_scope(|scope| Arc::clone(&scope.connection))
+}
+
+/// Charges everything that the current request takes from now on to `client`, which must be authenticated.
+pub fn identify(client: ClientId) {
+    with_scope(|scope| scope.client.set(client));
+}
+
+/// Returns a future that runs `future` for the current request's client, also in another task.
+pub fn for_current_client<F: Future>(future: F) -> impl Future<Output = F::Output> + use<F> {
+    SCOPE.scope(with_scope(RequestScope::clone), future)
+}
+
+/// Spawns a task that continues to serve the current request. With `tokio::spawn`, its resources would be
+/// charged to [`ClientId::Local`].
+pub fn spawn<F: Future<Output: Send> + Send + 'static>(future: F) -> tokio::task::JoinHandle<F::Output> {
+    tokio::spawn(for_current_client(future))
+}
+
+/// Proposes a command like [`MemberHandle::propose`], within the current client's share of the proposals in
+/// flight. Outside a request, it proposes immediately.
+///
+/// # Errors
+/// In addition to the member's errors, [`RequestError::Overloaded`] if the client has too many proposals in
+/// flight. Nothing was proposed, so it is safe to retry.
+pub async fn propose<M: RegisteredModel>(
+    handle: &MemberHandle,
+    command: Bytes,
+) -> Result<AppliedResult<M::CommandResult>, RequestError> {
+    let _permit = acquire_proposal_slots(command.len()).await?;
+    handle.propose::<M>(command).await
+}
+
+async fn acquire_proposal_slots(command_bytes: usize) -> Result<Option<Permit>, RequestError> {
+    let Some(connection) = current_connection() else { return Ok(None) };
+    let slots = (1 + command_bytes / PROPOSAL_SLOT_BYTES).min(SLOTS_PER_PROPOSAL_MAX);
+    let permit = connection.proposals.acquire(current_client(), slots, PROPOSAL_WAIT_MAX).await;
+    permit.map(Some).ok_or(RequestError::Overloaded)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    fn peer(ip: &str) -> RemoteAddress {
+        RemoteAddress::Tcp((ip.parse::<IpAddr>().expect("the address is valid"), 1).into())
+    }
+
+    /// Returns a new connection from `ip`.
+    pub fn connection_from(ip: &str) -> Arc<ClientConnection> {
+        ClientConnection::new(peer(ip), FairPool::new(PROPOSAL_SLOTS))
+    }
+
+    #[test]
+    fn addresses_that_one_host_can_choose_are_one_client() {
+        let client = |ip| ClientId::of_peer(peer(ip));
+        assert_eq!(client("2001:db8::1"), client("2001:db8::ffff:2"));
+        assert_ne!(client("2001:db8::1"), client("2001:db8:0:1::1"));
+        assert_eq!(client("::ffff:10.0.0.1"), client("10.0.0.1"));
+        assert_ne!(client("::ffff:10.0.0.1"), client("::ffff:10.0.0.2"));
+    }
+
+    #[tokio::test]
+    async fn identity_reaches_spawned_tasks_but_not_the_next_request() {
+        let connection = connection_from("10.0.0.1");
+        let request = connection.scope(async {
+            identify(ClientId::user("ann"));
+            spawn(async { current_client() }).await.expect("the task succeeds")
+        });
+        assert_eq!(request.await, ClientId::user("ann"));
+        assert_eq!(connection.scope(async { current_client() }).await, connection.address);
+        assert_eq!(current_client(), ClientId::Local);
+    }
+
+    #[tokio::test]
+    async fn user_who_fills_all_proposal_slots_does_not_delay_another() {
+        let connection = connection_from("10.0.0.1");
+        let acquire = |user, bytes| {
+            let request = connection.scope(async move {
+                identify(ClientId::user(user));
+                acquire_proposal_slots(bytes).await.expect("the queue has capacity")
+            });
+            request.now_or_never()
+        };
+        let flood: Vec<_> = std::iter::from_fn(|| acquire("mallory", 100)).collect();
+        assert_eq!(flood.len(), PROPOSAL_SLOTS);
+        assert!(acquire("ann", 1 << 20).is_some());
+    }
+}
