@@ -4,7 +4,8 @@
 //!
 //! Invariants:
 //!
-//! - The backup contains every write that was acknowledged by any member before the request.
+//! - The backup contains every write that was acknowledged by any member before the request. The exception is
+//!   a member whose apply is paused: its backup ends before that entry, which [`PAUSED_HEADER`] names.
 //! - If authentication is enabled, or the port requires it, only users with full access get a backup.
 //! - One backup is sent at a time. A client that reads nothing for `STALL_TIMEOUT` is disconnected, because
 //!   a backup keeps its files from being deleted.
@@ -26,8 +27,12 @@ use quorate_replica::RequestError;
 use quorate_store::{CHUNK_BYTES, CheckpointExport};
 use tokio::sync::Semaphore;
 
+use crate::skip_entry;
+
 /// The path of the backup endpoint.
 pub const PATH: &str = "/admin/backup";
+/// The response header with the index of the entry at which the member is paused, if it is.
+pub const PAUSED_HEADER: &str = "quorate-apply-paused";
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of attempts to wait for a checkpoint, which can take longer than a request timeout on a busy
 /// member.
@@ -44,7 +49,7 @@ pub struct Config {
     pub accepts_certificates: bool,
 }
 
-/// The backup API.
+/// The backup API. It also serves [`skip_entry`], which has the same requirements for authentication.
 pub struct BackupApi(Arc<BackupState>);
 
 struct BackupState {
@@ -77,7 +82,7 @@ impl ApiHandler for BackupHandler {
     }
 
     fn handles_path(&self, path: &str) -> bool {
-        path == PATH
+        path == PATH || path == skip_entry::PATH
     }
 
     fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
@@ -97,13 +102,20 @@ impl BackupState {
             return Ok(not_allowed("POST"));
         }
         if head.headers.contains_key(ORIGIN) {
-            return Ok(reply(StatusCode::FORBIDDEN, TEXT, "backups cannot be requested from a web page\n"));
+            return Ok(reply(StatusCode::FORBIDDEN, TEXT, "this request cannot be sent from a web page\n"));
         }
-        self.handle.read_index().await?;
+        // A paused member cannot catch up, and these endpoints are the way to recover it.
+        let paused = self.handle.status().paused;
+        if paused.is_none() {
+            self.handle.read_index().await?;
+        }
         if !self.is_authorized(&head).await {
-            let text = "a backup requires the name and password of a user in $admins or with the etcd v3 role \
-                 root\n";
+            let text = "this request requires the name and password of a user in $admins or with the etcd v3 \
+                 role root\n";
             return Ok(reply(StatusCode::UNAUTHORIZED, TEXT, text));
+        }
+        if head.uri.path() == skip_entry::PATH {
+            return skip_entry::respond(&self.handle, &head.uri).await;
         }
         let Ok(permit) = Arc::clone(&self.permit).try_acquire_owned() else {
             let text = "this member is already sending a backup; retry later or use another member\n";
@@ -133,6 +145,9 @@ impl BackupState {
         });
         let mut response = reply(StatusCode::OK, "application/octet-stream", "").map(|_| body);
         response.headers_mut().insert(CONTENT_LENGTH, bytes.into());
+        if let Some(entry) = paused {
+            response.headers_mut().insert(PAUSED_HEADER, entry.index.0.into());
+        }
         Ok(response)
     }
 

@@ -138,6 +138,7 @@ fn describe_membership_change(request: &MembershipRequest) -> String {
         MembershipRequest::Publish { id, name, client_urls } => {
             format!("{id} is {name} and serves clients at {}", client_urls.join(", "))
         }
+        MembershipRequest::SkipEntry { index } => format!("entry {index} is skipped"),
         MembershipRequest::RecordIncarnation { id, incarnation } => {
             format!("{id} has the data directory ID {incarnation}")
         }

@@ -137,6 +137,7 @@ impl From<RequestError> for Status {
             RequestError::NoSpace => NO_SPACE,
             RequestError::Stopped { .. } => STOPPED,
             RequestError::UnsupportedCommand => TOO_NEW,
+            RequestError::ApplyPaused { .. } => Self::with(Code::Unavailable, format!("etcdserver: {error}")),
             RequestError::Rejected { reason } => reason.into(),
             RequestError::RejectedByApply { reason } => {
                 Self::with(Code::InvalidArgument, format!("etcdserver: {reason}"))
@@ -173,6 +174,8 @@ impl From<MembershipRejection> for Status {
             | MembershipRejection::NotVoter
             | MembershipRejection::StillResponding
             | MembershipRejection::IsLeader
+            | MembershipRejection::NotPausedAtEntry
+            | MembershipRejection::EntryWasApplied
             | MembershipRejection::JoinNotAllowed => {
                 Self::with(Code::FailedPrecondition, rejection.to_string())
             }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use quorate_admin::alarms::alarm_name;
+use quorate_admin::alarms::{alarm_name, local_alarms};
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_etcd3_wire::etcdserverpb::alarm_request::AlarmAction;
 use quorate_etcd3_wire::etcdserverpb::downgrade_request::DowngradeAction;
@@ -31,6 +31,10 @@ impl CallContext<'_> {
         let mut errors = Vec::new();
         if status.leader.is_none() {
             errors.push("etcdserver: no leader".to_owned());
+        }
+        for alarm in local_alarms(&status) {
+            let member = self.handle().identity().member.0;
+            errors.push(format!("memberID:{member} alarm:{} {}", alarm.name, alarm.description));
         }
         errors.extend(status.failed);
         if status.no_space {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use ::http::{Method, Request, Response, StatusCode};
-use quorate_admin::alarms::{ALARM_CORRUPT, ALARM_NO_SPACE};
+use quorate_admin::alarms::{ALARM_CORRUPT, ALARM_NO_SPACE, local_alarms};
 use quorate_models::keys;
 use quorate_net::listener::{
     Api, ApiHandler, Body, CrossSiteAccess, JSON, RequestBody, ResponseFuture, ShutdownSignal, TEXT,
@@ -137,6 +137,12 @@ impl Etcd3State {
             }
         }
         let status = self.handle.status();
+        // Liveness probes use the serializable check, and a restart would clear none of these alarms.
+        if !serializable
+            && let Some(alarm) = local_alarms(&status).find(|alarm| !excluded.contains(&alarm.name))
+        {
+            return Some(format!("ALARM {}", alarm.name));
+        }
         if let Some(reason) = status.failed {
             return Some(format!("RANGE ERROR:{reason}"));
         }
@@ -163,6 +169,9 @@ impl Etcd3State {
             }
             HealthCheck::SerializableRead => status.failed.map_or(Ok(()), Err),
             HealthCheck::LinearizableRead => {
+                if let Some(entry) = status.paused {
+                    return Err(entry.to_string());
+                }
                 self.handle.read_index().await.map(|_| ()).map_err(|error| error.to_string())
             }
             HealthCheck::NonLearner if status.is_learner => Err("not supported for learner".to_owned()),

@@ -51,6 +51,7 @@ impl From<RequestError> for EventStoreError {
             RequestError::TimedOut | RequestError::LeaderChanged | RequestError::ChunkLost => {
                 (Code::Aborted, format!("Operation timed out: {error}").into())
             }
+            RequestError::ApplyPaused { .. } => (Code::Unavailable, error.to_string().into()),
             RequestError::TooLarge { .. } | RequestError::RejectedByApply { .. } => {
                 (Code::InvalidArgument, error.to_string().into())
             }

@@ -21,6 +21,7 @@ impl HttpStatus for RequestError {
             | Self::Overloaded
             | Self::ChunkLost
             | Self::Replaying
+            | Self::ApplyPaused { .. }
             | Self::Stopped { .. } => StatusCode::SERVICE_UNAVAILABLE,
             Self::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::RejectedByApply { .. } => StatusCode::UNPROCESSABLE_ENTITY,

@@ -120,6 +120,12 @@ impl Message {
         LogIndex(self.raft.commit)
     }
 
+    /// Lowers the commit index that an append or a heartbeat reports to at most `limit`. The receiver then
+    /// learns of the later commits from another message.
+    pub fn lower_commit(&mut self, limit: LogIndex) {
+        self.raft.commit = self.raft.commit.min(limit.0);
+    }
+
     /// Returns the range that an append covers, or `None` for other kinds.
     #[must_use]
     pub fn append_span(&self) -> Option<AppendSpan> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_disk::MemoryDisk;
 use quorate_replica::joining::JoinPolicy;
+use quorate_replica::pipeline::containment::FaultHook;
 use quorate_store::StoreConfig;
 use quorate_tls::{TlsAcceptor, TlsConnector};
 
@@ -139,6 +140,9 @@ pub struct Config {
     pub force_new_cluster: bool,
     /// An observer that receives the member's events. Events are dropped if it falls behind.
     pub observer: Option<Observer>,
+    /// A hook with which tests plant panics. No server setting maps to it.
+    #[doc(hidden)]
+    pub fault_hook: Option<Arc<dyn FaultHook>>,
 }
 
 impl Config {
@@ -181,6 +185,7 @@ impl Config {
             discard_data: false,
             force_new_cluster: false,
             observer: None,
+            fault_hook: None,
         }
     }
 

@@ -216,6 +216,15 @@ impl MemberHandle {
         }
     }
 
+    /// Has the cluster skip the log entry at `index`, at which apply is paused, and waits until this member has
+    /// resumed. The entry's command then has no effect on any member.
+    ///
+    /// The leader refuses if it is not paused at that entry, or if a reachable member has applied it. It cannot
+    /// know whether an unreachable member or an earlier run did, and acknowledged the command to its client.
+    pub async fn skip_entry(&self, index: LogIndex) -> Result<(), RequestError> {
+        self.change_membership(MembershipRequest::SkipEntry { index }).await.map(drop)
+    }
+
     /// Publishes this member's name and client URLs, unless the member list already has them. Call this once
     /// the member is ready to serve.
     pub async fn publish(&self, name: &str, client_urls: &[String]) -> Result<(), RequestError> {

@@ -51,6 +51,12 @@ pub enum ApplyRejection {
          requests"
     )]
     OverBudget { kind: WorkKind, limit: u64 },
+    /// The members could not apply the command, and the cluster has skipped its entry.
+    #[error(
+        "the request triggered a bug in Quorate and had no effect; do not retry it. The members' logs have \
+         the details under log entry {index}"
+    )]
+    Skipped { index: quorate_ids::LogIndex },
 }
 
 /// The limits of one command, and the work that it has done so far.

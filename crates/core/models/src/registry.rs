@@ -49,6 +49,16 @@ macro_rules! models {
     ($($id:ident = $number:literal, $name:ident in $field:ident: $model:ty;)+) => {
         impl ModelId {
             $(pub const $id: Self = Self($number);)+
+
+            /// Returns the name of the model, for messages.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self {
+                    Self::MEMBER => "membership",
+                    $(Self::$id => stringify!($field),)+
+                    _ => "unknown",
+                }
+            }
         }
 
         /// A command of any model.

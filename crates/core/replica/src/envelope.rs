@@ -55,6 +55,12 @@ impl Envelope {
         w.u64(self.cluster_time.0).u64(self.wall_time.0).raw(&self.command).finish()
     }
 
+    /// Returns the model of an entry without decoding or validating the rest.
+    #[must_use]
+    pub fn model_of(entry: &[u8]) -> Option<ModelId> {
+        Some(ModelId(u16::from_le_bytes(*entry.get(2..)?.first_chunk()?)))
+    }
+
     /// Decodes an entry. The command shares memory with `entry`.
     pub fn decode(entry: &Bytes) -> Result<Self, EnvelopeError> {
         if entry.len() < HEADER_BYTES {

@@ -151,6 +151,25 @@ pub struct SnapshotId {
     pub term: Term,
 }
 
+/// A member's failure to apply an entry. See [`crate::pipeline::containment::PausedEntry`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ApplyFailure {
+    pub index: LogIndex,
+    pub fingerprint: u32,
+    pub is_first_attempt: bool,
+}
+
+/// The progress of a member's apply stage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ApplyStatus {
+    pub applied: LogIndex,
+    /// The checkpoint that the member can send. Its index is 0 if the member has written none since it
+    /// started.
+    pub checkpoint: SnapshotId,
+    /// Present if apply is paused.
+    pub failure: Option<ApplyFailure>,
+}
+
 /// A message of the peer protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
@@ -206,6 +225,8 @@ pub enum Frame {
     /// The leader of `term` can commit without the receiver, whose disk is full, so the receiver need not
     /// accept entries that use space.
     NotNeededForQuorum { term: Term },
+    /// Sent periodically by a member whose apply is paused, and in response by one whose apply is not.
+    ApplyStatus(ApplyStatus),
 }
 
 /// An error from decoding a frame.

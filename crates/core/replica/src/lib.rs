@@ -25,7 +25,7 @@ mod statistics;
 pub use event::MemberEvent;
 pub use log_view::{LogContent, LogEntry, LogView};
 pub use membership::{Member, MemberList, MembershipRequest};
-pub use quorate_ids::MemberIdentity;
+pub use quorate_ids::{LogIndex, MemberIdentity};
 pub use request::{
     AppliedResult, MembershipRejection, ProposalResult, ReplicaStatus, RequestError, VisibleState,
 };

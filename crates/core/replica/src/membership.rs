@@ -11,7 +11,7 @@ mod codec;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_ids::{ClusterId, Incarnation, MemberId};
+use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
 use sha1::{Digest, Sha1};
 
 use crate::mutants::planted;
@@ -38,7 +38,7 @@ pub struct Member {
     pub is_joining: bool,
 }
 
-/// A request to change the member list.
+/// A request about the cluster itself, not about its data. All but one change the member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipRequest {
     /// Adds a member with these peer URLs. [`member_id`] computes its ID.
@@ -68,6 +68,9 @@ pub enum MembershipRequest {
     /// Records the first incarnation of a member that was added, or was an initial member, before it first
     /// started.
     RecordIncarnation { id: MemberId, incarnation: Incarnation },
+    /// Turns the command in the earlier entry at `index`, at which apply is paused, into a rejection. See
+    /// [`crate::pipeline::containment`].
+    SkipEntry { index: LogIndex },
 }
 
 /// An error from decoding a member list or membership request.
@@ -247,6 +250,7 @@ impl MemberList {
                     return Err(MembershipRejection::LastVoter);
                 }
             }
+            MembershipRequest::SkipEntry { .. } => {}
         }
         Ok(())
     }
@@ -295,6 +299,7 @@ impl MemberList {
                 member.client_urls = client_urls;
                 member.is_joining = false;
             }),
+            MembershipRequest::SkipEntry { .. } => {}
         }
         Ok(())
     }
@@ -419,6 +424,7 @@ mod tests {
             join(6, "f", 7),
             MembershipRequest::Demote { id: MemberId(1), unresponsive_for_nanos: 1 << 40 },
             MembershipRequest::RecordIncarnation { id: MemberId(1), incarnation: Incarnation(9) },
+            MembershipRequest::SkipEntry { index: LogIndex(10) },
         ];
         for request in requests {
             let bytes = request.encode();

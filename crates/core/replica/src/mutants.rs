@@ -60,6 +60,18 @@ pub enum Mutant {
     ForgetForceNewCluster,
     /// Every join request is admitted, regardless of the settings and of authentication.
     AdmitEveryJoin,
+    /// The changes of a command that panicked stay in the tables.
+    KeepPanickedChanges,
+    /// A failure during replay is reported as a failure on the first attempt.
+    CountReplayAsFirstAttempt,
+    /// A restarted member attempts an entry although it has reported that it failed on it.
+    ForgetFailedEntry,
+    /// An entry is skipped automatically although some members have not reported.
+    SkipWithoutAllReports,
+    /// A member starts an entry although its log holds an uncommitted request to skip it.
+    IgnoreUncommittedSkips,
+    /// A leader reports a skipped entry as committed to a follower that lacks the request to skip it.
+    CommitAheadOfSkips,
 }
 
 quorate_ids::planting!();

@@ -8,6 +8,7 @@ use quorate_models::ApplyRejection;
 use quorate_store::Pin;
 
 use crate::membership::Member;
+use crate::pipeline::containment::PausedEntry;
 
 /// The result of an applied proposal.
 #[derive(Clone, Debug, PartialEq)]
@@ -74,6 +75,13 @@ pub enum RequestError {
     /// effect.
     #[error("this member is replaying its log after a restart and cannot serve serializable reads yet")]
     Replaying,
+    /// The member cannot apply the entry at `index`, and waits for the cluster or an operator to resolve
+    /// that. The outcome is unknown.
+    #[error(
+        "this member cannot apply log entry {index} and is paused; the outcome of the request is unknown. \
+         Use another member, or see the member's log"
+    )]
+    ApplyPaused { index: LogIndex },
     /// The member is stopping or has failed, for the given reason.
     #[error("this member is not serving requests: {reason}")]
     Stopped { reason: String },
@@ -137,10 +145,17 @@ pub enum MembershipRejection {
          root if authentication is enabled), then start it with initial-cluster-state existing"
     )]
     JoinNotAllowed,
+    #[error("the leader is not paused at this log entry, or the entry is already being skipped")]
+    NotPausedAtEntry,
+    #[error(
+        "a member has applied this log entry, so clients may have seen its effect; the paused members are \
+         repaired from that member's snapshot instead"
+    )]
+    EntryWasApplied,
 }
 
 impl MembershipRejection {
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 22] = [
         Self::NotFound,
         Self::IdExists,
         Self::PeerUrlExists,
@@ -161,6 +176,8 @@ impl MembershipRejection {
         Self::StillResponding,
         Self::IsLeader,
         Self::JoinNotAllowed,
+        Self::NotPausedAtEntry,
+        Self::EntryWasApplied,
     ];
 
     /// Returns the byte that encodes this rejection in peer frames.
@@ -191,6 +208,10 @@ pub struct ReplicaStatus {
     pub no_space: bool,
     /// Whether serializable reads may be served; see `MemberHandle::replayed` in the member crate.
     pub replayed: bool,
+    /// The entry at which apply is paused, if it is.
+    pub paused: Option<PausedEntry>,
+    /// Whether the last attempt to take a checkpoint panicked.
+    pub is_checkpoint_failing: bool,
 }
 
 /// The applied state that is visible to readers.

@@ -4,6 +4,9 @@ use std::io;
 
 use quorate_disk::{Disk, OpenMode};
 
+/// The size of the magic number, version and item count that [`encode_with_checksum`] writes.
+pub const HEADER_BYTES: usize = 4 + 2 + 4;
+
 /// Atomically replaces the contents of `file` with `bytes`. The new contents are durable when this returns.
 pub fn replace(disk: &dyn Disk, file: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary_path(file);

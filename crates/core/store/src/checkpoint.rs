@@ -109,8 +109,8 @@ impl BackgroundWriter {
 
 impl Store {
     /// Writes a frozen memtable and commits the checkpoint. Blocks on disk I/O and pacing, but holds no lock
-    /// that readers or the apply stage need while doing so. After [`StoreError::NoSpace`], call it again with
-    /// the same memtable.
+    /// that readers or the apply stage need while doing so. After [`StoreError::NoSpace`] or a panic, call it
+    /// again with the same memtable.
     pub fn checkpoint(
         &self,
         frozen: &PendingCheckpoint,
@@ -177,6 +177,9 @@ impl Store {
         let obsolete_runs = drop_superseded_runs(frozen, &mut next);
         next.runs.extend(run);
         update_manifest(frozen, &mut next);
+        // A panic from here on leaves memory behind the disk, so the checkpoint must not be repeated.
+        // `run_guarded` resets the flag when this function returns.
+        writer.has_failed = true;
         next.commit(self.disk())?;
 
         writer.next_run_number = next.next_run_number;

@@ -43,6 +43,7 @@ mod kind {
     /// Reserved for chunks of large commands. The current format version neither writes nor reads it.
     pub const STAGE: u8 = 7;
     pub const SEAL: u8 = 8;
+    pub const STORE_GENERATION: u8 = 9;
 }
 
 /// The decoded content of a record.
@@ -56,6 +57,8 @@ pub enum RecordContent<'a> {
     Mark,
     /// A snapshot replaced all entries.
     Restart { point: RestartPoint, store_generation: u64 },
+    /// A snapshot replaced the store, but no entries.
+    StoreGeneration(u64),
     /// The first record after the log is opened. It makes the new generation durable before any other record
     /// uses it.
     Start,
@@ -73,6 +76,7 @@ impl RecordContent<'_> {
             Self::Entry { .. } => kind::ENTRY,
             Self::Mark => kind::MARK,
             Self::Restart { .. } => kind::RESTART,
+            Self::StoreGeneration(_) => kind::STORE_GENERATION,
             Self::Start => kind::START,
             Self::Release { .. } => kind::RELEASE,
             Self::Seal => kind::SEAL,
@@ -85,6 +89,7 @@ impl RecordContent<'_> {
             Self::Entry { tag, payload, .. } => ENTRY_PREFIX_BYTES + tag.as_slice().len() + payload.len(),
             Self::Mark | Self::Start | Self::Seal => 0,
             Self::Release { .. } => 16,
+            Self::StoreGeneration(_) => 8,
         }
     }
 
@@ -106,6 +111,7 @@ impl RecordContent<'_> {
             Self::Restart { point, store_generation } => {
                 put_words(body, [point.index.0, point.term.0, store_generation]);
             }
+            Self::StoreGeneration(generation) => put_words(body, [generation]),
             Self::Release { through, first_sequence } => put_words(body, [through.0, first_sequence]),
         }
     }
@@ -227,6 +233,7 @@ impl<'a> RawRecord<'a> {
                 point: RestartPoint { index: LogIndex(word(0)), term: Term(word(1)) },
                 store_generation: word(2),
             },
+            kind::STORE_GENERATION => RecordContent::StoreGeneration(word(0)),
             kind::START => RecordContent::Start,
             kind::RELEASE => RecordContent::Release { through: LogIndex(word(0)), first_sequence: word(1) },
             kind::SEAL => RecordContent::Seal,

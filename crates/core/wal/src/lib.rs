@@ -124,6 +124,8 @@ pub enum WalRecord {
         term: Term,
         store_generation: u64,
     },
+    /// Switches to another store generation and keeps all entries.
+    StoreGeneration(u64),
 }
 
 impl WalRecord {
@@ -136,6 +138,7 @@ impl WalRecord {
             Self::Restart { index, term, store_generation } => {
                 format::RecordContent::Restart { point: RestartPoint { index, term }, store_generation }
             }
+            Self::StoreGeneration(generation) => format::RecordContent::StoreGeneration(generation),
         }
     }
 }

@@ -49,6 +49,7 @@ impl WalState {
                 self.last_term = point.term;
                 self.released_through = point.index;
             }
+            RecordContent::StoreGeneration(generation) => self.store_generation = generation,
             RecordContent::Release { through, .. } => self.release(through)?,
             RecordContent::Mark | RecordContent::Start | RecordContent::Seal => {}
         }

@@ -657,6 +657,7 @@ pub(crate) fn update_index_ranges(live_segments: &mut VecDeque<LiveSegment>, con
             }
         }
         RecordContent::HardState(_)
+        | RecordContent::StoreGeneration(_)
         | RecordContent::Mark
         | RecordContent::Start
         | RecordContent::Release { .. }

@@ -90,6 +90,12 @@ mod planted {
         ("keep-abandoned-requests", Mutant::Member(Member::KeepAbandonedRequests)),
         ("commit-before-entries", Mutant::Member(Member::CommitBeforeEntries)),
         ("forget-force-new-cluster", Mutant::Member(Member::ForgetForceNewCluster)),
+        ("keep-panicked-changes", Mutant::Member(Member::KeepPanickedChanges)),
+        ("count-replay-as-first-attempt", Mutant::Member(Member::CountReplayAsFirstAttempt)),
+        ("forget-failed-entry", Mutant::Member(Member::ForgetFailedEntry)),
+        ("skip-without-all-reports", Mutant::Member(Member::SkipWithoutAllReports)),
+        ("ignore-uncommitted-skips", Mutant::Member(Member::IgnoreUncommittedSkips)),
+        ("commit-ahead-of-skips", Mutant::Member(Member::CommitAheadOfSkips)),
         ("count-empty-tables", Mutant::Models(Models::CountEmptyTables)),
         ("keep-all-events", Mutant::Models(Models::KeepAllEvents)),
         ("cache-untrimmed-chunks", Mutant::Store(Store::CacheUntrimmedChunks)),
@@ -181,6 +187,12 @@ impl Mutant {
                         | Member::TrustOneVoteWrite
                         | Member::IgnoreBootstrapMismatch
                         | Member::KeepAbandonedRequests
+                        | Member::KeepPanickedChanges
+                        | Member::CountReplayAsFirstAttempt
+                        | Member::ForgetFailedEntry
+                        | Member::SkipWithoutAllReports
+                        | Member::IgnoreUncommittedSkips
+                        | Member::CommitAheadOfSkips
                         | Member::CommitBeforeEntries
                         | Member::ForgetForceNewCluster
                         | Member::LeaveAtOnce

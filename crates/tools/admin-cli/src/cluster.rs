@@ -1,15 +1,22 @@
-//! `quorate cluster info`: lists the members, their addresses and the leader.
+//! `quorate cluster`. `info` lists the members, their addresses and the leader; `skip-entry` ends a pause of
+//! apply.
 
 use std::process::ExitCode;
 
-use anyhow::{anyhow, bail};
-use clap::{Parser, Subcommand};
+use anyhow::{Context as _, anyhow, bail};
+use clap::{Args, Parser, Subcommand};
+use http_body_util::{BodyExt as _, Limited};
 use quorate::client::{Client, Member, StatusResponse};
+use quorate_admin::alarms::APPLY_PAUSED;
+use quorate_command::remote::{self, RemoteCluster};
 use quorate_command::{command_line, process};
 use quorate_ctl::{self as ctl, ConnectionArgs, OutputArgs, OutputFormat, Printer, environment};
 use serde_json::{Value, json};
 
-/// Show an overview of a cluster.
+/// The maximum length of a response to `skip-entry` that is read.
+const RESPONSE_BYTES_MAX: usize = 4096;
+
+/// Show an overview of a cluster, or skip a log entry that it cannot apply.
 #[derive(Debug, Parser)]
 #[command(name = "quorate-cluster", bin_name = "quorate cluster", disable_help_subcommand = true)]
 pub struct ClusterArgs {
@@ -25,6 +32,22 @@ pub struct ClusterArgs {
 enum Command {
     /// List the members with their names, hosts, ports and state, and show the leader.
     Info,
+    /// Skip the log entry at which apply is paused, so that its command has no effect on any member.
+    ///
+    /// This is refused if a reachable member has applied the entry. If an unreachable member or an earlier run
+    /// has, an acknowledged write is lost. Read 'Apply is paused' in docs/troubleshooting.md first.
+    #[command(after_help = remote::HELP)]
+    SkipEntry(SkipEntryArgs),
+}
+
+#[derive(Debug, Args)]
+struct SkipEntryArgs {
+    /// The index of the entry, from the member's log or the metric quorate_apply_paused_index
+    index: u64,
+    /// URL of a member's etcd v3 or Event Store client port; if authentication is enabled, include the
+    /// credentials of a user with full access
+    #[arg(long, value_name = "URL", env = "QUORATE_CLUSTER_URL", hide_env_values = true)]
+    url: String,
 }
 
 /// Runs the command.
@@ -33,7 +56,31 @@ pub fn main(arguments: &[String]) -> ExitCode {
 }
 
 fn run(cluster: &ClusterArgs) -> anyhow::Result<ExitCode> {
-    let Command::Info = cluster.command;
+    match &cluster.command {
+        Command::Info => show_info(cluster),
+        Command::SkipEntry(args) => skip_entry(args),
+    }
+}
+
+fn skip_entry(SkipEntryArgs { index, url }: &SkipEntryArgs) -> anyhow::Result<ExitCode> {
+    let mut cluster = RemoteCluster::parse(url).context("--url")?;
+    let request = async {
+        let path = format!("{}?index={index}", quorate_admin::skip_entry::PATH);
+        let (head, body) =
+            cluster.connect().await?.post(&path).await.map_err(|error| anyhow!(error))?.into_parts();
+        let message = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.unwrap_or_default().to_bytes();
+        if !head.status.is_success() {
+            bail!("{}: {}", head.status, String::from_utf8_lossy(&message).trim());
+        }
+        Ok(message)
+    };
+    let message =
+        process::runtime()?.block_on(request).with_context(|| format!("cannot skip log entry {index}"))?;
+    quorate_command::print::write(&message)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn show_info(cluster: &ClusterArgs) -> anyhow::Result<ExitCode> {
     let settings = cluster.connection.resolve(&environment)?;
     let mut out = cluster.output_args.printer(&environment, OutputFormat::Table)?;
     if matches!(out.output(), OutputFormat::Simple | OutputFormat::Fields) {
@@ -77,6 +124,7 @@ pub async fn status(client: &Client, member: &Member) -> anyhow::Result<StatusRe
 impl MemberRow {
     fn state(&self) -> &'static str {
         match (&self.status, self.member.name.is_empty()) {
+            (Some(status), _) if status.errors.iter().any(|error| error.contains(APPLY_PAUSED)) => "paused",
             (Some(_), _) if self.member.is_learner => "learner",
             (Some(_), _) => "serving",
             (None, true) => "not started",

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, anyhow, bail};
 use clap::Parser;
 use http_body_util::{BodyExt as _, Limited};
-use quorate_admin::backup::PATH;
+use quorate_admin::backup::{PATH, PAUSED_HEADER};
 use quorate_command::remote::{self, RemoteCluster};
 use quorate_command::{command_line, print, process};
 
@@ -68,6 +68,11 @@ async fn download_backup(from: &mut RemoteCluster, file: &mut File) -> anyhow::R
     if !head.status.is_success() {
         let message = Limited::new(body, ERROR_BODY_BYTES_MAX).collect().await.unwrap_or_default().to_bytes();
         bail!("{}: {}", head.status, String::from_utf8_lossy(&message).trim());
+    }
+    if let Some(index) = head.headers.get(PAUSED_HEADER).and_then(|index| index.to_str().ok()) {
+        eprintln!(
+            "warning: apply is paused on this member, so the backup lacks log entry {index} and all later ones"
+        );
     }
     while let Some(frame) = body.frame().await {
         let frame = frame.context("the transfer was interrupted; see the member's log for the cause")?;

@@ -7,8 +7,10 @@ pub(crate) mod peers;
 use std::time::Duration;
 
 use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntGauge, Registry, TextEncoder, exponential_buckets,
+    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
+    exponential_buckets,
 };
+use quorate_replica::pipeline::containment::Task;
 
 /// A member's metrics and their registry.
 pub struct Metrics {
@@ -26,6 +28,9 @@ pub struct Metrics {
     pub reads_failed: IntCounter,
     pub snapshots_installing: IntGauge,
     pub applies_slow: IntCounter,
+    pub apply_paused_index: IntGauge,
+    pub checkpoint_failing: IntGauge,
+    pub panics_contained: IntCounterVec,
     store_sync_seconds: Histogram,
     pub checkpoint_seconds: Histogram,
     commands_over_budget: IntCounter,
@@ -96,6 +101,15 @@ impl Metrics {
                 "The number of commands or batches of commands that took longer to apply than \
                  --warning-apply-duration.",
             ),
+            apply_paused_index: gauge(
+                "quorate_apply_paused_index",
+                "The index of the log entry that this member cannot apply, or 0 if apply is not paused.",
+            ),
+            checkpoint_failing: gauge(
+                "quorate_store_checkpoint_failing",
+                "Whether the last attempt to take a checkpoint panicked (1) or not (0).",
+            ),
+            panics_contained: panic_counters(&registry),
             store_sync_seconds: seconds(
                 "etcd_disk_backend_commit_duration_seconds",
                 "The duration of a sync of the store's files.",
@@ -188,6 +202,16 @@ impl Metrics {
         let text = TextEncoder::new().encode_to_string(&self.registry.gather());
         text.unwrap_or_else(|error| format!("# {error}\n"))
     }
+}
+
+fn panic_counters(registry: &Registry) -> IntCounterVec {
+    let options = Opts::new("quorate_panics_contained_total", "The number of panics that were contained.");
+    let counters = register(registry, IntCounterVec::new(options, &["task"]));
+    // A series must exist before its first increase for an alert to see that increase.
+    for task in Task::ALL {
+        counters.with_label_values(&[task.name()]);
+    }
+    counters
 }
 
 fn histogram(registry: &Registry, name: &str, help: &str, buckets: Vec<f64>) -> Histogram {

@@ -43,6 +43,7 @@ pub fn run_apply(context: &Arc<ThreadContext>, stage: ApplyStage) {
     {
         context.apply.wait(timeout);
     }
+    slot.run(|apply_loop| apply_loop.stage.close());
 }
 
 impl ThreadContext {

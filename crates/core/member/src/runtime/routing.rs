@@ -132,6 +132,9 @@ impl ThreadContext {
                 tracing::warn!(file, "a store file is corrupt; rewriting its contents");
                 shared.metrics.corrupt_files.inc();
             }
+            Effect::Panicked { task, .. } => {
+                shared.metrics.panics_contained.with_label_values(&[task.name()]).inc()
+            }
             Effect::MayStop => self.may_stop.store(true, Ordering::Release),
             Effect::Removed => {
                 let _ = self.stopped.send(Some(StopReason::Removed));
@@ -154,6 +157,8 @@ impl ThreadContext {
         metrics.is_learner.set(i64::from(status.is_learner));
         metrics.proposals_committed.set(i64::try_from(status.committed.0).unwrap_or(i64::MAX));
         metrics.proposals_applied.set(i64::try_from(status.applied.0).unwrap_or(i64::MAX));
+        metrics.apply_paused_index.set(status.paused.as_ref().map_or(0, |entry| entry.index.0.cast_signed()));
+        metrics.checkpoint_failing.set(i64::from(status.is_checkpoint_failing));
         shared.replayed.send_if_modified(|done| !std::mem::replace(done, status.replayed) && *done);
         let mut current = shared.status.write().unwrap_or_else(std::sync::PoisonError::into_inner);
         if status.leader.is_some() && current.leader != status.leader {

@@ -18,6 +18,7 @@ use quorate_replica::opening::{
     pending_cluster_switch, record_cluster_switch,
 };
 use quorate_replica::peering::{PeerRegistry, lost_log};
+use quorate_replica::pipeline::containment::ContainmentConfig;
 use quorate_replica::pipeline::{CheckpointThresholds, INBOX_MAX, LogInput, LogLoopConfig};
 use quorate_replica::{MemberIdentity, ReplicaStatus};
 use quorate_wal::Wal;
@@ -296,6 +297,7 @@ pub(super) fn open_config(config: &Config) -> OpenConfig {
         },
         reserve_bytes: reserve_bytes(config),
         force_new_cluster: config.force_new_cluster,
+        containment: Some(ContainmentConfig { fault_hook: config.fault_hook.clone() }),
     }
 }
 

@@ -5,6 +5,7 @@ mod joining;
 mod large;
 mod membership;
 mod non_members;
+mod panics;
 mod tree;
 
 use std::path::Path;

@@ -6,8 +6,8 @@ use quorate_models::keys::{LeaseQuery, LeaseStatus};
 use quorate_models::{ModelId, Query, QueryResult};
 
 use super::{
-    DiskSpace, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, ForwardRejection, ForwardedBody, ForwardedRequest, Frame,
-    FrameError, Hello, Priority, SnapshotId,
+    ApplyFailure, ApplyStatus, DiskSpace, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, ForwardRejection,
+    ForwardedBody, ForwardedRequest, Frame, FrameError, Hello, Priority, SnapshotId,
 };
 use crate::command_kinds::FeatureVersion;
 use crate::fields::{FieldDecoder, FieldWriter};
@@ -16,10 +16,20 @@ use crate::peering::PeerToken;
 const MAGIC: u32 = 0x5155_4f52; // "QUOR"
 const RAFT: u8 = 3;
 const TOKEN: u8 = 25;
+const APPLY_STATUS: u8 = 30;
 
 impl FieldDecoder<'_, FrameError> {
     fn point(&mut self) -> Result<SnapshotId, FrameError> {
         Ok(SnapshotId { index: LogIndex(self.u64()?), term: Term(self.u64()?) })
+    }
+
+    fn apply_status(&mut self) -> Result<ApplyStatus, FrameError> {
+        let (applied, checkpoint) = (LogIndex(self.u64()?), self.point()?);
+        let failure = (self.u8()? == 1).then(|| {
+            let (index, fingerprint) = (LogIndex(self.u64()?), self.u32()?);
+            Ok(ApplyFailure { index, fingerprint, is_first_attempt: self.u8()? == 1 })
+        });
+        Ok(ApplyStatus { applied, checkpoint, failure: failure.transpose()? })
     }
 }
 
@@ -31,6 +41,12 @@ impl FieldWriter {
 
     fn point(&mut self, point: &SnapshotId) -> &mut Self {
         self.u64(point.index.0).u64(point.term.0)
+    }
+
+    fn apply_status(&mut self, status: &ApplyStatus) -> &mut Self {
+        self.u64(status.applied.0).point(&status.checkpoint).flag(status.failure.is_some());
+        let Some(failure) = status.failure else { return self };
+        self.u64(failure.index.0).u32(failure.fingerprint).flag(failure.is_first_attempt)
     }
 }
 
@@ -120,6 +136,7 @@ impl Frame {
             Self::DiskSpace(space) => w.header(22).u8(*space as u8),
             Self::NotNeededForQuorum { term } => w.header(23).u64(term.0),
             Self::Token(token) => w.header(TOKEN).u128(token.0),
+            Self::ApplyStatus(status) => w.header(APPLY_STATUS).apply_status(status),
         }
     }
 
@@ -231,6 +248,7 @@ impl Frame {
             22 => Self::DiskSpace(DiskSpace::from_byte(r.u8()?).ok_or(FrameError::Body(kind))?),
             23 => Self::NotNeededForQuorum { term: Term(r.u64()?) },
             TOKEN => Self::Token(PeerToken(r.u128()?)),
+            APPLY_STATUS => Self::ApplyStatus(r.apply_status()?),
             _ => return Err(FrameError::Kind(kind)),
         };
         r.finish(decoded)

@@ -41,6 +41,12 @@ fn samples() -> Vec<Frame> {
             seqs: vec![2, 3],
             reason: ForwardRejection::NoSpace,
         },
+        Frame::ApplyStatus(ApplyStatus { applied: LogIndex(6), checkpoint: point, failure: None }),
+        Frame::ApplyStatus(ApplyStatus {
+            applied: LogIndex(6),
+            checkpoint: point,
+            failure: Some(ApplyFailure { index: LogIndex(7), fingerprint: 8, is_first_attempt: true }),
+        }),
         Frame::SnapshotOpen { point },
         Frame::SnapshotManifest { point, manifest: Bytes::from_static(b"m") },
         Frame::SnapshotGone { point },

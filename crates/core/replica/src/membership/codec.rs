@@ -1,7 +1,7 @@
 //! Encodes and decodes member lists and membership requests. See `docs/formats/entry.md`.
 
 use bytes::Bytes;
-use quorate_ids::Incarnation;
+use quorate_ids::{Incarnation, LogIndex};
 
 use super::{Member, MemberList, MembershipDecodeError, MembershipRequest};
 use crate::fields::{FieldDecoder, FieldWriter};
@@ -75,6 +75,7 @@ impl MembershipRequest {
             }
             Self::Demote { id, unresponsive_for_nanos } => w.u8(7).u64(id.0).u64(*unresponsive_for_nanos),
             Self::RecordIncarnation { id, incarnation } => w.u8(8).u64(id.0).u64(incarnation.0),
+            Self::SkipEntry { index } => w.u8(9).u64(index.0),
         }
         .finish()
     }
@@ -105,6 +106,7 @@ impl MembershipRequest {
             },
             7 => Self::Demote { id: r.id()?, unresponsive_for_nanos: r.u64()? },
             8 => Self::RecordIncarnation { id: r.id()?, incarnation: Incarnation(r.u64()?) },
+            9 => Self::SkipEntry { index: LogIndex(r.u64()?) },
             _ => return Err(MembershipDecodeError),
         };
         r.finish(request)

@@ -23,8 +23,9 @@ use crate::command_kinds::{UnknownTableError, non_empty_tables};
 use crate::frame::SnapshotId;
 use crate::membership::MemberList;
 use crate::peering::feature_versions::FeatureVersions;
-use crate::pipeline::apply::{ApplyConfig, CheckpointThresholds};
+use crate::pipeline::apply::{ApplyConfig, CheckpointThresholds, PauseFiles};
 use crate::pipeline::checkpoint::CheckpointStage;
+use crate::pipeline::containment::{ContainmentConfig, FailureRecord, ReplayProgress};
 use crate::pipeline::log_writer::decode_entry;
 use crate::pipeline::reserve::DiskReserve;
 use crate::pipeline::snapshot_meta::SnapshotMeta;
@@ -121,6 +122,8 @@ pub struct OpenConfig {
     /// Whether the operator requested to turn this member's data into a single-member cluster. See
     /// `opening/force_new_cluster.rs`.
     pub force_new_cluster: bool,
+    /// With `None`, a command that panics stops the member.
+    pub containment: Option<ContainmentConfig>,
 }
 
 /// An error from opening a member's data.
@@ -154,6 +157,8 @@ pub enum OpenError {
     ClusterSwitchRecord(std::io::Error),
     #[error("cannot use the record of a pending force-new-cluster recovery: {0}")]
     ForceNewClusterRecord(std::io::Error),
+    #[error("cannot read the record of a log entry that this member failed to apply: {0}")]
+    FailureRecord(std::io::Error),
     #[error("the data directory is empty, and no cluster to bootstrap or join is configured")]
     Empty,
     #[error(
@@ -255,7 +260,7 @@ pub fn open(
         timestamps,
         now,
     );
-    Ok(ReplicaStages {
+    let mut stages = ReplicaStages {
         identity,
         log_loop,
         log_writer: LogWriter::new(wal, log_reserve.clone()),
@@ -266,7 +271,26 @@ pub fn open(
         members,
         truncated_tail: recovered.truncated_tail,
         repaired_tail: recovered.repaired_tail,
-    })
+    };
+    if let Some(containment) = config.containment {
+        enable_containment(&mut stages, containment, disk, recovered.last_index)?;
+    }
+    Ok(stages)
+}
+
+/// Lets the stages pause at an entry. `log_end` is the last entry that an earlier run may have applied.
+fn enable_containment(
+    stages: &mut ReplicaStages,
+    config: ContainmentConfig,
+    disk: &Arc<dyn Disk>,
+    log_end: LogIndex,
+) -> Result<(), OpenError> {
+    let failure = FailureRecord::open(disk.clone(), stages.identity.incarnation);
+    let replay = ReplayProgress::open(disk.clone(), stages.apply.applied_index(), log_end);
+    let files = PauseFiles { failure: failure.map_err(OpenError::FailureRecord)?, replay };
+    stages.apply.enable_pausing(files, config.fault_hook.clone());
+    stages.checkpoint.set_fault_hook(config.fault_hook);
+    Ok(())
 }
 
 /// Opens the WAL, or creates it. An interrupted bootstrap resumes with the identity with which the WAL was

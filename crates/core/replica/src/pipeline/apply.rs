@@ -6,6 +6,9 @@
 //!   commands, and before any response that depends on it is sent.
 //! - The stage blocks only to load an on-disk body that a command needs.
 //! - A checkpoint is taken between commands, so it represents exactly one applied index for all models.
+//! - A panic in a model is contained; see `pausing`.
+
+mod pausing;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,11 +17,13 @@ use quorate_consensus::Membership;
 use quorate_ids::{LogIndex, MemberId, MemberIdentity, Monotonic, RequestOrigin, Revision, Term, WallTime};
 use quorate_models::keys::tables::HISTORY;
 use quorate_models::{
-    ApplyCursor, ApplyStep, ChangeFeeds, CommandResult as ModelReply, EntryTimestamps, LeaderStates, Models,
-    QueryResult, staged,
+    ApplyCursor, ApplyRejection, ApplyStep, ChangeFeeds, CommandResult as ModelReply, EntryTimestamps,
+    LeaderStates, Models, QueryResult, staged,
 };
 use quorate_store::{BodyError, BodyLocation, CheckpointMeta, Pin, Store, Tables};
 
+use self::pausing::Containment;
+pub(crate) use self::pausing::PauseFiles;
 use super::counters::ApplyCounters;
 use super::divergence::COMPARE_EVERY;
 use super::repair::{REPAIR_JOB_TIMEOUT_NANOS, RepairOutcome};
@@ -132,6 +137,7 @@ pub struct ApplyStage {
     is_memtable_tight: bool,
     failed: bool,
     counters: ApplyCounters,
+    containment: Containment,
 }
 
 impl ApplyStage {
@@ -167,11 +173,12 @@ impl ApplyStage {
             is_memtable_tight: false,
             failed: false,
             counters: ApplyCounters::default(),
+            containment: Containment::default(),
         }
     }
 
-    /// Queues `input` for [`Self::work`]. Checkpoint completions and repair outcomes take effect immediately,
-    /// because queued work may be waiting for them.
+    /// Queues `input` for [`Self::work`]. Checkpoint completions, repair outcomes and skip requests take
+    /// effect immediately, because queued work may be waiting for them.
     pub fn step(&mut self, input: ApplyInput) {
         match input {
             ApplyInput::CheckpointDone(durable) => {
@@ -183,7 +190,13 @@ impl ApplyStage {
                 }
             }
             ApplyInput::Repaired(at, outcome) => self.on_repaired(at, outcome),
-            input => self.queue.push_back(input),
+            ApplyInput::Hold(held) => self.containment.set_held(held),
+            input => {
+                if let ApplyInput::Entries(entries) = &input {
+                    self.containment.look_ahead(entries);
+                }
+                self.queue.push_back(input);
+            }
         }
     }
 
@@ -192,7 +205,11 @@ impl ApplyStage {
     pub fn has_work(&self) -> bool {
         !self.failed
             && self.repair_wait.as_ref().is_none_or(|repair_wait| repair_wait.lost.is_some())
-            && (!self.queue.is_empty() || !self.entries.is_empty() || self.running.is_some())
+            && (!self.queue.is_empty() || self.has_entry_to_apply() || self.has_containment_work())
+    }
+
+    fn has_entry_to_apply(&self) -> bool {
+        self.running.is_some() || !(self.entries.is_empty() || self.is_blocked())
     }
 
     /// Returns whether the next input is small and the tables are unlocked, so that another thread can
@@ -202,6 +219,9 @@ impl ApplyStage {
         // A new leader starts by reading all deadlines, which is not brief.
         let is_new_leader = self.leading.as_ref().is_some_and(|leading| !leading.has_applied_entry);
         if self.failed || is_new_leader || self.running.is_some() || !self.entries.is_empty() {
+            return false;
+        }
+        if self.containment.may_block() {
             return false;
         }
         match self.queue.front() {
@@ -219,7 +239,7 @@ impl ApplyStage {
     /// Returns whether the models have background work for idle time.
     #[must_use]
     pub fn has_background_work(&self) -> bool {
-        !self.failed && self.models.has_background_work()
+        !self.failed && self.models.has_background_work() && self.may_run_background_work()
     }
 
     /// Returns whether admission is paused because the memtables are nearly full. Only an iteration detects
@@ -272,14 +292,14 @@ impl ApplyStage {
     /// Runs one slice of the models' background work, which deletes compacted history. Returns the number of
     /// key versions deleted.
     pub fn run_background_work(&mut self) -> u64 {
-        if self.failed {
+        if self.failed || !self.may_run_background_work() {
             return 0;
         }
-        let mut tables = self.store.write();
+        let store = self.store.clone();
+        let mut tables = store.write();
         let before = tables.len(HISTORY);
         let records = std::mem::take(&mut self.bytes_since_background) / BYTES_PER_BACKGROUND_RECORD;
-        self.models
-            .run_background_work(&mut tables, records.clamp(BACKGROUND_RECORDS_MIN, BACKGROUND_RECORDS_MAX));
+        self.run_background_slice(&mut tables, records.clamp(BACKGROUND_RECORDS_MIN, BACKGROUND_RECORDS_MAX));
         before.saturating_sub(tables.len(HISTORY))
     }
 
@@ -320,44 +340,56 @@ impl ApplyStage {
         if self.failed || self.is_waiting_for_repair(&mut out) {
             return out;
         }
-        if self.entries.is_empty() && self.running.is_none() {
-            match self.queue.pop_front() {
-                Some(ApplyInput::Entries(entries)) => self.entries.extend(entries),
-                Some(ApplyInput::Reads { seqs, index }) => self.serve_or_queue_reads(seqs, index, &mut out),
-                Some(ApplyInput::Queries { queries, index, term }) => {
-                    let is_leader = self.leading.as_ref().is_some_and(|leading| leading.term == term);
-                    if is_leader {
-                        self.queries.entry(index).or_default().extend(queries);
-                        self.serve_queries(&mut out);
-                    }
-                }
-                Some(ApplyInput::Lead { term }) => self.become_leader(term),
-                Some(ApplyInput::Follow) => {
-                    if !planted!(KeepLeaseClock) {
-                        self.leading = None;
-                    }
-                    self.queries.clear();
-                }
-                Some(ApplyInput::CheckpointNow) => self.checkpoint_requested = true,
-                Some(ApplyInput::Install { point, generation }) => self.install(point, generation, &mut out),
-                Some(ApplyInput::CheckpointDone(_) | ApplyInput::Repaired(..)) => {
-                    unreachable!("`step` handles these inputs immediately")
-                }
-                None => {}
-            }
+        if !self.has_entry_to_apply()
+            && let Some(input) = self.queue.pop_front()
+        {
+            self.process_input(input, &mut out);
         }
-        let applies = self.running.is_some() || !self.entries.is_empty();
+        if budget == WorkBudget::Unlimited {
+            self.maintain_containment(&mut out);
+        }
+        let applies = !self.failed && self.has_entry_to_apply();
         if !applies && budget == WorkBudget::Brief {
+            self.containment.take_outputs(&mut out);
             return out;
         }
         if applies && let Err(reason) = self.apply_entries(budget, &mut out) {
             self.fail(reason, &mut out);
         }
-        self.request_due_expiries(&mut out);
-        self.start_checkpoint_if_due(&mut out);
+        self.drop_leader_state_if_paused();
+        self.with_leader_state(|stage| stage.request_due_expiries(&mut out));
+        self.try_start_checkpoint(&mut out);
         self.report_memtable_pressure(&mut out);
+        self.containment.take_outputs(&mut out);
         self.assert_invariants();
         out
+    }
+
+    fn process_input(&mut self, input: ApplyInput, out: &mut Vec<StageOutput>) {
+        match input {
+            ApplyInput::Entries(entries) => self.entries.extend(entries),
+            ApplyInput::Reads { seqs, index } => self.serve_or_queue_reads(seqs, index, out),
+            ApplyInput::Queries { queries, index, term } => {
+                let is_leader = self.leading.as_ref().is_some_and(|leading| leading.term == term);
+                if is_leader {
+                    self.queries.entry(index).or_default().extend(queries);
+                    self.with_leader_state(|stage| stage.serve_queries(out));
+                }
+            }
+            ApplyInput::Lead { term } => self.become_leader(term),
+            ApplyInput::Follow => {
+                if !planted!(KeepLeaseClock) {
+                    self.leading = None;
+                }
+                self.queries.clear();
+            }
+            ApplyInput::RejectWaitingRequests => self.reject_waiting_requests(out),
+            ApplyInput::CheckpointNow => self.checkpoint_requested = true,
+            ApplyInput::Install { point, generation } => self.install(point, generation, out),
+            ApplyInput::CheckpointDone(_) | ApplyInput::Repaired(..) | ApplyInput::Hold(_) => {
+                unreachable!("`step` handles these inputs immediately")
+            }
+        }
     }
 
     fn fail(&mut self, reason: String, out: &mut Vec<StageOutput>) {
@@ -405,7 +437,7 @@ impl ApplyStage {
         }
         self.leading =
             Some(LeaderTerm { term, has_applied_entry: false, model_leaders: LeaderStates::default() });
-        self.notify_model_leaders();
+        self.with_leader_state(Self::notify_model_leaders);
     }
 
     /// Reports the current cluster time to the models' leader state, once the first entry of the led term is
@@ -466,16 +498,16 @@ impl ApplyStage {
         {
             let store = self.store.clone();
             let mut tables = store.write();
-            for _ in 0..COMMANDS_PER_LOCK_MAX {
-                if self.running.is_none() {
-                    let Some(committed) = self.entries.pop_front() else { break };
-                    self.running = Some(RunningEntry::start(committed, self.config.kinds.work_budget)?);
-                    tables.begin_command(self.applied.next());
+            let commands_max = if self.containment.records_each_entry() { 1 } else { COMMANDS_PER_LOCK_MAX };
+            for _ in 0..commands_max {
+                if self.running.is_none() && !self.start_next_entry(&mut tables)? {
+                    break;
                 }
                 if budget == WorkBudget::Brief && self.running.as_ref().is_some_and(RunningEntry::is_staged) {
                     break;
                 }
-                match self.advance(&mut tables)? {
+                let Some(step) = self.advance_or_pause(&mut tables)? else { break };
+                match step {
                     ApplyStep::Done(Some(ProposalResult::Model(ModelReply::Staged(
                         staged::StagedResult::Assembled(assembled),
                     )))) => {
@@ -508,7 +540,7 @@ impl ApplyStage {
         }
         if let Some(staged_command) = staged_command {
             // The staged command may be large, so decode it without holding the lock.
-            self.running.as_mut().expect("a command is running").continue_as_staged(staged_command)?;
+            self.continue_as_staged(staged_command)?;
         }
         if self.applied == before {
             return Ok(());
@@ -520,8 +552,10 @@ impl ApplyStage {
         out.append(&mut responses);
         self.complete_reads(out);
         out.push(LogInput::Applied { index: self.applied }.into());
-        self.notify_model_leaders();
-        self.serve_queries(out);
+        self.with_leader_state(|stage| {
+            stage.notify_model_leaders();
+            stage.serve_queries(out);
+        });
         Ok(())
     }
 
@@ -531,6 +565,10 @@ impl ApplyStage {
     ) -> Result<ApplyStep<Option<ProposalResult>>, String> {
         let running = self.running.as_mut().expect("a command is running");
         let Some(envelope) = &running.envelope else { return Ok(ApplyStep::Done(None)) };
+        if running.is_skipped {
+            let rejection = ApplyRejection::Skipped { index: running.committed.entry.index };
+            return Ok(ApplyStep::Done(Some(ProposalResult::Model(ModelReply::Rejected(rejection)))));
+        }
         let Some(command) = &running.command else {
             let decision =
                 running.committed.decision.as_ref().expect("the log loop decided the membership request");
@@ -553,9 +591,6 @@ impl ApplyStage {
             let mut again = ApplyCursor { loaded: running.cursor.loaded.clone(), ..ApplyCursor::default() };
             self.models.apply(tables, command, &timestamps, &mut again);
         }
-        if let ApplyStep::Done(reply) = &step {
-            self.models.publish(reply);
-        }
         Ok(step.map(|reply| Some(ProposalResult::Model(reply))))
     }
 
@@ -575,15 +610,12 @@ impl ApplyStage {
         if let (Some(command), Some(ProposalResult::Model(reply))) = (&command, &reply) {
             self.counters.count(command, reply);
             self.counters.count_work(self.applied, &cursor.budget, reply);
-            if let Some(LeaderTerm { term, model_leaders, .. }) = &mut self.leading {
-                let decided = model_leaders.on_command_applied(
-                    command,
-                    reply,
-                    (*term, envelope.cluster_time),
-                    self.now,
-                );
-                responses.extend(route_query_results(self.config.identity, self.config.run_id, decided));
-            }
+            self.with_leader_state(|stage| {
+                let Some(LeaderTerm { term, model_leaders, .. }) = &mut stage.leading else { return };
+                let applied_at = (*term, envelope.cluster_time);
+                let decided = model_leaders.on_command_applied(command, reply, applied_at, stage.now);
+                responses.extend(route_query_results(stage.config.identity, stage.config.run_id, decided));
+            });
         }
         let RequestOrigin { member, run_id, seq } = envelope.origin;
         if member == self.config.identity.member
@@ -677,28 +709,28 @@ impl ApplyStage {
 
     // ---- checkpoints and snapshots ----
 
-    fn start_checkpoint_if_due(&mut self, out: &mut Vec<StageOutput>) {
+    fn is_checkpoint_due(&self) -> bool {
         if self.failed
             || self.checkpoint_in_flight
             || self.running.is_some()
             || self.applied == LogIndex::ZERO
         {
-            return;
+            return false;
         }
-        let due = self.checkpoint_requested
+        self.checkpoint_requested
             || self.applied.0 - self.checkpointed.0 >= self.config.checkpoint.entries
             || self.bytes_since_checkpoint >= self.config.checkpoint.log_bytes
-            || self.store.memtable_bytes() >= self.config.checkpoint.memtable_bytes;
-        if !due {
-            return;
-        }
+            || self.store.memtable_bytes() >= self.config.checkpoint.memtable_bytes
+    }
+
+    fn start_checkpoint(&mut self, tables: &mut Tables, out: &mut Vec<StageOutput>) {
         let point = SnapshotId { index: self.applied, term: self.term };
         let meta = CheckpointMeta {
             applied_index: point.index,
             applied_term: point.term,
             metadata: self.snapshot_meta.encode(),
         };
-        let Some(frozen) = self.store.write().freeze(meta) else { return };
+        let Some(frozen) = tables.freeze(meta) else { return };
         self.checkpoint_requested = false;
         self.checkpoint_in_flight = true;
         self.bytes_since_checkpoint = 0;
@@ -706,10 +738,8 @@ impl ApplyStage {
     }
 
     fn install(&mut self, point: SnapshotId, generation: u64, out: &mut Vec<StageOutput>) {
-        assert!(
-            self.running.is_none() && self.entries.is_empty(),
-            "a snapshot must be installed between commands"
-        );
+        assert!(!self.has_entry_to_apply(), "a snapshot must be installed between commands");
+        self.discard_entries_through(point.index);
         assert!(point.index > self.applied, "a snapshot must be ahead of the applied index");
         match self.switch_to(point, generation) {
             Ok(snapshot_meta) => self.snapshot_meta = snapshot_meta,

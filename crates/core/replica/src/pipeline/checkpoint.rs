@@ -2,7 +2,8 @@
 //!
 //! Invariant: the log loop learns of a checkpoint only once it is durable. A checkpoint that runs out of
 //! space is retained and retried, and its memtable stays in memory until it succeeds. On a full disk the
-//! reserve is used for checkpoints but never for merges, which simply restart later.
+//! reserve is used for checkpoints but never for merges, which simply restart later. A checkpoint that panics
+//! is retained and retried in the same way, but less and less often.
 
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use quorate_store::{
     BodyLocation, FoldStep, MergeStep, PendingCheckpoint, RewriteStep, Store, StoreError, WritePacer,
 };
 
+use super::containment::{FaultHook, Task, catch_panic};
 use super::reserve::{DiskReserve, retry_with_space};
 use crate::frame::{DiskSpace, SnapshotId};
 use crate::pipeline::{ApplyInput, LogInput, StageOutput, TransferInput};
@@ -30,6 +32,32 @@ const REWRITE_STEPS_TO_CATCH_UP: usize = 128;
 /// The number of fold steps in one step of background work. Folding writes the changed rows of a paged table
 /// into its leaves, and each leaf takes two steps.
 const FOLD_STEPS: usize = 128;
+/// The bounds on the number of calls to [`CheckpointStage::retry`] that pass after a panic. Drivers call it
+/// five times per second.
+const PANIC_BACKOFF_RETRIES_MIN: u32 = 5;
+const PANIC_BACKOFF_RETRIES_MAX: u32 = 320;
+
+/// The delay before a checkpoint that has panicked is written again, in calls to [`CheckpointStage::retry`].
+#[derive(Clone, Copy)]
+struct PanicBackoff {
+    retries: u32,
+    remaining: u32,
+}
+
+/// A pacer that lets a test's hook interrupt a checkpoint between two writes.
+struct HookedPacer<'a> {
+    pacer: &'a mut dyn WritePacer,
+    hook: Option<Arc<dyn FaultHook>>,
+}
+
+impl WritePacer for HookedPacer<'_> {
+    fn on_write(&mut self, bytes: usize, direct: bool) {
+        self.pacer.on_write(bytes, direct);
+        if let Some(hook) = &self.hook {
+            hook.on_task(Task::Checkpoint, &[]);
+        }
+    }
+}
 
 /// A checkpoint to write.
 #[derive(Debug)]
@@ -42,8 +70,11 @@ pub struct CheckpointInput {
 /// The stage that writes checkpoints.
 pub struct CheckpointStage {
     store: Store,
-    /// The checkpoint that ran out of disk space and is waiting to be retried.
+    /// The checkpoint that ran out of disk space or panicked, and is waiting to be retried.
     stuck: Option<CheckpointInput>,
+    /// Present if the last attempt panicked.
+    backoff: Option<PanicBackoff>,
+    hook: Option<Arc<dyn FaultHook>>,
     corrupt_records: Vec<BodyLocation>,
     reserve: Arc<DiskReserve>,
     /// The reserve of the WAL's disk, which differs from `reserve` only if that is a separate disk.
@@ -62,6 +93,8 @@ impl CheckpointStage {
         Self {
             store,
             stuck: None,
+            backoff: None,
+            hook: None,
             corrupt_records: Vec::new(),
             reserve,
             log_reserve,
@@ -71,9 +104,14 @@ impl CheckpointStage {
         }
     }
 
+    pub(crate) fn set_fault_hook(&mut self, hook: Option<Arc<dyn FaultHook>>) {
+        self.hook = hook;
+    }
+
     /// Reports the free space of the store's disk, if it has changed.
     fn report_space(&mut self, out: &mut Vec<StageOutput>) {
-        let space = if self.is_stuck() { DiskSpace::Critical } else { self.reserve.space() };
+        let lacks_space = self.is_stuck() && self.backoff.is_none();
+        let space = if lacks_space { DiskSpace::Critical } else { self.reserve.space() };
         if std::mem::replace(&mut self.reported_space, space) != space {
             out.push(LogInput::StoreSpace(space).into());
         }
@@ -99,18 +137,25 @@ impl CheckpointStage {
         self.reserve.release_chunk()
     }
 
-    /// Writes a checkpoint, blocking on disk I/O and pacing. If it runs out of space it is retained; see
+    /// Writes a checkpoint, blocking on disk I/O and pacing. If it runs out of space or panics it is retained; see
     /// [`Self::is_stuck`].
     pub fn step(&mut self, input: CheckpointInput, pace: &mut dyn WritePacer, out: &mut Vec<StageOutput>) {
-        assert!(self.stuck.is_none(), "only one checkpoint may be in progress");
+        // Only the installation of a snapshot lets the apply stage start a checkpoint while one is retained.
+        let is_superseded = |stuck: CheckpointInput| stuck.point.index < self.store.durable_index();
+        assert!(self.stuck.take().is_none_or(is_superseded), "only one checkpoint may be in progress");
         let meta = input.frozen.meta();
         assert_eq!(meta.applied_index, input.point.index, "the checkpoint's index must match its memtable");
         assert_eq!(meta.applied_term, input.point.term, "the checkpoint's term must match its memtable");
         self.is_idle = false;
         let store = self.store.clone();
         let is_no_space = |error: &StoreError| matches!(error, StoreError::NoSpace { .. });
-        let written =
-            retry_with_space(|| store.checkpoint(&input.frozen, pace), is_no_space, || self.try_free_space());
+        let mut pacer = HookedPacer { pacer: &mut *pace, hook: self.hook.clone() };
+        let write = || store.checkpoint(&input.frozen, &mut pacer);
+        let written = match catch_panic(|| retry_with_space(write, is_no_space, || self.try_free_space())) {
+            Ok(written) => written,
+            Err(message) => return self.retain_after_panic(input, &message, out),
+        };
+        self.backoff = None;
         self.merge_blocked &= written.is_err();
         self.refresh_space();
         match written {
@@ -136,7 +181,15 @@ impl CheckpointStage {
         self.report_space(out);
     }
 
-    /// Returns whether a checkpoint is waiting for disk space.
+    fn retain_after_panic(&mut self, input: CheckpointInput, message: &str, out: &mut Vec<StageOutput>) {
+        let doubled = self.backoff.map_or(0, |backoff| 2 * backoff.retries);
+        let retries = doubled.clamp(PANIC_BACKOFF_RETRIES_MIN, PANIC_BACKOFF_RETRIES_MAX);
+        self.backoff = Some(PanicBackoff { retries, remaining: retries });
+        self.stuck = Some(input);
+        out.extend([Task::Checkpoint.report_panic(message), LogInput::CheckpointPanicked.into()]);
+    }
+
+    /// Returns whether a checkpoint is waiting to be retried.
     #[must_use]
     pub fn is_stuck(&self) -> bool {
         self.stuck.is_some()
@@ -148,9 +201,11 @@ impl CheckpointStage {
         self.reported_space == DiskSpace::Enough && self.log_reserve.space() == DiskSpace::Enough
     }
 
-    /// Retries the checkpoint that ran out of space.
+    /// Retries the retained checkpoint, unless it panicked too recently.
     pub fn retry(&mut self, pace: &mut dyn WritePacer, out: &mut Vec<StageOutput>) {
-        if let Some(input) = self.stuck.take() {
+        if let Some(backoff) = self.backoff.as_mut().filter(|backoff| backoff.remaining > 0) {
+            backoff.remaining -= 1;
+        } else if let Some(input) = self.stuck.take() {
             self.step(input, pace, out);
         }
     }

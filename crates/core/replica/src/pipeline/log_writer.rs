@@ -204,6 +204,7 @@ fn append(wal: &mut Wal, batch: &LogBatch) -> Result<(), WalError> {
         term: point.term,
         store_generation,
     });
+    let switch = batch.store_generation.map(WalRecord::StoreGeneration);
     let entries = batch.entries.iter().map(|entry| WalRecord::Entry {
         index: entry.index,
         term: entry.term,
@@ -217,7 +218,8 @@ fn append(wal: &mut Wal, batch: &LogBatch) -> Result<(), WalError> {
             commit: hard_state.commit,
         })
     });
-    let records: Vec<WalRecord> = restart.into_iter().chain(entries).chain(hard_state).collect();
+    let records: Vec<WalRecord> =
+        restart.into_iter().chain(switch).chain(entries).chain(hard_state).collect();
     if !records.is_empty() {
         wal.append(&records)?;
     }

@@ -29,6 +29,7 @@ pub(crate) mod checkpoint;
 pub(crate) mod clock;
 #[cfg(test)]
 mod command_kinds_tests;
+pub mod containment;
 mod counters;
 pub(crate) mod divergence;
 #[cfg(test)]
@@ -61,6 +62,7 @@ use quorate_ids::{ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, Reque
 use quorate_models::{ModelId, Query};
 use quorate_store::{BodyLocation, TableId};
 
+use self::containment::PausedEntry;
 use crate::frame::{DiskSpace, SnapshotId};
 use crate::joining;
 use crate::membership::{MemberList, MembershipRequest};
@@ -70,11 +72,15 @@ use crate::request::MembershipRejection;
 /// rejected or dropped.
 pub const INBOX_MAX: usize = 16 * 1024;
 
+/// The start of the reason with which a member stops to skip a command that it had partly applied.
+pub const RESTART_TO_SKIP_MESSAGE: &str =
+    "a command was partly applied before it panicked; restart this member, which then skips log entry";
+
 pub use apply::{ApplyStage, CheckpointThresholds};
 pub use checkpoint::{CheckpointInput, CheckpointStage};
 pub use counters::{ApplyCounters, EntryWork};
 pub use divergence::COMPARE_EVERY;
-pub use log_loop::{LogLoop, LogLoopConfig, QueueLengths, envelope_of};
+pub use log_loop::{LogLoop, LogLoopConfig, QueueLengths, envelope_of, skipped_by};
 pub use log_writer::LogWriter;
 pub use repair::{REPAIR_JOB_TIMEOUT_NANOS, RepairOutcome};
 pub use routing::{Effect, Stage, StageInput, StageOutput};
@@ -126,6 +132,13 @@ pub enum LogInput {
     NoSpace,
     /// The apply stage has applied all entries up to `index`.
     Applied { index: LogIndex },
+    /// The apply stage has paused at `entry`. `members` are those that may have applied it.
+    ApplyPaused { entry: PausedEntry, members: Vec<MemberId> },
+    /// The apply stage has dropped its state as the leader of `term`, after a panic in that state or because
+    /// it is paused. Another [`ApplyInput::Lead`] rebuilds it.
+    LeaderStateDropped { term: Term, has_panicked: bool },
+    /// An attempt to take a checkpoint panicked, and will be repeated.
+    CheckpointPanicked,
     /// The memtables are nearly full (`true`) or have capacity again (`false`).
     MemtablePressure(bool),
     /// The hash of this member's tables at `index`, for comparison with the other members.
@@ -180,6 +193,9 @@ pub struct LogBatch {
     /// An installed snapshot and its store generation. The log restarts after the snapshot, and that
     /// generation becomes the current one.
     pub restart: Option<(SnapshotId, u64)>,
+    /// The store generation that becomes the current one while the log is retained. It holds a snapshot of
+    /// committed entries that the log already has.
+    pub store_generation: Option<u64>,
     pub entries: Vec<Entry>,
     pub hard_state: Option<HardState>,
     /// The index up to which a durable checkpoint covers the entries.
@@ -191,6 +207,11 @@ pub struct LogBatch {
 pub enum ApplyInput {
     /// Consecutive committed entries.
     Entries(Vec<CommittedEntry>),
+    /// The entries for which the log holds a skip request. None of them may be started before its request
+    /// is committed. Replaces the previous list.
+    Hold(Vec<LogIndex>),
+    /// Fails the local requests that wait for a pause to end.
+    RejectWaitingRequests,
     /// Completes these reads once `index` is applied.
     Reads { seqs: Vec<u64>, index: LogIndex },
     /// Serves these leader queries once `index` is applied, if this member still leads `term`.

@@ -27,6 +27,11 @@ impl ProposalRequest {
             Self::Membership(_) => 256,
         }
     }
+
+    /// Returns whether this request ends a pause of apply, so that the pause must not block it.
+    pub fn ends_pause(&self) -> bool {
+        matches!(self, Self::Membership(MembershipRequest::SkipEntry { .. }))
+    }
 }
 
 /// A request, with its arrival time and the term in which it is outstanding, if any.
@@ -156,8 +161,17 @@ impl PendingProposals {
 
     /// Abandons all requests that were sent to a leader, because their outcome can no longer be determined.
     pub fn abandon_sent(&mut self) -> Vec<u64> {
-        let sent = self.pending.iter().filter(|(_, pending)| pending.sent_in_term.is_some());
-        let abandoned: Vec<u64> = sent.map(|(seq, _)| *seq).collect();
+        self.abandon_matching(|pending| pending.sent_in_term.is_some())
+    }
+
+    /// Abandons all requests that wait for a pause of apply to end.
+    pub fn abandon_paused(&mut self) -> Vec<u64> {
+        self.abandon_matching(|pending| !pending.request.ends_pause())
+    }
+
+    fn abandon_matching(&mut self, matches: impl Fn(&PendingProposal) -> bool) -> Vec<u64> {
+        let matching = self.pending.iter().filter(|(_, pending)| matches(pending));
+        let abandoned: Vec<u64> = matching.map(|(seq, _)| *seq).collect();
         for seq in &abandoned {
             self.complete(*seq);
         }

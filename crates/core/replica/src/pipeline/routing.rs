@@ -19,6 +19,7 @@ use quorate_ids::{LogIndex, MemberId};
 use quorate_models::QueryResult;
 use quorate_store::BodyLocation;
 
+use super::containment::Task;
 use super::{ApplyInput, CheckpointInput, LogBatch, LogInput, RepairOutcome, TransferInput};
 use crate::event::MemberEvent;
 use crate::frame::Priority;
@@ -118,6 +119,8 @@ pub enum Effect {
     Repaired { at: BodyLocation, outcome: RepairOutcome },
     /// A store file is corrupt and is being rewritten.
     CorruptFile { file: String },
+    /// A panic in `task` was contained.
+    Panicked { task: Task, message: String },
     /// The member may stop: it has transferred leadership or was not the leader.
     MayStop,
     /// This member was removed from the cluster, and enough of the other members know that.

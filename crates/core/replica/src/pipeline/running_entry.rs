@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_models::staged::AssembledCommand;
-use quorate_models::{ApplyCursor, Command, CommandBudget, ModelId};
+use quorate_models::{ApplyCursor, Command, CommandBudget, ModelId, inner_command_kind};
 use quorate_store::Work;
 
 use super::{CommittedEntry, envelope_of};
@@ -12,31 +12,57 @@ use crate::envelope::{Envelope, LEADER_COMMAND_SEQ};
 pub(super) struct RunningEntry {
     pub committed: CommittedEntry,
     pub envelope: Option<Envelope>,
-    /// The decoded model command. `None` for a membership request or an empty entry.
+    /// The decoded model command. `None` for a membership request, an empty entry or a skipped one.
     pub command: Option<Command>,
     pub cursor: ApplyCursor,
     /// The number of times that the command has waited for repairs.
     pub repair_waits: u32,
+    /// Whether a completed step of the command may have changed the tables.
+    pub is_partly_applied: bool,
+    /// Whether the cluster has turned the command into a rejection.
+    pub is_skipped: bool,
     work_budget: Work,
 }
 
 impl RunningEntry {
+    /// Decodes the envelope, but not the command in it.
     pub fn start(committed: CommittedEntry, work_budget: Work) -> Result<Self, String> {
-        let describe = |error: &dyn std::fmt::Display| apply_error(&committed, error);
-        let envelope = envelope_of(&committed.entry).transpose().map_err(|e| describe(&e))?;
-        let command = match &envelope {
-            Some(envelope) if envelope.model != ModelId::MEMBER => {
-                Some(Command::decode(envelope.model, &envelope.command).map_err(|e| describe(&e))?)
-            }
-            Some(_) | None => None,
-        };
+        let envelope = envelope_of(&committed.entry).transpose().map_err(|e| apply_error(&committed, &e))?;
         let mut cursor = ApplyCursor::default();
         if let Some(envelope) = &envelope {
             let budget = CommandBudget::new(work_budget, envelope.command.len());
             let is_leaders_own = envelope.origin.seq == LEADER_COMMAND_SEQ;
             cursor.budget = if is_leaders_own { budget.never_rejecting() } else { budget };
         }
-        Ok(Self { committed, envelope, command, cursor, repair_waits: 0, work_budget })
+        Ok(Self {
+            committed,
+            envelope,
+            command: None,
+            cursor,
+            repair_waits: 0,
+            is_partly_applied: false,
+            is_skipped: false,
+            work_budget,
+        })
+    }
+
+    pub fn has_model_command(&self) -> bool {
+        self.envelope.as_ref().is_some_and(|envelope| envelope.model != ModelId::MEMBER)
+    }
+
+    pub fn decode_command(&mut self) -> Result<(), String> {
+        let Some(Envelope { model, command, .. }) = &self.envelope else { return Ok(()) };
+        let decoded = Command::decode(*model, command);
+        self.command = Some(decoded.map_err(|error| apply_error(&self.committed, &error))?);
+        Ok(())
+    }
+
+    /// Describes the command by its model and kind, as `docs/formats` numbers them, without decoding it.
+    pub fn kind(&self) -> String {
+        let Some(Envelope { model, command, .. }) = &self.envelope else { return "empty".to_owned() };
+        let inner = inner_command_kind(*model, command).map(|(kind, _)| kind);
+        let kind = inner.or(command.first().copied()).unwrap_or_default();
+        format!("{} command of kind {kind}", model.name())
     }
 
     /// Returns whether this is a command of the staged model, whose work may be far larger than its entry.

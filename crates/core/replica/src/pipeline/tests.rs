@@ -75,6 +75,7 @@ pub(crate) fn config() -> OpenConfig {
         },
         reserve_bytes: 0,
         force_new_cluster: false,
+        containment: None,
     }
 }
 

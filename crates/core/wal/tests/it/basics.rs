@@ -110,6 +110,21 @@ fn entry_supersedes_entries_with_same_or_higher_index() {
 }
 
 #[test]
+fn a_new_store_generation_keeps_every_entry_and_outlives_its_segment() {
+    let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
+    let mut wal = Wal::create(disk.clone(), small_config(), IDENTITY, 1).unwrap();
+    wal.append(&[entry(1, 1, 10), quorate_wal::WalRecord::StoreGeneration(2), entry(2, 1, 10)]).unwrap();
+    let (mut wal, recovered) = reopen(&disk, &small_config());
+    assert_eq!((recovered.store_generation, recovered.entries.len()), (2, 2));
+    wal.append(&(3..=40).map(|i| entry(i, 1, 1000)).collect::<Vec<_>>()).unwrap();
+    wal.release(LogIndex(39)).unwrap();
+    wal.write_mark().unwrap();
+    let (_, recovered) = reopen(&disk, &small_config());
+    assert!(recovered.entries[0].0 > LogIndex(2));
+    assert_eq!(recovered.store_generation, 2);
+}
+
+#[test]
 fn a_restart_drops_every_entry_and_frees_their_segments() {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
     let mut wal = Wal::create(disk.clone(), small_config(), IDENTITY, 1).unwrap();

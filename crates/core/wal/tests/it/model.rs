@@ -64,6 +64,7 @@ impl WalModel {
                 self.entries.insert(*index, (*term, payload.clone()));
                 self.last = (*index, *term);
             }
+            WalRecord::StoreGeneration(generation) => self.store_generation = *generation,
             WalRecord::Restart { index, term, store_generation } => {
                 self.entries.clear();
                 self.restart = RestartPoint { index: *index, term: *term };

@@ -169,6 +169,7 @@ impl MembersOracle {
                 }
                 None => false,
             },
+            MembershipRequest::SkipEntry { .. } => true,
             MembershipRequest::Update { .. } => unreachable!("the simulator never updates peer URLs"),
         }
     }

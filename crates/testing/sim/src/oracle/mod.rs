@@ -121,6 +121,9 @@ pub struct Oracle {
     pub counts: OracleCounts,
     /// The number of user commands, not counting the members' own requests.
     commands: u64,
+    /// The command that the cluster must skip, and the entries that carry it and have not been skipped yet.
+    doomed_command: Option<Bytes>,
+    doomed_entries: Vec<LogIndex>,
 }
 
 /// Counts of what the oracles checked.
@@ -161,6 +164,11 @@ impl Oracle {
     #[must_use]
     pub fn committed_index(&self) -> LogIndex {
         LogIndex(self.log.len() as u64)
+    }
+
+    /// Declares that the cluster will skip `command`. The reference models then ignore it.
+    pub fn expect_skip(&mut self, command: Bytes) {
+        self.doomed_command = Some(command);
     }
 
     /// Checks an entry that a member passes to its apply stage.
@@ -272,8 +280,20 @@ impl Oracle {
         };
         if model == ModelId::MEMBER {
             let request = MembershipRequest::decode(command).map_err(|error| undecodable(&error))?;
+            if let MembershipRequest::SkipEntry { index } = request {
+                ensure!(
+                    self.doomed_entries.contains(&index),
+                    "entry {index} was skipped twice, or although a client may have seen its effect"
+                );
+                self.doomed_entries.retain(|doomed| *doomed != index);
+            }
             self.members.apply(timestamps.index, &request);
             return Ok(None);
+        }
+        if self.doomed_command.as_ref() == Some(command) {
+            self.doomed_entries.push(timestamps.index);
+            let rejection = quorate_models::ApplyRejection::Skipped { index: timestamps.index };
+            return Ok(Some(quorate_models::CommandResult::Rejected(rejection)));
         }
         if let Some(rejection) = self.budget.expected_rejection(command) {
             return Ok(Some(quorate_models::CommandResult::Rejected(rejection)));

@@ -17,6 +17,7 @@ mod joins;
 mod large_work;
 mod leases;
 mod members;
+mod panics;
 mod queues;
 mod reads;
 mod snapshots;
@@ -140,6 +141,7 @@ pub const ALL: &[&[Scenario]] = &[
     members::ALL,
     joins::ALL,
     force_new_cluster::ALL,
+    panics::ALL,
 ];
 
 /// Returns the scenario with this name, or all scenarios if `name` is "all".

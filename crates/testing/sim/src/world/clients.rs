@@ -409,7 +409,10 @@ impl World {
             (PendingOperation::Command { origin, .. }, ClientResponse::Rejected(error)) => {
                 let is_definite = !matches!(
                     error,
-                    RequestError::LeaderChanged | RequestError::TimedOut | RequestError::Stopped { .. }
+                    RequestError::LeaderChanged
+                        | RequestError::TimedOut
+                        | RequestError::Stopped { .. }
+                        | RequestError::ApplyPaused { .. }
                 );
                 self.trace(|| format!("client {client} {origin:?}: {error}"));
                 match error {

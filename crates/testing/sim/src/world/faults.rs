@@ -79,6 +79,7 @@ impl World {
             },
             reserve_bytes: settings.reserve_bytes(),
             force_new_cluster: std::mem::take(&mut self.nodes[member].force_new_cluster),
+            containment: self.containment_config(member),
         }
     }
 
@@ -417,6 +418,11 @@ impl World {
             ensure!(node.wiped, "member {member} was not wiped, but reports: {reason}");
             self.trace(|| format!("m{member} refuses to start with an empty disk: {reason}"));
             self.count("member: stopped, a peer knows it with a different data directory");
+            self.crash(member, CrashKind::Process, 300 * MILLI);
+            return Ok(());
+        }
+        if reason.starts_with(quorate_replica::pipeline::RESTART_TO_SKIP_MESSAGE) {
+            self.count("member: restarted to skip an entry");
             self.crash(member, CrashKind::Process, 300 * MILLI);
             return Ok(());
         }

@@ -21,6 +21,7 @@ use quorate_replica::{Member, MemberIdentity, MemberList, ReplicaStatus, Visible
 use super::bootstrap::REBOOTSTRAPPED_CLUSTER;
 use super::corruption::PendingLogBitFlip;
 use super::monotonic_reads::ReadWatermark;
+use super::planted_faults::SimBinary;
 use crate::clock::SimClock;
 use crate::disk::{CrashKind, SimDisk};
 
@@ -146,6 +147,7 @@ pub struct SimNode {
     pub log_rot: Option<PendingLogBitFlip>,
     /// Whether the simulator injected I/O errors. If so, the member may stop and restart.
     pub has_io_errors: bool,
+    pub binary: Arc<SimBinary>,
     pub failures: u32,
     /// The number of client operations that this member has served since the faults ended.
     pub served: u64,

@@ -25,6 +25,7 @@ mod member;
 mod memory;
 mod monotonic_reads;
 mod operator;
+mod planted_faults;
 pub mod script;
 mod scrub;
 mod settings;
@@ -58,6 +59,7 @@ use crate::oracle::{CheckResult, Oracle, Violation, ensure};
 use crate::report::{RunOptions, RunOutcome};
 use crate::rng::Rng;
 pub use joiners::JoinMethod;
+pub use planted_faults::PlantedFault;
 pub use settings::MemberSettings;
 
 const MILLI: u64 = 1_000_000;
@@ -361,6 +363,7 @@ impl World {
                     lost_log_marker_at: 0,
                     log_rot: None,
                     has_io_errors: false,
+                    binary: Arc::default(),
                     failures: 0,
                     served: 0,
                     read_watermark: monotonic_reads::ReadWatermark::default(),

@@ -262,7 +262,10 @@ impl World {
                 self.trace(|| format!("operator: {error}"));
                 let unknown = matches!(
                     error,
-                    RequestError::LeaderChanged | RequestError::TimedOut | RequestError::Stopped { .. }
+                    RequestError::LeaderChanged
+                        | RequestError::TimedOut
+                        | RequestError::Stopped { .. }
+                        | RequestError::ApplyPaused { .. }
                 );
                 self.oracle.check_failure(origin, !unknown)
             }

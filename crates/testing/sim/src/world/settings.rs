@@ -30,6 +30,8 @@ pub struct MemberSettings {
     pub snapshot_kib_nanos: u64,
     /// The work budget of each command. Only scenarios reduce it.
     pub work_budget: Work,
+    /// Whether a member pauses at a command that panics. Only scenarios that plant panics set this.
+    pub contains_panics: bool,
 }
 
 /// The inverse of the share of seeds that have large snapshots.
@@ -81,6 +83,7 @@ impl MemberSettings {
             apply_lag_entries_max: *rng.pick(&[5_000, 5_000, 5_000, 10]),
             snapshot_kib_nanos: 0,
             work_budget: WORK_BUDGET,
+            contains_panics: false,
         }
     }
 }

@@ -317,6 +317,7 @@ impl World {
                 self.count("member: lost acknowledged entries");
             }
             Effect::Merge { request_id, offer } => self.abandon_cluster(member, at, request_id, offer)?,
+            Effect::Panicked { task, message } => self.on_contained_panic(member, task, &message)?,
             Effect::Removed => self.on_removed_member_exit(member)?,
             Effect::MayStop
             | Effect::Repaired { .. }
@@ -483,7 +484,8 @@ impl World {
         let has_more_work = stage.has_work() || !running.queues[Stage::Apply as usize].waiting.is_empty();
         let background = stage.has_background_work();
         let applied = stage.applied_index();
-        let should_compare = is_checked && !stage.has_work() && applied > running.last_hashed_index;
+        let should_compare =
+            is_checked && !stage.has_work() && !stage.is_blocked() && applied > running.last_hashed_index;
         let hash = should_compare.then(|| {
             running.last_hashed_index = applied;
             let tables = running.stages.store.read();
@@ -503,6 +505,9 @@ impl World {
         );
         let epoch = self.nodes[member].epoch;
         let at = self.mark_busy(member, Stage::Apply);
+        if self.dies_while_applying(member, at) {
+            return Ok(());
+        }
         self.route_outputs(member, at, Stage::Apply, outputs)?;
         let next = if has_more_work {
             at

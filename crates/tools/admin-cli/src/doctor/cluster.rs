@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate::client::{Client, Member, StatusResponse};
+use quorate_admin::alarms;
 use quorate_command::print::error_chain;
 use quorate_ctl::{self as ctl, ConnectionSettings};
 
@@ -193,6 +194,10 @@ fn check_status(name: &str, status: &StatusResponse, highest_index: u64, finding
             DISK_IS_FULL => super::FULL_DISK_ADVICE,
             // This is not an alarm; the quorum and port checks report it.
             "etcdserver: no leader" => continue,
+            text if text.contains(alarms::APPLY_PAUSED) => "see 'Apply is paused' in docs/troubleshooting.md",
+            text if text.contains(alarms::CHECKPOINT_FAILING) => {
+                "see 'Other contained panics' in docs/troubleshooting.md"
+            }
             _ => {
                 "see its log for the cause; after fixing the cause of an alarm, run 'quorate ctl alarm \
                  disarm'"

@@ -62,6 +62,32 @@ impl DevCluster {
 }
 
 #[test]
+fn skip_entry_requires_root_and_refuses_an_applied_entry() {
+    let (_guard, dir) = scratch();
+    let cluster = DevCluster::start(&dir.join("cluster"), free_ports(26));
+    let address = cluster.address(0);
+    for line in ["user add root:secret", "user add app:secret", "user grant-role root root", "auth enable"] {
+        let arguments: Vec<&str> =
+            ["ctl", "--endpoints", &address].into_iter().chain(line.split(' ')).collect();
+        run(&arguments, &[]);
+    }
+    for (user, index, error) in [
+        ("", "2", "401"),
+        ("app:secret@", "2", "401"),
+        ("root:secret@", "2", "a member has applied this log entry"),
+        ("root:secret@", "1000000", "the leader is not paused at this log entry"),
+    ] {
+        let url = format!("http://{user}{address}");
+        let is_refused = || {
+            let output = quorate(&["cluster", "skip-entry", index, "--url", &url], &[]);
+            assert!(!output.status.success(), "{output:?}");
+            String::from_utf8_lossy(&output.stderr).contains(error)
+        };
+        wait_until(error, is_refused).expect("the request is refused");
+    }
+}
+
+#[test]
 fn all_models_are_restored_and_a_corrupt_backup_creates_no_dir() {
     let (_guard, dir) = scratch();
     let (port_base, file) = (free_ports(26), dir.join("all.backup").display().to_string());

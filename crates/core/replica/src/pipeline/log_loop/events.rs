@@ -148,7 +148,9 @@ pub(super) fn log_role(role: Role, leader: Option<MemberId>, term: Term, members
 }
 
 fn log_applied_change(request: &MembershipRequest, members: &MemberList) {
-    use MembershipRequest::{Add, Demote, Join, Promote, Publish, RecordIncarnation, Remove, Update};
+    use MembershipRequest::{
+        Add, Demote, Join, Promote, Publish, RecordIncarnation, Remove, SkipEntry, Update,
+    };
     let (message, id, urls) = match request {
         Add { id, peer_urls, is_learner: false, .. } => ("added a voter", id, Some(peer_urls)),
         Add { id, peer_urls, .. } | Join { id, peer_urls, .. } => ("added a learner", id, Some(peer_urls)),
@@ -157,6 +159,7 @@ fn log_applied_change(request: &MembershipRequest, members: &MemberList) {
         Promote { id } => ("promoted a learner to voter", id, None),
         Demote { id, .. } => ("demoted a voter to learner", id, None),
         Publish { id, client_urls, .. } => ("a member published its client URLs", id, Some(client_urls)),
+        SkipEntry { index } => return tracing::info!(%index, "committed a request to skip a log entry"),
         RecordIncarnation { id, incarnation } => {
             return tracing::debug!(member = %id, ?incarnation, "recorded a member's incarnation");
         }

@@ -22,7 +22,9 @@ mod outbox;
 mod peers;
 mod proposer;
 mod read_queue;
+mod recovery;
 mod replication;
+mod skips;
 mod snapshots;
 mod space;
 mod startup;
@@ -47,6 +49,8 @@ use self::membership::{LearnerAction, MembershipManager};
 use self::outbox::Outbox;
 use self::proposer::Proposer;
 use self::read_queue::{PendingRead, ReadQueue};
+use self::recovery::Recovery;
+pub use self::skips::skipped_by;
 use self::snapshots::SnapshotTracker;
 use self::space::DiskSpaceTracker;
 use self::startup::Startup;
@@ -97,6 +101,7 @@ pub struct LogLoop {
     startup: Startup,
     handover: LeadershipHandover,
     lifecycle: Lifecycle,
+    recovery: Recovery,
     status: StatusPublisher,
 }
 
@@ -132,12 +137,14 @@ impl LogLoop {
             startup: Startup::new(&config, membership.membership_state(), &consensus, now.monotonic),
             handover: LeadershipHandover::new(&config),
             lifecycle: Lifecycle::default(),
+            recovery: Recovery::new(&config),
             status: StatusPublisher::new(replay),
             membership,
             config,
             consensus,
             out,
         };
+        this.recovery.skips.record_appended(&this.consensus.log().1, &mut this.out);
         this.leave_if_removed();
         if this.consensus.is_observed() {
             this.out.push(Effect::Event(MemberEvent::Consensus(Observation::Follower { leader: None })));
@@ -243,6 +250,11 @@ impl LogLoop {
             // The other stages.
             LogInput::Written { number } => self.batch_written(number, now),
             LogInput::Applied { index } => self.entries_applied(index),
+            LogInput::ApplyPaused { entry, members } => self.on_apply_paused(entry, members, now),
+            LogInput::LeaderStateDropped { term, has_panicked } => {
+                self.on_leader_state_dropped(term, has_panicked, now)
+            }
+            LogInput::CheckpointPanicked => self.recovery.record_checkpoint_panic(),
             LogInput::Expire { term, model, command } => {
                 self.writes.accept_expiry(Expiry { term, model, command })
             }
@@ -281,6 +293,7 @@ impl LogLoop {
     /// outputs.
     pub fn run_iteration(&mut self, now: CurrentTime) -> Vec<StageOutput> {
         if self.participates_in_raft() {
+            self.recover(now);
             self.tick(now);
             self.handover.step_down_if_needed(
                 &mut self.consensus,
@@ -362,6 +375,7 @@ impl LogLoop {
     fn accept_write(&mut self, seq: u64, request: ProposalRequest, now: CurrentTime) {
         let rejection = self.lifecycle.rejection(self.membership.membership_state());
         let rejection = rejection
+            .or_else(|| self.recovery.rejection().filter(|_| !request.ends_pause()))
             .or_else(|| self.space.rejects(&request, &self.backlog).then_some(RequestError::NoSpace));
         self.writes.accept(seq, request, rejection, now.monotonic, &mut self.out);
     }
@@ -376,7 +390,11 @@ impl LogLoop {
                 let term = self.consensus.leadership().2;
                 self.out.push(ApplyInput::Queries { queries: vec![query], index, term });
             }
-            _ => match self.lifecycle.rejection(self.membership.membership_state()) {
+            _ => match self
+                .lifecycle
+                .rejection(self.membership.membership_state())
+                .or(self.recovery.rejection())
+            {
                 None => self.reads.accept(read, &mut self.out),
                 Some(error) => self.reads.reject(read, error, &mut self.out),
             },
@@ -414,6 +432,7 @@ impl LogLoop {
             clock: &mut self.clock,
             versions: &mut self.versions,
             transport: &mut self.transport,
+            recovery: &mut self.recovery,
             out: &mut self.out,
         };
         (&mut self.writes, proposer)
@@ -458,6 +477,8 @@ impl LogLoop {
             failed: self.lifecycle.failure().map(str::to_owned),
             no_space: self.space.is_exhausted(&self.backlog) || self.space.is_full(),
             replayed: self.status.update_replay(applied, leader.is_some(), now.monotonic),
+            paused: self.recovery.paused_entry().cloned(),
+            is_checkpoint_failing: self.recovery.is_checkpoint_failing(),
         };
         self.status.publish(status, &mut self.out);
     }
@@ -519,6 +540,7 @@ fn membership_change_of(request: &MembershipRequest) -> Option<MembershipChange>
         MembershipRequest::Demote { id, .. } => Some(MembershipChange::Demote(*id)),
         MembershipRequest::Update { .. }
         | MembershipRequest::Publish { .. }
+        | MembershipRequest::SkipEntry { .. }
         | MembershipRequest::RecordIncarnation { .. } => None,
     }
 }

@@ -65,6 +65,7 @@ impl LogLoop {
             Frame::TransferLeadership { term, to } if term == self.consensus.leadership().2 => {
                 self.handover.request_transfer(to, &mut self.consensus, now.monotonic, &mut self.out);
             }
+            Frame::ApplyStatus(status) => self.receive_apply_status(from, status, now),
             Frame::FeatureVersion(version) => self.versions.record_announcement(from, version, &mut self.out),
             Frame::Queries { queries } => {
                 for (run_id, seq, query) in queries {
@@ -125,7 +126,10 @@ impl LogLoop {
         if !matches!(message.kind(), MessageKind::Heartbeat | MessageKind::HeartbeatResponse) {
             self.ticker.record_activity();
         }
-        if message.entries_bytes() > 0 && self.backlog.is_lagging() {
+        if message.entries_bytes() > 0
+            && self.backlog.is_lagging()
+            && !self.recovery.is_blocked(self.backlog.committed())
+        {
             // Backpressure: the leader sends the entries again, and the apply stage catches up in the
             // meantime.
             return;

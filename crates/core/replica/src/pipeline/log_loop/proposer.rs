@@ -6,6 +6,7 @@ use quorate_models::ModelId;
 
 use super::backlog::ApplyBacklog;
 use super::outbox::Outbox;
+use super::recovery::Recovery;
 use super::snapshots::SnapshotTracker;
 use super::space::DiskSpaceTracker;
 use super::transport::RaftTransport;
@@ -41,6 +42,7 @@ pub(super) struct Proposer<'a> {
     pub clock: &'a mut TimestampAllocator,
     pub versions: &'a mut VersionGate,
     pub transport: &'a mut RaftTransport,
+    pub recovery: &'a mut Recovery,
     pub out: &'a mut Outbox,
 }
 
@@ -55,10 +57,7 @@ impl Proposer<'_> {
         if self.space.rejects(&request, self.backlog) {
             return Err(ForwardRejection::NoSpace);
         }
-        // A snapshot's timestamps, members and feature version are known only after it is installed.
-        if self.backlog.is_lagging() || self.snapshots.is_installing() {
-            return Err(ForwardRejection::Overloaded);
-        }
+        self.check_capacity(&request, now.monotonic)?;
         let (model, command, membership_request) = match request {
             ProposalRequest::Command { model, command } => (model, command, None),
             ProposalRequest::Membership(request) => {
@@ -80,17 +79,35 @@ impl Proposer<'_> {
             None => self.consensus.propose(data),
             Some(change) => self.consensus.propose_membership(change, data),
         };
-        let (_, term) = proposed.map_err(|error| match error {
+        let (at, term) = proposed.map_err(|error| match error {
             ProposeError::NotLeader { .. } | ProposeError::Transferring { .. } => ForwardRejection::NotLeader,
             ProposeError::MembershipPending { .. } => {
                 ForwardRejection::Membership(MembershipRejection::InProgress)
             }
             _ => ForwardRejection::Overloaded,
         })?;
+        if let Some(MembershipRequest::SkipEntry { index }) = membership_request {
+            self.recovery.skips.record_request(index, at);
+        }
         if let Some(request) = membership_request {
             events::publish_proposed_change(&request, self.consensus, self.membership_state, self.out);
         }
         Ok(term)
+    }
+
+    /// Checks that the apply stage can take `request`. A paused one takes only the request that ends the pause.
+    fn check_capacity(&self, request: &ProposalRequest, now: Monotonic) -> Result<(), ForwardRejection> {
+        // A snapshot's timestamps, members and feature version are known only after it is installed.
+        if self.snapshots.is_installing() {
+            return Err(ForwardRejection::Overloaded);
+        }
+        if let ProposalRequest::Membership(MembershipRequest::SkipEntry { index }) = request {
+            return self.recovery.check_skip(*index, self.backlog.applied(), self.membership_state, now);
+        }
+        if self.backlog.is_lagging() || self.recovery.paused_entry().is_some() {
+            return Err(ForwardRejection::Overloaded);
+        }
+        Ok(())
     }
 
     /// Proposes a membership change that no client waits for. Returns false if it was rejected; a later tick

@@ -11,7 +11,7 @@ use super::{LogLoop, envelope_of, events, membership_change_of};
 use crate::frame::{Frame, Priority, SnapshotId};
 use crate::membership::{MemberList, MembershipRequest};
 use crate::mutants::planted;
-use crate::pipeline::{ApplyInput, CommittedEntry, CurrentTime, MembershipDecision};
+use crate::pipeline::{ApplyInput, CommittedEntry, CurrentTime, MembershipDecision, TransferInput};
 
 impl LogLoop {
     /// Processes Raft's `Ready`s until there are no more.
@@ -26,10 +26,13 @@ impl LogLoop {
         self.snapshots.discard_unaccepted(&mut self.out);
     }
 
-    fn process_ready(&mut self, ready: Ready, now: CurrentTime) {
+    fn process_ready(&mut self, mut ready: Ready, now: CurrentTime) {
         if let Some(change) = ready.role_change {
             self.on_role_change(&change, now);
         }
+        self.recovery.skips.record_appended(&ready.entries, &mut self.out);
+        self.recovery.skips.limit_commit(&mut ready.messages);
+        self.recovery.skips.limit_commit(&mut ready.persisted_messages);
         self.transport.send(ready.messages, now.monotonic, &mut self.out);
         if let Some(snapshot) = ready.snapshot {
             self.on_snapshot_accepted(snapshot);
@@ -103,18 +106,22 @@ impl LogLoop {
 
     /// Offers a new checkpoint to followers as a snapshot, and frees the log that it covers.
     pub(super) fn compact_log(&mut self, point: SnapshotId, membership: Membership) {
+        self.recovery.record_checkpoint(point);
         let offered = quorate_consensus::SnapshotPoint { index: point.index, term: point.term, membership };
         if let Err(error) = self.consensus.set_snapshot_point(Some(offered)) {
             // An installed snapshot may be ahead of the checkpoint.
             tracing::debug!(index = %point.index, %error, "cannot offer the checkpoint as a snapshot to followers");
             return;
         }
-        let retained_bytes =
-            if self.space.may_retain_log(self.is_leader()) { self.config.log_retained_bytes } else { 0 };
+        let may_retain = self.space.may_retain_log(self.is_leader()) && self.recovery.rejection().is_none();
+        let retained_bytes = if may_retain { self.config.log_retained_bytes } else { 0 };
         let through =
             self.consensus.compactable_index(retained_bytes).min(point.index).min(self.backlog.applied());
         match self.consensus.compact(through) {
-            Ok(()) => self.wal.release_through(through),
+            Ok(()) => {
+                self.wal.release_through(through);
+                self.recovery.skips.record_compacted(through);
+            }
             Err(error) => tracing::debug!(%error, "cannot compact the log"),
         }
     }
@@ -187,6 +194,10 @@ impl LogLoop {
     ) -> Result<MembershipDecision, String> {
         let removed = events::describe_removed_peer(request, &self.consensus, self.membership.members());
         let outcome = self.membership.apply(request);
+        if matches!(request, MembershipRequest::SkipEntry { .. }) {
+            // Hashes that peers computed before a restart may include the skipped command.
+            self.table_hashes.clear();
+        }
         if entry.kind == EntryKind::Membership {
             let change = membership_change_of(request).filter(|_| outcome.is_ok());
             let raft_membership = self.consensus.apply_membership(entry.index, change.as_ref());
@@ -217,6 +228,7 @@ impl LogLoop {
 
     pub(super) fn entries_applied(&mut self, index: LogIndex) {
         self.backlog.mark_applied(index);
+        self.recovery.record_applied(index);
         self.consensus.report_applied(self.backlog.applied());
         if planted!(FreeLogEarly) {
             self.wal.release_through(self.backlog.applied());
@@ -246,6 +258,16 @@ impl LogLoop {
                 self.out.send(from, Priority::Control, &Frame::SnapshotStatus { point, installed: true });
             }
             FetchOutcome::Ready(message) => self.step_consensus(message),
+            FetchOutcome::Repair => {
+                if self.recovery.undecided_entry().is_some_and(|index| index <= point.index) {
+                    tracing::info!(%from, index = %point.index, "replacing the tables with a peer's snapshot");
+                    self.snapshots.begin_repair_install(generation);
+                    self.wal.switch_store(point, generation);
+                } else {
+                    self.out.push(TransferInput::Discard { generation });
+                }
+                self.out.send(from, Priority::Control, &Frame::SnapshotStatus { point, installed: true });
+            }
         }
     }
 
@@ -256,6 +278,7 @@ impl LogLoop {
         self.backlog.commit_snapshot(point.index);
         self.membership.set_raft_membership(snapshot.membership);
         self.wal.restart_at(point, generation);
+        self.recovery.skips.record_compacted(LogIndex(u64::MAX));
         self.status.log_replaced_by_snapshot(point.index);
         self.writes.reject_sent(&mut self.out);
     }
@@ -273,8 +296,13 @@ impl LogLoop {
         }
         self.backlog.mark_snapshot_applied(point.index);
         self.consensus.report_applied(point.index);
+        self.recovery.record_applied(point.index);
+        let is_repair = self.snapshots.is_installing_repair();
         self.snapshots.finish_install(&mut self.out);
         self.table_hashes.clear();
+        if is_repair {
+            return self.resume_after_repair(now);
+        }
         self.membership.restore(members);
         self.versions.retain_members(self.membership.members(), &mut self.out);
         let members = self.membership.publish(&mut self.out);
@@ -287,6 +315,17 @@ impl LogLoop {
             self.out.send(leader, Priority::Control, &Frame::SnapshotStatus { point, installed: true });
         }
         if role == Role::Leader {
+            self.proposer().resume_clock(term, now);
+        }
+    }
+
+    /// Resumes after a repair. The log loop's member list is already at or past the snapshot's.
+    fn resume_after_repair(&mut self, now: CurrentTime) {
+        self.membership.publish(&mut self.out);
+        // The checkpoint that Raft offers to followers belonged to the replaced tables.
+        self.out.push(ApplyInput::CheckpointNow);
+        self.dispatch_committed();
+        if let (Role::Leader, _, term) = self.consensus.leadership() {
             self.proposer().resume_clock(term, now);
         }
     }

@@ -8,11 +8,12 @@ use crate::frame::{Frame, Priority, SnapshotId};
 use crate::pipeline::TransferInput;
 use crate::pipeline::offers::SnapshotOffers;
 
-/// A Raft snapshot message that is held back until the snapshot's files have arrived.
+/// A snapshot whose files are being fetched.
 struct PendingFetch {
     from: MemberId,
     point: SnapshotId,
-    message: Message,
+    /// The Raft message that is held back until the files have arrived. A repair has none.
+    message: Option<Message>,
 }
 
 /// A snapshot whose files are in `generation` of the store.
@@ -30,11 +31,15 @@ pub(super) enum FetchOutcome {
     Obsolete(Message),
     /// Raft may now receive the snapshot message.
     Ready(Message),
+    /// The files were fetched for a repair. The caller must install or discard them.
+    Repair,
 }
 
 /// The snapshots that this member receives as a follower or offers as the leader.
 ///
 /// An incoming snapshot is first fetched, then accepted by Raft, and then installed by the apply stage.
+/// A *repair* replaces the tables of a member that cannot apply an entry. It bypasses Raft and keeps the log,
+/// whose later entries the member may have acknowledged.
 ///
 /// Invariants:
 ///
@@ -49,6 +54,7 @@ pub(super) struct SnapshotTracker {
     fetched: Option<FetchedSnapshot>,
     /// The store generation that the apply stage is switching to.
     installing: Option<u64>,
+    is_installing_repair: bool,
     offers: SnapshotOffers,
 }
 
@@ -86,7 +92,24 @@ impl SnapshotTracker {
 
     /// Holds back `message` until the snapshot's files have arrived.
     pub fn await_files(&mut self, from: MemberId, point: SnapshotId, message: Message) {
-        self.fetching = Some(PendingFetch { from, point, message });
+        self.fetching = Some(PendingFetch { from, point, message: Some(message) });
+    }
+
+    /// Starts to fetch the checkpoint of `from` for a repair, unless another snapshot is on its way.
+    pub fn begin_repair(&mut self, from: MemberId, point: SnapshotId, out: &mut Outbox) {
+        if self.fetching.is_none() && self.fetched.is_none() && !self.is_installing() {
+            self.fetching = Some(PendingFetch { from, point, message: None });
+            out.push(TransferInput::Fetch { from, point });
+        }
+    }
+
+    pub fn begin_repair_install(&mut self, generation: u64) {
+        assert!(!self.is_installing(), "only one snapshot may be installed at a time");
+        (self.installing, self.is_installing_repair) = (Some(generation), true);
+    }
+
+    pub fn is_installing_repair(&self) -> bool {
+        self.is_installing_repair
     }
 
     fn take_fetch(&mut self, from: MemberId, point: SnapshotId) -> Option<PendingFetch> {
@@ -101,14 +124,15 @@ impl SnapshotTracker {
         committed: LogIndex,
         out: &mut Outbox,
     ) -> FetchOutcome {
-        match self.take_fetch(from, point) {
-            Some(fetch) if point.index > committed => {
+        match self.take_fetch(from, point).map(|fetch| fetch.message) {
+            Some(None) => FetchOutcome::Repair,
+            Some(Some(message)) if point.index > committed => {
                 self.fetched = Some(FetchedSnapshot { point, generation });
-                FetchOutcome::Ready(fetch.message)
+                FetchOutcome::Ready(message)
             }
             fetch => {
                 out.push(TransferInput::Discard { generation });
-                fetch.map_or(FetchOutcome::Superseded, |fetch| FetchOutcome::Obsolete(fetch.message))
+                fetch.flatten().map_or(FetchOutcome::Superseded, FetchOutcome::Obsolete)
             }
         }
     }
@@ -130,6 +154,7 @@ impl SnapshotTracker {
     }
 
     pub fn finish_install(&mut self, out: &mut Outbox) {
+        self.is_installing_repair = false;
         if let Some(generation) = self.installing.take() {
             out.push(TransferInput::Installed { generation });
         }

@@ -111,6 +111,14 @@ impl WalPipeline {
         self.last_index = point.index;
     }
 
+    /// Switches the store to a snapshot of entries that the log holds and keeps. The snapshot is installed
+    /// once the WAL refers to it.
+    pub fn switch_store(&mut self, point: SnapshotId, generation: u64) {
+        self.next.store_generation = Some(generation);
+        self.next_needs_write = true;
+        self.after_next.install = Some((point, generation));
+    }
+
     /// Lets the WAL free the entries up to and including `index`.
     pub fn release_through(&mut self, index: LogIndex) {
         self.next.release = Some(index);
@@ -165,7 +173,8 @@ impl WalPipeline {
             );
         }
         assert_eq!(
-            self.next.restart, self.after_next.install,
+            self.next.restart.map(|(_, generation)| generation).or(self.next.store_generation),
+            self.after_next.install.map(|(_, generation)| generation),
             "a snapshot is installed after its WAL record"
         );
     }

@@ -118,6 +118,11 @@ impl WriteQueue {
         self.expiries.push_back(expiry);
     }
 
+    /// Drops the expiries of `term` that are not in the log yet.
+    pub fn discard_expiries(&mut self, term: Term) {
+        self.expiries.retain(|expiry| expiry.term != term);
+    }
+
     /// Proposes or forwards the queued requests, unless they should wait for a larger batch.
     pub fn dispatch(&mut self, proposer: &mut Proposer<'_>, now: CurrentTime) {
         if is_leader(proposer.consensus) && proposer.consensus.is_all_committed() {
@@ -306,6 +311,11 @@ impl WriteQueue {
     /// outcome.
     pub fn reject_sent(&mut self, out: &mut Outbox) {
         self.local.abandon_sent().into_iter().for_each(|seq| out.reject(seq, RequestError::LeaderChanged));
+    }
+
+    /// Fails the requests that wait for a pause of apply to end.
+    pub fn reject_paused(&mut self, error: &RequestError, out: &mut Outbox) {
+        self.local.abandon_paused().into_iter().for_each(|seq| out.reject(seq, error.clone()));
     }
 
     pub fn reject_all(&mut self, error: &RequestError, out: &mut Outbox) {

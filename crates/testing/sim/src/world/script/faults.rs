@@ -1,6 +1,7 @@
 //! Script operations that inject and heal faults.
 
 use super::*;
+use crate::world::PlantedFault;
 
 impl Script {
     /// Crashes a member. It stays down until the script starts it.
@@ -74,6 +75,20 @@ impl Script {
         self.world.wake_at(member, epoch, Stage::Apply, now);
     }
 
+    /// Gives the member's binary a bug, which stays across restarts.
+    pub fn plant_fault(&mut self, member: usize, fault: PlantedFault) {
+        self.world.nodes[member].binary.set_fault(Some(fault));
+    }
+
+    pub fn fix_binary(&mut self, member: usize) {
+        self.world.nodes[member].binary.set_fault(None);
+    }
+
+    /// Declares that the cluster will skip `command`, so that it must never have an effect.
+    pub fn expect_skip(&mut self, command: &Command) {
+        self.world.oracle.expect_skip(keys::encode(command));
+    }
+
     /// Replaces the current network partition with `shape`.
     pub fn partition(&mut self, shape: &PartitionShape) {
         self.trace(|| format!("{shape:?}"));
@@ -109,6 +124,11 @@ impl Script {
         self.world.network.set_extra_delay(from, to, nanos);
     }
 
+    /// Requests a checkpoint without waiting for it.
+    pub fn request_checkpoint(&mut self, member: usize) -> CheckResult {
+        self.world.enqueue_input(member, StageInput::Log(LogInput::Checkpoint))
+    }
+
     /// Makes a member write a checkpoint that covers everything it has applied so far.
     pub fn checkpoint(&mut self, member: usize) -> CheckResult {
         let target = self.applied(member);
@@ -120,7 +140,7 @@ impl Script {
             })
         };
         if !is_durable(self) {
-            self.world.enqueue_input(member, StageInput::Log(LogInput::Checkpoint))?;
+            self.request_checkpoint(member)?;
         }
         self.wait_until("the checkpoint is durable", is_durable)
     }
