@@ -92,6 +92,24 @@ tests:
       - {expr: 'count by (job) (ALERTS{alertname="QuorateRecordsLost",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
   - interval: 1m
     input_series:
+      - {series: 'quorate_apply_paused_index{job="quorate-ill",instance="m1"}', values: 0x80 7x9}
+      - {series: 'quorate_apply_paused_index{job="quorate-well",instance="m1"}', values: 7x80 0x9}
+    promql_expr_test:
+      - {expr: 'count by (job) (ALERTS{alertname="QuorateApplyPaused",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
+  - interval: 1m
+    input_series:
+      - {series: 'quorate_store_checkpoint_failing{job="quorate-ill",instance="m1"}', values: 0x80 1x9}
+      - {series: 'quorate_store_checkpoint_failing{job="quorate-well",instance="m1"}', values: 1x80 0x9}
+    promql_expr_test:
+      - {expr: 'count by (job) (ALERTS{alertname="QuorateCheckpointsFailing",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
+  - interval: 1m
+    input_series:
+      - {series: 'quorate_panics_contained_total{job="quorate-ill",instance="m1",task="command"}', values: 0x80 1x9}
+      - {series: 'quorate_panics_contained_total{job="quorate-well",instance="m1",task="command"}', values: 0x9 1x80}
+    promql_expr_test:
+      - {expr: 'count by (job) (ALERTS{alertname="QuoratePanicContained",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
+  - interval: 1m
+    input_series:
       - {series: 'process_open_fds{job="quorate-ill",instance="m1"}', values: 850x90}
       - {series: 'process_max_fds{job="quorate-ill",instance="m1"}', values: 1000x90}
       - {series: 'process_open_fds{job="quorate-well",instance="m1"}', values: 750x90}

@@ -83,6 +83,26 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has corrupt data that no other member can repair."
           description: "See 'Disk corruption' in docs/troubleshooting.md."
+      - alert: QuorateApplyPaused
+        expr: quorate_apply_paused_index{job=~".*quorate.*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot apply a log entry and serves no requests."
+          description: "See 'Apply is paused' in docs/troubleshooting.md."
+      - alert: QuorateCheckpointsFailing
+        expr: quorate_store_checkpoint_failing{job=~".*quorate.*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot take checkpoints and will stop accepting writes."
+          description: "See 'Other contained panics' in docs/troubleshooting.md."
+      - alert: QuoratePanicContained
+        expr: increase(quorate_panics_contained_total{job=~".*quorate.*"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has contained a panic in the task {{ $labels.task }}."
+          description: "This is a bug. Report it with the panic message from the member's log."
       - alert: QuorateFewOpenFilesLeft
         expr: process_open_fds{job=~".*quorate.*"} / process_max_fds{job=~".*quorate.*"} > 0.8
         for: 10m
