@@ -54,7 +54,7 @@ pub(super) struct Recovery {
     pause: Option<LocalPause>,
     reports: BTreeMap<MemberId, PeerReport>,
     pub skips: SkipRequests,
-    /// The last checkpoint that this run has written.
+    /// The last checkpoint that this run has written or installed.
     checkpoint: SnapshotId,
     is_checkpoint_failing: bool,
     dropped_leader_state: Option<DroppedLeaderState>,
@@ -95,7 +95,7 @@ impl Recovery {
     }
 
     pub fn record_checkpoint(&mut self, point: SnapshotId) {
-        (self.checkpoint, self.is_checkpoint_failing) = (point, false);
+        (self.checkpoint, self.is_checkpoint_failing) = (self.checkpoint.max(point), false);
     }
 
     pub fn record_applied(&mut self, applied: LogIndex) {

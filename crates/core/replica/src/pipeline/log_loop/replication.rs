@@ -297,6 +297,7 @@ impl LogLoop {
         self.backlog.mark_snapshot_applied(point.index);
         self.consensus.report_applied(point.index);
         self.recovery.record_applied(point.index);
+        self.recovery.record_checkpoint(point);
         let is_repair = self.snapshots.is_installing_repair();
         self.snapshots.finish_install(&mut self.out);
         self.table_hashes.clear();
